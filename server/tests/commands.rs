@@ -1,8 +1,11 @@
 //! The commands that send, read, rewind and give access, as a user runs them.
 
 mod access;
+mod balancer;
+mod daily;
 mod failover;
 mod groups;
+mod lasting;
 mod manual;
 mod messages;
 mod reach;

@@ -2,10 +2,13 @@
 
 mod consume;
 mod group;
+mod list;
 mod login;
 mod place;
 mod produce;
+mod profile;
 mod rights;
+mod stream;
 mod token;
 mod topic;
 mod user;
@@ -25,10 +28,10 @@ enum Command {
     Produce(produce::ProduceArgs),
     /// Print the messages of a topic, one a line
     Consume(consume::ConsumeArgs),
-    /// Create, describe, alter or delete a topic; `biplane topics` lists them
+    /// List, create, describe, alter, purge or delete topics
     #[command(subcommand)]
     Topic(topic::TopicCommand),
-    /// Describe a consumer group, or move it to another position; `biplane lag` lists them
+    /// List, describe, move or delete consumer groups
     #[command(subcommand)]
     Group(group::GroupCommand),
     /// Manage users and their rights
@@ -41,6 +44,12 @@ enum Command {
     Login(login::LoginArgs),
     /// Delete a profile, and the token that `biplane login` created for it
     Logout(login::LogoutArgs),
+    /// List the profiles, or switch to another
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
+    /// Delete a stream
+    #[command(subcommand)]
+    Stream(stream::StreamCommand),
 }
 
 // What each of these commands takes. A doc comment would become their help.
@@ -85,6 +94,8 @@ pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
         Command::Token(command) => token::run(command),
         Command::Login(args) => login::log_in(&args),
         Command::Logout(args) => login::log_out(&args),
+        Command::Profile(command) => profile::run(command),
+        Command::Stream(command) => stream::run(command),
     };
     Some(words::exit_code(outcome))
 }

@@ -60,6 +60,8 @@ struct Known {
     list: Arc<NodeList>,
     /// By replica id.
     ways: HashMap<u8, Way>,
+    /// Whether an address that was examined leads to several nodes.
+    balanced: HashMap<SocketAddr, bool>,
 }
 
 impl Cluster {
@@ -76,11 +78,17 @@ impl Cluster {
 
     /// Looks the addresses up, and sends no credential yet.
     pub(super) fn open(settings: Settings) -> Outcome<Self> {
-        let (web, seeds) = (Web::new(&settings)?, address::resolve(&settings.addresses)?);
+        let web = Web::new(&settings)?;
+        let mut seeds = Vec::new();
+        for (address, host) in address::resolve(&settings.addresses)? {
+            web.note_name(address, host);
+            seeds.push(address);
+        }
         let known = Known {
             entry: block_on(web.first_serving(&seeds)),
             list: Arc::default(),
             ways: HashMap::new(),
+            balanced: HashMap::new(),
         };
         Ok(Self {
             settings,
@@ -100,6 +108,15 @@ impl Cluster {
         &self.settings
     }
 
+    /// How a prompt names the cluster. Many clusters have the same name.
+    pub(super) fn title(&self) -> String {
+        format!(
+            "Cluster {:?} at {}",
+            self.list().cluster,
+            self.settings.addresses[0]
+        )
+    }
+
     pub(super) fn entry(&self) -> SocketAddr {
         self.known.lock().entry
     }
@@ -112,7 +129,7 @@ impl Cluster {
     /// For a command about the node at `--address`, which must not be left to chance.
     pub(super) fn only_address(&self) -> Outcome<SocketAddr> {
         match self.seeds[..] {
-            [only] if self.settings.addresses.len() == 1 => Ok(only),
+            [only] if self.settings.addresses.len() == 1 && !self.is_balancer(only) => Ok(only),
             _ => Err("this is about one node: name it, and no other, with --address".into()),
         }
     }

@@ -1,14 +1,31 @@
 //! `--timeout` for the commands that ask a cluster: one deadline for the whole process, so that no
 //! wait can escape it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command};
+use parking_lot::Mutex;
 
 use super::words;
 use crate::config::ConfigDuration;
 
 const ID: &str = "deadline";
+/// How long a command that has asked for it may take to end by itself.
+const GRACE: Duration = Duration::from_secs(5);
+
+static HAS_PASSED: AtomicBool = AtomicBool::new(false);
+/// What is said if the grace passes too; `None` for a command that gets none.
+static LAST_WORDS: Mutex<Option<String>> = Mutex::new(None);
+
+/// For a command that ends by itself once the deadline [`has_passed`].
+pub(super) fn ask_for_grace(last_words: String) {
+    *LAST_WORDS.lock() = Some(last_words);
+}
+
+pub(super) fn has_passed() -> bool {
+    HAS_PASSED.load(Ordering::Relaxed)
+}
 
 pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
     match ConfigDuration::parse(text)?.0 {
@@ -48,6 +65,11 @@ pub fn enforce(matches: &ArgMatches) {
             words::complain(format_args!(
                 "not done within --timeout {timeout:?}; a requested change may still happen"
             ));
+            HAS_PASSED.store(true, Ordering::Relaxed);
+            if LAST_WORDS.lock().is_some() {
+                std::thread::sleep(GRACE);
+                LAST_WORDS.lock().iter().for_each(words::complain);
+            }
             std::process::exit(1);
         });
     }

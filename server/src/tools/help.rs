@@ -28,11 +28,12 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
             ("dev", "Run a cluster on this machine, for development"),
             ("produce", "Send lines as messages"),
             ("consume", "Print messages"),
-            ("topic", "Create, describe, alter or delete a topic"),
             (
-                "group",
-                "Describe a consumer group, or move it to another position",
+                "topic",
+                "List, create, describe, alter, purge or delete topics",
             ),
+            ("stream", "Delete a stream"),
+            ("group", "List, describe, move or delete consumer groups"),
         ],
     ),
     (
@@ -43,6 +44,7 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
                 "Keep the address of a cluster and a token in a profile",
             ),
             ("logout", "Delete a profile and its token"),
+            ("profile", "List the profiles, or switch to another"),
             ("user", "Manage users and their rights"),
             ("token", "Manage your personal access tokens"),
         ],

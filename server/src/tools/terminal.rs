@@ -5,8 +5,9 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
 
 use serde::Serialize;
+use serde_json::Value;
 
-use super::connect::Outcome;
+use super::connect::{Cluster, Outcome};
 use crate::driver::observe::{is_unprintable, printable};
 
 /// Standard input may be a pipe of messages, so prompts use the terminal itself.
@@ -38,17 +39,39 @@ pub(super) struct Consent {
 
 impl Consent {
     /// Succeeds once the user has agreed to `deed`.
-    pub(super) fn require(&self, deed: &str) -> Outcome<()> {
+    pub(super) fn require(&self, cluster: &Cluster, deed: &str) -> Outcome<()> {
         if self.yes {
             return Ok(());
         }
         if !Self::can_be_asked() {
             return Err(format!("nothing was changed: pass --yes to {deed}").into());
         }
-        let answer = ask(&format!("Really {deed}? [y/N] ")).unwrap_or_default();
+        let answer =
+            ask(&format!("{}. Really {deed}? [y/N] ", cluster.title())).unwrap_or_default();
         match answer.to_lowercase().as_str() {
             "y" | "yes" => Ok(()),
             _ => Err("nothing was changed".into()),
+        }
+    }
+
+    /// The same for a deed to `seen`, the record at `path`. Ids and names are used again, so while
+    /// the question waits, the path may come to mean something else.
+    pub(super) fn require_for(
+        &self,
+        cluster: &Cluster,
+        path: &str,
+        seen: &Value,
+        deed: &str,
+    ) -> Outcome<()> {
+        const IDENTITY: [&str; 5] = ["id", "created_at", "name", "username", "partitions_count"];
+        if self.yes {
+            return Ok(());
+        }
+        self.require(cluster, deed)?;
+        match cluster.read(path) {
+            Ok(now) if IDENTITY.iter().all(|key| now[key] == seen[key]) => Ok(()),
+            Err(error) if !error.has_status(404) => Err(error),
+            _ => Err("nothing was changed: it was deleted or altered in the meantime".into()),
         }
     }
 

@@ -12,7 +12,8 @@ use crate::support::dev_cluster::text;
 
 /// Forwards one port. In what comes back, the nodes' host becomes one where none of them listens,
 /// as their addresses are out of reach from behind `kubectl port-forward`.
-fn forward_only(node: SocketAddr) -> String {
+/// Several nodes get the connections in turn.
+pub(super) fn forward_only(nodes: Vec<SocketAddr>) -> String {
     let copy = |mut from: TcpStream, mut to: TcpStream| {
         thread::spawn(move || {
             let mut bytes = vec![0; 1 << 16];
@@ -32,7 +33,7 @@ fn forward_only(node: SocketAddr) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
-        for caller in listener.incoming().flatten() {
+        for (caller, node) in listener.incoming().flatten().zip(nodes.iter().cycle()) {
             if let Ok(server) = TcpStream::connect(node) {
                 copy(caller.try_clone().unwrap(), server.try_clone().unwrap());
                 copy(server, caller);
@@ -42,7 +43,7 @@ fn forward_only(node: SocketAddr) -> String {
     address.to_string()
 }
 
-fn use_everything(site: &mut Site, topic: &str) {
+pub(super) fn use_everything(site: &mut Site, topic: &str) {
     site.produce(&format!("s {topic} --create"), numbers(0..3000));
     assert_eq!(
         site.run(&format!("consume s {topic} --group g")),
@@ -78,7 +79,7 @@ fn one_reachable_node_is_enough() {
     let backup = (site.cluster.primary() + 1) % 3;
     site.address = format!("http://{}/", site.http(backup));
     use_everything(&mut site, "inside");
-    site.address = forward_only(site.cluster.ports(backup).http.address);
+    site.address = forward_only(vec![site.cluster.ports(backup).http.address]);
     use_everything(&mut site, "outside");
 
     for (target, status) in [

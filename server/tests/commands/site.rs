@@ -120,6 +120,17 @@ impl Site {
 
     /// What a terminal gets from `biplane WORDS` while somebody types `keys` at its prompt.
     pub(super) fn on_terminal(&self, like: &Command, prompt: &str, keys: &str) -> (bool, String) {
+        self.on_terminal_after(like, prompt, || (), keys)
+    }
+
+    /// The same, and `meanwhile` happens while the prompt waits.
+    pub(super) fn on_terminal_after(
+        &self,
+        like: &Command,
+        prompt: &str,
+        meanwhile: impl FnOnce(),
+        keys: &str,
+    ) -> (bool, String) {
         let quoted = |word: &std::ffi::OsStr| format!("'{}'", word.display());
         let words = std::iter::once(like.get_program()).chain(like.get_args());
         let line = words.map(quoted).collect::<Vec<_>>().join(" ");
@@ -143,6 +154,7 @@ impl Site {
         crate::support::wait_until(prompt, crate::support::deployment::LIMIT, || {
             shown().contains(prompt).then_some(()).ok_or_else(shown)
         });
+        meanwhile();
         keyboard.write_all(keys.as_bytes()).unwrap();
         (process.wait().unwrap().success(), shown())
     }

@@ -2,7 +2,7 @@
 //! reason, and the certainty whether anything was sent (chapter 08 section 6.2).
 //!
 //! It speaks to nodes of the same roster only and needs nothing of what general clients have:
-//! redirections, pools, names. `httparse` reads the answer's head.
+//! redirections, pools, lookups. `httparse` reads the answer's head.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -110,19 +110,46 @@ impl Peers {
         }
     }
 
+    /// What `Host` and the TLS handshake call a listener.
+    pub(crate) fn names(
+        &self,
+        address: SocketAddr,
+        name: Option<&str>,
+    ) -> (String, ServerName<'static>) {
+        let usual_port = if self.tls.is_some() { 443 } else { 80 };
+        let host = match name {
+            None => address.to_string(),
+            Some(name) if address.port() == usual_port => name.to_owned(),
+            Some(name) => format!("{name}:{}", address.port()),
+        };
+        let server_name = name.and_then(|name| name.to_owned().try_into().ok());
+        (host, server_name.unwrap_or(address.ip().into()))
+    }
+
     /// Hands a request to the listener at `address`.
     pub(crate) async fn hand(&self, address: SocketAddr, request: &Handed<'_>) -> Handover {
+        self.hand_by_name(address, None, request).await
+    }
+
+    /// The same with the name by which a proxy chooses its certificate and its backend.
+    pub(crate) async fn hand_by_name(
+        &self,
+        address: SocketAddr,
+        name: Option<&str>,
+        request: &Handed<'_>,
+    ) -> Handover {
+        let (host, server_name) = self.names(address, name);
         let connect = TcpStream::connect(address);
         let Some(Ok(socket)) = runtime::timeout(CONNECT_LIMIT, connect).await else {
             return Handover::NotConnected;
         };
         let _ = socket.set_nodelay(true);
         let Some(tls) = &self.tls else {
-            return exchange(socket, address, request, self.answer_max).await;
+            return exchange(socket, &host, request, self.answer_max).await;
         };
-        let session = tls.connect(ServerName::IpAddress(address.ip().into()), socket);
+        let session = tls.connect(server_name, socket);
         match runtime::timeout(CONNECT_LIMIT, session).await {
-            Some(Ok(session)) => exchange(session, address, request, self.answer_max).await,
+            Some(Ok(session)) => exchange(session, &host, request, self.answer_max).await,
             Some(Err(error)) => match TlsRefusal::from(error) {
                 TlsRefusal::Certificate(reason) => Handover::Untrusted(reason),
                 _ => Handover::NotConnected,
@@ -132,17 +159,12 @@ impl Peers {
     }
 }
 
-async fn exchange<T>(
-    mut stream: T,
-    address: SocketAddr,
-    request: &Handed<'_>,
-    max: usize,
-) -> Handover
+async fn exchange<T>(mut stream: T, host: &str, request: &Handed<'_>, max: usize) -> Handover
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
     let spoken = async {
-        let head = head(address, request);
+        let head = head(host, request);
         stream.write_all(head.as_bytes()).await.ok()?;
         stream.write_all(request.body).await.ok()?;
         stream.flush().await.ok()?;
@@ -155,9 +177,9 @@ where
     }
 }
 
-fn head(address: SocketAddr, request: &Handed<'_>) -> String {
+fn head(host: &str, request: &Handed<'_>) -> String {
     let mut head = format!(
-        "{} {} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n",
+        "{} {} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n",
         request.method, request.target
     );
     let length = request.body.len().to_string();
@@ -305,7 +327,7 @@ mod tests {
             authorization: Some("Bearer a\r\nother: b"),
             ..Handed::get("/")
         };
-        let head = head(([127, 0, 0, 1], 1).into(), &request);
+        let head = head("node", &request);
         assert!(head.contains("\nauthorization: Bearer a??other: b\r\n"));
     }
 
@@ -372,7 +394,7 @@ mod tests {
             traceparent: None,
             forwarded: true,
         };
-        let text = head(([127, 0, 0, 1], 3000).into(), &request);
+        let text = head("node", &request);
         assert!(text.starts_with("POST /streams?x=1 HTTP/1.1\r\n"), "{text}");
         for line in [
             "authorization: Bearer t",

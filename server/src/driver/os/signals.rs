@@ -2,6 +2,8 @@
 //! process: the write that meets it fails like one on a full disk, and is tried again.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
@@ -19,6 +21,33 @@ pub fn on_stop(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
 /// The same, but SIGHUP reloads the certificates and the log level.
 pub(crate) fn on_stop_or_reload(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
     listen(stop, true)
+}
+
+/// Puts off the first SIGINT or SIGTERM, so that a command can say how far it came. SIGHUP is left
+/// alone for `nohup`.
+pub(crate) struct Interruption(Arc<AtomicUsize>);
+
+impl Interruption {
+    pub(crate) fn defer() -> io::Result<Self> {
+        let caught = Arc::new(AtomicUsize::new(0));
+        let is_second = Arc::new(AtomicBool::new(false));
+        for signal in [SIGINT, SIGTERM] {
+            signal_hook::flag::register_conditional_default(signal, Arc::clone(&is_second))?;
+            signal_hook::flag::register(signal, Arc::clone(&is_second))?;
+            signal_hook::flag::register_usize(signal, Arc::clone(&caught), signal as usize)?;
+        }
+        Ok(Self(caught))
+    }
+
+    pub(crate) fn has_come(&self) -> bool {
+        self.0.load(Ordering::SeqCst) != 0
+    }
+
+    /// Ends the process as the signal would have, which is what stops a shell's loop.
+    pub(crate) fn resume(&self) {
+        let signal = self.0.load(Ordering::SeqCst) as i32;
+        let _ = signal_hook::low_level::emulate_default_handler(signal);
+    }
 }
 
 fn listen(mut stop: impl FnMut() + Send + 'static, reloads: bool) -> io::Result<()> {

@@ -3,21 +3,30 @@
 //! Without `--group` it stores nothing. With it, an offset is stored only after its message was
 //! written out, so an interruption repeats messages and skips none.
 
+mod backlog;
 mod output;
 mod reader;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use self::backlog::Backlog;
 use self::output::{Format, Output, Written};
-use self::reader::Reader;
+use self::reader::{Reader, Stored};
 use super::Common;
 use super::place::Place;
 use super::values::{self, Position};
 use crate::driver::os::signals;
 use crate::tools::connect::{Attempts, Outcome, Session};
+use crate::tools::deadline;
+
+/// How often a member whose output is slow stores its offsets and shows that it is alive.
+const TEND_PERIOD: Duration = Duration::from_millis(500);
+/// How long a member that is stopped tries to finish the message that it has begun to write.
+const FINISH_LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub(super) struct ConsumeArgs {
@@ -32,6 +41,17 @@ pub(super) struct ConsumeArgs {
         allow_hyphen_values = true
     )]
     from: Position,
+    /// Begin this many offsets before the end of each partition
+    #[arg(long, value_name = "N", conflicts_with_all = ["from", "group"])]
+    last: Option<u64>,
+    /// End before this position
+    #[arg(
+        long,
+        value_name = "POSITION",
+        conflicts_with = "follow",
+        allow_hyphen_values = true
+    )]
+    until: Option<Position>,
     /// Wait for new messages; without it, end with those that are there now
     #[arg(long, short)]
     follow: bool,
@@ -58,7 +78,11 @@ pub(super) fn run(args: &ConsumeArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let session = Session::new(&cluster, args.place.identifiers())?;
     let outcome = Reader::open(session, args).and_then(|reader| copy(reader, args));
-    outcome.map_err(|error| args.place.explain(error, "read"))
+    outcome.map_err(|error| args.place.explain(error, "read"))?;
+    match deadline::has_passed() {
+        true => Err("stopped reading".into()),
+        false => Ok(()),
+    }
 }
 
 fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
@@ -75,8 +99,12 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
         signals::on_stop(move || asked.store(true, Ordering::Relaxed))
             .map_err(|error| format!("cannot listen for signals: {error}"))?;
     }
+    if args.group.is_some() {
+        deadline::ask_for_grace("the member could not leave its group; see `biplane evict`".into());
+    }
+    let is_stopped = || is_stopped.load(Ordering::Relaxed) || deadline::has_passed();
     let (mut left, mut attempts) = (args.count.unwrap_or(u64::MAX), Attempts::default());
-    while left > 0 && !is_stopped.load(Ordering::Relaxed) && !output.is_closed() {
+    while left > 0 && !is_stopped() && !output.is_closed() {
         let (fetches, mut trouble) = match reader.plan() {
             Ok(None) => break,
             Ok(Some(fetches)) => (fetches, None),
@@ -84,17 +112,32 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
         };
         for fetch in &fetches {
             let count = u32::try_from(left).unwrap_or(u32::MAX).min(args.batch);
-            if count == 0 {
+            if count == 0 || is_stopped() {
                 break;
             }
             match reader.fetch(fetch, count) {
                 Ok(reply) => {
-                    let page = reader.take(&reply, |message| output.write(message))?;
-                    if output.flush()? == Written::Unread {
+                    let began = Instant::now();
+                    let mut backlog = Backlog::default();
+                    let mut page = reader.take(&reply, |message| match args.group {
+                        Some(_) => output.hold(message, &mut backlog),
+                        None => output.write(message),
+                    })?;
+                    let written = match args.group {
+                        Some(_) => deliver(
+                            backlog,
+                            &output,
+                            &mut reader,
+                            &mut page.messages,
+                            is_stopped,
+                        )?,
+                        None => output.flush()?,
+                    };
+                    if written == Written::Unread {
                         return Ok(());
                     }
+                    attempts.extend(began.elapsed());
                     left = left.saturating_sub(page.messages);
-                    reader.store(&page)?;
                     trouble = trouble.or(page.trouble);
                 }
                 Err(error) => trouble = trouble.or(Some(error)),
@@ -106,4 +149,38 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
         }
     }
     Ok(())
+}
+
+/// Writes a member's messages, and stores their offsets as it goes. Those that it leaves out are
+/// taken off `count`.
+fn deliver(
+    mut backlog: Backlog,
+    output: &Output,
+    reader: &mut Reader<'_>,
+    count: &mut u64,
+    is_stopped: impl Fn() -> bool,
+) -> Outcome<Written> {
+    let mut tended = Instant::now();
+    let mut stopped = None;
+    while !backlog.is_empty() {
+        if output.write_some(&mut backlog)? == Written::Unread {
+            return Ok(Written::Unread);
+        }
+        if is_stopped() {
+            *count -= backlog.cut();
+            if stopped.get_or_insert_with(Instant::now).elapsed() >= FINISH_LIMIT {
+                break;
+            }
+        }
+        if tended.elapsed() >= TEND_PERIOD {
+            reader.keep_alive()?;
+            if reader.store(backlog.take_delivered())? == Stored::Refused {
+                *count -= backlog.cut();
+                reader.return_to_stored();
+            }
+            tended = Instant::now();
+        }
+    }
+    reader.store(backlog.take_delivered())?;
+    Ok(Written::Taken)
 }

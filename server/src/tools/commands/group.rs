@@ -7,8 +7,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Common;
+use super::list::{self, ListArgs};
 use super::place::{Place, segment};
-use super::values::{self, Position};
+use super::values::{self, Destination, Position};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Node, Outcome};
 use crate::tools::status::table::{columns, items, number, word};
@@ -23,6 +24,18 @@ pub(super) enum GroupCommand {
     /// Move a group without members, so that it reads messages again or skips them. It needs the
     /// right to manage the topic
     Seek(SeekArgs),
+    /// List the groups that you may see
+    List(ListArgs),
+    /// Delete a group without members, and its offsets
+    Delete(DeleteArgs),
+}
+
+#[derive(Args)]
+pub(super) struct DeleteArgs {
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    of: GroupArgs,
 }
 
 #[derive(Args)]
@@ -39,9 +52,9 @@ pub(super) struct GroupArgs {
 #[derive(Args)]
 pub(super) struct SeekArgs {
     /// What the group reads next: start, end, an offset, an age such as 2h, or a time such as
-    /// 2026-01-31T09:00:00Z
+    /// 2026-01-31T09:00:00Z; +N and -N count from where it stands
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-    to: Position,
+    to: Destination,
     /// Only these partitions, with commas
     #[arg(long, value_delimiter = ',')]
     partition: Vec<u64>,
@@ -91,6 +104,8 @@ pub(super) fn run(command: GroupCommand) -> Outcome<()> {
     match command {
         GroupCommand::Describe(args) => describe(&args),
         GroupCommand::Seek(args) => seek(&args),
+        GroupCommand::List(args) => list::groups(&args),
+        GroupCommand::Delete(args) => delete(&args),
     }
 }
 
@@ -98,7 +113,37 @@ fn rows(all: &[impl Serialize]) -> Vec<Value> {
     all.iter().map(|row| json!(row)).collect()
 }
 
+impl Group {
+    fn path(&self) -> String {
+        format!("{}/consumer-groups/{}", self.topic_path, self.id)
+    }
+}
+
 impl GroupArgs {
+    fn has_members(&self) -> Error {
+        let advice = "stop them first; `biplane evict` ends a member that was killed";
+        format!("group {:?} has members: {advice}", self.group).into()
+    }
+
+    /// Succeeds if the user agrees, and `group` is then still the same and has no members.
+    fn confirm(
+        &self,
+        cluster: &Cluster,
+        consent: &Consent,
+        group: &Group,
+        deed: &str,
+    ) -> Outcome<()> {
+        let topic = cluster.read(&group.topic_path)?;
+        consent.require_for(cluster, &group.topic_path, &topic, deed)?;
+        match cluster.read(&group.path())? {
+            now if now["name"] != group.group => {
+                Err("nothing was changed: the group is gone".into())
+            }
+            now if now["members_count"] != 0 => Err(self.has_members()),
+            _ => Ok(()),
+        }
+    }
+
     fn read(&self, cluster: &Cluster, node: &Node) -> Outcome<Group> {
         let (place, name) = (&self.place, &self.group);
         let list = format!("consumers?partitions={}", u32::MAX);
@@ -179,9 +224,19 @@ impl SeekArgs {
             if !self.partition.is_empty() && !self.partition.contains(&partition) {
                 continue;
             }
-            let to = match self.to {
+            let position = match self.to {
+                Destination::At(position) => position,
+                Destination::By(distance) => Position::Offset(
+                    standing
+                        .next_offset
+                        .saturating_add_signed(distance)
+                        .min(end_offset),
+                ),
+            };
+            let to = match position {
                 Position::Start => 0,
                 Position::End => end_offset,
+                Position::BeforeEnd(count) => end_offset.saturating_sub(count),
                 Position::Offset(offset) if offset <= end_offset => offset,
                 Position::Offset(offset) => {
                     return Err(format!(
@@ -210,18 +265,13 @@ impl SeekArgs {
         Ok((group, moves))
     }
 
-    fn has_members(&self) -> Error {
-        let advice = "stop them first; `biplane evict` ends a member that was killed";
-        format!("group {:?} has members: {advice}", self.of.group).into()
-    }
-
     fn apply(&self, cluster: &Cluster, group: &Group, moves: &[Move]) -> Outcome<()> {
-        let target = format!("{}/consumer-groups/{}/offsets", group.topic_path, group.id);
+        let target = format!("{}/offsets", group.path());
         for (done, step) in moves.iter().enumerate() {
             let body = json!({ "partition_id": step.partition, "next_offset": step.to });
             let error = match cluster.ask("PUT", &target, &body) {
                 Ok(_) => continue,
-                Err(Error::Refused { id: 409, .. }) => self.has_members(),
+                Err(Error::Refused { id: 409, .. }) => self.of.has_members(),
                 Err(error) => self.of.place.explain(error, "manage"),
             };
             return Err(match done {
@@ -239,7 +289,7 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
     let plan = cluster.at_current_node(|node| args.plan(&cluster, node));
     let (group, moves) = plan.map_err(|error| args.of.place.explain(error, "manage"))?;
     if group.members > 0 && !args.dry_run {
-        return Err(args.has_members());
+        return Err(args.of.has_members());
     }
     let change = table(&["partition", "from", "to", "end_offset"], &rows(&moves));
     match common.json {
@@ -249,8 +299,8 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
     }
     let partitions = words::counted(moves.len() as u64, "partition");
     if !args.dry_run {
-        args.consent
-            .require(&format!("move group {name:?} in {partitions}"))?;
+        let deed = format!("move group {name:?} in {partitions}");
+        args.of.confirm(&cluster, &args.consent, &group, &deed)?;
         args.apply(&cluster, &group, &moves)?;
     }
     let json = json!({
@@ -261,5 +311,29 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
         true => "Nothing was changed.".to_owned(),
         false => format!("Moved group {name:?} in {partitions}."),
     });
+    Ok(())
+}
+
+fn delete(args: &DeleteArgs) -> Outcome<()> {
+    let cluster = args.of.common.connect()?;
+    let place = &args.of.place;
+    let explain = |error| place.explain(error, "manage");
+    let group = cluster
+        .at_current_node(|node| args.of.read(&cluster, node))
+        .map_err(explain)?;
+    if group.members > 0 {
+        return Err(args.of.has_members());
+    }
+    let name = word(&group.group);
+    let unread = words::messages(group.lag);
+    let deed = format!("delete group {name} of {place}, which has {unread} to read");
+    args.of.confirm(&cluster, &args.consent, &group, &deed)?;
+    cluster
+        .ask("DELETE", &group.path(), &Value::Null)
+        .map_err(explain)?;
+    let json = json!({ "group": group.group, "deleted": true });
+    args.of
+        .common
+        .show(&json, || format!("Deleted group {name}."));
     Ok(())
 }

@@ -20,7 +20,7 @@ pub(super) struct LoginArgs {
 
 #[derive(Args)]
 pub(super) struct LogoutArgs {
-    /// The profile [env: BIPLANE_PROFILE] [default: default]
+    /// The profile [env: BIPLANE_PROFILE] [default: the one in use]
     #[arg(long)]
     profile: Option<String>,
     /// Print JSON
@@ -28,14 +28,15 @@ pub(super) struct LogoutArgs {
     json: bool,
 }
 
-fn name_of(access: &Access) -> String {
-    access
-        .profile_name()
-        .unwrap_or_else(|| DEFAULT_PROFILE.to_owned())
-}
-
 pub(super) fn log_in(args: &LoginArgs) -> Outcome<()> {
-    let name = name_of(&args.common.access);
+    let named = args.common.access.profile_name();
+    // A login to another cluster must not replace the profile that happens to be in use.
+    let name = named
+        .clone()
+        .unwrap_or_else(|| match args.common.access.names_address() {
+            true => DEFAULT_PROFILE.to_owned(),
+            false => Profile::in_use(),
+        });
     Profile::path(&name)?;
     // A file that is no profile is replaced.
     let earlier = Profile::load(&name).ok().flatten();
@@ -65,6 +66,9 @@ pub(super) fn log_in(args: &LoginArgs) -> Outcome<()> {
     let path = profile
         .save(&name)
         .inspect_err(|_| drop(revoke(&profile)))?;
+    if named.is_none() && name != Profile::in_use() {
+        Profile::choose(&name)?;
+    }
     if let Some(Err(error)) = earlier
         .filter(|it| it.token != profile.token)
         .as_ref()
@@ -103,10 +107,11 @@ fn revoke(profile: &Profile) -> Outcome<()> {
 }
 
 pub(super) fn log_out(args: &LogoutArgs) -> Outcome<()> {
-    let name = name_of(&Access {
+    let access = Access {
         profile: args.profile.clone(),
         ..Access::default()
-    });
+    };
+    let name = access.profile_name().unwrap_or_else(Profile::in_use);
     let profile = Profile::load(&name)?.ok_or_else(|| format!("there is no profile {name:?}"))?;
     let path = Profile::path(&name)?;
     std::fs::remove_file(&path).at(&path)?;

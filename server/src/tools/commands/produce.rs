@@ -4,10 +4,14 @@
 //! the memory does not depend on the size of the input.
 
 mod input;
+mod record;
 mod sender;
 
 use std::path::PathBuf;
-use std::sync::mpsc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
 
 use biplane_wire::{TlvBuilder, TlvField, USER_HEADERS_SIZE_MAX};
 use clap::Args;
@@ -17,13 +21,18 @@ use self::input::{Batcher, Chunk, Framing, Input, Spread};
 use self::sender::Sender;
 use super::place::Place;
 use super::{Common, topic, values};
+use crate::driver::os::signals::Interruption;
 use crate::tools::connect::{Cluster, Error, Outcome, Session};
-use crate::tools::{terminal, words};
+use crate::tools::{deadline, terminal, words};
 
 /// The largest payload that the official clients handle.
 const PAYLOAD_MAX: u64 = 64_000_000;
 /// What a request has beside the payload and the headers of its one message, encrypted or not.
 const REQUEST_OVERHEAD: usize = 2048;
+/// Between two looks at the number of partitions.
+const REVIEW_PERIOD: Duration = Duration::from_secs(1);
+/// How long it waits for input before it looks for a signal.
+const INPUT_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
 pub(super) struct ProduceArgs {
@@ -60,6 +69,9 @@ pub(super) struct ProduceArgs {
     /// Send the whole input as one message, unchanged
     #[arg(long)]
     raw: bool,
+    /// Read what `consume --json` wrote, and keep ids, headers and partitions
+    #[arg(long, conflicts_with_all = ["raw", "header"])]
+    from_json: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -107,9 +119,9 @@ impl ProduceArgs {
                 return Err(format!("--partition: {} has 0 to {last}", self.place).into());
             }
             (Some(id), ..) => Spread::One(id),
-            (_, Some(key), _) => Spread::One(input::partition_of(key.as_bytes(), partitions)),
-            (.., Some(separator)) => Spread::ByKey(separator.clone().into_bytes(), partitions),
-            _ => Spread::InTurn(partitions),
+            (_, Some(key), _) => Spread::Key(key.clone().into_bytes()),
+            (.., Some(separator)) => Spread::ByKey(separator.clone().into_bytes()),
+            _ => Spread::InTurn,
         })
     }
 
@@ -132,25 +144,48 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
     let partitions = args.find_topic(&cluster, &mut session).map_err(explain)?;
     let room = cluster.list().request_size_max as usize;
     let room = room.saturating_sub(REQUEST_OVERHEAD + headers.len());
+    let spread = args.spread(partitions)?;
+    let partitions = Arc::new(AtomicU32::new(partitions));
     let batcher = Batcher {
         framing: if args.raw {
             Framing::Whole
+        } else if args.from_json {
+            Framing::Json
         } else {
             Framing::Lines
         },
-        spread: args.spread(partitions)?,
+        spread: spread.clone(),
+        partitions: Arc::clone(&partitions),
         headers,
         count_max: args.batch,
         room,
         message_max: args.max_size as usize,
-        linger: std::time::Duration::from_micros(args.linger),
+        linger: Duration::from_micros(args.linger),
     };
     let (built, chunks) = mpsc::sync_channel(0);
     // It is not joined: after a failure it may wait for input that never comes.
     std::thread::spawn(move || batcher.run(input, &built));
-    let (mut sender, mut progress) = (Sender::new(session)?, Progress::default());
+    let interruption =
+        Interruption::defer().map_err(|error| format!("cannot listen for signals: {error}"))?;
+    let is_stopped = || interruption.has_come() || deadline::has_passed();
+    let mut sender = Sender::new(session, spread, &is_stopped)?;
+    let mut progress = Progress::default();
+    let mut reviewed = Instant::now();
     let outcome = loop {
-        let mut chunk: Chunk = match chunks.recv() {
+        deadline::ask_for_grace(format!(
+            "all up to line {} is acknowledged, and later lines may be stored",
+            progress.line
+        ));
+        if reviewed.elapsed() >= REVIEW_PERIOD {
+            if let Some(count) = sender.partitions() {
+                partitions.store(count, Ordering::Relaxed);
+            }
+            reviewed = Instant::now();
+        }
+        let mut chunk: Chunk = match chunks.recv_timeout(INPUT_WAIT) {
+            // Ctrl-C also ends the writer of the input, perhaps in the middle of a line.
+            _ if is_stopped() => break Err("stopped".into()),
+            Err(RecvTimeoutError::Timeout) => continue,
             Ok(Ok(chunk)) => chunk,
             Ok(Err(error)) => break Err(error),
             Err(_) => break Err("the input could not be read to its end".into()),
@@ -167,7 +202,15 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
             break Ok(());
         }
     };
-    progress.report(args, outcome)
+    let outcome = progress.report(args, outcome);
+    if let Err(error) = &outcome
+        && interruption.has_come()
+    {
+        words::complain(error);
+        drop(sender);
+        interruption.resume();
+    }
+    outcome
 }
 
 impl Progress {

@@ -1,11 +1,14 @@
 //! Rights as people think of them, and the permissions that they stand for.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value, json};
 
 use super::place::{Place, segment};
 use super::values;
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::status::table::word;
+use crate::tools::words;
 
 const GLOBAL: [&str; 10] = [
     "manage_servers",
@@ -47,6 +50,10 @@ pub(super) struct Rights {
     /// Send, read, alter and delete it, and move its groups
     #[arg(long, value_name = SCOPE, value_parser = scope)]
     manage: Vec<Scope>,
+    /// Also look these streams and their topics up, as the producers and consumers of the official
+    /// SDKs do. The protocol then allows reading every topic of these streams
+    #[arg(long)]
+    sdk: bool,
     /// See status, lag and all metrics, but no message: for Prometheus
     #[arg(long)]
     monitor: bool,
@@ -92,12 +99,48 @@ fn entry<'a>(parent: &'a mut Value, id: &Value, flags: &[&str]) -> &'a mut Value
 impl Rights {
     /// Adds these rights to `permissions`, which are null for a user without any.
     pub(super) fn add_to(&self, permissions: &mut Value, cluster: &Cluster) -> Outcome<()> {
+        self.set(permissions, cluster, true)
+    }
+
+    pub(super) fn take_from(&self, permissions: &mut Value, cluster: &Cluster) -> Outcome<()> {
+        let before = count_granted(permissions);
+        self.set(permissions, cluster, false)?;
+        match count_granted(permissions) < before {
+            true => Ok(()),
+            false => Err("the user was not granted that; see `biplane user describe`".into()),
+        }
+    }
+
+    /// Says where the protocol's rights are wider or narrower than the flags suggest.
+    pub(super) fn explain(&self) {
+        let readers = self.consume.iter().chain(&self.manage);
+        let (narrow, whole): (Vec<_>, Vec<_>) = readers.partition(|scope| scope.topic.is_some());
+        let mut streams: BTreeSet<_> = self
+            .produce
+            .iter()
+            .chain(narrow)
+            .map(|scope| &scope.stream)
+            .collect();
+        streams.retain(|stream| !self.admin && whole.iter().all(|scope| scope.stream != **stream));
+        let lead = match self.sdk {
+            true => "--sdk",
+            false => "producers and consumers of the official SDKs need --sdk too, which",
+        };
+        for stream in streams {
+            words::complain(format_args!(
+                "{lead} lets the user read every topic of stream {stream:?}, and create and \
+                 delete their groups"
+            ));
+        }
+    }
+
+    fn set(&self, permissions: &mut Value, cluster: &Cluster, is_granted: bool) -> Outcome<()> {
         if permissions.is_null() {
             *permissions = json!({ "global": denied(&GLOBAL) });
         }
         for flag in GLOBAL {
             if self.admin || self.monitor && flag == "read_servers" {
-                permissions["global"][flag] = true.into();
+                permissions["global"][flag] = is_granted.into();
             }
         }
         for (scopes, of_stream, of_topic) in [
@@ -112,8 +155,11 @@ impl Rights {
                     false => error,
                 })?;
                 let rights = entry(&mut permissions["streams"], &found["id"], &OF_STREAM);
+                if self.sdk {
+                    rights["read_stream"] = is_granted.into();
+                }
                 let Some(topic) = topic.clone() else {
-                    rights[of_stream] = true.into();
+                    rights[of_stream] = is_granted.into();
                     continue;
                 };
                 let place = Place {
@@ -123,7 +169,7 @@ impl Rights {
                 let found = cluster
                     .read(&place.path())
                     .map_err(|it| place.explain(it, "read"))?;
-                entry(&mut rights["topics"], &found["id"], &OF_TOPIC)[of_topic] = true.into();
+                entry(&mut rights["topics"], &found["id"], &OF_TOPIC)[of_topic] = is_granted.into();
             }
         }
         Ok(())
@@ -132,6 +178,11 @@ impl Rights {
 
 fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flat_map(Map::iter)
+}
+
+fn count_granted(permissions: &Value) -> usize {
+    let below = members(permissions).map(|(_, inner)| count_granted(inner));
+    usize::from(*permissions == true) + below.sum::<usize>()
 }
 
 /// A row for each place where `permissions` grant something, by name where that can be read.

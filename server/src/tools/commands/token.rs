@@ -101,7 +101,7 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
             if !items(&cluster.read(TOKENS)?).any(|token| token["name"] == name) {
                 return Err(format!("you have no token {name:?}; see `biplane token list`").into());
             }
-            consent.require(&format!("delete token {name:?}"))?;
+            consent.require(&cluster, &format!("delete token {name:?}"))?;
             delete(&cluster, &name)?;
             let json = json!({ "name": name, "deleted": true });
             common.show(&json, || format!("Deleted token {name:?}."));

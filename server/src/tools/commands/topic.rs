@@ -1,4 +1,4 @@
-//! `biplane topic`: create, describe, alter and delete.
+//! `biplane topic`: create, describe, alter, purge and delete.
 
 use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Setting};
 use biplane_wire::request::OptionScope;
@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 use super::Common;
+use super::list::{self, ListArgs};
 use super::place::{Place, segment};
 use super::values::{self, UNLIMITED};
 use crate::driver::os::runtime::block_on;
@@ -31,6 +32,10 @@ pub(super) enum TopicCommand {
     Alter(AlterArgs),
     /// Delete a topic with its messages and its consumer groups
     Delete(DeleteArgs),
+    /// Delete all messages of a topic, and keep the topic
+    Purge(DeleteArgs),
+    /// List the topics that you may see
+    List(ListArgs),
 }
 
 #[derive(Args, Default)]
@@ -143,6 +148,8 @@ pub(super) fn run(command: TopicCommand) -> Outcome<()> {
         }
         TopicCommand::Alter(args) => alter(&args),
         TopicCommand::Delete(args) => delete(&args),
+        TopicCommand::Purge(args) => purge(&args),
+        TopicCommand::List(args) => list::topics(&args),
     }
 }
 
@@ -288,6 +295,50 @@ fn path_of(place: &Place, topic: &Value) -> String {
     format!("/streams/{}/topics/{}", segment(&place.stream), topic["id"])
 }
 
+/// What new limits and a new number of partitions delete, in words.
+fn losses(topic: &Value, limits: &Limits, after: u64) -> Vec<String> {
+    let before = number(&topic["partitions_count"]);
+    let present = |key: &str| {
+        Some(number(&topic[key]))
+            .filter(|limit| *limit != 0)
+            .unwrap_or(UNLIMITED)
+    };
+    let size = |partition: &Value| values::size(&word(&partition["size"])).unwrap_or(0);
+    let sizes: Vec<u64> = items(&topic["partitions"]).map(size).collect();
+    let (kept, removed) = sizes.split_at(sizes.len().min(after as usize));
+    let mut losses = Vec::new();
+    if after < before {
+        let last = words::counted(before - after, "partition");
+        losses.push(format!(
+            "{} in the last {last}",
+            words::bytes(removed.iter().sum())
+        ));
+    }
+    // The limit is divided evenly, so more partitions leave less to each.
+    let old_limit = present("max_topic_size");
+    let new_limit = limits.max_size.unwrap_or(old_limit);
+    let share = new_limit / after.max(1);
+    let excess: u64 = kept.iter().map(|size| size.saturating_sub(share)).sum();
+    if new_limit < old_limit || excess > 0 && share < old_limit / before.max(1) {
+        losses.push(format!(
+            "about {} beyond the {} left to each partition",
+            words::bytes(excess),
+            words::bytes(share)
+        ));
+    }
+    if let Some(age) = limits
+        .retention
+        .filter(|age| *age < present("message_expiry"))
+    {
+        losses.push(format!(
+            "all that is older than {} among the {}",
+            values::duration_text(age),
+            words::bytes(kept.iter().sum())
+        ));
+    }
+    losses
+}
+
 fn alter(args: &AlterArgs) -> Outcome<()> {
     let mut patch = args.limits.options();
     patch.extend((args.name.as_ref()).map(|name| ("name".into(), json!(name))));
@@ -300,38 +351,30 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     args.limits.check_room(segment_size.unwrap_or(0))?;
     let (before, path) = (number(&topic["partitions_count"]), path_of(place, &topic));
     let after = args.partitions.map_or(before, u64::from);
-    let lowers = |key: &str, wanted: Option<u64>| {
-        let present = Some(number(&topic[key])).filter(|limit| *limit != 0);
-        wanted.is_some_and(|wanted| wanted < present.unwrap_or(UNLIMITED))
-    };
-    let is_tighter = lowers("message_expiry", args.limits.retention)
-        || lowers("max_topic_size", args.limits.max_size);
-    if after < before {
-        let last = words::counted(before - after, "partition");
-        args.consent.require(&format!(
-            "delete the messages of the last {last} of {place}"
-        ))?;
-    }
-    if is_tighter {
-        args.consent.require(&format!(
-            "delete the messages beyond the new limits of {place}"
-        ))?;
+    let losses = losses(&topic, &args.limits, after);
+    if !losses.is_empty() {
+        let deed = format!("delete {} of {place}", losses.join(", and "));
+        args.consent.require_for(&cluster, &path, &topic, &deed)?;
+        words::complain(format_args!("this will {deed}"));
     }
     let change = |method, target: &str, body| {
         (cluster.ask(method, target, &body)).map_err(|error| place.explain(error, "manage"))
     };
-    if !patch.is_empty() {
-        change("PUT", &path, Value::Object(patch))?;
-    }
-    let (partitions, count) = (format!("{path}/partitions"), after.abs_diff(before));
-    if after > before {
-        change("POST", &partitions, json!({ "partitions_count": count }))?;
-    } else if after < before {
+    let partitions = format!("{path}/partitions");
+    let count = after.abs_diff(before);
+    // In this order no partition's share of the size is ever below both the old and the new one.
+    if after < before {
         change(
             "DELETE",
             &format!("{partitions}?partitions_count={count}"),
             Value::Null,
         )?;
+    }
+    if !patch.is_empty() {
+        change("PUT", &path, Value::Object(patch))?;
+    }
+    if after > before {
+        change("POST", &partitions, json!({ "partitions_count": count }))?;
     }
     args.common
         .show(&cluster.read(&path)?, || format!("Altered {place}."));
@@ -341,17 +384,37 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
 fn delete(args: &DeleteArgs) -> Outcome<()> {
     let (cluster, place) = (args.common.connect()?, &args.place);
     let topic = record(&cluster, place)?;
-    // The user may have given an id.
-    let place = &Place {
-        stream: place.stream.clone(),
-        topic: topic["name"].as_str().unwrap_or_default().to_owned(),
-    };
+    let place = &named(place, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
+    let deed = format!("delete {place} with {messages}");
     args.consent
-        .require(&format!("delete {place} with {messages}"))?;
+        .require_for(&cluster, &path_of(place, &topic), &topic, &deed)?;
     let deleted = cluster.ask("DELETE", &path_of(place, &topic), &Value::Null);
     deleted.map_err(|error| place.explain(error, "manage"))?;
     let json = json!({ "stream": place.stream, "topic": topic["name"], "deleted": true });
     args.common.show(&json, || format!("Deleted {place}."));
     Ok(())
+}
+
+fn purge(args: &DeleteArgs) -> Outcome<()> {
+    let cluster = args.common.connect()?;
+    let topic = record(&cluster, &args.place)?;
+    let place = &named(&args.place, &topic);
+    let path = path_of(place, &topic);
+    let messages = words::messages(number(&topic["messages_count"]));
+    let deed = format!("delete the {messages} of {place}");
+    args.consent.require_for(&cluster, &path, &topic, &deed)?;
+    let purged = cluster.ask("DELETE", &format!("{path}/purge"), &Value::Null);
+    purged.map_err(|error| place.explain(error, "manage"))?;
+    let json = json!({ "stream": place.stream, "topic": topic["name"], "purged": true });
+    args.common.show(&json, || format!("Purged {place}."));
+    Ok(())
+}
+
+/// The user may have given an id.
+fn named(place: &Place, topic: &Value) -> Place {
+    Place {
+        stream: place.stream.clone(),
+        topic: topic["name"].as_str().unwrap_or_default().to_owned(),
+    }
 }

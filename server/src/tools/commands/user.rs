@@ -1,6 +1,6 @@
 //! `biplane user`: users with the least rights that they need.
 
-use std::io::{self, IsTerminal as _};
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use biplane_wire::ErrorCode;
 use clap::{Args, Subcommand};
@@ -17,6 +17,8 @@ use crate::tools::words;
 
 /// The name of the token that `--with-token` creates.
 const FIRST_TOKEN: &str = "first";
+/// How much of a line is read for a password, which is shorter.
+const LINE_BYTES_MAX: u64 = 256;
 
 #[derive(Subcommand)]
 pub(super) enum UserCommand {
@@ -28,6 +30,10 @@ pub(super) enum UserCommand {
     Describe(UserArgs),
     /// Add rights to a user, or replace them
     Grant(GrantArgs),
+    /// Take rights away, named as they were granted, and show those that remain
+    Revoke(RevokeArgs),
+    /// Change a password. It asks for the present and the new one, or reads them as two lines
+    Password(UserArgs),
     /// Delete a user with their tokens
     Delete(DeleteArgs),
 }
@@ -88,6 +94,14 @@ pub(super) struct DeleteArgs {
     user: UserArgs,
 }
 
+#[derive(Args)]
+pub(super) struct RevokeArgs {
+    #[command(flatten)]
+    rights: Rights,
+    #[command(flatten)]
+    user: UserArgs,
+}
+
 fn username(text: &str) -> Result<String, String> {
     match text.len() {
         3..=50 => values::new_name(text),
@@ -101,6 +115,8 @@ pub(super) fn run(command: UserCommand) -> Outcome<()> {
         UserCommand::List(common) => list(&common),
         UserCommand::Describe(args) => args.common.connect().and_then(|it| args.describe(&it)),
         UserCommand::Grant(args) => grant(&args),
+        UserCommand::Revoke(args) => revoke(&args),
+        UserCommand::Password(args) => change_password(&args),
         UserCommand::Delete(args) => delete(&args),
     };
     outcome.map_err(|error| match is_forbidden(&error) {
@@ -109,19 +125,24 @@ pub(super) fn run(command: UserCommand) -> Outcome<()> {
     })
 }
 
-fn read_password() -> Outcome<String> {
+fn read_password(cluster: &Cluster, prompt: &str) -> Outcome<String> {
     let line = match io::stdin().is_terminal() {
-        true => terminal::ask_secret("Password of the new user: "),
-        false => io::stdin().lines().next().and_then(Result::ok),
+        true => terminal::ask_secret(&format!("{}. {prompt}: ", cluster.title())),
+        false => io::stdin()
+            .lock()
+            .take(LINE_BYTES_MAX)
+            .lines()
+            .next()
+            .and_then(Result::ok),
     };
     let fitting = line.filter(|line| (3..=100).contains(&line.len()));
-    fitting.ok_or_else(|| "--password-stdin: a password has 3 to 100 bytes".into())
+    fitting.ok_or_else(|| "a password has 3 to 100 bytes".into())
 }
 
 fn create(args: &CreateArgs) -> Outcome<()> {
     let (cluster, name) = (args.common.connect()?, &args.name);
     let password = match args.password_stdin {
-        true => read_password()?,
+        true => read_password(&cluster, "Password of the new user")?,
         false => random_text::<16>()?,
     };
     let mut permissions = Value::Null;
@@ -135,6 +156,7 @@ fn create(args: &CreateArgs) -> Outcome<()> {
         }
         user => user?,
     };
+    args.rights.explain();
     let secret = match (args.with_token, args.password_stdin) {
         (true, _) => Some(("token", first_token(&cluster, args, password)?)),
         (false, false) => Some(("password", password)),
@@ -220,21 +242,59 @@ fn grant(args: &GrantArgs) -> Outcome<()> {
     };
     args.rights.add_to(&mut permissions, &cluster)?;
     if args.only {
+        let deed = format!("replace the rights of user {}", user["username"]);
         args.consent
-            .require(&format!("replace the rights of user {}", user["username"]))?;
+            .require_for(&cluster, &path_of(&user), &user, &deed)?;
     }
-    let target = format!("/users/{}/permissions", user["id"]);
-    cluster.ask("PUT", &target, &json!({ "permissions": permissions }))?;
+    store_rights(&cluster, &user, &permissions)?;
+    args.rights.explain();
     args.user.describe(&cluster)
+}
+
+fn revoke(args: &RevokeArgs) -> Outcome<()> {
+    let cluster = args.user.common.connect()?;
+    let user = args.user.read(&cluster)?;
+    let mut permissions = user["permissions"].clone();
+    args.rights.take_from(&mut permissions, &cluster)?;
+    store_rights(&cluster, &user, &permissions)?;
+    args.user.describe(&cluster)
+}
+
+fn path_of(user: &Value) -> String {
+    format!("/users/{}", user["id"])
+}
+
+fn store_rights(cluster: &Cluster, user: &Value, permissions: &Value) -> Outcome<()> {
+    let target = format!("{}/permissions", path_of(user));
+    cluster
+        .ask("PUT", &target, &json!({ "permissions": permissions }))
+        .map(drop)
+}
+
+fn change_password(args: &UserArgs) -> Outcome<()> {
+    let cluster = args.common.connect()?;
+    let name = &args.name;
+    let present = read_password(&cluster, &format!("Present password of {name}"))?;
+    let new = read_password(&cluster, "New password")?;
+    if io::stdin().is_terminal() && read_password(&cluster, "New password again")? != new {
+        return Err("nothing was changed: the new passwords differ".into());
+    }
+    let body = json!({ "current_password": present, "new_password": new });
+    cluster.ask("PUT", &format!("/users/{}/password", segment(name)), &body)?;
+    let json = json!({ "username": name, "changed": true });
+    args.common
+        .show(&json, || format!("Changed the password of {name:?}."));
+    Ok(())
 }
 
 fn delete(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.user.common.connect()?;
     let user = args.user.read(&cluster)?;
     let name = user["username"].as_str().unwrap_or_default();
+    let deed = format!("delete user {name:?} with their tokens");
     args.consent
-        .require(&format!("delete user {name:?} with their tokens"))?;
-    cluster.ask("DELETE", &format!("/users/{}", user["id"]), &Value::Null)?;
+        .require_for(&cluster, &path_of(&user), &user, &deed)?;
+    cluster.ask("DELETE", &path_of(&user), &Value::Null)?;
     let json = json!({ "username": name, "deleted": true });
     args.user
         .common

@@ -43,8 +43,9 @@ pub(super) fn duration(text: &str) -> Result<u64, String> {
     {
         return Err(format!("M could be minutes or months; {HINT}"));
     }
-    match ConfigDuration::parse(text).map(|it| it.0.as_micros() as u64) {
-        Ok(micros) if micros > 0 => Ok(micros),
+    match ConfigDuration::parse(text).map(|time| u64::try_from(time.0.as_micros())) {
+        Ok(Err(_)) => Err(format!("is too long; {HINT}")),
+        Ok(Ok(micros)) if micros > 0 => Ok(micros),
         _ => Err(format!("is not a time above zero; {HINT}")),
     }
 }
@@ -110,6 +111,8 @@ pub(super) fn pair(text: &str) -> Result<(String, String), String> {
 pub(super) enum Position {
     Start,
     End,
+    /// So many offsets before the end.
+    BeforeEnd(u64),
     Offset(u64),
     /// Microseconds since the epoch.
     Time(u64),
@@ -125,6 +128,9 @@ impl FromStr for Position {
             "end" | "latest" => return Ok(Self::End),
             _ => {}
         }
+        if text.starts_with('+') {
+            return Err("only `group seek` takes a distance, in offsets such as +2".to_owned());
+        }
         if let Ok(offset) = text.parse() {
             return Ok(Self::Offset(offset));
         }
@@ -133,6 +139,9 @@ impl FromStr for Position {
             return Ok(since_epoch(time.timestamp_micros()));
         }
         if let Ok(day) = text.parse::<NaiveDate>() {
+            if text.trim().find('-') != Some(4) {
+                return Err("write the year first and in full, as in 2026-01-31".to_owned());
+            }
             let midnight = day.and_time(chrono::NaiveTime::MIN).and_utc();
             return Ok(since_epoch(midnight.timestamp_micros()));
         }
@@ -143,6 +152,25 @@ impl FromStr for Position {
                       or a time with its zone such as 2026-01-31T09:00:00Z"
                     .to_owned(),
             ),
+        }
+    }
+}
+
+/// Where a seek leads.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Destination {
+    At(Position),
+    /// So many offsets from where the group stands.
+    By(i64),
+}
+
+impl FromStr for Destination {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.parse() {
+            Ok(distance) if text.starts_with(['+', '-']) => Ok(Self::By(distance)),
+            _ => text.parse().map(Self::At),
         }
     }
 }

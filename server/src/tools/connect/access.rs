@@ -17,7 +17,7 @@ const DEV_LOGIN: &str = "iggy";
 #[derive(Clone, Default, clap::Args)]
 pub(in crate::tools) struct Access {
     /// HTTP address or URL of any node; several with commas [env: BIPLANE_ADDRESS] [default: a
-    /// running `biplane dev`, else the default profile, else 127.0.0.1:3000]
+    /// running `biplane dev`, else the profile in use, else 127.0.0.1:3000]
     #[arg(long, value_delimiter = ',', help_heading = HEADING)]
     pub(in crate::tools) address: Vec<Address>,
     /// A profile of `biplane login`; the variables then do not count [env: BIPLANE_PROFILE]
@@ -61,6 +61,10 @@ impl Access {
         self.profile.clone().or_else(|| variable("BIPLANE_PROFILE"))
     }
 
+    pub(in crate::tools) fn names_address(&self) -> bool {
+        !self.address.is_empty() || variable("BIPLANE_ADDRESS").is_some()
+    }
+
     pub(in crate::tools) fn settings(&self) -> Outcome<Settings> {
         let Some(name) = self.profile_name() else {
             return self.clone().with_variables()?.resolve(Kept::Default);
@@ -85,6 +89,18 @@ impl Access {
     /// For a new login, which takes no token from a profile but may take its addresses.
     pub(in crate::tools) fn login_settings(&self, earlier: Option<&Profile>) -> Outcome<Settings> {
         let mut access = self.clone().with_variables()?;
+        if self.profile.is_some() && variable("BIPLANE_ADDRESS").is_some() {
+            let meant = match earlier {
+                _ if !self.address.is_empty() => self.address.clone(),
+                Some(profile) => parsed(&profile.addresses)?,
+                None => return Err("--profile overrules BIPLANE_ADDRESS: pass --address".into()),
+            };
+            // Credentials in variables belong to the cluster that the variables name.
+            if !is_among(&Self::default().with_variables()?.address, &meant) {
+                access = self.clone();
+            }
+            access.address.clone_from(&self.address);
+        }
         if let Some(profile) = earlier.filter(|_| access.address.is_empty()) {
             access.address = parsed(&profile.addresses)?;
             access.cert_file = access.cert_file.or_else(|| profile.cert_file.clone());
@@ -98,9 +114,12 @@ impl Access {
             let addresses = texts.map(str::parse).collect::<Result<_, String>>();
             self.address = addresses.map_err(|why| format!("BIPLANE_ADDRESS: {why}"))?;
         }
+        let has_login_flag = self.username.is_some() || self.password.is_some();
         self.username = self.username.or_else(|| variable("BIPLANE_USERNAME"));
         self.password = self.password.or_else(|| variable("BIPLANE_PASSWORD"));
-        self.token = self.token.or_else(|| variable("BIPLANE_TOKEN"));
+        if !has_login_flag || self.username.is_none() {
+            self.token = self.token.or_else(|| variable("BIPLANE_TOKEN"));
+        }
         Ok(self)
     }
 
@@ -173,7 +192,7 @@ impl Access {
             Some(password) => password.clone(),
             None if is_dev && username == DEV_LOGIN => DEV_LOGIN.to_owned(),
             None => {
-                let prompt = format!("Password of {username}: ");
+                let prompt = format!("Cluster at {}. Password of {username}: ", self.address[0]);
                 terminal::ask_secret(&prompt).ok_or(Error::NoCredential)?
             }
         };

@@ -103,15 +103,17 @@ pub(super) async fn look_up(host: &str, port: u16) -> Result<SocketAddr, String>
     Ok(SocketAddr::new(found[0], port))
 }
 
-/// At least one. The name of a node that is down may not resolve, and is left out.
-pub(super) fn resolve(addresses: &[Address]) -> Outcome<Vec<SocketAddr>> {
+/// At least one, each with its host. The name of a node that is down may not resolve.
+pub(super) fn resolve(addresses: &[Address]) -> Outcome<Vec<(SocketAddr, &str)>> {
     let lookups = addresses.iter().map(|it| look_up(&it.host, it.port));
     let found = runtime::block_on(join_all(lookups));
     match &found[0] {
         Err(why) if found.iter().all(Result::is_err) => {
             Err(format!("--address {} cannot be resolved: {why}", addresses[0]).into())
         }
-        _ => Ok(found.into_iter().flatten().collect()),
+        _ => Ok((found.into_iter().zip(addresses))
+            .filter_map(|(found, given)| Some((found.ok()?, given.host.as_str())))
+            .collect()),
     }
 }
 

@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::{Address, Outcome};
 use crate::tools::files::{self, At as _, Lock};
 
-/// The profile that is used where none is named.
+/// The profile that is used where none is named or chosen.
 pub(in crate::tools) const DEFAULT_PROFILE: &str = "default";
+/// The file with the name that `biplane profile use` has chosen.
+const IN_USE: &str = "profile-in-use";
 
 /// The value of a variable that is set and not empty.
 pub(super) fn variable(name: &str) -> Option<String> {
@@ -60,10 +62,37 @@ impl Profile {
         }
     }
 
+    /// The profile of commands that name none.
+    pub(in crate::tools) fn in_use() -> String {
+        let chosen = folder()
+            .ok()
+            .and_then(|home| fs::read_to_string(home.join(IN_USE)).ok());
+        chosen
+            .as_deref()
+            .map_or(DEFAULT_PROFILE, str::trim)
+            .to_owned()
+    }
+
+    pub(in crate::tools) fn choose(name: &str) -> Outcome<()> {
+        Ok(files::replace(&folder()?.join(IN_USE), name.as_bytes())?)
+    }
+
+    pub(in crate::tools) fn names() -> Outcome<Vec<String>> {
+        let folder = folder()?.join("profiles");
+        if !folder.exists() {
+            return Ok(Vec::new());
+        }
+        let stem = |file: &String| file.strip_suffix(".json").map(str::to_owned);
+        let mut names: Vec<String> = files::list(&folder)?.iter().filter_map(stem).collect();
+        names.sort();
+        Ok(names)
+    }
+
     /// A home that cannot be read, as a service may have, is no reason to fail.
     pub(super) fn load_default() -> Outcome<Option<Self>> {
-        match Self::path(DEFAULT_PROFILE) {
-            Ok(path) if path.exists() => Self::load(DEFAULT_PROFILE),
+        let name = Self::in_use();
+        match Self::path(&name) {
+            Ok(path) if path.exists() => Self::load(&name),
             _ => Ok(None),
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use biplane_wire::ErrorCode;
 use futures::future::select_ok;
+use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls::ClientConfig;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -23,6 +24,8 @@ const READ_LIMIT: Duration = Duration::from_secs(5);
 const CHANGE_LIMIT: Duration = Duration::from_secs(35);
 /// The same for a question that takes no login and no work.
 pub(super) const PROBE_LIMIT: Duration = Duration::from_secs(2);
+/// How often a request is sent until a load balancer picks a node that can serve it.
+pub(super) const TURNS_MAX: usize = 16;
 /// Characters of an answer without JSON that an error repeats.
 const REASON_LENGTH_MAX: usize = 200;
 
@@ -74,6 +77,8 @@ pub(super) struct Web {
     credential: Credential,
     /// From logins. Nodes without a common key refuse each other's tokens.
     tokens: Mutex<HashMap<SocketAddr, String>>,
+    /// The host name that led to an address; `None` where it goes by its IP address.
+    names: Mutex<HashMap<SocketAddr, Option<String>>>,
     limit_max: Duration,
 }
 
@@ -92,6 +97,7 @@ impl Web {
                 .map_or_else(OnceLock::new, OnceLock::from),
             credential: settings.credential.clone(),
             tokens: Mutex::default(),
+            names: Mutex::default(),
             limit_max: CHANGE_LIMIT,
         };
         web.peers = Peers::over(web.has_tls.then(|| web.trust()));
@@ -100,6 +106,43 @@ impl Web {
 
     pub(super) fn set_limits(&mut self, answer_max: usize, limit_max: Duration) {
         (self.peers.answer_max, self.limit_max) = (answer_max, limit_max);
+    }
+
+    /// The first name of an address holds, which is the user's if they gave one.
+    pub(super) fn note_name(&self, address: SocketAddr, host: &str) {
+        let is_name = matches!(ServerName::try_from(host), Ok(ServerName::DnsName(_)));
+        self.names
+            .lock()
+            .entry(address)
+            .or_insert_with(|| is_name.then(|| host.to_owned()));
+    }
+
+    pub(super) fn name_of(&self, address: SocketAddr) -> Option<String> {
+        self.names.lock().get(&address).cloned().flatten()
+    }
+
+    /// For `Host` and for the TLS handshake.
+    pub(super) fn names(&self, address: SocketAddr) -> (String, ServerName<'static>) {
+        self.peers.names(address, self.name_of(address).as_deref())
+    }
+
+    async fn hand(&self, address: SocketAddr, request: &Handed<'_>) -> Handover {
+        let name = self.name_of(address);
+        let by_name = self
+            .peers
+            .hand_by_name(address, name.as_deref(), request)
+            .await;
+        if name.is_none() || !matches!(by_name, Handover::Untrusted(_)) {
+            return by_name;
+        }
+        // A node's certificate may name only its IP address.
+        match self.peers.hand(address, request).await {
+            Handover::Untrusted(_) | Handover::NotConnected => by_name,
+            by_address => {
+                self.names.lock().insert(address, None);
+                by_address
+            }
+        }
     }
 
     /// `--cert-file`, else the authorities of this machine.
@@ -151,13 +194,25 @@ impl Web {
     pub(super) async fn send(&self, address: SocketAddr, request: Request<'_>) -> Outcome<Vec<u8>> {
         let token = self.bearer(address);
         let Credential::Password { username, password } = &self.credential else {
-            return self.succeed(address, request, token.as_deref()).await;
+            let mut answer = self.succeed(address, request, token.as_deref()).await;
+            if let Err(Error::Refused {
+                status: 401,
+                reason,
+                ..
+            }) = &mut answer
+            {
+                reason.push_str(". The token has expired, was deleted, or is not of this cluster");
+            }
+            return answer;
         };
         if let Some(token) = token {
             match self.succeed(address, request, Some(&token)).await {
                 Err(error) if error.has_status(401) => {}
                 answer => return answer,
             }
+        } else {
+            // Another protocol's port stays silent, and a login would wait long for it.
+            self.public(address, "/ping", READ_LIMIT).await?;
         }
         let body = json!({ "username": username, "password": password }).to_string();
         let login = Request::query("/users/login", body.as_bytes());
@@ -165,6 +220,13 @@ impl Web {
         let token = answer["access_token"]["token"].as_str();
         let token = token.ok_or_else(|| Error::NoAnswer(vec![address]))?;
         self.tokens.lock().insert(address, token.to_owned());
+        // Behind a load balancer, perhaps only the node that issued the token takes it.
+        for _ in 1..TURNS_MAX {
+            match self.succeed(address, request, Some(token)).await {
+                Err(error) if error.has_status(401) => {}
+                answer => return answer,
+            }
+        }
         self.succeed(address, request, Some(token)).await
     }
 
@@ -202,7 +264,7 @@ impl Web {
             ..Handed::get(request.target)
         };
         let limit = request.limit.min(self.limit_max);
-        match runtime::timeout(limit, self.peers.hand(address, &handed)).await {
+        match runtime::timeout(limit, self.hand(address, &handed)).await {
             Some(Handover::Answered(answer)) => Ok((answer.status, answer.body)),
             Some(Handover::Untrusted(reason)) => {
                 let (key, source) = ("--cert-file", reason.into());

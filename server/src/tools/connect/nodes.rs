@@ -3,22 +3,25 @@
 //! What a node advertises may be wrong for this caller: inside a container 127.0.0.1 is the
 //! container, and behind a forwarded port only that port is open. So every address that might be
 //! the node's is asked who it is, and if none is, a node that answers carries the requests.
+//! The address of a load balancer is no node's, and only carries.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::{join_all, select_ok};
 use serde_json::Value;
 
 use super::address::look_up;
-use super::http::PROBE_LIMIT;
+use super::http::{PROBE_LIMIT, TURNS_MAX};
 use super::{Cluster, Error, Node, NodeList, Outcome, Request, parsed};
 use crate::driver::os::runtime::block_on;
 
 pub(super) const LIST: &str = "/cluster/nodes";
 /// How long a node may take to say why it is not ready.
 const HEALTH_LIMIT: Duration = Duration::from_secs(5);
+/// How often an address is asked who it is, to tell a load balancer from a forwarded port.
+const BALANCER_PROBES: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
@@ -34,10 +37,15 @@ impl Cluster {
         let outcome = self.at_each_address(|address| {
             let list = block_on(self.list_at(address))?;
             let is_current = list.current;
+            let answering = list.nodes.iter().find(|node| node.replica_id == list.node);
+            let is_own = list.nodes.len() == 1
+                || answering.is_none_or(|node| block_on(self.leads_only_to(node, address)));
             let mut known = self.known.lock();
             // A load balancer may have led to another node before.
             known.ways.retain(|_, way| *way != Way::Direct(address));
-            known.ways.insert(list.node, Way::Direct(address));
+            if is_own {
+                known.ways.insert(list.node, Way::Direct(address));
+            }
             (known.entry, known.list) = (address, Arc::new(list));
             has_answer.set(true);
             is_current.then_some(()).ok_or(Error::Stale(String::new()))
@@ -46,6 +54,32 @@ impl Cluster {
             Err(error) if !has_answer.get() => Err(error),
             _ => Ok(self.list()),
         }
+    }
+
+    pub(super) fn is_balancer(&self, address: SocketAddr) -> bool {
+        self.known.lock().balanced.get(&address) == Some(&true)
+    }
+
+    /// Whether an address at which `node` has just answered leads to no other node.
+    async fn leads_only_to(&self, node: &Node, address: SocketAddr) -> bool {
+        let host = self
+            .web
+            .name_of(address)
+            .unwrap_or_else(|| address.ip().to_string());
+        if node.mark.is_empty() || address.port() == node.http && node.hosts.contains(&host) {
+            return true;
+        }
+        if let Some(is_balanced) = self.known.lock().balanced.get(&address) {
+            return !is_balanced;
+        }
+        let probe = |_| self.web.public(address, "/health/node", PROBE_LIMIT);
+        let answers = join_all((0..BALANCER_PROBES).map(probe)).await;
+        let is_balanced = answers
+            .iter()
+            .flatten()
+            .any(|(status, body)| *status == 200 && parsed(body)["mark"] != *node.mark);
+        self.known.lock().balanced.insert(address, is_balanced);
+        !is_balanced
     }
 
     async fn list_at(&self, address: SocketAddr) -> Outcome<NodeList> {
@@ -112,7 +146,7 @@ impl Cluster {
         let query: String = query.collect();
         let target = format!("{LIST}/{}/http?target={query}", node.replica_id);
         let answer = match self.carrier().filter(|_| !node.mark.is_empty()) {
-            Some(carrier) => self.web.send(carrier, request.to(&target)).await,
+            Some(carrier) => self.carry(carrier, request.to(&target)).await,
             None => Err(Error::NoAnswer(Vec::new())),
         };
         match answer {
@@ -125,14 +159,29 @@ impl Cluster {
         }
     }
 
-    /// A node that answered when it was last asked.
+    /// A node carries nothing to itself, so a load balancer is asked until it picks another.
+    async fn carry(&self, carrier: SocketAddr, request: Request<'_>) -> Outcome<Vec<u8>> {
+        let began = Instant::now();
+        for _ in (1..TURNS_MAX).filter(|_| self.is_balancer(carrier)) {
+            match self.web.send(carrier, request).await {
+                Err(error) if error.has_status(502) && began.elapsed() < PROBE_LIMIT => {}
+                answer => return answer,
+            }
+        }
+        self.web.send(carrier, request).await
+    }
+
+    /// A node that answered when it was last asked, else the load balancer.
     pub(super) fn carrier(&self) -> Option<SocketAddr> {
         let known = self.known.lock();
         let direct = known.ways.values().filter_map(|way| match way {
             Way::Direct(address) => Some(*address),
             Way::Relayed => None,
         });
-        direct.min_by_key(|address| *address != known.entry)
+        let balancer = (known.balanced.get(&known.entry) == Some(&true)).then_some(known.entry);
+        direct
+            .min_by_key(|address| *address != known.entry)
+            .or(balancer)
     }
 
     /// Why the node at `address` is not ready; needs no login.
@@ -181,6 +230,7 @@ impl Cluster {
         let probe = |(index, (host, port)): (usize, (String, u16))| {
             Box::pin(async move {
                 let address = look_up(&host, port).await.map_err(drop)?;
+                self.web.note_name(address, &host);
                 let is_advertised = index == 0 && node.http != 0;
                 let is_node = self.is_at(node, address, is_advertised).await;
                 is_node.then_some(address).ok_or(())
@@ -198,7 +248,9 @@ impl Cluster {
             return is_advertised;
         }
         match self.web.public(address, "/health/node", PROBE_LIMIT).await {
-            Ok((200, body)) => parsed(&body)["mark"] == *node.mark,
+            Ok((200, body)) => {
+                parsed(&body)["mark"] == *node.mark && self.leads_only_to(node, address).await
+            }
             Ok((404, _)) | Err(Error::Tls(_)) => is_advertised,
             _ => false,
         }

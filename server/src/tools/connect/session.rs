@@ -47,6 +47,13 @@ impl Default for Attempts {
     }
 }
 
+impl Attempts {
+    /// Time that was spent on something else does not count.
+    pub(in crate::tools) fn extend(&mut self, time: Duration) {
+        self.began += time;
+    }
+}
+
 impl<'a> Session<'a> {
     pub(in crate::tools) fn new(
         cluster: &'a Cluster,
@@ -110,6 +117,10 @@ impl<'a> Session<'a> {
         ))
     }
 
+    pub(in crate::tools) fn forget_routes(&mut self) {
+        self.routes.clear();
+    }
+
     /// How many partitions the topic has now.
     pub(in crate::tools) fn partitions(&mut self) -> Outcome<u32> {
         Ok(self.ask_route(0)?.partitions_count)
@@ -130,7 +141,10 @@ impl<'a> Session<'a> {
         attempts: &mut Attempts,
     ) -> Outcome<()> {
         if !error.is_passing() {
-            return Err(error);
+            // The client protocol does not say that a token has ended.
+            let is_refusal = matches!(error, Error::Evicted(_) | Error::Status(_));
+            let cause = is_refusal.then(|| self.cluster.learn().err()).flatten();
+            return Err(cause.filter(|cause| cause.has_status(401)).unwrap_or(error));
         }
         if attempts.began.elapsed() >= PATIENCE {
             return Err(
@@ -139,7 +153,7 @@ impl<'a> Session<'a> {
         }
         std::thread::sleep(attempts.pause);
         attempts.pause = PAUSE_MAX.min(2 * attempts.pause);
-        self.routes.clear();
+        self.forget_routes();
         match self.cluster.learn() {
             Err(error) if !error.is_passing() => Err(error),
             _ => Ok(()),
@@ -158,6 +172,16 @@ impl<'a> Session<'a> {
                 Err(error) => self.recover(error, &mut attempts)?,
             }
         }
+    }
+
+    /// Tells the nodes that the client is still there, while it has nothing to ask.
+    pub(in crate::tools) fn keep_alive(&mut self) -> Outcome<()> {
+        let ping = |link: &mut Link| link.read(ClientCode::Ping.as_u32(), Context::default(), &[]);
+        let leader = self.leader();
+        self.links
+            .retain(|node, (link, _)| *node == leader || ping(link).is_ok());
+        self.patiently(|session| session.at(session.leader(), ping))
+            .map(drop)
     }
 
     /// A change of the metadata.

@@ -94,14 +94,17 @@ impl Cluster {
         // This renews a token that has expired.
         block_on(self.at(address, Request::get(LIST)))?;
         let token = self.web.bearer(address).unwrap_or_default();
+        let (host, server_name) = self.web.names(address);
         let head = format!(
-            "GET {LIST}/{}/tcp HTTP/1.1\r\nhost: {address}\r\nconnection: upgrade\r\n\
+            "GET {LIST}/{}/tcp HTTP/1.1\r\nhost: {host}\r\nconnection: upgrade\r\n\
              upgrade: iggy\r\nauthorization: Bearer {}\r\n\r\n",
             node.replica_id,
             token.replace(char::is_control, "?"),
         );
-        let tls = self.web.has_tls.then(|| self.web.trust());
-        let mut stream = link::dial(address, tls, ANSWER_LIMIT).map_err(broken)?;
+        let mut stream = link::dial(address, None, ANSWER_LIMIT).map_err(broken)?;
+        if self.web.has_tls {
+            stream = link::secure(stream, self.web.trust(), server_name).map_err(broken)?;
+        }
         match upgrade(&mut stream, &head).map_err(broken)? {
             101 => {}
             status => {

@@ -23,11 +23,13 @@ pub(super) fn survey(cluster: &Cluster) -> Outcome<ClusterStatus> {
     };
     let ask_all = || {
         let nodes = block_on(join_all(list.nodes.iter().map(|node| ask(cluster, node))));
-        ClusterStatus::new(list.cluster.clone(), nodes)
+        let nodes = nodes.into_iter().collect::<Outcome<_>>()?;
+        Ok(ClusterStatus::new(list.cluster.clone(), nodes))
     };
-    let (began, status) = (Instant::now(), ask_all());
+    let began = Instant::now();
+    let status = ask_all()?;
     match status.is_healthy() && began.elapsed() > FRESH_FOR {
-        true => Ok(ask_all()),
+        true => ask_all(),
         false => Ok(status),
     }
 }
@@ -45,7 +47,8 @@ fn alone(cluster: &Cluster, address: std::net::SocketAddr) -> Outcome<ClusterSta
     Ok(status)
 }
 
-async fn ask(cluster: &Cluster, node: &Node) -> NodeStatus {
+/// Fails if the user lacks the right, which says nothing about the cluster's health.
+async fn ask(cluster: &Cluster, node: &Node) -> Outcome<NodeStatus> {
     let mut status = NodeStatus {
         name: node.name.clone(),
         ..NodeStatus::default()
@@ -65,7 +68,7 @@ async fn ask(cluster: &Cluster, node: &Node) -> NodeStatus {
                 _ if address.is_none() => Some("has no HTTP address that can be reached".into()),
                 _ => None,
             };
-            return status;
+            return Ok(status);
         }
     }
     // The report comes last, so that it is the freshest answer.
@@ -75,6 +78,10 @@ async fn ask(cluster: &Cluster, node: &Node) -> NodeStatus {
             status.report = Some(report);
         }
         Ok(report) => status.problem = Some(format!("answers as node {}", report["name"])),
+        // Another node may only be behind with the user's rights.
+        Err(error) if error.has_status(403) && node.replica_id == cluster.list().node => {
+            return Err(format!("{error}. It takes the permission read_servers").into());
+        }
         Err(Error::Refused {
             status: code,
             reason,
@@ -88,5 +95,5 @@ async fn ask(cluster: &Cluster, node: &Node) -> NodeStatus {
         }
         Err(_) => {}
     }
-    status
+    Ok(status)
 }

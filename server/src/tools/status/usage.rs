@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Those of a current node, and if possible of one that has all partitions.
-    fn figures(&self, list: &str) -> Outcome<Figures> {
+    pub(in crate::tools) fn figures(&self, list: &str) -> Outcome<Figures> {
         let partial = RefCell::new(None);
         let exact = self.cluster.at_current_node(|node| {
             let figures = runtime::block_on(self.figures_of(node, list))?;
@@ -311,9 +311,10 @@ fn release(args: Release) -> Outcome<()> {
     // Scripts have always run it without --yes.
     if Consent::can_be_asked() {
         let bytes = words::bytes(held);
-        (args.consent).require(&format!(
-            "let retention delete {bytes} that {name} has not read"
-        ))?;
+        (args.consent).require(
+            &cluster,
+            &format!("let retention delete {bytes} that {name} has not read"),
+        )?;
     }
     let holding = items(&row["partitions"]).filter(|it| it["held_bytes"] != 0);
     let offset = |it: &Value| format!("consumer-offsets/{id}?partition_id={}", it["partition"]);

@@ -1,7 +1,7 @@
 // What the page knows of the nodes. Each is asked at its own pace, so a slow one delays no other.
 
 import { parseSize } from "./format.js";
-import { HOME, Refusal, ask, request } from "./session.js";
+import { HOME, Refusal, ask, relayTo, request } from "./session.js";
 
 /** Time between two questions of one kind, in milliseconds like all times here. */
 export const PERIOD = 2_000;
@@ -67,6 +67,8 @@ class Member {
   samples = [];
   #ailingSince = null;
   #askedAt = null;
+  /** It answers only through HOME, as behind one forwarded port. */
+  isRelayed = false;
   /** How long its last two answers took. */
   #delays = [0, 0];
 
@@ -78,6 +80,7 @@ class Member {
   }
 
   get base() {
+    if (this.isRelayed) return relayTo(this.id);
     return this.name === homeName || cluster.nodes.length === 1 ? HOME : this.origin;
   }
 
@@ -98,7 +101,7 @@ class Member {
   async look() {
     const before = { presence: this.presence, report: this.report, ailment: this.ailment };
     this.#askedAt = Date.now();
-    Object.assign(this, await this.#fetchState());
+    Object.assign(this, await this.#findState());
     const isSilent = this.presence === "silent";
     const delay = isSilent ? 0 : Date.now() - this.#askedAt;
     this.#delays = [before.presence === "unknown" ? delay : this.#delays[1], delay];
@@ -114,6 +117,30 @@ class Member {
     this.disk = stats
       ? { free: parseSize(stats.free_disk_space), total: parseSize(stats.total_disk_space) }
       : null;
+  }
+
+  /** Tries the way that worked last, and then the other one. */
+  async #findState() {
+    const wasRelayed = this.isRelayed;
+    const relayed = wasRelayed && await this.#fetchRelayed();
+    if (relayed) return relayed;
+    const state = await this.#fetchState();
+    if (state.presence !== "silent" || wasRelayed || this.base === HOME) return state;
+    // A node that has fallen silent is shown so without a second long wait.
+    const found = await Promise.race([this.#fetchRelayed(), sleep(SLOW)]);
+    // The wait at its own address does not make it slow.
+    if (found) this.#askedAt = Date.now();
+    return found ?? state;
+  }
+
+  async #fetchRelayed() {
+    const get = (path) => ask(relayTo(this.id), path);
+    const report = await get("/status").catch(() => null);
+    const reasons = cluster.mayInspect === false
+      ? await get("/health/ready").then(() => [], (unready) => unready.body?.reasons)
+      : report?.reasons;
+    this.isRelayed = Boolean(reasons) && (!report || report.name === this.name);
+    return this.isRelayed ? { presence: "answers", report, reasons } : null;
   }
 
   async #fetchState() {

@@ -1,4 +1,4 @@
-// Requests to a node, and the login that they carry. A `base` is a node's origin, or HOME.
+// Requests to a node, and the login that they carry. A `base` is a node's origin, HOME, or a relay.
 //
 // Nodes without a common key refuse each other's tokens, so each may have its own. Tokens survive a
 // reload and are renewed while the page is open; the password stays in memory only.
@@ -113,8 +113,18 @@ async function replaceToken(base) {
   }
 }
 
+/** The base at which HOME carries requests to a node that this browser cannot reach. */
+export function relayTo(id) {
+  return `/cluster/nodes/${id}/http?target=`;
+}
+
 /** GETs a path from one node. */
 export async function ask(base, path, options = {}) {
+  if (base.startsWith("/")) {
+    // A 401 may be the other node's, so it does not end the login at HOME.
+    const headers = { authorization: `Bearer ${tokens[HOME].text}` };
+    return request(base + encodeURIComponent(path), { ...options, headers });
+  }
   const token = () => tokens[base] ?? tokens[HOME];
   const get = () =>
     request(base + path, { ...options, headers: { authorization: `Bearer ${token().text}` } });

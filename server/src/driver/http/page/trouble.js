@@ -41,7 +41,7 @@ function silenceLines(node) {
   const isLinked = cluster.nodes.some((other) =>
     other.report?.links.some((link) => link.name === node.name && link.up));
   const hint = isLinked ? ", though another node has a link to it" : "";
-  const address = node.base || location.origin;
+  const address = node.base ? node.origin : location.origin;
   return [line("bad", name(node.name), ` does not answer at ${address}${hint}`)];
 }
 

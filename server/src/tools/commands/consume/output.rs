@@ -2,7 +2,7 @@
 //! or as one JSON object a line.
 
 use std::fs::File;
-use std::io::{self, BufWriter, IsTerminal as _, Write as _};
+use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::os::fd::AsFd as _;
 
 use base64ct::{Base64, Encoding as _};
@@ -11,6 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::backlog::Backlog;
 use crate::tools::connect::Outcome;
 use crate::tools::terminal;
 
@@ -48,7 +49,7 @@ struct DeliveryJson<'a> {
 
 #[derive(PartialEq)]
 pub(super) enum Written {
-    All,
+    Taken,
     /// The reader of the pipe has gone.
     Unread,
 }
@@ -57,6 +58,8 @@ pub(super) struct Output {
     writer: BufWriter<File>,
     format: Format,
     is_terminal: bool,
+    /// It is no regular file, so a write waits for whoever reads.
+    may_block: bool,
     /// The first failure since the last flush.
     failure: Option<io::Error>,
 }
@@ -68,9 +71,11 @@ impl Output {
             .as_fd()
             .try_clone_to_owned()
             .map_err(unwritable)?;
+        let file = File::from(file);
         Ok(Self {
             is_terminal: file.is_terminal(),
-            writer: BufWriter::with_capacity(BUFFER_BYTES, file.into()),
+            may_block: !file.metadata().is_ok_and(|metadata| metadata.is_file()),
+            writer: BufWriter::with_capacity(BUFFER_BYTES, file),
             format,
             failure: None,
         })
@@ -78,27 +83,24 @@ impl Output {
 
     pub(super) fn write(&mut self, message: &Delivery<'_>) {
         if self.failure.is_none() {
-            self.failure = self.try_write(message).err();
+            self.failure = render(self.format, self.is_terminal, message, &mut self.writer).err();
         }
-    }
-
-    fn try_write(&mut self, message: &Delivery<'_>) -> io::Result<()> {
-        let (payload, out) = (message.frame.payload, &mut self.writer);
-        match self.format {
-            Format::Json => out.write_all(terminal::json(&as_json(message)).as_bytes())?,
-            _ if self.is_terminal => out.write_all(terminal::shown(payload).as_bytes())?,
-            Format::Raw => return out.write_all(payload),
-            Format::Lines => out.write_all(payload)?,
-        }
-        out.write_all(b"\n")
     }
 
     pub(super) fn flush(&mut self) -> Outcome<Written> {
-        match self.failure.take().map_or_else(|| self.writer.flush(), Err) {
-            Ok(()) => Ok(Written::All),
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Written::Unread),
-            Err(error) => Err(unwritable(error).into()),
-        }
+        written(self.failure.take().map_or_else(|| self.writer.flush(), Err))
+    }
+
+    /// Keeps a message for [`Self::write_some`].
+    pub(super) fn hold(&self, message: &Delivery<'_>, backlog: &mut Backlog) {
+        let text = |bytes: &mut Vec<u8>| render(self.format, self.is_terminal, message, bytes);
+        backlog
+            .push(message.partition, message.offset, text)
+            .expect("a vector takes any write");
+    }
+
+    pub(super) fn write_some(&self, backlog: &mut Backlog) -> Outcome<Written> {
+        written(backlog.write_some(self.writer.get_ref(), self.may_block))
     }
 
     /// Tells without a write, so that `consume --follow | head -1` ends on a quiet topic too.
@@ -109,6 +111,30 @@ impl Output {
             && asked[0]
                 .revents()
                 .intersects(PollFlags::ERR | PollFlags::HUP)
+    }
+}
+
+fn render(
+    format: Format,
+    is_terminal: bool,
+    message: &Delivery<'_>,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let payload = message.frame.payload;
+    match format {
+        Format::Json => out.write_all(terminal::json(&as_json(message)).as_bytes())?,
+        _ if is_terminal => out.write_all(terminal::shown(payload).as_bytes())?,
+        Format::Raw => return out.write_all(payload),
+        Format::Lines => out.write_all(payload)?,
+    }
+    out.write_all(b"\n")
+}
+
+fn written(result: io::Result<()>) -> Outcome<Written> {
+    match result {
+        Ok(()) => Ok(Written::Taken),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Written::Unread),
+        Err(error) => Err(unwritable(error).into()),
     }
 }
 

@@ -22,6 +22,7 @@ use super::output::Delivery;
 use crate::tools::commands::place::identifier;
 use crate::tools::commands::values::Position;
 use crate::tools::connect::{Attempts, Error, Outcome, Session};
+use crate::tools::words;
 
 /// Of a reply, unless its first message is larger.
 const REPLY_BYTES: u32 = 4 << 20;
@@ -63,8 +64,13 @@ pub(super) struct Page {
     pub(super) messages: u64,
     /// The refusal of a partition.
     pub(super) trouble: Option<Error>,
-    /// The last offset that was delivered, by partition.
-    delivered: Vec<(u32, u64)>,
+}
+
+#[derive(PartialEq)]
+pub(super) enum Stored {
+    All,
+    /// The member has lost a partition.
+    Refused,
 }
 
 pub(super) struct Reader<'a> {
@@ -96,12 +102,14 @@ impl<'a> Reader<'a> {
             let last = count - 1;
             return Err(format!("--partition {id}: {} has 0 to {last}", args.place).into());
         }
+        let from = args.last.map_or(args.from, Position::BeforeEnd);
         let is_wanted = |id: &u32| args.partition.is_empty() || args.partition.contains(id);
         for partition in (0..count)
             .filter(is_wanted)
             .filter(|_| args.group.is_none())
         {
-            let cursor = (reader.session).patiently(|it| begin(it, args, partition, args.from))?;
+            let cursor =
+                (reader.session).patiently(|session| begin(session, args, partition, from))?;
             reader.cursors.insert(partition, cursor);
         }
         Ok(reader)
@@ -127,6 +135,11 @@ impl<'a> Reader<'a> {
             },
             None if self.args.follow && self.args.partition.is_empty() => {
                 (0..self.session.partitions()?).collect()
+            }
+            None if self.args.follow => {
+                let mut chosen = self.args.partition.clone();
+                chosen.sort_unstable();
+                chosen
             }
             None => return Ok(()),
         };
@@ -231,7 +244,6 @@ impl<'a> Reader<'a> {
                 page.trouble = page.trouble.take().or(Some(refusal));
                 continue;
             }
-            let mut last = None;
             for batch in Batches::new(records, Verify::Layout) {
                 let batch = batch.map_err(|error| Error::Protocol(error.to_string()))?;
                 let timestamp = batch.header().base_timestamp();
@@ -244,12 +256,10 @@ impl<'a> Reader<'a> {
                             timestamp,
                             frame,
                         });
-                        (last, page.messages) = (Some(offset), page.messages + 1);
+                        page.messages += 1;
                     }
                 }
             }
-            page.delivered
-                .extend(last.map(|offset| (partition, offset)));
             if entry.messages_count > 0 {
                 cursor.next = Some(entry.next_offset);
                 (self.turn, self.is_busy) = (partition + 1, true);
@@ -268,7 +278,12 @@ impl<'a> Reader<'a> {
             Some(NOT_OWNED) => {}
             Some(ErrorCode::PartitionNotFound) if is_followed => {}
             _ if matches!(error, Error::Status(status::HISTORY_UNAVAILABLE)) => {
-                return format!("{} was purged or created again", self.args.place).into();
+                let change = format!("{} was purged or created again", self.args.place);
+                if !self.args.follow {
+                    return change.into();
+                }
+                words::complain(format_args!("{change}; partition {partition} starts anew"));
+                self.session.forget_routes();
             }
             _ => return error,
         }
@@ -278,8 +293,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Tells the group that these messages are read.
-    pub(super) fn store(&mut self, page: &Page) -> Outcome<()> {
-        for &(partition, offset) in page.delivered.iter().filter(|_| self.args.group.is_some()) {
+    pub(super) fn store(&mut self, delivered: BTreeMap<u32, u64>) -> Outcome<Stored> {
+        let mut outcome = Stored::All;
+        for (partition, offset) in delivered {
+            let Some(&Cursor { incarnation, .. }) = self.cursors.get(&partition) else {
+                continue;
+            };
             let body = StoreConsumerOffset {
                 consumer: self.consumer(),
                 stream: self.session.stream,
@@ -289,7 +308,6 @@ impl<'a> Reader<'a> {
                 ack: AckLevel::Quorum,
             }
             .encode();
-            let incarnation = self.cursors[&partition].incarnation;
             let stored = self.session.patiently(|session| {
                 let (primary, mut context) = session.route(partition)?;
                 context.incarnation = incarnation;
@@ -297,14 +315,28 @@ impl<'a> Reader<'a> {
                     link.replicate(Operation::StoreConsumerOffset, context, &[], &body)
                 })
             });
-            // The partition's next owner reads them again.
-            if let Err(error) = stored.map_err(|error| self.refusal(partition, error))
-                && !error.is_passing()
-            {
-                return Err(error);
+            match stored.map_err(|error| self.refusal(partition, error)) {
+                Ok(_) => continue,
+                Err(error) if error.is_passing() => outcome = Stored::Refused,
+                Err(error) => return Err(error),
             }
+            words::complain(format_args!(
+                "offset {offset} was not stored, because this member has lost partition \
+                 {partition}; the group may read some messages again"
+            ));
         }
-        Ok(())
+        Ok(outcome)
+    }
+
+    /// Goes on behind the group's offsets, since what was fetched beyond them is dropped.
+    pub(super) fn return_to_stored(&mut self) {
+        for cursor in self.cursors.values_mut() {
+            cursor.next = None;
+        }
+    }
+
+    pub(super) fn keep_alive(&mut self) -> Outcome<()> {
+        self.session.keep_alive()
     }
 
     pub(super) fn recover(&mut self, error: Error, attempts: &mut Attempts) -> Outcome<()> {
@@ -370,15 +402,21 @@ fn begin(
     } else {
         head.current_offset + 1
     };
-    let next = match from {
-        Position::Start => 0,
-        Position::End => end,
-        Position::Offset(offset) => offset,
-        Position::Time(micros) => {
-            let (_, first) = peek(session, partition, strategy(PollingKind::Timestamp, micros))?;
-            first.unwrap_or(end)
-        }
+    let mut offset_of = |position| {
+        Outcome::Ok(match position {
+            Position::Start => 0,
+            Position::End => end,
+            Position::BeforeEnd(count) => end.saturating_sub(count),
+            Position::Offset(offset) => offset,
+            Position::Time(micros) => {
+                let (_, first) =
+                    peek(session, partition, strategy(PollingKind::Timestamp, micros))?;
+                first.unwrap_or(end)
+            }
+        })
     };
+    let next = offset_of(from)?;
+    let end = offset_of(args.until.unwrap_or(Position::End))?.min(end);
     Ok(Cursor {
         next: Some(next),
         end: if args.follow { u64::MAX } else { end },

@@ -6,12 +6,15 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use biplane_wire::{BatchBuilder, Partitioning};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::record::Record;
 use crate::driver::os::clock;
 use crate::tools::connect::{Outcome, random};
 use crate::tools::files::At as _;
@@ -60,7 +63,7 @@ impl Input {
     /// Adds what one read gives to `message`, up to the end of a line if there are lines.
     fn read(&mut self, framing: Framing, message: &mut Vec<u8>) -> Outcome<Reached> {
         let taken = self.reader.fill_buf().and_then(|mut bytes| match framing {
-            Framing::Lines => bytes.read_until(b'\n', message),
+            Framing::Lines | Framing::Json => bytes.read_until(b'\n', message),
             Framing::Whole => io::Read::read_to_end(&mut bytes, message),
         });
         let taken = match taken {
@@ -70,7 +73,7 @@ impl Input {
         self.reader.consume(taken);
         Ok(match framing {
             _ if taken == 0 => Reached::InputEnd,
-            Framing::Lines if message.ends_with(b"\n") => Reached::LineEnd,
+            Framing::Lines | Framing::Json if message.ends_with(b"\n") => Reached::LineEnd,
             _ => Reached::Middle,
         })
     }
@@ -86,18 +89,34 @@ enum Reached {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Framing {
     Lines,
+    /// Each line is a [`Record`].
+    Json,
     Whole,
 }
 
-/// Which partition a message goes to. The numbers of the last two count the partitions.
+/// Which partition a message goes to.
+#[derive(Clone)]
 pub(super) enum Spread {
     One(u32),
-    InTurn(u32),
+    InTurn,
+    /// That of this key.
+    Key(Vec<u8>),
     /// By the text before this separator.
-    ByKey(Vec<u8>, u32),
+    ByKey(Vec<u8>),
 }
 
-pub(super) fn partition_of(key: &[u8], partitions: u32) -> u32 {
+impl Spread {
+    /// Where a batch for `gone` belongs among fewer partitions, if that is one place.
+    pub(super) fn successor(&self, gone: u32, partitions: u32) -> Option<u32> {
+        match self {
+            Self::InTurn => gone.checked_rem(partitions),
+            Self::Key(key) => Some(partition_of(key, partitions)),
+            Self::One(_) | Self::ByKey(_) => None,
+        }
+    }
+}
+
+fn partition_of(key: &[u8], partitions: u32) -> u32 {
     Partitioning::key_index(key, partitions).unwrap_or(0)
 }
 
@@ -122,6 +141,8 @@ pub(super) struct Chunk {
 pub(super) struct Batcher {
     pub(super) framing: Framing,
     pub(super) spread: Spread,
+    /// How many the topic has, as the sender has last seen.
+    pub(super) partitions: Arc<AtomicU32>,
     pub(super) headers: Vec<u8>,
     pub(super) count_max: u32,
     /// Bytes of messages that the cluster takes in one request.
@@ -140,6 +161,8 @@ struct Open<'a> {
     began: (Instant, u64),
     /// Counts the chunks.
     turn: u32,
+    /// Of the topic. It changes only between chunks, whose batches are sent in any order.
+    partitions: u32,
     next_id: u128,
 }
 
@@ -183,6 +206,7 @@ impl Batcher {
                 began: (Instant::now(), 0),
                 // Runs of one line each do not all go to the first partition.
                 turn: (first_id >> 96) as u32,
+                partitions: 1,
                 next_id: first_id + 1,
             };
             let read = self.read_all(&mut input, &mut open);
@@ -205,15 +229,26 @@ impl Batcher {
             let line = open.chunk.last_line + 1;
             let payload = self.payload(&message, line);
             // In the middle of a line, its last byte may be the CR of its end.
-            self.check_size(
-                payload
-                    .len()
-                    .saturating_sub((reached == Reached::Middle).into()),
-                line,
-            )?;
+            let size = payload
+                .len()
+                .saturating_sub((reached == Reached::Middle).into());
+            let fits = match self.framing {
+                Framing::Json if size <= Record::line_max(self.message_max) => Ok(()),
+                _ => self.check_size(size, line),
+            };
+            let is_unended = reached == Reached::InputEnd || fits.is_err();
+            if is_unended
+                && self.framing == Framing::Lines
+                && payload.trim_ascii_end().contains(&b'\r')
+            {
+                words::complain(format_args!(
+                    "line {line} has CR alone, which ends no line; `tr` can convert it"
+                ));
+            }
+            fits?;
             match reached {
                 Reached::Middle => continue,
-                Reached::InputEnd if message.is_empty() && self.framing == Framing::Lines => {}
+                Reached::InputEnd if message.is_empty() && self.framing != Framing::Whole => {}
                 _ => self.add(payload, line, open)?,
             }
             if reached == Reached::InputEnd {
@@ -241,7 +276,7 @@ impl Batcher {
         };
         match self.framing {
             _ if size <= limit => Ok(()),
-            Framing::Lines => {
+            Framing::Lines | Framing::Json => {
                 Err(format!("line {line} has more than {limit} bytes; see {setting}").into())
             }
             Framing::Whole => {
@@ -263,16 +298,31 @@ impl Batcher {
         if line == 1 && self.framing == Framing::Lines && is_marked() {
             words::complain("the input may be UTF-16, and is sent as bytes; `iconv` converts it");
         }
-        let size = payload.len() + self.headers.len() + MESSAGE_OVERHEAD;
+        let record = (self.framing == Framing::Json)
+            .then(|| Record::parse(payload))
+            .transpose();
+        let record = record.map_err(|why| format!("line {line} is no message in JSON: {why}"))?;
+        let record = record.as_ref();
+        let payload = record.map_or(payload, |record| &record.payload);
+        let headers = record.map_or(&self.headers, |record| &record.headers);
+        if record.is_some() {
+            self.check_size(payload.len() + headers.len(), line)?;
+        }
+        let size = payload.len() + headers.len() + MESSAGE_OVERHEAD;
         if open.chunk.messages > 0 && open.bytes + size > CHUNK_BYTES_MAX.min(self.room) {
             open.close()?;
         }
-        let partition = self.partition(payload, line, open.turn)?;
         if open.chunk.messages == 0 {
             open.began = (Instant::now(), clock::wall_micros());
+            open.partitions = self.partitions.load(Ordering::Relaxed).max(1);
         }
+        let turn = record
+            .and_then(|record| record.partition)
+            .unwrap_or(open.turn);
+        let partition = self.partition(payload, line, turn, open.partitions)?;
+        let id = record.and_then(|record| record.id).unwrap_or(open.next_id);
         let builder = open.builders.entry(partition).or_default();
-        let pushed = builder.push(open.next_id, open.began.1, payload, &self.headers);
+        let pushed = builder.push(id, open.began.1, payload, headers);
         pushed.map_err(|error| error.to_string())?;
         open.next_id += 1;
         open.bytes += size;
@@ -285,14 +335,15 @@ impl Batcher {
         }
     }
 
-    fn partition(&self, payload: &[u8], line: u64, turn: u32) -> Outcome<u32> {
+    fn partition(&self, payload: &[u8], line: u64, turn: u32, partitions: u32) -> Outcome<u32> {
         match &self.spread {
             Spread::One(partition) => Ok(*partition),
-            Spread::InTurn(partitions) => Ok(turn % partitions),
-            Spread::ByKey(separator, partitions) => {
+            Spread::Key(key) => Ok(partition_of(key, partitions)),
+            Spread::InTurn => Ok(turn % partitions),
+            Spread::ByKey(separator) => {
                 let mut starts = payload.windows(separator.len()).take(KEY_BYTES_MAX + 1);
                 match starts.position(|window| window == separator) {
-                    Some(length @ 1..) => Ok(partition_of(&payload[..length], *partitions)),
+                    Some(length @ 1..) => Ok(partition_of(&payload[..length], partitions)),
                     _ => Err(format!(
                         "line {line} has no key of 1 to {KEY_BYTES_MAX} bytes before the separator"
                     )

@@ -6,11 +6,13 @@ use std::collections::HashMap;
 use biplane_wire::v12::{self, Producer, status};
 use biplane_wire::{Codec as _, ErrorCode, Operation, Partitioning, SendMetadata};
 
-use super::input::Batch;
+use super::input::{Batch, Spread};
 use crate::tools::connect::{Attempts, Error, Outcome, Session, random};
 
 pub(super) struct Sender<'a> {
     session: Session<'a>,
+    spread: Spread,
+    is_stopped: &'a dyn Fn() -> bool,
     id: u64,
     /// The place of the next batch, by partition.
     next: HashMap<u32, Producer>,
@@ -21,9 +23,15 @@ pub(super) struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    pub(super) fn new(session: Session<'a>) -> Outcome<Self> {
+    pub(super) fn new(
+        session: Session<'a>,
+        spread: Spread,
+        is_stopped: &'a dyn Fn() -> bool,
+    ) -> Outcome<Self> {
         Ok(Self {
             session,
+            spread,
+            is_stopped,
             id: u64::from_le_bytes(random()?),
             next: HashMap::new(),
             is_uncertain: false,
@@ -35,10 +43,36 @@ impl<'a> Sender<'a> {
     pub(super) fn send(&mut self, batches: &mut [Batch]) -> Outcome<()> {
         self.acknowledged = 0;
         for batch in batches {
-            self.send_one(batch)?;
+            while let Err(error) = self.send_one(batch) {
+                self.redirect(batch, error)?;
+            }
             self.acknowledged += 1;
         }
         Ok(())
+    }
+
+    /// Finds another partition for a batch whose own was deleted, or gives `error` back.
+    fn redirect(&mut self, batch: &mut Batch, error: Error) -> Outcome<()> {
+        if error.code() != Some(ErrorCode::PartitionNotFound) {
+            return Err(error);
+        }
+        let partitions = self.session.patiently(Session::partitions)?;
+        let successor = self.spread.successor(batch.partition, partitions);
+        batch.partition = successor
+            .filter(|_| batch.partition >= partitions)
+            .ok_or(error)?;
+        // Whatever was stored has gone with the partition.
+        self.is_uncertain = false;
+        Producer::take(&mut batch.bytes).map_err(|error| error.to_string())?;
+        Ok(())
+    }
+
+    /// How many partitions the topic has now. Trouble is left to the next batch.
+    pub(super) fn partitions(&mut self) -> Option<u32> {
+        self.session
+            .partitions()
+            .map_err(|error| self.session.recover(error, &mut Attempts::default()))
+            .ok()
     }
 
     /// After a failure: whether the cluster may have some of that chunk.
@@ -72,6 +106,7 @@ impl<'a> Sender<'a> {
                     let again = Error::Status(ErrorCode::TransientNotAccepted.as_u32());
                     self.session.recover(again, &mut attempts)?;
                 }
+                Err(error) if (self.is_stopped)() => return Err(error),
                 Err(error) => self.session.recover(error, &mut attempts)?,
             }
         }

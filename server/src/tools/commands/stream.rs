@@ -1,0 +1,49 @@
+//! `biplane stream`. A stream is created with its first topic.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::place::segment;
+use super::{Common, values};
+use crate::tools::connect::Outcome;
+use crate::tools::status::table::number;
+use crate::tools::terminal::Consent;
+use crate::tools::words;
+
+#[derive(Subcommand)]
+pub(super) enum StreamCommand {
+    /// Delete a stream with all its topics
+    Delete(DeleteArgs),
+}
+
+#[derive(Args)]
+pub(super) struct DeleteArgs {
+    /// The stream, by name or id
+    #[arg(value_parser = values::name)]
+    stream: String,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) fn run(StreamCommand::Delete(args): StreamCommand) -> Outcome<()> {
+    let cluster = args.common.connect()?;
+    let path = format!("/streams/{}", segment(&args.stream));
+    let stream = match cluster.read(&path) {
+        Err(error) if error.has_status(404) => {
+            return Err(format!("there is no stream {:?}", args.stream).into());
+        }
+        stream => stream?,
+    };
+    let name = stream["name"].as_str().unwrap_or_default();
+    let topics = words::counted(number(&stream["topics_count"]), "topic");
+    let messages = words::messages(number(&stream["messages_count"]));
+    let deed = format!("delete stream {name:?} with {topics} and {messages}");
+    args.consent.require_for(&cluster, &path, &stream, &deed)?;
+    cluster.ask("DELETE", &path, &Value::Null)?;
+    let json = json!({ "stream": name, "deleted": true });
+    args.common
+        .show(&json, || format!("Deleted stream {name:?}."));
+    Ok(())
+}

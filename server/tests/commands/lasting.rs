@@ -1,0 +1,117 @@
+//! Commands that run for long: slow readers, interruptions, and changes under their feet.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::site::{Site, assert_fails, printed};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::dev_cluster::text;
+use crate::support::wait_until;
+
+fn spawn(site: &Site, words: &str) -> Child {
+    site.command(words)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap()
+}
+
+/// Far more than a pipe holds.
+fn fill(site: &Site) -> String {
+    let lines: String = (0..2000)
+        .map(|number| format!("{number:01000}\n"))
+        .collect();
+    site.produce("s t --create", &lines);
+    lines
+}
+
+fn wait_for(site: &Site, words: &str, part: &str) {
+    wait_until(part, LIMIT, || {
+        let shown = text(&site.output(words));
+        shown.contains(part).then_some(()).ok_or(shown)
+    });
+}
+
+#[test]
+fn a_member_outlasts_a_reader_that_is_slower_than_its_heartbeat() {
+    let cluster = Deployment::new(Setup::new(1));
+    let config = std::fs::read_to_string(cluster.folder().join("node-0.toml")).unwrap();
+    cluster.configure(0, &format!("{config}\n[heartbeat]\ninterval = \"4s\"\n"));
+    let site = Site::of(cluster);
+    let lines = fill(&site);
+    let member = spawn(&site, "consume s t --group g");
+    std::thread::sleep(Duration::from_secs(11));
+    let shown = printed(member.wait_with_output().unwrap());
+    assert!(shown == lines, "{} lines", shown.lines().count());
+}
+
+#[test]
+fn a_member_leaves_at_its_timeout_and_the_next_goes_on() {
+    let site = Site::start(1);
+    let lines = fill(&site);
+    let mut member = spawn(&site, "consume s t --group g --timeout 3s");
+    assert_eq!(member.wait().unwrap().code(), Some(1));
+    let mut shown = String::from_utf8(member.wait_with_output().unwrap().stdout).unwrap();
+    shown.push_str(&site.run("consume s t --group g"));
+    assert!(shown == lines, "{} lines", shown.lines().count());
+}
+
+#[test]
+fn an_interrupted_producer_names_its_last_line() {
+    let site = Site::start(1);
+    let mut producer = spawn(&site, "produce s t --create");
+    let mut input = producer.stdin.take().unwrap();
+    input.write_all(b"first\nsecond\nhal").unwrap();
+    wait_for(&site, "consume s t", "second");
+    kill_process(Pid::from_child(&producer), Signal::INT).unwrap();
+    let output = producer.wait_with_output().unwrap();
+    assert!(text(&output).contains("All up to line 2"), "{output:?}");
+    assert_eq!(output.status.signal(), Some(Signal::INT.as_raw()));
+}
+
+#[test]
+fn a_producer_follows_the_number_of_partitions() {
+    let site = Site::start(1);
+    let mut producer = spawn(&site, "produce s t --create --batch 1");
+    let mut input = producer.stdin.take().unwrap();
+    input.write_all(b"first\n").unwrap();
+    wait_for(&site, "consume s t", "first");
+    site.run("topic alter s t --partitions 2");
+    wait_until("the new partition's use", LIMIT, || {
+        input.write_all(b"more\n").unwrap();
+        let shown = site.run("consume s t --partition 1");
+        shown.contains("more").then_some(()).ok_or(shown)
+    });
+    site.run("topic alter s t --partitions 1 --yes");
+    input.write_all(b"a\nb\nc\n").unwrap();
+    drop(input);
+    printed(producer.wait_with_output().unwrap());
+    assert!(site.run("consume s t").ends_with("a\nb\nc\n"));
+}
+
+#[test]
+fn a_follower_goes_on_after_a_purge_and_says_when_its_token_ends() {
+    let site = Site::start(1);
+    site.produce("s t --create", "old\n");
+    let token = site.run("token create brief");
+    let mut follower = spawn(
+        &site,
+        &format!("consume s t -f --timeout 1m --token={}", token.trim()),
+    );
+    let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
+    assert_eq!(lines.next().unwrap().unwrap(), "old");
+    site.run("topic purge s t --yes");
+    site.produce("s t", "new\n");
+    assert_eq!(lines.next().unwrap().unwrap(), "new");
+    site.run("token delete brief --yes");
+    assert_fails(
+        follower.wait_with_output().unwrap(),
+        1,
+        "The token has expired, was deleted",
+    );
+}
