@@ -41,7 +41,8 @@ pub(crate) fn check_empty(options: &Options<'_>) -> Result<(), ErrorCode> {
     }
 }
 
-/// The options of a topic to be created, checked against the catalogue.
+/// The options of a topic to be created, checked against the catalogue. Every segment can be
+/// closed at `roll_bytes`.
 ///
 /// # Errors
 ///
@@ -49,6 +50,7 @@ pub(crate) fn check_empty(options: &Options<'_>) -> Result<(), ErrorCode> {
 pub(crate) fn check_create(
     options: &Options<'_>,
     partitions: u32,
+    roll_bytes: u64,
 ) -> Result<BTreeMap<&'static str, Setting>, ErrorCode> {
     let mut settings = BTreeMap::new();
     for (key, value) in options.iter() {
@@ -75,11 +77,11 @@ pub(crate) fn check_create(
     if partitions > REQUEST_PARTITIONS_MAX {
         return Err(ErrorCode::TooManyPartitions);
     }
-    check_topic_size(settings.get("max_topic_size"), segment_size)?;
+    check_topic_size(settings.get("max_topic_size"), segment_size.min(roll_bytes))?;
     Ok(settings)
 }
 
-/// Checks the options of an update; `segment_size` is that of the stored topic.
+/// Checks the options of an update; `segment_size` is the least at which the topic closes one.
 ///
 /// # Errors
 ///

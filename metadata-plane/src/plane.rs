@@ -31,6 +31,7 @@ mod reuse;
 mod shares;
 mod status;
 mod storage;
+mod subject;
 mod transfer;
 mod waiters;
 
@@ -131,7 +132,7 @@ impl MetadataPlane {
                 self.with_disk(out, |storage, disk| storage.complete(completion, disk));
             }
             Input::Peer { replica, connected } => self.on_peer(replica, connected, out),
-            Input::Submit { token, request } => self.on_submit(token, request, out),
+            Input::Submit { token, request } => self.on_submit(token, request, None, out),
             Input::Register {
                 token,
                 client,
@@ -150,6 +151,25 @@ impl MetadataPlane {
             Input::CompleteRevocation(key) => self.propose_revocation(key),
             Input::PartitionView(view) => self.machine.numbers.views.note_reached(view),
         }
+        if self.conflict.is_none() {
+            self.settle(out);
+        }
+    }
+
+    /// [`Input::Submit`] for one incarnation: the request is refused as not found unless the stream,
+    /// topic or user that it names has this `created_at`. A group or partition goes by its topic.
+    pub fn submit_for(
+        &mut self,
+        created_at: u64,
+        token: u64,
+        request: biplane_wire::FrameBuffer,
+        out: &mut Vec<Output>,
+    ) {
+        if self.halted {
+            return;
+        }
+        self.look();
+        self.on_submit(token, request, Some(created_at), out);
         if self.conflict.is_none() {
             self.settle(out);
         }

@@ -24,7 +24,8 @@ pub use prepare::{GroupNumbers, prepare_body};
 pub(crate) use rewrite::encode_list;
 
 use crate::options::{
-    REQUEST_PARTITIONS_MAX, SEGMENT_BYTES_MAX, check_create, check_empty, check_update,
+    REQUEST_PARTITIONS_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, check_create, check_empty,
+    check_update,
 };
 use crate::state::{MetadataState, decode_prepared};
 
@@ -157,6 +158,33 @@ pub fn rewrite<'a>(
     body: &'a [u8],
     supplied: Supplied<'_>,
 ) -> Result<Cow<'a, [u8]>, Refusal> {
+    rewrite_with(SEGMENT_BYTES_MAX, state, caller, operation, body, supplied)
+}
+
+/// [`rewrite`] for a cluster whose partitions close segments early for retention. A topic's size
+/// limit may then be below its segment size, down to [`SEGMENT_BYTES_MIN`].
+///
+/// # Errors
+///
+/// As [`rewrite`].
+pub fn rewrite_for_early_rolls<'a>(
+    state: &MetadataState,
+    caller: &Caller,
+    operation: Operation,
+    body: &'a [u8],
+    supplied: Supplied<'_>,
+) -> Result<Cow<'a, [u8]>, Refusal> {
+    rewrite_with(SEGMENT_BYTES_MIN, state, caller, operation, body, supplied)
+}
+
+fn rewrite_with<'a>(
+    roll_bytes: u64,
+    state: &MetadataState,
+    caller: &Caller,
+    operation: Operation,
+    body: &'a [u8],
+    supplied: Supplied<'_>,
+) -> Result<Cow<'a, [u8]>, Refusal> {
     let owned = match (operation, supplied) {
         (Operation::CreateUser, Supplied::PasswordHash(hash)) => rewrite::user(body, hash)?,
         (Operation::ChangePassword, Supplied::PasswordChange(hash)) => {
@@ -173,7 +201,7 @@ pub fn rewrite<'a>(
         }
         (Operation::LeaveConsumerGroup, Supplied::Nothing) => rewrite::leave(caller, body)?,
         (operation, Supplied::Nothing) => {
-            check_static(state, operation, body)?;
+            check_static(state, operation, body, roll_bytes)?;
             return Ok(Cow::Borrowed(body));
         }
         // What was computed is not what the operation needs.
@@ -183,7 +211,12 @@ pub fn rewrite<'a>(
 }
 
 /// Checks of operations whose body is submitted as sent.
-fn check_static(state: &MetadataState, operation: Operation, body: &[u8]) -> Result<(), Refusal> {
+fn check_static(
+    state: &MetadataState,
+    operation: Operation,
+    body: &[u8],
+    roll_bytes: u64,
+) -> Result<(), Refusal> {
     match operation {
         Operation::CreateStream => {
             let request = CreateStream::decode(body).map_err(malformed)?;
@@ -199,7 +232,7 @@ fn check_static(state: &MetadataState, operation: Operation, body: &[u8]) -> Res
         }
         Operation::CreateTopic => {
             let request = CreateTopic::decode(body).map_err(malformed)?;
-            check_create(&request.options, request.partitions)?;
+            check_create(&request.options, request.partitions, roll_bytes)?;
             Ok(())
         }
         Operation::UpdateTopic => {
@@ -208,7 +241,7 @@ fn check_static(state: &MetadataState, operation: Operation, body: &[u8]) -> Res
                 .streams()
                 .topic(&request.stream, &request.topic)
                 .map_or(SEGMENT_BYTES_MAX, |(_, topic)| topic.options.segment_size());
-            check_update(&request.options, segment_size).map_err(Refusal::from)
+            check_update(&request.options, segment_size.min(roll_bytes)).map_err(Refusal::from)
         }
         Operation::CreatePartitions | Operation::DeletePartitions => {
             check_partition_count(&PartitionsRequest::decode(body).map_err(malformed)?)

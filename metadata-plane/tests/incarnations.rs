@@ -1,11 +1,11 @@
 //! Ids that are used again: the view in which new groups start, and deletions over a restart.
 
-use biplane_metadata_plane::io::Input;
+use biplane_metadata_plane::io::{Input, Outcome};
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_wire::{Command, Operation, View};
+use biplane_wire::{Command, ErrorCode, Operation, View};
 
 use crate::support::bodies::{cat, create_topic, id, name};
-use crate::support::cluster::{Client, Cluster};
+use crate::support::cluster::{Answer, Client, Cluster};
 
 fn commit(cluster: &mut Cluster, client: &mut Client, operation: Operation, body: Vec<u8>) -> u32 {
     let primary = cluster.await_primary();
@@ -209,4 +209,35 @@ fn a_node_without_a_disk_that_led_the_first_view_does_not_take_the_past_for_new(
     );
     cluster.await_convergence();
     assert_eq!(said_new(&cluster, 0), [false, false, true]);
+}
+
+#[test]
+fn a_change_for_one_incarnation_spares_a_successor_that_is_still_in_the_pipeline() {
+    let (mut cluster, mut client) = with_topic();
+    let created_at = |cluster: &Cluster| {
+        let topic = cluster.plane(0).state().streams().topic_by_id(0, 0);
+        topic.map(|topic| topic.created_at)
+    };
+    let first_topic = || cat(&[&id(0), &id(0)]);
+    let mut delete_as_seen = |cluster: &mut Cluster| {
+        let seen = created_at(cluster).unwrap();
+        let token = cluster.token();
+        let request = client.request(Operation::DeleteTopic, first_topic());
+        let plane = cluster.nodes[0].plane.as_mut().unwrap();
+        let mut out = Vec::new();
+        plane.submit_for(seen, token, request.frame(plane), &mut out);
+        cluster.take(0, out);
+        cluster.await_answer(token)
+    };
+    let [mut deleter, mut creator] = [8, 9].map(|id| Client::login(&mut cluster, 0, id));
+    cluster.submit(0, &deleter.request(Operation::DeleteTopic, first_topic()));
+    let successor = create_topic(0, 1, "invoices", &[]);
+    cluster.submit(0, &creator.request(Operation::CreateTopic, successor));
+    assert!(matches!(
+        delete_as_seen(&mut cluster),
+        Answer::Reply(_, Outcome::Refused(ErrorCode::TopicIdNotFound))
+    ));
+    cluster.await_convergence();
+    delete_as_seen(&mut cluster);
+    assert_eq!(created_at(&cluster), None);
 }

@@ -18,6 +18,7 @@ pub mod boot;
 mod budget;
 mod checked_json;
 mod clients;
+pub(crate) mod cluster_identity;
 mod counters;
 #[doc(hidden)]
 pub mod disk;
@@ -313,6 +314,15 @@ impl Core {
                     self.metadata.step(input, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
+                Some(Work::SubmitFor {
+                    created_at,
+                    token,
+                    request,
+                }) => {
+                    self.metadata
+                        .submit_for(created_at, token, request, &mut self.metadata_out);
+                    self.route_metadata(out);
+                }
                 Some(Work::TickMetadata(tick)) => {
                     self.metadata.tick(&tick, &mut self.metadata_out);
                     self.route_metadata(out);
@@ -437,6 +447,8 @@ impl Core {
             reads: &mut self.reads,
             gate: self.agreement.gate(Feature::ClientProtocol12),
             purge_markers: self.agreement.gate(Feature::PurgeMarkers),
+            retention_markers: self.agreement.gate(Feature::RetentionMarkers),
+            cluster: self.agreement.cluster_identity(),
             metadata: &self.metadata,
             policy: &self.policy,
             room: &mut self.room,

@@ -9,6 +9,7 @@ use biplane_wire::{
 };
 
 use super::MetadataPlane;
+use super::barrier::Submission;
 use super::outcomes::Failure;
 use super::reuse;
 use super::waiters::{Origin, Waiter};
@@ -46,7 +47,13 @@ fn framed(mut header: RoutedRequestHeader, body: &[u8]) -> FrameBuffer {
 
 impl MetadataPlane {
     /// A client request.
-    pub(super) fn on_submit(&mut self, token: u64, request: FrameBuffer, out: &mut Vec<Output>) {
+    pub(super) fn on_submit(
+        &mut self,
+        token: u64,
+        request: FrameBuffer,
+        created_at: Option<u64>,
+        out: &mut Vec<Output>,
+    ) {
         let header = *request.header::<RoutedRequestHeader>();
         if !self.replica.is_primary() || self.is_cut_off() {
             return self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
@@ -55,7 +62,14 @@ impl MetadataPlane {
             return self.refuse(token, &header, ErrorCode::TransientNotCommitted, out);
         }
         if !self.answer_from_table(token, &header, out) {
-            self.pass_barrier(token, request, out);
+            self.pass_barrier(
+                Submission {
+                    token,
+                    request,
+                    created_at,
+                },
+                out,
+            );
         }
     }
 

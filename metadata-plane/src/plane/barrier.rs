@@ -3,6 +3,7 @@
 //! - Every request waits behind an update or deletion of a user, and is then checked again.
 //! - A creation of a stream or topic waits behind a deletion, and until no grant is stale.
 //! - A change of a user or of permissions waits behind another, and until no grant is stale.
+//! - A request for one incarnation waits behind every update or deletion, and is then checked.
 //!
 //! Requests keep their order, so none starves.
 
@@ -17,6 +18,7 @@ use biplane_wire::{
 
 use super::MetadataPlane;
 use super::grants::Grant;
+use super::subject;
 use crate::io::Output;
 use crate::state::permissions::Action;
 use crate::state::users::{User, UserStatus};
@@ -24,8 +26,23 @@ use crate::state::users::{User, UserStatus};
 /// Requests that may wait; further ones are refused with `TransientNotAccepted`.
 const HELD_MAX: usize = 256;
 
-/// The waiting requests with their tokens, oldest first.
-pub(super) type Held = VecDeque<(u64, FrameBuffer)>;
+/// The waiting requests, oldest first.
+pub(super) type Held = VecDeque<Submission>;
+
+/// A client's request.
+#[derive(Debug)]
+pub(super) struct Submission {
+    pub(super) token: u64,
+    pub(super) request: FrameBuffer,
+    /// Of the only incarnation that it may change.
+    pub(super) created_at: Option<u64>,
+}
+
+impl Submission {
+    fn header(&self) -> &RoutedRequestHeader {
+        self.request.header()
+    }
+}
 
 fn changes_rights(operation: Operation) -> bool {
     use Operation::{DeleteUser, UpdatePermissions, UpdateUser};
@@ -46,8 +63,9 @@ impl MetadataPlane {
         !self.stale.is_empty() && !self.contact.has_older_peer() && !mutated!(GrantsOutliveIds)
     }
 
-    fn must_wait(&self, operation: Operation) -> bool {
+    fn must_wait(&self, submission: &Submission) -> bool {
         use Operation as O;
+        let operation = submission.header().operation();
         let creates = matches!(operation, O::CreateStream | O::CreateTopic);
         let is_ahead = |other| match other {
             O::UpdateUser | O::DeleteUser => true,
@@ -57,17 +75,22 @@ impl MetadataPlane {
         };
         (creates || changes_rights(operation)) && self.removes_grants()
             || self.is_in_flight(is_ahead)
+            || submission.created_at.is_some() && self.is_in_flight(subject::moves_names)
     }
 
     /// A new request of a caught-up primary.
-    pub(super) fn pass_barrier(&mut self, token: u64, request: FrameBuffer, out: &mut Vec<Output>) {
-        let header = *request.header::<RoutedRequestHeader>();
-        if self.held.is_empty() && !self.must_wait(header.operation()) {
-            self.prepare_guarded(token, &request, out);
+    pub(super) fn pass_barrier(&mut self, submission: Submission, out: &mut Vec<Output>) {
+        if self.held.is_empty() && !self.must_wait(&submission) {
+            self.prepare_guarded(&submission, out);
         } else if self.held.len() < HELD_MAX {
-            self.held.push_back((token, request));
+            self.held.push_back(submission);
         } else {
-            self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
+            self.refuse(
+                submission.token,
+                submission.header(),
+                ErrorCode::TransientNotAccepted,
+                out,
+            );
         }
     }
 
@@ -77,8 +100,9 @@ impl MetadataPlane {
             return;
         }
         let can_commit = self.replica.is_primary() && !self.is_cut_off();
-        for (token, request) in std::mem::take(&mut self.held) {
-            let header = request.header::<RoutedRequestHeader>();
+        for submission in std::mem::take(&mut self.held) {
+            let token = submission.token;
+            let header = submission.header();
             let session = self.machine.table.get(header.client());
             let user = session.and_then(|it| self.machine.state.users().by_id().get(&it.user_id));
             if !can_commit {
@@ -87,23 +111,22 @@ impl MetadataPlane {
                 let reason = EvictionReason::NoSession;
                 out.push(Output::Evicted { token, reason });
             } else {
-                self.held.push_back((token, request));
+                self.held.push_back(submission);
             }
         }
         if !self.replica.is_caught_up_primary() {
             return;
         }
         self.remove_stale_grants();
-        let operation = |it: &(u64, FrameBuffer)| it.1.header::<RoutedRequestHeader>().operation();
         while self
             .held
             .front()
-            .is_some_and(|it| !self.must_wait(operation(it)))
-            && let Some((token, request)) = self.held.pop_front()
+            .is_some_and(|first| !self.must_wait(first))
+            && let Some(submission) = self.held.pop_front()
         {
             self.look();
-            if !self.answer_from_table(token, request.header(), out) {
-                self.prepare_guarded(token, &request, out);
+            if !self.answer_from_table(submission.token, submission.header(), out) {
+                self.prepare_guarded(&submission, out);
             }
         }
     }
@@ -161,9 +184,23 @@ impl MetadataPlane {
         }
     }
 
-    fn prepare_guarded(&mut self, token: u64, request: &FrameBuffer, out: &mut Vec<Output>) {
-        let header = *request.header::<RoutedRequestHeader>();
-        match self.lockout(&header, request.body()) {
+    fn prepare_guarded(&mut self, submission: &Submission, out: &mut Vec<Output>) {
+        let Submission {
+            token,
+            ref request,
+            created_at,
+        } = *submission;
+        let header = *submission.header();
+        let replaced = created_at.and_then(|created_at| {
+            subject::check(
+                &self.machine.state,
+                header.operation(),
+                request.body(),
+                created_at,
+            )
+            .err()
+        });
+        match replaced.or_else(|| self.lockout(&header, request.body())) {
             Some(code) => self.refuse(token, &header, code, out),
             None => self.prepare(token, header, request, out),
         }

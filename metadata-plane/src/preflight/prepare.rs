@@ -11,7 +11,7 @@ use biplane_wire::{Codec, EvictionReason, Operation, Options, View};
 
 use super::check_partition_count;
 use super::created_view::CreatedViews;
-use crate::options::{canonical_blocks, check_create, check_update};
+use crate::options::{SEGMENT_BYTES_MIN, canonical_blocks, check_create, check_update};
 use crate::state::decode_prepared;
 use crate::state::streams::Streams;
 
@@ -96,8 +96,8 @@ pub fn prepare_body<'a>(
     match operation {
         Operation::CreateTopic => {
             let request = CreateTopic::decode(body).map_err(|_| invalid)?;
-            let settings =
-                check_create(&request.options, request.partitions).map_err(|_| invalid)?;
+            let settings = check_create(&request.options, request.partitions, SEGMENT_BYTES_MIN)
+                .map_err(|_| invalid)?;
             let (explicit, derived) = canonical_blocks(&settings, &request.options);
             let entries = numbers.assign(request.partitions);
             let body = CreateTopicWithAssignments {

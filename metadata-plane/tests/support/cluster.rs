@@ -485,7 +485,8 @@ pub struct Request {
 
 impl Request {
     /// The frame after preflight at a node.
-    fn frame(&self, plane: &MetadataPlane) -> FrameBuffer {
+    /// As a host submits it.
+    pub fn frame(&self, plane: &MetadataPlane) -> FrameBuffer {
         let caller = Caller {
             user_id: Some(0),
             client: self.client,

@@ -47,6 +47,7 @@ use self::settings::{Own, Verdict};
 use self::syncs::Syncs;
 pub(super) use self::view_floor::ViewFloor;
 use super::clients::Gate;
+use super::cluster_identity::ClusterIdentity;
 use super::level::LevelReport;
 use super::monitor::Notice;
 use super::network::{Moment, Reported, RoundTrips};
@@ -130,18 +131,22 @@ impl Agreement {
         self.features.report(&self.peers, config)
     }
 
+    pub(super) fn cluster_identity(&self) -> Option<ClusterIdentity> {
+        self.features.record().identity
+    }
+
     pub(super) fn judge_features(
         &mut self,
-        config: &biplane_vsr::Config,
+        metadata: &biplane_vsr::Replica,
         now: u64,
         out: &mut Vec<Output>,
     ) {
         self.features
-            .update(&self.peers, self.condition, config, now, out);
+            .update(&self.peers, self.condition, metadata, now, out);
         self.peers.set_levels(self.features.record());
         self.condition.logs_retention = self.has(Feature::RetentionMarkers);
         // A single node reserves its offsets ahead instead.
-        self.condition.logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
+        self.condition.logs_jumps = self.has(Feature::Jumps) && metadata.config().replica_count > 1;
     }
 
     fn judge_copy(
@@ -350,8 +355,8 @@ impl Core {
             return;
         }
         self.judge_settings(out);
-        let config = self.metadata.replica().config();
-        self.agreement.judge_features(config, self.tick, out);
+        self.agreement
+            .judge_features(self.metadata.replica(), self.tick, out);
         let now = self.moment();
         match self.agreement.judge_copy(self.metadata.replica(), now, out) {
             Some(Consequence::ReportLoss) => self.monitor.note_old_copies(),
@@ -522,6 +527,11 @@ impl Core {
     #[doc(hidden)]
     pub fn has_heard_clocks(&self) -> bool {
         self.agreement.clock.majority().can_outvote()
+    }
+
+    /// `None` until a primary has drawn it, and this node has heard of it.
+    pub(crate) fn cluster_identity(&self) -> Option<ClusterIdentity> {
+        self.agreement.cluster_identity()
     }
 
     /// The time that the node goes by, in microseconds since the epoch.

@@ -10,6 +10,7 @@ use biplane_wire::ReplicaId;
 use serde::{Deserialize, Serialize};
 
 use super::checked_json;
+use super::cluster_identity::ClusterIdentity;
 
 pub(super) const FILE: &str = "roster.level";
 
@@ -56,6 +57,8 @@ pub(super) struct Record {
     /// this list.
     never_joined: Option<BTreeSet<u8>>,
     builds: BTreeMap<u8, Sighting>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) identity: Option<ClusterIdentity>,
 }
 
 impl Record {
@@ -92,6 +95,7 @@ impl Record {
     pub(super) fn merge(&mut self, other: &Self, nodes: u8) {
         // Later builds suspend what this one lacks, so its folder holds nothing above its level.
         self.level = self.level.max(other.level.min(Level::BUILD));
+        self.identity = self.identity.max(other.identity);
         match (&mut self.never_joined, &other.never_joined) {
             (Some(own), Some(theirs)) => own.retain(|node| theirs.contains(node)),
             (own, _) => *own = None,

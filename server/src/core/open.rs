@@ -120,8 +120,8 @@ impl Core {
             metadata_out,
             shard_out: Vec::new(),
         };
-        let config = core.metadata.replica().config();
-        core.agreement.judge_features(config, core.tick, out);
+        core.agreement
+            .judge_features(core.metadata.replica(), core.tick, out);
         if core.metadata.is_topology_settled() {
             let partitions = core.metadata.state().topology().count();
             info!(partitions, "opening partitions");

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! One address that answers is enough. That node names the others, and carries requests to those
-//! that the command cannot reach itself.
+//! that the command cannot reach itself. It also tells the cluster's identity, which every
+//! other connection must have.
 
 mod access;
 mod address;
@@ -18,6 +19,7 @@ mod http;
 pub(super) mod link;
 mod nodes;
 mod session;
+mod trail;
 mod tunnel;
 
 use std::collections::HashMap;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 pub(super) use self::access::{Access, Credential, Settings};
@@ -62,6 +65,8 @@ struct Known {
     ways: HashMap<u8, Way>,
     /// Whether an address that was examined leads to several nodes.
     balanced: HashMap<SocketAddr, bool>,
+    /// The refusal of the certificate at a node's address, for when no other way leads to it.
+    untrusted: HashMap<u8, Error>,
 }
 
 impl Cluster {
@@ -89,6 +94,7 @@ impl Cluster {
             list: Arc::default(),
             ways: HashMap::new(),
             balanced: HashMap::new(),
+            untrusted: HashMap::new(),
         };
         Ok(Self {
             settings,
@@ -110,9 +116,15 @@ impl Cluster {
 
     /// How a prompt names the cluster. Many clusters have the same name.
     pub(super) fn title(&self) -> String {
+        let identity = self
+            .web
+            .identity
+            .get()
+            .map(|identity| format!(" ({identity})"));
         format!(
-            "Cluster {:?} at {}",
+            "Cluster {:?}{} at {}",
             self.list().cluster,
+            identity.unwrap_or_default(),
             self.settings.addresses[0]
         )
     }
@@ -148,6 +160,25 @@ impl Cluster {
         let request = Request::change(method, target, &body);
         let attempt = |address| block_on(self.at(address, request));
         self.patiently(PATIENCE, || self.at_each_address(attempt))
+    }
+
+    /// A change of the stream, topic or user whose record is `seen`, and of no successor.
+    pub(super) fn change(
+        &self,
+        seen: &Value,
+        method: &'static str,
+        target: &str,
+        body: &Value,
+    ) -> Outcome<Value> {
+        let joint = if target.contains('?') { '&' } else { '?' };
+        let target = format!("{target}{joint}created_at={}", seen["created_at"]);
+        self.ask(method, &target, body)
+            .map_err(|error| match error.has_status(404) {
+                true => {
+                    "it was deleted in the meantime; whatever has its place is untouched".into()
+                }
+                false => error,
+            })
     }
 
     /// A read that misses nothing that was acknowledged before.
@@ -199,6 +230,7 @@ impl Cluster {
         let named = std::iter::once_with(|| block_on(self.direct_addresses())).flatten();
         let given = std::iter::once(self.entry()).chain(self.seeds.iter().copied());
         let (mut tried, mut refusal) = (Vec::new(), None);
+        let mut stranger = None;
         for address in given.chain(named) {
             if tried.contains(&address) {
                 continue;
@@ -206,6 +238,7 @@ impl Cluster {
             tried.push(address);
             match attempt(address) {
                 Err(Error::NoAnswer(_)) => {}
+                Err(error) if error.is_other_cluster() => stranger = Some(error),
                 Err(error) if error.is_passing() => refusal = refusal.or(Some(error)),
                 outcome => {
                     self.known.lock().entry = address;
@@ -213,8 +246,13 @@ impl Cluster {
                 }
             }
         }
-        Err(refusal.unwrap_or(Error::NoAnswer(tried)))
+        Err(refusal.or(stranger).unwrap_or(Error::NoAnswer(tried)))
     }
+}
+
+/// A name as one segment of a path.
+pub(super) fn segment(name: &str) -> impl std::fmt::Display {
+    utf8_percent_encode(name, NON_ALPHANUMERIC)
 }
 
 /// Null for an answer without JSON.

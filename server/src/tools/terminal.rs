@@ -54,8 +54,8 @@ impl Consent {
         }
     }
 
-    /// The same for a deed to `seen`, the record at `path`. Ids and names are used again, so while
-    /// the question waits, the path may come to mean something else.
+    /// The same for a deed to `seen`, the record at `path`. It may be renamed or altered while the
+    /// question waits, and an older primary does not check the incarnation of [`Cluster::change`].
     pub(super) fn require_for(
         &self,
         cluster: &Cluster,

@@ -62,7 +62,10 @@ fn one_command_gives_the_least_rights() {
     site.produce("s t --create", "a\n");
     site.produce("s other --create", "a\n");
     let token = |words: &str| site.run(&format!("user create {words} --with-token"));
-    let (sender, monitor) = (token("sender --produce s/t"), token("prometheus --monitor"));
+    let (sender, monitor) = (
+        token("sender --produce s/t --exact"),
+        token("prometheus --monitor"),
+    );
     let run =
         |token: &str, words: &str| feed(site.command(words).env("BIPLANE_TOKEN", token), b"b\n");
     printed(run(&sender, "produce s t --create"));
@@ -78,7 +81,7 @@ fn one_command_gives_the_least_rights() {
         .unwrap();
     assert!(metrics.text().contains("topic=\"other\""));
 
-    let rights = site.run("user grant sender --consume s/t");
+    let rights = site.run("user grant sender --consume s/t --exact");
     assert!(
         rights.contains("s/t") && rights.contains("read_topic, send_messages"),
         "{rights}"

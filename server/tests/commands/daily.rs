@@ -59,6 +59,17 @@ fn a_yes_does_not_hit_what_took_the_place_of_a_topic() {
 }
 
 #[test]
+fn the_tcp_port_is_soon_called_a_wrong_address() {
+    let site = Site::start(1);
+    let login = "--username iggy --password iggy --timeout 30s";
+    let mut command = site.bare(&format!(
+        "lag {login} --address {}",
+        site.cluster.address(0)
+    ));
+    assert_fails(command.output().unwrap(), 1, "is it the HTTP address");
+}
+
+#[test]
 fn more_partitions_delete_nothing_unasked() {
     let site = Site::start(1);
     site.run("topic create s t --max-size 8MiB");
@@ -84,7 +95,7 @@ fn lists_show_what_a_user_may_see_until_it_is_deleted() {
         site.produce(&format!("{place} --create"), "a\n");
         site.run(&format!("consume {place} --group g"));
     }
-    let token = site.run("user create reader --consume s/t --consume other --with-token");
+    let token = site.run("user create reader --consume s/t --consume other --exact --with-token");
     let rows = |words: &str| site.run(words).lines().count() - 1;
     let limited = |words: &str| rows(&format!("{words} --token={}", token.trim()));
     for list in ["topic list", "group list"] {
@@ -172,11 +183,11 @@ async fn a_user_for_an_sdk_can_use_its_producer_and_its_group() {
     let site = Site::start(1);
     site.run("topic create s t");
     assert_fails(
-        site.output("user create narrow --produce s/t"),
+        site.output("user create narrow --produce s/t --exact"),
         0,
-        "need --sdk",
+        "cannot look stream",
     );
-    let created = site.output("user create app --produce s/t --consume s/t --sdk");
+    let created = site.output("user create app --produce s/t --consume s/t");
     assert_fails(created.clone(), 0, "read every topic of stream");
     let client = sdk::connect_as(site.cluster.address(0), "app", printed(created).trim())
         .await
@@ -193,4 +204,10 @@ async fn a_user_for_an_sdk_can_use_its_producer_and_its_group() {
     assert_eq!(first.unwrap().unwrap().message.payload, "a");
     consumer.shutdown().await.unwrap();
     sdk::end(&client).await;
+    assert_fails(
+        site.output("user revoke app --produce s/t"),
+        0,
+        "can still read every topic",
+    );
+    assert!(!site.run("user revoke app --consume s/t").contains("read_"));
 }

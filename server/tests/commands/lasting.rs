@@ -115,3 +115,46 @@ fn a_follower_goes_on_after_a_purge_and_says_when_its_token_ends() {
         "The token has expired, was deleted",
     );
 }
+
+#[test]
+fn running_commands_follow_their_topic_and_not_its_id() {
+    let site = Site::start(1);
+    site.run("topic create s t");
+    let mut producer = spawn(&site, "produce 0 0");
+    let mut input = producer.stdin.take().unwrap();
+    let mut followers = ["", " --group g"]
+        .map(|flags| spawn(&site, &format!("consume s t -f -n 4 --timeout 2m{flags}")));
+    let mut outputs = followers
+        .each_mut()
+        .map(|follower| BufReader::new(follower.stdout.take().unwrap()).lines());
+    let mut pass = |line: &str, topic: &str| {
+        writeln!(input, "{line}").unwrap();
+        for (output, follower) in outputs.iter_mut().zip(&mut followers) {
+            let shown = output
+                .next()
+                .unwrap_or_else(|| std::io::read_to_string(follower.stderr.take().unwrap()));
+            assert_eq!(shown.unwrap(), line);
+        }
+        wait_for(
+            &site,
+            &format!("group describe s {topic} g --json"),
+            "\"lag\":0",
+        );
+    };
+    pass("first", "t");
+    site.run("topic alter s t --name u");
+    pass("renamed", "u");
+    site.run("topic alter s u --name v");
+    site.run("topic create s u");
+    pass("its name is taken", "v");
+    site.run("topic delete s v --yes");
+    site.run("topic create s invoices");
+    site.run("topic create s v");
+    pass("created again", "v");
+    drop(input);
+    for command in followers.into_iter().chain([producer]) {
+        printed(command.wait_with_output().unwrap());
+    }
+    assert_eq!(site.run("consume s invoices"), "");
+    assert_eq!(site.run("consume s u"), "");
+}

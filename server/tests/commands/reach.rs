@@ -14,13 +14,26 @@ use crate::support::dev_cluster::text;
 /// as their addresses are out of reach from behind `kubectl port-forward`.
 /// Several nodes get the connections in turn.
 pub(super) fn forward_only(nodes: Vec<SocketAddr>) -> String {
-    let copy = |mut from: TcpStream, mut to: TcpStream| {
+    let mut turns = nodes.into_iter().cycle();
+    let hosts = ("\"127.0.0.1\"".to_owned(), "\"127.0.0.9\"".to_owned());
+    forward(move || turns.next().unwrap(), vec![hosts])
+}
+
+/// Forwards each connection to the `next` address, and swaps texts for others of their length.
+pub(super) fn forward(
+    mut next: impl FnMut() -> SocketAddr + Send + 'static,
+    swaps: Vec<(String, String)>,
+) -> String {
+    let copy = move |mut from: TcpStream, mut to: TcpStream| {
+        let swaps = swaps.clone();
         thread::spawn(move || {
             let mut bytes = vec![0; 1 << 16];
             while let Ok(count @ 1..) = from.read(&mut bytes) {
                 for at in 0..count {
-                    if bytes[at..count].starts_with(b"\"127.0.0.1\"") {
-                        bytes[at + 9] = b'9';
+                    for (old, new) in &swaps {
+                        if bytes[at..count].starts_with(old.as_bytes()) {
+                            bytes[at..][..old.len()].copy_from_slice(new.as_bytes());
+                        }
                     }
                 }
                 if to.write_all(&bytes[..count]).is_err() {
@@ -33,8 +46,8 @@ pub(super) fn forward_only(nodes: Vec<SocketAddr>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
-        for (caller, node) in listener.incoming().flatten().zip(nodes.iter().cycle()) {
-            if let Ok(server) = TcpStream::connect(node) {
+        for caller in listener.incoming().flatten() {
+            if let Ok(server) = TcpStream::connect(next()) {
                 copy(caller.try_clone().unwrap(), server.try_clone().unwrap());
                 copy(server, caller);
             }

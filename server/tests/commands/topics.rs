@@ -1,6 +1,7 @@
 //! `biplane topic`.
 
 use super::site::{Site, assert_fails};
+use crate::support::deployment::{Deployment, Setup};
 
 #[test]
 fn a_topic_is_created_altered_and_deleted_with_values_as_typed() {
@@ -30,14 +31,10 @@ fn a_topic_is_created_altered_and_deleted_with_values_as_typed() {
             2,
             "replicated, or persisted",
         ),
-        ("create s u --max-size 1kB", 1, "at least the segment size"),
+        ("create s u --max-size 1kB", 1, "at least 1 MiB"),
         ("create s 2026", 1, "as an id"),
         ("alter s t", 1, "say what to change"),
-        (
-            "alter s t --max-size 5MB",
-            1,
-            "at least the segment size, 1GiB",
-        ),
+        ("alter s t --max-size 5kB", 1, "at least 1 MiB"),
         ("alter s t --retention 1h", 1, "pass --yes"),
         ("alter s t --partitions 1", 1, "pass --yes"),
         ("delete s t", 1, "pass --yes"),
@@ -67,4 +64,23 @@ fn a_topic_is_created_altered_and_deleted_with_values_as_typed() {
     assert!(site.on_terminal(&delete, "[y/N]", "y\n").0);
     assert_fails(site.output("consume s u"), 1, "there is no topic");
     assert_eq!(site.json("topic delete s small --yes")["deleted"], true);
+}
+
+#[test]
+fn a_limit_below_the_segment_size_is_accepted_and_kept() {
+    let sections = "[data_maintenance.messages]\ninterval = \"1s\"\n";
+    let mut site = Site::of(Deployment::new(Setup::single(sections)));
+    site.run("topic create s born --max-size 2MiB --segment-size 1GiB");
+    site.run("topic create s t");
+    site.run("topic alter s t --max-size 2MiB --yes");
+    site.produce(
+        "s t --batch 1",
+        format!("{}\n", "x".repeat(1 << 20)).repeat(8),
+    );
+    site.cluster.wait("retention", |cluster| {
+        let topic = cluster.get_as_root(0, "/streams/s/topics/t")?.json();
+        matches!(topic["messages_count"].as_u64(), Some(2..=6))
+            .then_some(())
+            .ok_or(topic.to_string())
+    });
 }

@@ -3,7 +3,7 @@
 mod table;
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskView, QueueId};
-use biplane_vsr::{Config, Quorums};
+use biplane_vsr::{Config, Quorums, Replica};
 use tracing::info;
 
 pub(in crate::core) use self::table::Feature;
@@ -13,6 +13,7 @@ use super::report::Condition;
 use super::small_file::SmallFile;
 use crate::core::Output;
 use crate::core::clients::Gate;
+use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::{Level, LevelReport, Record};
 use crate::core::monitor::Notice;
 
@@ -50,6 +51,11 @@ impl Obstacle {
             .filter(|level| *level < Level::BUILD)
             .map(Self::Held)
     }
+}
+
+/// The nodes whose present record is known, this one included.
+fn heard(peers: &Peers) -> u8 {
+    peers.those(|peer| peer.current_report().is_some()).len() + 1
 }
 
 #[derive(Debug)]
@@ -109,12 +115,20 @@ impl Features {
         &mut self,
         peers: &Peers,
         own: Condition,
-        config: &Config,
+        metadata: &Replica,
         now: u64,
         out: &mut Vec<Output>,
     ) {
+        let config = metadata.config();
         let before = self.record.level;
         self.learn(peers, own, config);
+        // A majority would have told of an earlier identity.
+        if self.record.identity.is_none()
+            && metadata.leads()
+            && heard(peers) >= Quorums::new(config.replica_count).view_change
+        {
+            self.record.identity = Some(ClusterIdentity::draw(metadata));
+        }
         self.record.level = self.record.level.max(self.reachable(peers, own, config));
         if self.record.level > before {
             info!(level = %self.record.level, "the cluster's feature level rises");
@@ -166,7 +180,7 @@ impl Features {
     /// The level that all nodes allow now.
     fn reachable(&self, peers: &Peers, own: Condition, config: &Config) -> Level {
         // A new folder learns from a majority whether its cluster is new too.
-        let heard = peers.those(|peer| peer.current_report().is_some()).len() + 1;
+        let heard = heard(peers);
         let has_majority = heard >= Quorums::new(config.replica_count).view_change;
         if heard < config.replica_count && !(own.is_member && has_majority) {
             return Level(0);

@@ -208,7 +208,9 @@ impl Peers {
             return;
         }
         let before = self.own.levels.replace(record.clone());
-        if before.is_none_or(|before| before.level < record.level) {
+        if before
+            .is_none_or(|before| before.level < record.level || before.identity != record.identity)
+        {
             self.hasten();
         }
     }

@@ -14,6 +14,7 @@ use biplane_wire::{
 use super::read_state::Reads;
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Protocol, Request, Sessions, Wait, transport_id};
+use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::io::{ClientFrame, Job, Output};
 use crate::core::monitor::traffic::Traffic;
 use crate::core::room::Room;
@@ -23,6 +24,12 @@ use crate::core::shard::{self, Question};
 /// An input that waits for its plane.
 pub(in crate::core) enum Work {
     Metadata(metadata::Input),
+    /// A metadata write for the incarnation with this `created_at`.
+    SubmitFor {
+        created_at: u64,
+        token: u64,
+        request: biplane_wire::FrameBuffer,
+    },
     TickMetadata(biplane_metadata_plane::Tick),
     /// Starts a round that shows whether the metadata is current.
     AskPeers,
@@ -49,6 +56,8 @@ pub(in crate::core) struct Clients<'a> {
     /// Whether a 0.12 client may log in. It needs every node.
     pub(in crate::core) gate: Gate,
     pub(in crate::core) purge_markers: Gate,
+    pub(in crate::core) retention_markers: Gate,
+    pub(in crate::core) cluster: Option<ClusterIdentity>,
     pub(in crate::core) metadata: &'a MetadataPlane,
     pub(in crate::core) policy: &'a Policy,
     pub(in crate::core) traffic: &'a mut Traffic,

@@ -18,6 +18,7 @@ use super::reply::{self, Position};
 use super::session::{
     Bound, CatchingUp, Forwarded, Origin, Protocol, Request, Session, Turn, Wait, transport_id,
 };
+use crate::core::cluster_identity::KEYWORD;
 use crate::core::io::{ClientInput, ConnectionId, JobResult};
 use crate::core::shard::{Answer, Output as Shard};
 use crate::core::spans;
@@ -200,7 +201,11 @@ impl Clients<'_> {
             return self.evict(&origin, EvictionReason::MalformedLogin);
         }
         if code == Some(ClientCode::Ping) {
-            return self.succeed(&origin, &[]);
+            let asked = self
+                .cluster
+                .filter(|_| request.frame.body() == KEYWORD.as_bytes());
+            let identity = asked.as_ref().map(ToString::to_string).unwrap_or_default();
+            return self.succeed(&origin, identity.as_bytes());
         }
         let Some(bound) = bound else {
             let (client, status) = (transport_id(origin.connection), ErrorCode::Unauthenticated);

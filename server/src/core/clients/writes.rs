@@ -13,7 +13,7 @@ use biplane_wire::{
     Codec as _, ErrorCode, GroupId, Message, Operation, ReplyHeader, body_seal, v12,
 };
 
-use super::context::{Clients, routed};
+use super::context::{Clients, Gate, Work, routed};
 use super::options;
 use super::session::{Bound, Origin, Protocol, Request, Sequel, Wait};
 use crate::core::io::{Job, JobResult};
@@ -116,7 +116,11 @@ impl Clients<'_> {
                 (Some(_), _) => Ok(Supplied::PasswordChange(None)),
             },
         };
-        match supplied.map(|it| preflight::rewrite(state, &caller, operation, body, it)) {
+        let rewrite = match self.retention_markers {
+            Gate::Open => preflight::rewrite_for_early_rolls,
+            Gate::Undecided | Gate::ClosedBy(_) => preflight::rewrite,
+        };
+        match supplied.map(|supplied| rewrite(state, &caller, operation, body, supplied)) {
             Ok(Ok(body)) => self.submit_metadata(&request, bound, operation, &body, secret),
             Ok(Err(refusal)) => self.refuse_preflight(&origin, refusal),
             Err(job) => self.run_job(request, job),
@@ -196,7 +200,17 @@ impl Clients<'_> {
         let request = Message::from_parts(header, body).into_unique();
         let span = traces::metadata_operation(operation, bound.user.id);
         let token = self.sessions.wait(Wait::Metadata(origin, sequel, span));
-        self.tell_metadata(Input::Submit { token, request });
+        match origin
+            .context()
+            .filter(|_| origin.protocol == Protocol::Http)
+        {
+            Some(context) => self.work.push_back(Work::SubmitFor {
+                created_at: context.incarnation,
+                token,
+                request,
+            }),
+            None => self.tell_metadata(Input::Submit { token, request }),
+        }
     }
 
     /// The metadata plane has replied to a write.

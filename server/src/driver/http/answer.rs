@@ -212,7 +212,7 @@ const fn rule(code: ErrorCode) -> Option<(&'static str, &'static str)> {
         E::TooManyPartitions => ("partitions_count", "must be 1 to 1000 in one request"),
         E::InvalidTopicSize => (
             "max_topic_size",
-            "must be at least the `segment_size`, which is 1 GiB unless the topic sets it",
+            "must be at least 1 MiB, or beside a node of feature level 0 the `segment_size`",
         ),
         E::InvalidReplicationFactor => ("replication_factor", "must be the number of nodes"),
         E::InvalidMessagesCount => ("messages", "must hold at least one message"),

@@ -71,6 +71,14 @@ impl Kind {
         )
     }
 
+    /// A metadata write for the stream, topic or user that was created then.
+    pub(crate) fn for_incarnation(self, created_at: Option<u64>) -> Self {
+        Self {
+            context: Context::new(created_at.unwrap_or(0), 0, 0),
+            ..self
+        }
+    }
+
     /// Without a context the request means the partition as it is now.
     pub(crate) fn within(self, context: Option<ContextJson>) -> Self {
         Self {

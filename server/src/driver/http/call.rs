@@ -110,6 +110,13 @@ impl Head {
         self.query_with(key, |text| text.parse().ok())
     }
 
+    /// Of the only incarnation that the request may change.
+    pub(crate) fn created_at(&self) -> Result<Option<u64>, Answer> {
+        self.query_with("created_at", |text| {
+            text.parse().ok().filter(|time| *time > 0)
+        })
+    }
+
     /// Whether a linearizable read is asked for.
     ///
     /// # Errors

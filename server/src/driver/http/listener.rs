@@ -21,6 +21,7 @@ use super::call::{Call, Caller, Head};
 use super::nodes::Tunnel;
 use super::route::{self, Endpoint, Found, Route};
 use super::{Web, WebSetup, trace, ui};
+use crate::core::cluster_identity;
 use crate::driver::connection::{Accepted, next_admitted};
 use crate::driver::limits::{
     ANONYMOUS_REQUEST_MAX, Client, RequestMemory, SMALL_REQUEST_MAX, count,
@@ -222,6 +223,9 @@ impl Connection {
         conn: &mut Conn<T>,
     ) -> Result<Answer, Answer> {
         let web = &self.web;
+        if let Some(meant) = conn.request_headers().get_str(cluster_identity::KEYWORD) {
+            web.check_cluster(meant)?;
+        }
         let admitted = web.admit(head).await?;
         if let (Endpoint::Tunnel, Some(caller)) = (admitted.route.endpoint, &admitted.caller) {
             let is_upgrade = conn.http_version() == trillium_http::Version::Http1_1

@@ -56,6 +56,8 @@ impl ClientPort {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct NodeList {
     pub(crate) cluster: String,
+    /// Unlike the name, no other cluster has it.
+    pub(crate) identity: Option<String>,
     /// The replica id of the node that answers.
     pub(crate) node: u8,
     /// That of the metadata primary.
@@ -98,7 +100,24 @@ impl Web {
     pub(super) fn node_mark(&self) -> Answer {
         let own = self.identity.member(self.identity.replica);
         let mark = own.map(|member| self.mark_of(member));
-        Answer::json(&serde_json::json!({ "mark": mark })).without_view()
+        Answer::json(&serde_json::json!({ "mark": mark, "identity": self.cluster_identity() }))
+            .without_view()
+    }
+
+    fn cluster_identity(&self) -> Option<String> {
+        self.status.cluster.lock().as_ref().map(ToString::to_string)
+    }
+
+    /// Refuses a request that is meant for another cluster, or may be.
+    pub(super) fn check_cluster(&self, meant: &str) -> Result<(), Answer> {
+        match self.cluster_identity() {
+            Some(own) if own == meant => Ok(()),
+            Some(own) => {
+                let reason = format!("This address leads to another cluster, {own}");
+                Err(Answer::transport(421, "other_cluster", &reason))
+            }
+            None => Err(Answer::no_answer()),
+        }
     }
 
     fn peer(&self, member: &Member) -> Option<&Peer> {
@@ -121,6 +140,7 @@ impl Web {
         };
         Answer::json(&NodeList {
             cluster: self.identity.cluster_name.clone(),
+            identity: self.cluster_identity(),
             node: self.identity.replica.0,
             primary: self.status.primary(),
             current: caller.freshness == Freshness::Current,

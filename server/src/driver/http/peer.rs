@@ -15,6 +15,7 @@ use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls::{CertificateError, ClientConfig};
 
 use super::answer::Answer;
+use crate::core::cluster_identity;
 use crate::driver::net::tls::{self, HttpTlsFiles, TlsError, TlsRefusal};
 use crate::driver::os::runtime::{self, TcpStream};
 
@@ -41,6 +42,8 @@ pub(crate) struct Handed<'a> {
     pub(crate) content_type: Option<&'a str>,
     /// `traceparent`.
     pub(crate) traceparent: Option<&'a str>,
+    /// The identity of the cluster that it is meant for.
+    pub(crate) cluster: Option<&'a str>,
     /// Body.
     pub(crate) body: &'a [u8],
     /// It is a client's request that this node forwards.
@@ -56,6 +59,7 @@ impl<'a> Handed<'a> {
             authorization: None,
             content_type: None,
             traceparent: None,
+            cluster: None,
             body: &[],
             forwarded: false,
         }
@@ -187,6 +191,7 @@ fn head(host: &str, request: &Handed<'_>) -> String {
         ("authorization", request.authorization),
         ("content-type", request.content_type),
         ("traceparent", request.traceparent),
+        (cluster_identity::KEYWORD, request.cluster),
         ("content-length", Some(length.as_str())),
         ("iggy-forwarded", request.forwarded.then_some("1")),
     ] {
@@ -392,6 +397,7 @@ mod tests {
             content_type: Some("application/json"),
             body: b"{}",
             traceparent: None,
+            cluster: None,
             forwarded: true,
         };
         let text = head("node", &request);

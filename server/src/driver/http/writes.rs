@@ -90,6 +90,7 @@ impl Web {
         kind: Kind,
         body: Vec<u8>,
     ) -> Result<Vec<u8>, Answer> {
+        let kind = kind.for_incarnation(call.head.created_at()?);
         if !self.status.is_primary() {
             return Err(Answer::error(ErrorCode::TransientNotAccepted));
         }

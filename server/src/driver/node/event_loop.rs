@@ -144,6 +144,7 @@ impl Node {
         self.step(Input::EndOfBatch);
         self.listener.limits.apply(self.core.pressure());
         let status = &self.questions.status;
+        *status.cluster.lock() = self.core.cluster_identity();
         status.update(self.core.metadata(), self.identity.replica);
     }
 

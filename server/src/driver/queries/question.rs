@@ -12,6 +12,7 @@ use biplane_wire::{ErrorCode, Identifier, Name, ReplicaId};
 use parking_lot::Mutex;
 
 use super::shared_time::SharedTime;
+use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::monitor::metadata_leader;
 use crate::core::monitor::readiness::Readiness;
@@ -129,6 +130,7 @@ pub(crate) struct Status {
     pub(crate) time: SharedTime,
     readiness: Mutex<Arc<Readiness>>,
     key_fingerprint: Mutex<Option<String>>,
+    pub(crate) cluster: Mutex<Option<ClusterIdentity>>,
     /// The id that `biplane restore` gave to the data folder.
     pub(crate) restore: Mutex<Option<String>>,
     /// When `biplane backup` last reported a complete run, in microseconds since the epoch; or 0.

@@ -79,6 +79,9 @@ struct Group {
     /// By ids, so that a seek does not hit a group that has taken the name since.
     #[serde(skip)]
     topic_path: String,
+    /// Read before the group. Within one incarnation of a topic, no group id is used again.
+    #[serde(skip)]
+    topic_record: Value,
 }
 
 #[derive(Serialize)]
@@ -133,8 +136,7 @@ impl GroupArgs {
         group: &Group,
         deed: &str,
     ) -> Outcome<()> {
-        let topic = cluster.read(&group.topic_path)?;
-        consent.require_for(cluster, &group.topic_path, &topic, deed)?;
+        consent.require_for(cluster, &group.topic_path, &group.topic_record, deed)?;
         match cluster.read(&group.path())? {
             now if now["name"] != group.group => {
                 Err("nothing was changed: the group is gone".into())
@@ -146,6 +148,7 @@ impl GroupArgs {
 
     fn read(&self, cluster: &Cluster, node: &Node) -> Outcome<Group> {
         let (place, name) = (&self.place, &self.group);
+        let topic_record = block_on(cluster.get(node, &place.path()))?;
         let list = format!("consumers?partitions={}", u32::MAX);
         let figures = block_on(place.reader(cluster).figures_of(node, &list))?.exact()?;
         let missing = || format!("{place} has no group {name:?}; `biplane lag` lists the groups");
@@ -186,6 +189,7 @@ impl GroupArgs {
             members: number(&record["members_count"]),
             lag: number(&row["lag"]),
             partitions,
+            topic_record,
             topic_path: format!("/streams/{}/topics/{}", row["stream_id"], row["topic_id"]),
         })
     }
@@ -269,7 +273,7 @@ impl SeekArgs {
         let target = format!("{}/offsets", group.path());
         for (done, step) in moves.iter().enumerate() {
             let body = json!({ "partition_id": step.partition, "next_offset": step.to });
-            let error = match cluster.ask("PUT", &target, &body) {
+            let error = match cluster.change(&group.topic_record, "PUT", &target, &body) {
                 Ok(_) => continue,
                 Err(Error::Refused { id: 409, .. }) => self.of.has_members(),
                 Err(error) => self.of.place.explain(error, "manage"),
@@ -329,7 +333,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let deed = format!("delete group {name} of {place}, which has {unread} to read");
     args.of.confirm(&cluster, &args.consent, &group, &deed)?;
     cluster
-        .ask("DELETE", &group.path(), &Value::Null)
+        .change(&group.topic_record, "DELETE", &group.path(), &Value::Null)
         .map_err(explain)?;
     let json = json!({ "group": group.group, "deleted": true });
     args.of

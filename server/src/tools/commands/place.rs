@@ -3,9 +3,9 @@
 use std::fmt;
 
 use biplane_wire::{ErrorCode, Identifier};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::values;
+pub(super) use crate::tools::connect::segment;
 use crate::tools::connect::{Cluster, Error};
 use crate::tools::status::usage::Reader;
 
@@ -18,11 +18,6 @@ pub(super) struct Place {
     /// The topic, by name or id
     #[arg(value_parser = values::name)]
     pub(super) topic: String,
-}
-
-/// A name as one segment of a path.
-pub(super) fn segment(name: &str) -> impl fmt::Display {
-    utf8_percent_encode(name, NON_ALPHANUMERIC)
 }
 
 /// As over HTTP, a number is an id. The name has passed [`values::name`].
@@ -55,21 +50,12 @@ impl Place {
     /// Names the topic in an error of the cluster. `deed` is what the user tried, such as "read".
     pub(super) fn explain(&self, error: Error, deed: &str) -> Error {
         use ErrorCode as E;
-        let is_missing = matches!(
-            error.code(),
-            Some(
-                E::StreamIdNotFound
-                    | E::StreamNameNotFound
-                    | E::TopicIdNotFound
-                    | E::TopicNameNotFound
-            )
-        );
         match error.code() {
             Some(E::Unauthorized) => format!("this user has no right to {deed} {self}").into(),
             Some(E::PartitionNotFound) => {
                 format!("{self} has no such partition; see `biplane topic describe`").into()
             }
-            _ if is_missing || error.has_status(404) => {
+            _ if error.is_missing_topic() || error.has_status(404) => {
                 format!("there is no {self}; `biplane topic create` makes one").into()
             }
             _ => error,

@@ -50,10 +50,10 @@ pub(super) struct Rights {
     /// Send, read, alter and delete it, and move its groups
     #[arg(long, value_name = SCOPE, value_parser = scope)]
     manage: Vec<Scope>,
-    /// Also look these streams and their topics up, as the producers and consumers of the official
-    /// SDKs do. The protocol then allows reading every topic of these streams
+    /// Leave out the right to look the streams up. Producers and consumers of the official SDKs need
+    /// it, but it also allows reading every topic of those streams
     #[arg(long)]
-    sdk: bool,
+    exact: bool,
     /// See status, lag and all metrics, but no message: for Prometheus
     #[arg(long)]
     monitor: bool,
@@ -105,10 +105,33 @@ impl Rights {
     pub(super) fn take_from(&self, permissions: &mut Value, cluster: &Cluster) -> Outcome<()> {
         let before = count_granted(permissions);
         self.set(permissions, cluster, false)?;
-        match count_granted(permissions) < before {
-            true => Ok(()),
-            false => Err("the user was not granted that; see `biplane user describe`".into()),
+        if count_granted(permissions) == before {
+            return Err("the user was not granted that; see `biplane user describe`".into());
         }
+        let streams: BTreeSet<_> = [&self.produce, &self.consume, &self.manage]
+            .into_iter()
+            .flatten()
+            .map(|scope| &scope.stream)
+            .collect();
+        for stream in streams {
+            let rights = entry(
+                &mut permissions["streams"],
+                &stream_id(cluster, stream)?,
+                &OF_STREAM,
+            );
+            let ends_reading = self.consume.iter().any(|scope| scope.stream == *stream);
+            // The right to look the stream up would let a revoked reader read on.
+            if ends_reading && !self.exact && count_granted(rights) == 1 {
+                rights["read_stream"] = false.into();
+            }
+            if rights["read_stream"] == true {
+                words::complain(format_args!(
+                    "the user can still read every topic of stream {stream:?}; revoking \
+                     --consume {stream} ends that, and the use of the official SDKs"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Says where the protocol's rights are wider or narrower than the flags suggest.
@@ -122,15 +145,18 @@ impl Rights {
             .map(|scope| &scope.stream)
             .collect();
         streams.retain(|stream| !self.admin && whole.iter().all(|scope| scope.stream != **stream));
-        let lead = match self.sdk {
-            true => "--sdk",
-            false => "producers and consumers of the official SDKs need --sdk too, which",
-        };
         for stream in streams {
-            words::complain(format_args!(
-                "{lead} lets the user read every topic of stream {stream:?}, and create and \
-                 delete their groups"
-            ));
+            words::complain(match self.exact {
+                true => format!(
+                    "the user cannot look stream {stream:?} up, as the producers and consumers of \
+                     the official SDKs do"
+                ),
+                false => format!(
+                    "the official SDKs look their stream up. That right also lets the user read \
+                     every topic of stream {stream:?}, store offsets there, and create and delete \
+                     groups; --exact leaves it out"
+                ),
+            });
         }
     }
 
@@ -149,14 +175,13 @@ impl Rights {
             (&self.manage, "manage_stream", "manage_topic"),
         ] {
             for Scope { stream, topic } in scopes {
-                let found = cluster.read(&format!("/streams/{}", segment(stream)));
-                let found = found.map_err(|error| match error.has_status(404) {
-                    true => format!("there is no stream {stream:?}; create its topic first").into(),
-                    false => error,
-                })?;
-                let rights = entry(&mut permissions["streams"], &found["id"], &OF_STREAM);
-                if self.sdk {
-                    rights["read_stream"] = is_granted.into();
+                let rights = entry(
+                    &mut permissions["streams"],
+                    &stream_id(cluster, stream)?,
+                    &OF_STREAM,
+                );
+                if is_granted && !self.exact {
+                    rights["read_stream"] = true.into();
                 }
                 let Some(topic) = topic.clone() else {
                     rights[of_stream] = is_granted.into();
@@ -173,6 +198,15 @@ impl Rights {
             }
         }
         Ok(())
+    }
+}
+
+fn stream_id(cluster: &Cluster, stream: &str) -> Outcome<Value> {
+    match cluster.read(&format!("/streams/{}", segment(stream))) {
+        Err(error) if error.has_status(404) => {
+            Err(format!("there is no stream {stream:?}; create its topic first").into())
+        }
+        found => Ok(found?["id"].take()),
     }
 }
 

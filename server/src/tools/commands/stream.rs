@@ -41,7 +41,7 @@ pub(super) fn run(StreamCommand::Delete(args): StreamCommand) -> Outcome<()> {
     let messages = words::messages(number(&stream["messages_count"]));
     let deed = format!("delete stream {name:?} with {topics} and {messages}");
     args.consent.require_for(&cluster, &path, &stream, &deed)?;
-    cluster.ask("DELETE", &path, &Value::Null)?;
+    cluster.change(&stream, "DELETE", &path, &Value::Null)?;
     let json = json!({ "stream": name, "deleted": true });
     args.common
         .show(&json, || format!("Deleted stream {name:?}."));

@@ -164,20 +164,10 @@ impl Limits {
             .filter_map(|(key, value)| Some((key.into(), value?.into())));
         given.collect()
     }
-
-    fn check_room(&self, segment_size: u64) -> Outcome<()> {
-        match self.max_size.is_some_and(|size| size < segment_size) {
-            true => {
-                let least = values::size_text(segment_size);
-                Err(format!("--max-size must be at least the segment size, {least}").into())
-            }
-            false => Ok(()),
-        }
-    }
 }
 
 impl Shape {
-    fn options(&self) -> Outcome<Map<String, Value>> {
+    fn options(&self) -> Map<String, Value> {
         let mut options = Map::new();
         options.extend((self.option.iter()).map(|(key, value)| (key.clone(), json!(value))));
         options.extend(self.limits.options());
@@ -187,10 +177,9 @@ impl Shape {
             share.filter(|it| *it < SEGMENT_BYTES_MAX && !options.contains_key("segment_size"));
         let fitting = share.map(|size| (size - size % SEGMENT_BYTES_MIN).max(SEGMENT_BYTES_MIN));
         if let Some(size) = self.segment_size.or(fitting) {
-            self.limits.check_room(size)?;
             options.insert("segment_size".into(), size.into());
         }
-        Ok(options)
+        options
     }
 }
 
@@ -199,7 +188,7 @@ pub(super) fn ensure(cluster: &Cluster, place: &Place, shape: &Shape) -> Outcome
     let body = json!({
         "name": values::new_name(&place.topic)?,
         "partitions_count": shape.partitions.unwrap_or(1),
-        "options": shape.options()?,
+        "options": shape.options(),
     });
     let topics = format!("/streams/{}/topics", segment(&place.stream));
     let mut created = cluster.ask("POST", &topics, &body);
@@ -290,7 +279,7 @@ fn record(cluster: &Cluster, place: &Place) -> Outcome<Value> {
     (cluster.read(&place.path())).map_err(|error| place.explain(error, "manage"))
 }
 
-/// By ids, so that what was agreed to does not hit a topic that has taken the name since.
+/// By its id, which a new name does not change.
 fn path_of(place: &Place, topic: &Value) -> String {
     format!("/streams/{}/topics/{}", segment(&place.stream), topic["id"])
 }
@@ -340,6 +329,14 @@ fn losses(topic: &Value, limits: &Limits, after: u64) -> Vec<String> {
 }
 
 fn alter(args: &AlterArgs) -> Outcome<()> {
+    // Checked first, since partitions are deleted before the limit is set.
+    if args
+        .limits
+        .max_size
+        .is_some_and(|size| size < SEGMENT_BYTES_MIN)
+    {
+        return Err("--max-size must be at least 1 MiB".into());
+    }
     let mut patch = args.limits.options();
     patch.extend((args.name.as_ref()).map(|name| ("name".into(), json!(name))));
     if patch.is_empty() && args.partitions.is_none() {
@@ -347,8 +344,6 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     }
     let (cluster, place) = (args.common.connect()?, &args.place);
     let topic = record(&cluster, place)?;
-    let segment_size = word(&topic["options"]["segment_size"]["value"]).parse();
-    args.limits.check_room(segment_size.unwrap_or(0))?;
     let (before, path) = (number(&topic["partitions_count"]), path_of(place, &topic));
     let after = args.partitions.map_or(before, u64::from);
     let losses = losses(&topic, &args.limits, after);
@@ -358,7 +353,8 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
         words::complain(format_args!("this will {deed}"));
     }
     let change = |method, target: &str, body| {
-        (cluster.ask(method, target, &body)).map_err(|error| place.explain(error, "manage"))
+        (cluster.change(&topic, method, target, &body))
+            .map_err(|error| place.explain(error, "manage"))
     };
     let partitions = format!("{path}/partitions");
     let count = after.abs_diff(before);
@@ -389,7 +385,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let deed = format!("delete {place} with {messages}");
     args.consent
         .require_for(&cluster, &path_of(place, &topic), &topic, &deed)?;
-    let deleted = cluster.ask("DELETE", &path_of(place, &topic), &Value::Null);
+    let deleted = cluster.change(&topic, "DELETE", &path_of(place, &topic), &Value::Null);
     deleted.map_err(|error| place.explain(error, "manage"))?;
     let json = json!({ "stream": place.stream, "topic": topic["name"], "deleted": true });
     args.common.show(&json, || format!("Deleted {place}."));
@@ -404,7 +400,7 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
     let messages = words::messages(number(&topic["messages_count"]));
     let deed = format!("delete the {messages} of {place}");
     args.consent.require_for(&cluster, &path, &topic, &deed)?;
-    let purged = cluster.ask("DELETE", &format!("{path}/purge"), &Value::Null);
+    let purged = cluster.change(&topic, "DELETE", &format!("{path}/purge"), &Value::Null);
     purged.map_err(|error| place.explain(error, "manage"))?;
     let json = json!({ "stream": place.stream, "topic": topic["name"], "purged": true });
     args.common.show(&json, || format!("Purged {place}."));

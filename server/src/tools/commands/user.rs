@@ -245,6 +245,9 @@ fn grant(args: &GrantArgs) -> Outcome<()> {
         let deed = format!("replace the rights of user {}", user["username"]);
         args.consent
             .require_for(&cluster, &path_of(&user), &user, &deed)?;
+        // Rights go by ids, which other topics may have taken while the question waited.
+        permissions = Value::Null;
+        args.rights.add_to(&mut permissions, &cluster)?;
     }
     store_rights(&cluster, &user, &permissions)?;
     args.rights.explain();
@@ -267,7 +270,7 @@ fn path_of(user: &Value) -> String {
 fn store_rights(cluster: &Cluster, user: &Value, permissions: &Value) -> Outcome<()> {
     let target = format!("{}/permissions", path_of(user));
     cluster
-        .ask("PUT", &target, &json!({ "permissions": permissions }))
+        .change(user, "PUT", &target, &json!({ "permissions": permissions }))
         .map(drop)
 }
 
@@ -294,7 +297,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let deed = format!("delete user {name:?} with their tokens");
     args.consent
         .require_for(&cluster, &path_of(&user), &user, &deed)?;
-    cluster.ask("DELETE", &path_of(&user), &Value::Null)?;
+    cluster.change(&user, "DELETE", &path_of(&user), &Value::Null)?;
     let json = json!({ "username": name, "deleted": true });
     args.user
         .common

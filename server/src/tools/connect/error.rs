@@ -83,6 +83,23 @@ impl Error {
         matches!(self, Self::Refused { status, .. } if *status == wanted)
     }
 
+    pub(super) fn is_other_cluster(&self) -> bool {
+        self.has_status(421)
+    }
+
+    pub(in crate::tools) fn is_missing_topic(&self) -> bool {
+        use ErrorCode as E;
+        matches!(
+            self.code(),
+            Some(
+                E::StreamIdNotFound
+                    | E::StreamNameNotFound
+                    | E::TopicIdNotFound
+                    | E::TopicNameNotFound
+            )
+        )
+    }
+
     /// Whether the same request may succeed later, or at another node.
     pub(in crate::tools) fn is_passing(&self) -> bool {
         match self {

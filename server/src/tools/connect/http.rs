@@ -65,6 +65,11 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// It asks who is there and how they are, whichever cluster that is.
+    fn is_probe(&self) -> bool {
+        self.target.starts_with("/health/")
+    }
+
     pub(super) fn to(self, target: &'a str) -> Self {
         Self { target, ..self }
     }
@@ -79,6 +84,8 @@ pub(super) struct Web {
     tokens: Mutex<HashMap<SocketAddr, String>>,
     /// The host name that led to an address; `None` where it goes by its IP address.
     names: Mutex<HashMap<SocketAddr, Option<String>>>,
+    /// The first that a given address has told. Every later request names it.
+    pub(super) identity: OnceLock<String>,
     limit_max: Duration,
 }
 
@@ -98,6 +105,7 @@ impl Web {
             credential: settings.credential.clone(),
             tokens: Mutex::default(),
             names: Mutex::default(),
+            identity: OnceLock::new(),
             limit_max: CHANGE_LIMIT,
         };
         web.peers = Peers::over(web.has_tls.then(|| web.trust()));
@@ -249,7 +257,7 @@ impl Web {
         }
     }
 
-    async fn exchange(
+    pub(super) async fn exchange(
         &self,
         address: SocketAddr,
         request: Request<'_>,
@@ -260,6 +268,11 @@ impl Web {
             method: request.method,
             authorization: authorization.as_deref(),
             content_type: (!request.body.is_empty()).then_some("application/json"),
+            cluster: self
+                .identity
+                .get()
+                .filter(|_| !request.is_probe())
+                .map(String::as_str),
             body: request.body,
             ..Handed::get(request.target)
         };

@@ -13,14 +13,15 @@ use std::time::Duration;
 use biplane_wire::request::ClientVersion;
 use biplane_wire::v12::{self, BindSession, Context, Secret, code};
 use biplane_wire::{
-    Checksum, ClientId, Codec as _, Command, Deframer, EvictionHeader, FRAME_SIZE_MAX_LIMIT,
-    Header as _, Message, Name, Operation, ProtocolVersion, ReplyHeader, RequestHeader,
-    RequestNumber, ResultSection, xxh3,
+    Checksum, ClientCode, ClientId, Codec as _, Command, Deframer, EvictionHeader,
+    FRAME_SIZE_MAX_LIMIT, Header as _, Message, Name, Operation, ProtocolVersion, ReplyHeader,
+    RequestHeader, RequestNumber, ResultSection, xxh3,
 };
 use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::{Error, Outcome, random};
+use crate::core::cluster_identity::KEYWORD;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 
@@ -128,6 +129,23 @@ impl Link {
         // `user id u32 | session u64 | ...` behind the result section.
         link.session = u64::decode(payload(&reply)?.get(4..).unwrap_or_default())?;
         Ok(link)
+    }
+
+    /// Gives `stream` back if it leads to the cluster with this identity. It sends no secret.
+    pub(super) fn check_cluster(
+        stream: Box<dyn Stream>,
+        identity: &str,
+    ) -> Outcome<Box<dyn Stream>> {
+        let mut link = Self::new(stream, &Client::new("biplane", v12::VERSION)?, 0);
+        let reply = link.read(
+            ClientCode::Ping.as_u32(),
+            Context::default(),
+            KEYWORD.as_bytes(),
+        )?;
+        match reply.body() == identity.as_bytes() {
+            true => Ok(link.stream),
+            false => Err("the node's TCP address does not lead to this cluster from here".into()),
+        }
     }
 
     /// Another link of this session. It sends no credential, and only its cluster accepts it.

@@ -3,7 +3,8 @@
 //! What a node advertises may be wrong for this caller: inside a container 127.0.0.1 is the
 //! container, and behind a forwarded port only that port is open. So every address that might be
 //! the node's is asked who it is, and if none is, a node that answers carries the requests.
-//! The address of a load balancer is no node's, and only carries.
+//! The address of a load balancer is no node's, and only carries. Names prove nothing, since every
+//! `biplane dev` has the same: an address that the user did not give must show the identity.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use super::{Cluster, Error, Node, NodeList, Outcome, Request, parsed};
 use crate::driver::os::runtime::block_on;
 
 pub(super) const LIST: &str = "/cluster/nodes";
+const READY: &str = "/health/ready";
 /// How long a node may take to say why it is not ready.
 const HEALTH_LIMIT: Duration = Duration::from_secs(5);
 /// How often an address is asked who it is, to tell a load balancer from a forwarded port.
@@ -30,12 +32,31 @@ pub(super) enum Way {
     Relayed,
 }
 
+/// The target at which another node hands `target` to `node`.
+fn relayed(node: &Node, target: &str) -> String {
+    let query: String = form_urlencoded::byte_serialize(target.as_bytes()).collect();
+    format!("{LIST}/{}/http?target={query}", node.replica_id)
+}
+
+fn reasons_in((_, body): (u16, Vec<u8>)) -> Vec<Value> {
+    parsed(&body)["reasons"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default()
+}
+
 impl Cluster {
     /// Reads the list of nodes anew, from a current node if there is one.
     pub(in crate::tools) fn learn(&self) -> Outcome<Arc<NodeList>> {
         let has_answer = std::cell::Cell::new(false);
         let outcome = self.at_each_address(|address| {
             let list = block_on(self.list_at(address))?;
+            if let Some(identity) = &list.identity
+                && self.web.identity.set(identity.clone()).is_ok()
+            {
+                // The nodes' own addresses can be checked now.
+                self.known.lock().ways.clear();
+            }
             let is_current = list.current;
             let answering = list.nodes.iter().find(|node| node.replica_id == list.node);
             let is_own = list.nodes.len() == 1
@@ -135,16 +156,16 @@ impl Cluster {
             Way::Direct(address) => self.web.send(address, request).await,
             Way::Relayed => self.relay(node, request).await,
         };
-        if matches!(answer, Err(Error::NoAnswer(_))) {
+        if answer.as_ref().is_err_and(|error| {
+            matches!(error, Error::NoAnswer(_) | Error::Tls(_)) || error.is_other_cluster()
+        }) {
             self.forget_way(node);
         }
         answer
     }
 
     async fn relay(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
-        let query = form_urlencoded::byte_serialize(request.target.as_bytes());
-        let query: String = query.collect();
-        let target = format!("{LIST}/{}/http?target={query}", node.replica_id);
+        let target = relayed(node, request.target);
         let answer = match self.carrier().filter(|_| !node.mark.is_empty()) {
             Some(carrier) => self.carry(carrier, request.to(&target)).await,
             None => Err(Error::NoAnswer(Vec::new())),
@@ -154,7 +175,15 @@ impl Cluster {
             Err(Error::NoAnswer(_) | Error::Refused { status: 502, .. })
             | Err(Error::Refused {
                 status: 404, id: 0, ..
-            }) => Err(Error::NoAnswer(Vec::from_iter(self.address_of(node).await))),
+            }) => {
+                let silence = Error::NoAnswer(Vec::from_iter(self.address_of(node).await));
+                Err(self
+                    .known
+                    .lock()
+                    .untrusted
+                    .remove(&node.replica_id)
+                    .unwrap_or(silence))
+            }
             answer => answer,
         }
     }
@@ -186,14 +215,24 @@ impl Cluster {
 
     /// Why the node at `address` is not ready; needs no login.
     pub(in crate::tools) async fn reasons(&self, address: SocketAddr) -> Outcome<Vec<Value>> {
-        let (_, body) = self
-            .web
-            .public(address, "/health/ready", HEALTH_LIMIT)
-            .await?;
-        Ok(parsed(&body)["reasons"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default())
+        self.web
+            .public(address, READY, HEALTH_LIMIT)
+            .await
+            .map(reasons_in)
+    }
+
+    /// The same by whichever way.
+    pub(in crate::tools) async fn reasons_of(&self, node: &Node) -> Outcome<Vec<Value>> {
+        if let Way::Direct(address) = self.way_to(node).await {
+            return self.reasons(address).await;
+        }
+        let carrier = self.carrier().unwrap_or(self.entry());
+        let target = relayed(node, READY);
+        let token = self.web.bearer(carrier);
+        self.web
+            .exchange(carrier, Request::get(&target), token.as_deref())
+            .await
+            .map(reasons_in)
     }
 
     /// Where the node was found, else what it advertises.
@@ -216,6 +255,11 @@ impl Cluster {
         direct.collect()
     }
 
+    /// Whether no given address is the node's, in a cluster whose nodes carry nothing.
+    pub(in crate::tools) fn is_out_of_reach(&self, node: &Node) -> bool {
+        node.mark.is_empty() && self.seeds.len() < self.list().nodes.len()
+    }
+
     pub(super) fn forget_way(&self, node: &Node) {
         self.known.lock().ways.remove(&node.replica_id);
     }
@@ -224,34 +268,43 @@ impl Cluster {
         if let Some(way) = self.known.lock().ways.get(&node.replica_id) {
             return *way;
         }
-        let hosts = node.hosts.iter().filter(|_| node.http != 0);
+        let can_check = node.http != 0 && self.web.identity.get().is_some();
+        let hosts = node.hosts.iter().filter(|_| can_check);
         let named = hosts.map(|host| (host.clone(), node.http));
         let given = (self.seeds.iter()).map(|seed| (seed.ip().to_string(), seed.port()));
-        let probe = |(index, (host, port)): (usize, (String, u16))| {
+        let probe = |(host, port): (String, u16)| {
             Box::pin(async move {
                 let address = look_up(&host, port).await.map_err(drop)?;
                 self.web.note_name(address, &host);
-                let is_advertised = index == 0 && node.http != 0;
-                let is_node = self.is_at(node, address, is_advertised).await;
+                let is_node = self.is_at(node, address).await;
                 is_node.then_some(address).ok_or(())
             })
         };
-        let found = select_ok(named.chain(given).enumerate().map(probe)).await;
+        let found = select_ok(named.chain(given).map(probe)).await;
         let way = found.map_or(Way::Relayed, |(address, _)| Way::Direct(address));
         self.known.lock().ways.insert(node.replica_id, way);
         way
     }
 
-    /// Where nothing can be told, only the advertised address is believed.
-    async fn is_at(&self, node: &Node, address: SocketAddr, is_advertised: bool) -> bool {
-        if node.mark.is_empty() {
-            return is_advertised;
-        }
+    async fn is_at(&self, node: &Node, address: SocketAddr) -> bool {
+        let is_given = self.seeds.contains(&address);
         match self.web.public(address, "/health/node", PROBE_LIMIT).await {
-            Ok((200, body)) => {
-                parsed(&body)["mark"] == *node.mark && self.leads_only_to(node, address).await
+            Ok((200, body)) if !node.mark.is_empty() => {
+                let told = parsed(&body);
+                let identities = self.web.identity.get().zip(told["identity"].as_str());
+                identities.map_or(is_given, |(meant, found)| meant == found)
+                    && told["mark"] == *node.mark
+                    && self.leads_only_to(node, address).await
             }
-            Ok((404, _)) | Err(Error::Tls(_)) => is_advertised,
+            // An earlier release has no marks.
+            Ok((200 | 404, _)) if is_given => {
+                let report = self.at(address, Request::get("/status")).await;
+                report.is_ok_and(|report| report["name"] == node.name)
+            }
+            Err(refusal @ Error::Tls(_)) => {
+                self.known.lock().untrusted.insert(node.replica_id, refusal);
+                false
+            }
             _ => false,
         }
     }

@@ -10,10 +10,13 @@ use biplane_wire::v12::{self, Context, GetRoute, Route, code};
 use biplane_wire::{ClientCode, Codec as _, Identifier, Message, Operation};
 
 use super::link::{Client, Link, payload};
+use super::trail::Trail;
 use super::{Cluster, Error, Outcome};
 
 /// How long a session goes on without any progress.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long it waits for a deleted topic to be created again.
+const RETURN_PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// A link that was idle for so long is tried before it is trusted with a write: a write that
@@ -30,6 +33,10 @@ pub(in crate::tools) struct Session<'a> {
     links: HashMap<u8, (Link, Instant)>,
     /// By partition.
     routes: HashMap<u32, Route>,
+    /// The last of each partition. Another one may belong to another topic.
+    incarnations: HashMap<u32, u64>,
+    stream_trail: Trail,
+    topic_trail: Trail,
 }
 
 /// The attempts at one thing.
@@ -66,6 +73,9 @@ impl<'a> Session<'a> {
             topic,
             links: HashMap::new(),
             routes: HashMap::new(),
+            incarnations: HashMap::new(),
+            stream_trail: Trail::default(),
+            topic_trail: Trail::default(),
         })
     }
 
@@ -130,8 +140,35 @@ impl<'a> Session<'a> {
         let body = GetRoute::new(self.stream, self.topic, partition).encode();
         let ask = |link: &mut Link| link.read(code::GET_PARTITION_ROUTE, Context::default(), &body);
         let route = Route::decode(self.at(self.leader(), ask)?.body())?;
+        if !self
+            .incarnations
+            .values()
+            .any(|known| *known == route.incarnation)
+        {
+            if self.follow()? {
+                return self.ask_route(partition);
+            }
+            let has_id = [self.stream, self.topic]
+                .iter()
+                .any(|name| matches!(name, Identifier::Numeric(_)));
+            if has_id && self.incarnations.contains_key(&partition) {
+                return Err("the id may belong to another topic now; give names".into());
+            }
+        }
+        self.incarnations.insert(partition, route.incarnation);
         self.routes.insert(partition, route);
         Ok(route)
+    }
+
+    /// Looks up the present names of the stream and the topic; whether they have changed.
+    fn follow(&mut self) -> Outcome<bool> {
+        let before = (self.stream, self.topic);
+        let stream = self
+            .stream_trail
+            .follow(self.cluster, "/streams", &mut self.stream)?;
+        self.topic_trail
+            .follow(self.cluster, &format!("{stream}/topics"), &mut self.topic)?;
+        Ok(before != (self.stream, self.topic))
     }
 
     /// Prepares the next attempt after `error`, or gives it back if there is no hope.
@@ -140,7 +177,13 @@ impl<'a> Session<'a> {
         error: Error,
         attempts: &mut Attempts,
     ) -> Outcome<()> {
-        if !error.is_passing() {
+        if error.is_missing_topic() && !self.incarnations.is_empty() {
+            match self.follow() {
+                Ok(false) if attempts.began.elapsed() >= RETURN_PATIENCE => return Err(error),
+                Err(error) if !error.is_passing() => return Err(error),
+                _ => {}
+            }
+        } else if !error.is_passing() {
             // The client protocol does not say that a token has ended.
             let is_refusal = matches!(error, Error::Evicted(_) | Error::Status(_));
             let cause = is_refusal.then(|| self.cluster.learn().err()).flatten();

@@ -1,8 +1,8 @@
 //! A link to one node: through the HTTP port that the user named, and past it if that is possible.
 //!
 //! The login takes the tunnel, which is known to lead to the right cluster. The TCP port is then
-//! only offered a bind. So behind a forwarded port, another server that listens at the advertised
-//! address gets neither the password nor the messages.
+//! offered a bind, once it has shown the cluster's identity. So behind a forwarded port, another
+//! server that listens at the advertised address gets neither a secret nor the messages.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
@@ -18,6 +18,7 @@ use super::http::refusal;
 use super::link::{self, Client, Link, Stream};
 use super::nodes::{LIST, Way};
 use super::{Cluster, Credential, Error, Node, Outcome, Request};
+use crate::core::cluster_identity::KEYWORD;
 use crate::driver::net::tls::{self, TlsError};
 use crate::driver::os::runtime::block_on;
 
@@ -72,8 +73,9 @@ impl Cluster {
         encoded.ok_or_else(|| "messages need a password or a personal access token".into())
     }
 
-    /// None where TCP would lack the TLS that the user asked for.
+    /// None where TCP would lack the TLS that the user asked for, or cannot be checked.
     fn tcp_address(&self, node: &Node, way: Way) -> Option<SocketAddr> {
+        self.web.identity.get()?;
         match way {
             Way::Direct(_) if self.web.has_tls && !self.list().tcp_tls => None,
             Way::Direct(address) => Some(SocketAddr::new(address.ip(), node.tcp)),
@@ -83,7 +85,15 @@ impl Cluster {
 
     fn dial_tcp(&self, address: SocketAddr) -> Outcome<Box<dyn Stream>> {
         let tls = self.list().tcp_tls.then(|| self.web.trust());
-        link::dial(address, tls, ANSWER_LIMIT).map_err(broken)
+        let identity = self
+            .web
+            .identity
+            .get()
+            .ok_or(Error::NoAnswer(vec![address]))?;
+        Link::check_cluster(
+            link::dial(address, tls, ANSWER_LIMIT).map_err(broken)?,
+            identity,
+        )
     }
 
     fn tunnel(&self, node: &Node, way: Way) -> Outcome<Box<dyn Stream>> {
@@ -95,11 +105,16 @@ impl Cluster {
         block_on(self.at(address, Request::get(LIST)))?;
         let token = self.web.bearer(address).unwrap_or_default();
         let (host, server_name) = self.web.names(address);
+        let meant =
+            self.web.identity.get().map(|identity| {
+                format!("{KEYWORD}: {}\r\n", identity.replace(char::is_control, "?"))
+            });
         let head = format!(
             "GET {LIST}/{}/tcp HTTP/1.1\r\nhost: {host}\r\nconnection: upgrade\r\n\
-             upgrade: iggy\r\nauthorization: Bearer {}\r\n\r\n",
+             upgrade: iggy\r\nauthorization: Bearer {}\r\n{}\r\n",
             node.replica_id,
             token.replace(char::is_control, "?"),
+            meant.unwrap_or_default(),
         );
         let mut stream = link::dial(address, None, ANSWER_LIMIT).map_err(broken)?;
         if self.web.has_tls {

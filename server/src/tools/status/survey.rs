@@ -66,6 +66,9 @@ async fn ask(cluster: &Cluster, node: &Node) -> Outcome<NodeStatus> {
             status.problem = match error {
                 Error::Tls(error) => Some(error.to_string()),
                 _ if address.is_none() => Some("has no HTTP address that can be reached".into()),
+                _ if cluster.is_out_of_reach(node) => {
+                    Some("was not asked: add its address to --address".into())
+                }
                 _ => None,
             };
             return Ok(status);
@@ -85,13 +88,10 @@ async fn ask(cluster: &Cluster, node: &Node) -> Outcome<NodeStatus> {
         Err(Error::Refused {
             status: code,
             reason,
-            address: answered,
             ..
         }) => {
             status.problem = Some(format!("answers {code}: {reason}"));
-            if address == Some(answered) {
-                status.reasons = cluster.reasons(answered).await.unwrap_or_default();
-            }
+            status.reasons = cluster.reasons_of(node).await.unwrap_or_default();
         }
         Err(_) => {}
     }

@@ -127,6 +127,7 @@ impl Web {
             return Err(Answer::error(ErrorCode::TransientNotAccepted));
         }
         let contexts = self.contexts(call.topic()?, Some(body.partition_id)).await;
+        self.check_incarnation(call, caller).await?;
         let mut context = contexts.into_values().next().unwrap_or_default();
         context.owner_generation = AS_MANAGER;
         let (stream, topic, ack) = (target.stream, target.topic, AckLevel::Quorum);

@@ -140,6 +140,28 @@ impl Web {
         self.topic_details(call, topic).await
     }
 
+    /// For a partition write, after its context was looked up: if the topic is still the one that
+    /// the request means, that context is its own, and no successor takes the write.
+    pub(super) async fn check_incarnation(
+        &self,
+        call: &Call,
+        caller: &Caller,
+    ) -> Result<(), Answer> {
+        let Some(created_at) = call.head.created_at()? else {
+            return Ok(());
+        };
+        let request = ClientRequest::GetTopic(call.topic()?);
+        let payload = self.read(call, caller, &request).await?;
+        match decode_present::<TopicDetails<'_>>(&payload)?
+            .topic
+            .created_at
+            == created_at
+        {
+            true => Ok(()),
+            false => Err(Answer::error(ErrorCode::TopicIdNotFound)),
+        }
+    }
+
     async fn topic_details(&self, call: &Call, details: TopicDetails<'_>) -> Served {
         let (stream, topic) = (call.identifier(0)?, Identifier::Numeric(details.topic.id));
         let contexts = self.contexts(TopicRequest { stream, topic }, None).await;

@@ -51,6 +51,8 @@ export async function repeat(work, period = PERIOD) {
 
 /** The name of the node at HOME; null if that is a balancer, or not known. */
 let homeName = null;
+/** Of the cluster at HOME. */
+let identity = null;
 
 class Member {
   /** `unknown`, `answers`, `silent`, or `refuses` this login. */
@@ -69,6 +71,8 @@ class Member {
   #askedAt = null;
   /** It answers only through HOME, as behind one forwarded port. */
   isRelayed = false;
+  /** Its address has shown the cluster's identity, and has answered ever since. */
+  #isRecognized = false;
   /** How long its last two answers took. */
   #delays = [0, 0];
 
@@ -125,6 +129,7 @@ class Member {
     const relayed = wasRelayed && await this.#fetchRelayed();
     if (relayed) return relayed;
     const state = await this.#fetchState();
+    if (state.presence !== "answers") this.#isRecognized = false;
     if (state.presence !== "silent" || wasRelayed || this.base === HOME) return state;
     // A node that has fallen silent is shown so without a second long wait.
     const found = await Promise.race([this.#fetchRelayed(), sleep(SLOW)]);
@@ -143,10 +148,20 @@ class Member {
     return this.isRelayed ? { presence: "answers", report, reasons } : null;
   }
 
+  /** Behind a forwarded port, the node's address may be that of a local cluster. */
+  async #isStranger() {
+    if (this.base === HOME || !identity || this.#isRecognized) return false;
+    const told = await request(`${this.base}/health/node`);
+    this.#isRecognized = told.identity === identity;
+    // A node that has yet to join knows none.
+    return !this.#isRecognized && told.identity !== null;
+  }
+
   async #fetchState() {
     const silent = { presence: "silent", report: null, reasons: [] };
     let refusal;
     try {
+      if (await this.#isStranger()) return silent;
       const report = await ask(this.base, "/status", { priority: "high" });
       if (report.name !== this.name && this.base === HOME && homeName !== null) {
         homeName = null;
@@ -259,6 +274,7 @@ async function learnRoster() {
     }),
   ]);
   homeName = name;
+  identity = (await request(`${HOME}/health/node`).catch(() => null))?.identity;
   cluster.mayInspect = name !== null;
   cluster.name = roster.name;
   cluster.nodes = roster.nodes.map((entry, id) => new Member(entry, id));

@@ -39,6 +39,7 @@ const LOOKER: Consumer<'static> = Consumer {
     kind: ConsumerKind::Consumer,
     id: Identifier::Numeric(1),
 };
+const AGAIN: Error = Error::Status(ErrorCode::TransientNotAccepted.as_u32());
 const NOT_OWNED: ErrorCode = ErrorCode::ConsumerGroupPartitionNotOwned;
 
 #[derive(Clone, Copy)]
@@ -128,9 +129,10 @@ impl<'a> Reader<'a> {
                 None => {
                     // The group may have been moved while this was no member.
                     self.cursors.clear();
+                    // This notices if the name has passed to another topic.
+                    self.session.partitions()?;
                     join(&mut self.session, group)?;
-                    let again = Error::Status(ErrorCode::TransientNotAccepted.as_u32());
-                    assignment(&mut self.session, group)?.ok_or(again)?
+                    assignment(&mut self.session, group)?.ok_or(AGAIN)?
                 }
             },
             None if self.args.follow && self.args.partition.is_empty() => {
@@ -276,20 +278,31 @@ impl<'a> Reader<'a> {
         let is_followed = self.args.follow && self.args.partition.is_empty();
         match error.code() {
             Some(NOT_OWNED) => {}
+            _ if is_missing_group(&error) => {}
             Some(ErrorCode::PartitionNotFound) if is_followed => {}
             _ if matches!(error, Error::Status(status::HISTORY_UNAVAILABLE)) => {
+                self.session.forget_routes();
+                let reading = self
+                    .cursors
+                    .get(&partition)
+                    .map(|cursor| cursor.incarnation);
+                match self.session.route(partition) {
+                    // The session has followed the topic to a new name.
+                    Ok((_, context)) if Some(context.incarnation) == reading => return AGAIN,
+                    Ok(_) => {}
+                    Err(error) => return error,
+                }
                 let change = format!("{} was purged or created again", self.args.place);
                 if !self.args.follow {
                     return change.into();
                 }
                 words::complain(format_args!("{change}; partition {partition} starts anew"));
-                self.session.forget_routes();
             }
             _ => return error,
         }
         self.cursors.remove(&partition);
         self.reviewed = None;
-        Error::Status(ErrorCode::TransientNotAccepted.as_u32())
+        AGAIN
     }
 
     /// Tells the group that these messages are read.
@@ -299,18 +312,19 @@ impl<'a> Reader<'a> {
             let Some(&Cursor { incarnation, .. }) = self.cursors.get(&partition) else {
                 continue;
             };
-            let body = StoreConsumerOffset {
-                consumer: self.consumer(),
-                stream: self.session.stream,
-                topic: self.session.topic,
-                partition: OptionalPartition(Some(partition)),
-                offset,
-                ack: AckLevel::Quorum,
-            }
-            .encode();
+            let consumer = self.consumer();
             let stored = self.session.patiently(|session| {
                 let (primary, mut context) = session.route(partition)?;
                 context.incarnation = incarnation;
+                let body = StoreConsumerOffset {
+                    consumer,
+                    stream: session.stream,
+                    topic: session.topic,
+                    partition: OptionalPartition(Some(partition)),
+                    offset,
+                    ack: AckLevel::Quorum,
+                }
+                .encode();
                 session.at(primary, |link| {
                     link.replicate(Operation::StoreConsumerOffset, context, &[], &body)
                 })
@@ -341,6 +355,12 @@ impl<'a> Reader<'a> {
 
     pub(super) fn recover(&mut self, error: Error, attempts: &mut Attempts) -> Outcome<()> {
         self.reviewed = None;
+        // A topic that was created again lacks the group until the next look.
+        let error = if is_missing_group(&error) {
+            AGAIN
+        } else {
+            error
+        };
         self.session.recover(error, attempts)
     }
 }

@@ -117,6 +117,7 @@ impl<'a> Sender<'a> {
     }
 
     fn attempt(&mut self, batch: &Batch) -> Outcome<()> {
+        let (primary, context) = self.session.route(batch.partition)?;
         let metadata = SendMetadata {
             stream: self.session.stream,
             topic: self.session.topic,
@@ -125,7 +126,6 @@ impl<'a> Sender<'a> {
         }
         .encode();
         let prefix = [&(metadata.len() as u32).to_le_bytes(), &metadata[..]].concat();
-        let (primary, context) = self.session.route(batch.partition)?;
         let mut is_sent = false;
         let reply = self.session.at(primary, |link| {
             is_sent = true;

@@ -1,0 +1,66 @@
+//! Keeps a session with its topic. It follows a new name, and after a deletion the topic that takes
+//! the last name; never the one that takes the id.
+
+use biplane_wire::Identifier;
+use serde_json::Value;
+
+use super::{Cluster, Outcome, segment};
+use crate::tools::words;
+
+/// What is known of one stream or topic.
+#[derive(Default)]
+pub(super) struct Trail {
+    /// Its id and its `created_at`, if the user may see them.
+    seen: Option<(Value, Value)>,
+}
+
+impl Trail {
+    /// Makes `identifier` its present name in the list at `parent`, and returns its path.
+    pub(super) fn follow(
+        &mut self,
+        cluster: &Cluster,
+        parent: &str,
+        identifier: &mut Identifier<'_>,
+    ) -> Outcome<String> {
+        let mut record = None;
+        if let Some((id, created_at)) = &self.seen {
+            record = read(cluster, &format!("{parent}/{id}"))?
+                .filter(|found| found["created_at"] == *created_at);
+        }
+        let (path, name) = match *identifier {
+            Identifier::Numeric(id) => (format!("{parent}/{id}"), None),
+            Identifier::Named(name) => (
+                format!("{parent}/{}", segment(name.as_str())),
+                Some(name.as_str()),
+            ),
+        };
+        if record.is_none() {
+            // HTTP takes a name of digits for an id.
+            record =
+                read(cluster, &path)?.filter(|found| name.is_none_or(|name| found["name"] == name));
+        }
+        let Some(record) = record else {
+            return Ok(path);
+        };
+        self.seen = Some((record["id"].clone(), record["created_at"].clone()));
+        if let Some(present) = record["name"]
+            .as_str()
+            .filter(|present| name != Some(present))
+        {
+            if let Some(name) = name {
+                words::complain(format_args!("{name:?} is now called {present:?}"));
+            }
+            // Requests borrow their names. A rename costs at most 255 bytes.
+            *identifier = Identifier::named(present.to_owned().leak()).unwrap_or(*identifier);
+        }
+        Ok(format!("{parent}/{}", record["id"]))
+    }
+}
+
+/// `None` for what is missing, or hidden from this user.
+fn read(cluster: &Cluster, path: &str) -> Outcome<Option<Value>> {
+    match cluster.read(path) {
+        Err(error) if error.has_status(403) || error.has_status(404) => Ok(None),
+        record => record.map(Some),
+    }
+}
