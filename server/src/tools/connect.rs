@@ -141,7 +141,12 @@ impl Cluster {
     /// For a command about the node at `--address`, which must not be left to chance.
     pub(super) fn only_address(&self) -> Outcome<SocketAddr> {
         match self.seeds[..] {
-            [only] if self.settings.addresses.len() == 1 && !self.is_balancer(only) => Ok(only),
+            [only]
+                if self.settings.addresses.len() == 1
+                    && block_on(self.examine(only)) != Some(true) =>
+            {
+                Ok(only)
+            }
             _ => Err("this is about one node: name it, and no other, with --address".into()),
         }
     }

@@ -111,22 +111,14 @@ fn the_identity_outlives_restarts_and_a_lost_disk_but_no_restore() {
     assert_eq!(agreed_identity(&mut site.cluster), first);
 
     site.cluster.kill_all();
-    site.cluster.all().for_each(|node| site.cluster.wipe(node));
-    let config = site.cluster.folder().join("node-0.toml");
-    let mut restore = site.bare(&format!(
-        "restore {} --config {}",
-        backup.display(),
-        config.display()
-    ));
-    printed(
-        restore
-            .args(["--replica-id", "0"])
-            .arg("--data")
-            .arg(site.cluster.data(0))
-            .env(SECRET_VARIABLE, SECRET)
-            .output()
-            .unwrap(),
-    );
+    for node in site.cluster.all() {
+        site.cluster.wipe(node);
+        let config = site.cluster.folder().join(format!("node-{node}.toml"));
+        let mut restore = site.bare(&format!("restore --replica-id {node}"));
+        restore.arg(&backup).arg("--config").arg(config);
+        restore.arg("--data").arg(site.cluster.data(node));
+        printed(restore.env(SECRET_VARIABLE, SECRET).output().unwrap());
+    }
     site.cluster.start_all();
     assert_ne!(agreed_identity(&mut site.cluster), first);
 }

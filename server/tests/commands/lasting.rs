@@ -96,12 +96,12 @@ fn a_producer_follows_the_number_of_partitions() {
 
 #[test]
 fn a_follower_goes_on_after_a_purge_and_says_when_its_token_ends() {
-    let site = Site::start(1);
+    let mut site = Site::start(1);
     site.produce("s t --create", "old\n");
     let token = site.run("token create brief");
     let mut follower = spawn(
         &site,
-        &format!("consume s t -f --timeout 1m --token={}", token.trim()),
+        &format!("consume s t -f --timeout 2m --token={}", token.trim()),
     );
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "old");
@@ -109,6 +109,9 @@ fn a_follower_goes_on_after_a_purge_and_says_when_its_token_ends() {
     site.produce("s t", "new\n");
     assert_eq!(lines.next().unwrap().unwrap(), "new");
     site.run("token delete brief --yes");
+    // A session outlives its token, until it has to log in again.
+    site.cluster.kill_all();
+    site.cluster.start_all();
     assert_fails(
         follower.wait_with_output().unwrap(),
         1,

@@ -69,7 +69,10 @@ fn a_topic_is_created_altered_and_deleted_with_values_as_typed() {
 #[test]
 fn a_limit_below_the_segment_size_is_accepted_and_kept() {
     let sections = "[data_maintenance.messages]\ninterval = \"1s\"\n";
-    let mut site = Site::of(Deployment::new(Setup::single(sections)));
+    let mut site = Site::of(Deployment::new(Setup {
+        sections: sections.to_owned(),
+        ..Setup::new(1)
+    }));
     site.run("topic create s born --max-size 2MiB --segment-size 1GiB");
     site.run("topic create s t");
     site.run("topic alter s t --max-size 2MiB --yes");

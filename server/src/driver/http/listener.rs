@@ -208,6 +208,7 @@ async fn handle<T: Transport>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T>
         }
         return conn;
     }
+    web.unwrap_own_relay(&mut head);
     web.requests.fetch_add(1, Ordering::Relaxed);
     let span = trace::start(&mut head, conn.method().as_str(), web.metrics_path());
     let (Ok(answer) | Err(answer)) = on.answer(&head, &mut conn).await;

@@ -14,7 +14,7 @@ use trillium_http::Method;
 
 use super::Web;
 use super::answer::Answer;
-use super::call::{Call, Caller};
+use super::call::{Call, Caller, Head};
 use super::forward::handed;
 use super::handlers::Served;
 use super::peer::Handover;
@@ -89,6 +89,15 @@ fn busy() -> Answer {
     Answer::transport(503, "forward_busy", "Too many requests are being forwarded")
 }
 
+/// What a relayed request asks for, if that is allowed.
+fn relay_target(head: &Head) -> Option<String> {
+    let target = head.query_value("target")?;
+    let is_path = target.starts_with('/') && target.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_read =
+        head.method == Method::Get || head.method == Method::Post && target.starts_with("/backup/");
+    (is_path && is_read && !head.forwarded).then(|| target.into_owned())
+}
+
 impl Web {
     /// A digest of names, because the route is public.
     fn mark_of(&self, member: &Member) -> String {
@@ -156,16 +165,30 @@ impl Web {
         found.ok_or_else(Answer::not_found)
     }
 
+    /// Makes a request that is to be relayed to this very node the one that it carries. Behind a
+    /// load balancer the caller cannot choose who relays.
+    pub(super) fn unwrap_own_relay(&self, head: &mut Head) {
+        let named = head
+            .path
+            .strip_prefix("/cluster/nodes/")
+            .and_then(|rest| rest.strip_suffix("/http")?.parse().ok());
+        if named == Some(self.identity.replica.0)
+            && let Some(target) = relay_target(head)
+        {
+            let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+            head.path = path.to_owned();
+            head.query = query.to_owned();
+            head.forwarded = true;
+        }
+    }
+
     /// Hands a read to another node, for one hop.
     pub(super) async fn relay(&self, call: &Call, caller: &Caller) -> Served {
         let member = self.named_member(call.parameter(0))?;
-        let target = call.head.query_value("target").unwrap_or_default();
-        let is_path = target.starts_with('/') && target.bytes().all(|it| it.is_ascii_graphic());
-        let is_read = call.head.method == Method::Get || target.starts_with("/backup/");
-        if !is_path || !is_read || call.head.forwarded {
+        let Some(target) = relay_target(&call.head) else {
             let reason = "target must be the path of a GET, or of a POST below /backup/";
             return Err(Answer::transport(400, "bad_target", reason));
-        }
+        };
         let place = self.forwards_in_flight.take(Endpoint::Relay, caller);
         let _place = place.ok_or_else(busy)?;
         match self.hand(member.replica, &handed(call, &target)).await {

@@ -50,8 +50,8 @@ pub(super) struct Rights {
     /// Send, read, alter and delete it, and move its groups
     #[arg(long, value_name = SCOPE, value_parser = scope)]
     manage: Vec<Scope>,
-    /// Leave out the right to look the streams up. Producers and consumers of the official SDKs need
-    /// it, but it also allows reading every topic of those streams
+    /// Leave out the right to look the streams up. Producers and consumers of the official SDKs
+    /// need it, but it also allows reading every topic of those streams
     #[arg(long)]
     exact: bool,
     /// See status, lag and all metrics, but no message: for Prometheus

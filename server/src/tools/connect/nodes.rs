@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn is_balancer(&self, address: SocketAddr) -> bool {
+    fn is_balancer(&self, address: SocketAddr) -> bool {
         self.known.lock().balanced.get(&address) == Some(&true)
     }
 
@@ -90,17 +90,24 @@ impl Cluster {
         if node.mark.is_empty() || address.port() == node.http && node.hosts.contains(&host) {
             return true;
         }
+        self.examine(address).await == Some(false)
+    }
+
+    /// Whether several nodes answer at an address; `None` if answers are missing to tell.
+    pub(super) async fn examine(&self, address: SocketAddr) -> Option<bool> {
         if let Some(is_balanced) = self.known.lock().balanced.get(&address) {
-            return !is_balanced;
+            return Some(*is_balanced);
         }
-        let probe = |_| self.web.public(address, "/health/node", PROBE_LIMIT);
-        let answers = join_all((0..BALANCER_PROBES).map(probe)).await;
-        let is_balanced = answers
-            .iter()
-            .flatten()
-            .any(|(status, body)| *status == 200 && parsed(body)["mark"] != *node.mark);
+        let mut first = None;
+        let mut is_balanced = false;
+        let probe = |_| self.web.public(address, "/health/node", HEALTH_LIMIT);
+        for answer in join_all((0..BALANCER_PROBES).map(probe)).await {
+            let (_, body) = answer.ok()?;
+            let mark = parsed(&body)["mark"].clone();
+            is_balanced |= *first.get_or_insert_with(|| mark.clone()) != mark;
+        }
         self.known.lock().balanced.insert(address, is_balanced);
-        !is_balanced
+        Some(is_balanced)
     }
 
     async fn list_at(&self, address: SocketAddr) -> Outcome<NodeList> {
@@ -166,9 +173,9 @@ impl Cluster {
 
     async fn relay(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
         let target = relayed(node, request.target);
-        let answer = match self.carrier().filter(|_| !node.mark.is_empty()) {
-            Some(carrier) => self.carry(carrier, request.to(&target)).await,
-            None => Err(Error::NoAnswer(Vec::new())),
+        let answer = match node.mark.is_empty() {
+            false => self.carry(self.carrier(), request.to(&target)).await,
+            true => Err(Error::NoAnswer(Vec::new())),
         };
         match answer {
             // A carrier of an earlier release has no such route, and gives no error id.
@@ -188,10 +195,10 @@ impl Cluster {
         }
     }
 
-    /// A node carries nothing to itself, so a load balancer is asked until it picks another.
+    /// A node of 0.2.0 carries nothing to itself, so a load balancer is asked for another.
     async fn carry(&self, carrier: SocketAddr, request: Request<'_>) -> Outcome<Vec<u8>> {
-        let began = Instant::now();
         for _ in (1..TURNS_MAX).filter(|_| self.is_balancer(carrier)) {
+            let began = Instant::now();
             match self.web.send(carrier, request).await {
                 Err(error) if error.has_status(502) && began.elapsed() < PROBE_LIMIT => {}
                 answer => return answer,
@@ -200,17 +207,16 @@ impl Cluster {
         self.web.send(carrier, request).await
     }
 
-    /// A node that answered when it was last asked, else the load balancer.
-    pub(super) fn carrier(&self) -> Option<SocketAddr> {
+    /// A node that answered when it was last asked, else the entry, as a load balancer.
+    pub(super) fn carrier(&self) -> SocketAddr {
         let known = self.known.lock();
         let direct = known.ways.values().filter_map(|way| match way {
             Way::Direct(address) => Some(*address),
             Way::Relayed => None,
         });
-        let balancer = (known.balanced.get(&known.entry) == Some(&true)).then_some(known.entry);
         direct
             .min_by_key(|address| *address != known.entry)
-            .or(balancer)
+            .unwrap_or(known.entry)
     }
 
     /// Why the node at `address` is not ready; needs no login.
@@ -226,7 +232,7 @@ impl Cluster {
         if let Way::Direct(address) = self.way_to(node).await {
             return self.reasons(address).await;
         }
-        let carrier = self.carrier().unwrap_or(self.entry());
+        let carrier = self.carrier();
         let target = relayed(node, READY);
         let token = self.web.bearer(carrier);
         self.web

@@ -16,7 +16,7 @@ use super::{Cluster, Error, Outcome};
 /// How long a session goes on without any progress.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long it waits for a deleted topic to be created again.
-const RETURN_PATIENCE: Duration = Duration::from_secs(10);
+const RETURN_PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// A link that was idle for so long is tried before it is trusted with a write: a write that

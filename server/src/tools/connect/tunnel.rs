@@ -99,7 +99,7 @@ impl Cluster {
     fn tunnel(&self, node: &Node, way: Way) -> Outcome<Box<dyn Stream>> {
         let address = match way {
             Way::Direct(address) => address,
-            Way::Relayed => self.carrier().unwrap_or(self.entry()),
+            Way::Relayed => self.carrier(),
         };
         // This renews a token that has expired.
         block_on(self.at(address, Request::get(LIST)))?;

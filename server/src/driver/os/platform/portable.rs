@@ -21,6 +21,7 @@ use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 
 /// macOS refuses more than its `OPEN_MAX`, although its hard limit reads as unlimited.
 pub(crate) const DESCRIPTORS_MAX: u64 = 10_240;
+pub(crate) const PIPE_BYTES: usize = 512;
 pub(crate) const CPU_TOPOLOGY: Option<&str> = None;
 /// A connection that is closed in one direction may go unnoticed until it is read.
 pub(crate) const HUNG_UP: PollFlags = PollFlags::HUP;

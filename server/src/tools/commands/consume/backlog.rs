@@ -7,8 +7,8 @@ use std::io::{self, Write as _};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-/// A pipe that has room takes this much at once.
-const PIECE_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
+use crate::driver::os::platform::PIPE_BYTES;
+
 const WAIT: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 100_000_000,
@@ -62,7 +62,7 @@ impl Backlog {
                 Ok(0) | Err(rustix::io::Errno::INTR) => return Ok(()),
                 ready => ready?,
             };
-            let limit = end.min(self.written + PIECE_BYTES);
+            let limit = end.min(self.written + PIPE_BYTES);
             let ends = self.entries.iter().map(|entry| entry.bytes.end);
             end = ends.take_while(|end| *end <= limit).last().unwrap_or(limit);
         }

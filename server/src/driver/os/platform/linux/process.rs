@@ -8,6 +8,8 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 /// The highest limit of open files that the system accepts by default.
 pub(crate) const DESCRIPTORS_MAX: u64 = 1 << 20;
+/// A pipe that has room takes this much at once.
+pub(crate) const PIPE_BYTES: usize = 4096;
 /// The folder that describes CPUs and NUMA nodes.
 pub(crate) const CPU_TOPOLOGY: Option<&str> = Some("/sys/devices/system");
 
