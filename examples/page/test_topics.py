@@ -14,6 +14,7 @@ import json
 import pathlib
 import shutil
 import signal
+import socket
 import struct
 import tempfile
 import threading
@@ -143,6 +144,10 @@ class Proxy(http.server.BaseHTTPRequestHandler):
     def shown(cls, offset):
         return cls.FIRST + offset + (cls.GAP if offset >= cls.BEFORE_GAP else 0)
 
+    def advertised(self, nodes):
+        """With one node in the roster, the page asks only this proxy."""
+        return nodes[:1]
+
     def do_GET(self):
         path, _, query = self.path.partition("?")
         values = dict(urllib.parse.parse_qsl(query))
@@ -165,9 +170,8 @@ class Proxy(http.server.BaseHTTPRequestHandler):
                 message["header"]["offset"] = self.shown(message["header"]["offset"])
             body = json.dumps(polled).encode()
         if path == "/cluster/metadata" and answer.status == 200:
-            # With one node in the roster, the page asks only this proxy.
             roster = json.loads(body)
-            body = json.dumps(roster | {"nodes": roster["nodes"][:1]}).encode()
+            body = json.dumps(roster | {"nodes": self.advertised(roster["nodes"])}).encode()
         self.send_response(answer.status)
         for name in ("content-type", "content-security-policy"):
             self.send_header(name, answer.headers.get(name, ""))
@@ -370,6 +374,23 @@ def huge_offsets_with_a_gap(cluster, page):
         proxy.shutdown()
 
 
+def one_forwarded_port(cluster, page):
+    class Forward(Proxy):
+        node = cluster.url(0)
+
+        def advertised(self, nodes):
+            return [node | {"endpoints": {"http": closed.getsockname()[1]}} for node in nodes]
+
+    proxy = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Forward)
+    with socket.socket() as closed, proxy:
+        closed.bind(("127.0.0.1", 0))
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        page.log_in(f"http://127.0.0.1:{proxy.server_port}")
+        page.shows("summary", "all nodes serve", 60)
+        page.ask("POST", "/url", {"url": "about:blank"})
+        proxy.shutdown()
+
+
 def a_node_that_is_cut_off(cluster, page, out):
     page.shows("consumers", "consumer 7")
     for node in (1, 2):
@@ -397,6 +418,7 @@ def run(cluster, page, out):
         wait(f"node {node} to be ready", 60, lambda node=node: cluster.ready(node))
     fill(cluster)
     page.width(DESKTOP)
+    one_forwarded_port(cluster, page)
     page.log_in(cluster.url(0))
     lag_is_trouble(cluster, page, out)
     a_topic_opens(cluster, page, out)

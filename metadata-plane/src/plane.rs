@@ -156,7 +156,7 @@ impl MetadataPlane {
         }
     }
 
-    /// [`Input::Submit`] for one incarnation: the request is refused as not found unless the stream,
+    /// [`Input::Submit`] for one incarnation: it is refused as not found unless the stream,
     /// topic or user that it names has this `created_at`. A group or partition goes by its topic.
     pub fn submit_for(
         &mut self,
