@@ -1,27 +1,18 @@
-//! Biplane nodes behind the relay, and a producer that shows every refusal.
+//! Biplane nodes behind the relay.
 
-use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use biplane_wire::{
-    BatchBuilder, Codec as _, ErrorCode, Identifier, Operation, Partitioning, SendMetadata,
-};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::cluster::{Batch, Cluster, Producer, Setback};
+use crate::cluster::Cluster;
 use crate::link::Shape;
+use crate::producer::{ANSWER_LIMIT, Batch, Producer, RawProducer, STREAM};
 use crate::relay::Relay;
 use crate::support::deployment::{Deployment, Setup, success};
-use crate::support::raw_client::{RawClient, RawError};
+use crate::support::raw_client::RawClient;
+use crate::support::wait_until;
 use crate::support::web::{self, WebRequest};
-use crate::support::{Credential, Random, wait_until};
-
-const STREAM: &str = "network";
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
-/// A node that refuses for this long may no longer be the primary.
-const REFUSAL_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Biplane {
     nodes: Deployment,
@@ -155,24 +146,7 @@ impl Cluster for Biplane {
     }
 
     fn producer(&self, topic: &str, batch: Batch) -> Box<dyn Producer> {
-        let mut random = Random::new(1);
-        let mut builder = BatchBuilder::new();
-        for id in 1..=batch.messages {
-            let payload = random.bytes(batch.payload_bytes);
-            let pushed = builder.push(id.into(), 1, &payload, &[]);
-            pushed.expect("a message that fits");
-        }
-        let mut producer = RawProducer {
-            addresses: self.nodes.addresses(),
-            credential: self.nodes.credential.clone(),
-            topic: topic.to_owned(),
-            messages: batch.messages,
-            batch: builder.finish().expect("a batch"),
-            client: None,
-            refused_since: None,
-        };
-        producer.addresses.rotate_left(self.primary);
-        producer.client = Some(producer.login().expect("a login"));
+        let producer = RawProducer::connect(&self.nodes, self.primary, topic, batch);
         Box::new(producer)
     }
 
@@ -199,71 +173,5 @@ impl Cluster for Biplane {
     fn elections(&self, node: usize) -> Option<u64> {
         let count = || self.metric(node, "biplane_view_changes_total");
         Some(wait_until("a node's metrics", ANSWER_LIMIT, count))
-    }
-}
-
-/// The official client would repeat a refused send without telling.
-struct RawProducer {
-    /// The first is the node in use.
-    addresses: Vec<SocketAddr>,
-    credential: Credential,
-    topic: String,
-    messages: u32,
-    batch: Vec<u8>,
-    client: Option<RawClient>,
-    refused_since: Option<Instant>,
-}
-
-impl RawProducer {
-    fn login(&self) -> Result<RawClient, RawError> {
-        RawClient::login_within(self.addresses[0], &self.credential, ANSWER_LIMIT)
-    }
-
-    fn send(&mut self, partition: u32) -> Result<(), RawError> {
-        let metadata = SendMetadata {
-            stream: Identifier::named(STREAM).expect("a name"),
-            topic: Identifier::named(&self.topic).expect("a name"),
-            partitioning: Partitioning::PartitionId(partition),
-            messages_count: self.messages,
-        }
-        .encode();
-        let length = u32::try_from(metadata.len()).expect("short");
-        let body = [&length.to_le_bytes()[..], &metadata, &self.batch].concat();
-        let client = match self.client.take() {
-            Some(client) => client,
-            None => self.login()?,
-        };
-        let client = self.client.insert(client);
-        client.write(Operation::SendMessages, &body)?;
-        // Only now, so that the node can tell a retry from a new send.
-        client.next_request();
-        Ok(())
-    }
-
-    fn move_on(&mut self) {
-        self.client = None;
-        self.refused_since = None;
-        self.addresses.rotate_left(1);
-    }
-}
-
-impl Producer for RawProducer {
-    fn attempt(&mut self, partition: u32) -> Result<(), Setback> {
-        let Err(error) = self.send(partition) else {
-            self.refused_since = None;
-            return Ok(());
-        };
-        let RawError::Status(status) = error else {
-            self.move_on();
-            return Err(Setback::Failed(error.to_string()));
-        };
-        let since = self.refused_since.get_or_insert_with(Instant::now);
-        if since.elapsed() > REFUSAL_PATIENCE {
-            self.move_on();
-        }
-        if status == ErrorCode::TransientNotAccepted.as_u32() {
-            return Err(Setback::Refused);
-        }
-        Err(Setback::Failed(error.to_string()))
     }
 }

@@ -3,8 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Batch, Cluster, Elections, TOPIC};
-use crate::load::{Load, Producers};
+use crate::cluster::{Cluster, Elections, TOPIC};
+use crate::load::Producers;
+use crate::producer::Batch;
 use crate::relay::NODES;
 use crate::report::{Report, Target};
 
@@ -26,7 +27,7 @@ pub(crate) fn throughput(
     let elections = Elections::watch(cluster, 0..NODES);
     let relay = cluster.relay();
     let crossed_before = relay.crossed();
-    let load = Load::start(cluster, TOPIC, producers);
+    let load = cluster.load(TOPIC, producers);
     thread::sleep(window);
     let record = load.finish();
     let bytes = record.acknowledged() * producers.batch.bytes();
@@ -66,7 +67,7 @@ pub(crate) fn new_topic(
 ) -> Report {
     cluster.create_topic(TOPIC, producers.partitions);
     let elections = Elections::watch(cluster, 0..NODES);
-    let load = Load::start(cluster, TOPIC, producers);
+    let load = cluster.load(TOPIC, producers);
     thread::sleep(WARM_UP);
     cluster.create_topic("new", 2);
     thread::sleep(window);
@@ -86,8 +87,8 @@ pub(crate) fn beside(cluster: &mut dyn Cluster, producers: Producers, window: Du
     cluster.create_topic(TOPIC, producers.partitions);
     cluster.create_topic(SMALL_TOPIC, SMALL.partitions);
     let elections = Elections::watch(cluster, 0..NODES);
-    let small = Load::start(cluster, SMALL_TOPIC, SMALL);
-    let large = Load::start(cluster, TOPIC, producers);
+    let small = cluster.load(SMALL_TOPIC, SMALL);
+    let large = cluster.load(TOPIC, producers);
     let since = Instant::now() + WARM_UP;
     thread::sleep(WARM_UP + window);
     large.end();

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, Elections, TOPIC};
 use crate::link::Shape;
-use crate::load::{Load, Preload, Producers};
+use crate::load::{Load, Producers};
+use crate::preload::Preload;
 use crate::relay::{NODES, others};
 use crate::report::{Report, Target};
 
@@ -42,7 +43,7 @@ impl CatchUp {
         cluster.create_topic(TOPIC, self.lacks.partitions);
         let backup = cluster.successor();
         let lacking = self.leave_behind(cluster, backup);
-        let start_load = |producers| Load::start(cluster, TOPIC, producers);
+        let start_load = |producers| cluster.load(TOPIC, producers);
         let load = self.producers.map(start_load);
         thread::sleep(SETTLE);
 

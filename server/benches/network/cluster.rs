@@ -1,54 +1,11 @@
 //! What a row needs of the nodes behind a relay, be they Biplane or NATS.
 
-use biplane_wire::batch::{BATCH_HEADER_SIZE, FRAME_HEADER_SIZE};
-
+use crate::load::{Load, Producers};
+use crate::producer::{Batch, Producer};
 use crate::relay::Relay;
 
 /// The topic of a row's main load.
 pub(crate) const TOPIC: &str = "load";
-
-/// What one send carries.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Batch {
-    pub(crate) messages: u32,
-    pub(crate) payload_bytes: usize,
-}
-
-impl Batch {
-    pub(crate) const SMALL: Self = Self {
-        messages: 1,
-        payload_bytes: 100,
-    };
-
-    /// Of messages that take 1,000 bytes each on the wire.
-    pub(crate) const fn kilobytes(count: u32) -> Self {
-        Self {
-            messages: count,
-            payload_bytes: 1000 - FRAME_HEADER_SIZE,
-        }
-    }
-
-    /// Its size on the wire.
-    pub(crate) fn bytes(self) -> u64 {
-        let message = (FRAME_HEADER_SIZE + self.payload_bytes) as u64;
-        BATCH_HEADER_SIZE as u64 + u64::from(self.messages) * message
-    }
-}
-
-/// Why an attempt to send was not acknowledged.
-#[derive(Debug)]
-pub(crate) enum Setback {
-    /// The node did not accept it, and said to try again.
-    Refused,
-    /// An error, an unknown outcome, a lost connection or no answer.
-    Failed(String),
-}
-
-/// A client that sends one batch again and again. It does not pass the relay.
-pub(crate) trait Producer: Send {
-    /// One attempt. After a setback, the next one must be for the same partition.
-    fn attempt(&mut self, partition: u32) -> Result<(), Setback>;
-}
 
 /// Running nodes. They and their data go with the value.
 pub(crate) trait Cluster {
@@ -65,8 +22,12 @@ pub(crate) trait Cluster {
         (self.primary() + 1) % self.relay().nodes
     }
 
-    /// A producer that is connected to the primary.
+    /// A producer that is connected to the primary. It does not pass the relay.
     fn producer(&self, topic: &str, batch: Batch) -> Box<dyn Producer>;
+
+    fn load(&self, topic: &str, producers: Producers) -> Load {
+        Load::start(producers, || self.producer(topic, producers.batch))
+    }
 
     fn stop(&mut self, node: usize);
 

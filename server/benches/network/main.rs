@@ -8,11 +8,16 @@ mod bulk;
 mod catch_up;
 mod cluster;
 mod link;
+#[path = "../shared/load.rs"]
 mod load;
 mod nats;
 mod nats_client;
+mod preload;
+#[path = "../shared/producer.rs"]
+mod producer;
 mod pump;
 mod relay;
+#[path = "../shared/report.rs"]
 mod report;
 mod rows;
 mod small;

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Batch, Cluster, Producer, Setback};
+use crate::cluster::Cluster;
 use crate::link::Shape;
 use crate::nats_client::NatsClient;
+use crate::producer::{Batch, Producer, Setback};
 use crate::relay::{NODES, Relay, others};
 use crate::support::ports::ClaimedPort;
 use crate::support::{Random, TestFolder, server, show_logs, wait_until, web};

@@ -6,9 +6,11 @@ use clap::ValueEnum;
 
 use crate::biplane::Biplane;
 use crate::catch_up::{CatchUp, Disk};
-use crate::cluster::{Batch, Cluster};
+use crate::cluster::Cluster;
 use crate::link::Shape;
-use crate::load::{Preload, Producers};
+use crate::load::Producers;
+use crate::preload::Preload;
+use crate::producer::Batch;
 use crate::relay::NODES;
 use crate::report::{Report, Target};
 use crate::{bulk, small, unequal};

@@ -4,9 +4,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::biplane::Biplane;
-use crate::cluster::{Batch, Cluster, Elections, TOPIC};
+use crate::cluster::{Cluster, Elections, TOPIC};
 use crate::link::Shape;
-use crate::load::{Load, Preload, Producers, Waits};
+use crate::load::{Producers, Waits};
+use crate::preload::Preload;
+use crate::producer::Batch;
 use crate::relay::{NODES, others};
 use crate::report::{Report, Target};
 
@@ -64,7 +66,7 @@ fn time_sends(
     figures: impl FnOnce(&Waits, &mut Report),
 ) -> Report {
     let elections = Elections::watch(cluster, 0..NODES);
-    let load = Load::start(cluster, TOPIC, producers);
+    let load = cluster.load(TOPIC, producers);
     let since = Instant::now() + WARM_UP;
     thread::sleep(WARM_UP + window);
     let record = load.finish();

@@ -4,9 +4,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::biplane::Biplane;
-use crate::cluster::{Batch, Cluster as _, Elections, TOPIC};
+use crate::cluster::{Cluster as _, Elections, TOPIC};
 use crate::link::Shape;
-use crate::load::{Load, Producers};
+use crate::load::Producers;
+use crate::producer::Batch;
 use crate::report::{Report, Target};
 
 /// The load runs for this long on equal links.
@@ -19,7 +20,7 @@ pub(crate) fn slow_successor(cluster: &mut Biplane, window: Duration) -> Report 
     let primary = cluster.primary();
     let successor = cluster.successor();
     let elections = Elections::watch(cluster, [primary].into_iter());
-    let load = Load::start(cluster, TOPIC, PRODUCERS);
+    let load = cluster.load(TOPIC, PRODUCERS);
     thread::sleep(WARM_UP);
     cluster
         .relay()
@@ -55,7 +56,7 @@ pub(crate) fn slow_and_frozen(cluster: &mut Biplane, window: Duration) -> Report
     let nodes = cluster.relay().nodes;
     let last = (cluster.primary() + nodes - 1) % nodes;
     let elections = Elections::watch(cluster, [cluster.primary()].into_iter());
-    let load = Load::start(cluster, TOPIC, PRODUCER);
+    let load = cluster.load(TOPIC, PRODUCER);
     thread::sleep(WARM_UP);
     for peer in (0..nodes).filter(|peer| *peer != last) {
         cluster.relay().reshape(last, peer, Shape::new(2, 2));

@@ -10,6 +10,6 @@ mod ports;
 mod proxy;
 pub(crate) mod raw_client;
 pub(crate) mod server;
-mod web;
+pub(crate) mod web;
 
 pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, wait_until};

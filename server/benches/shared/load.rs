@@ -7,12 +7,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::cluster::{Batch, Cluster, Producer, Setback, TOPIC};
-use crate::support::wait_until;
+use crate::producer::{Batch, Producer, Setback};
 
 /// The time that the sends in flight get when a load ends.
 const FINISH_LIMIT: Duration = Duration::from_secs(20);
-const PRELOAD_LIMIT: Duration = Duration::from_secs(120);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -134,9 +132,8 @@ pub(crate) struct Load {
 
 impl Load {
     /// Connects all producers, and then starts them.
-    pub(crate) fn start(cluster: &dyn Cluster, topic: &str, producers: Producers) -> Self {
-        let connect = |_| cluster.producer(topic, producers.batch);
-        let clients: Vec<_> = (0..producers.count).map(connect).collect();
+    pub(crate) fn start(producers: Producers, connect: impl Fn() -> Box<dyn Producer>) -> Self {
+        let clients: Vec<_> = (0..producers.count).map(|_| connect()).collect();
         let mut load = Self {
             shared: Arc::default(),
             threads: Vec::new(),
@@ -229,34 +226,6 @@ impl Worker {
             drop(record);
             thread::sleep(pause);
             pause = RETRY_PAUSE_MAX.min(2 * pause);
-        }
-    }
-}
-
-/// What a topic holds when a row begins.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Preload {
-    pub(crate) partitions: u32,
-    /// Of each partition.
-    pub(crate) batches: u32,
-    pub(crate) batch: Batch,
-}
-
-impl Preload {
-    pub(crate) fn bytes(self) -> u64 {
-        u64::from(self.partitions * self.batches) * self.batch.bytes()
-    }
-
-    pub(crate) fn send(self, cluster: &dyn Cluster) {
-        let mut producer = cluster.producer(TOPIC, self.batch);
-        let deadline = Instant::now() + PRELOAD_LIMIT;
-        for turn in 0..self.partitions * self.batches {
-            let left = deadline.checked_duration_since(Instant::now());
-            let left = left.expect("the preload ends in time");
-            wait_until("a send of the preload", left, || {
-                let outcome = producer.attempt(turn % self.partitions);
-                outcome.map_err(|setback| format!("{setback:?}"))
-            });
         }
     }
 }
