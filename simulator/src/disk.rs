@@ -9,6 +9,7 @@ mod boot;
 mod content;
 mod device;
 mod outage;
+mod pages;
 mod slips;
 mod stray;
 #[cfg(test)]
@@ -148,6 +149,8 @@ pub struct VirtualDisk {
     slip: Option<FolderSlip>,
     /// Without one, any number of queues run at once.
     device: Option<Device>,
+    bytes_read: Cell<u64>,
+    bytes_written: u64,
 }
 
 impl VirtualDisk {
@@ -172,6 +175,8 @@ impl VirtualDisk {
             power_off_at: None,
             slip: None,
             device: None,
+            bytes_read: Cell::new(0),
+            bytes_written: 0,
         }
     }
 
@@ -215,10 +220,16 @@ impl VirtualDisk {
         }
     }
 
+    /// The bytes read and written so far.
+    pub(crate) fn traffic(&self) -> (u64, u64) {
+        (self.bytes_read.get(), self.bytes_written)
+    }
+
     /// When the next request is to be executed.
     #[must_use]
     pub fn next_due(&self) -> Option<Nanos> {
-        self.next_head().map(|(due, _)| due)
+        let head = self.next_head().map(|(due, _)| due);
+        head.into_iter().chain(self.next_piece()).min()
     }
 
     fn next_head(&self) -> Option<(Nanos, QueueId)> {
@@ -231,6 +242,7 @@ impl VirtualDisk {
     /// Executes everything due by `now`, in the order it is due.
     pub fn run_until(&mut self, now: Nanos) {
         self.now = now;
+        self.run_device();
         while !self.is_powered_off()
             && let Some((_, queue)) = self.next_head().filter(|(due, _)| *due <= now)
         {
@@ -296,6 +308,9 @@ impl VirtualDisk {
     }
 
     fn execute(&mut self, op: &DiskOp) -> Result<DiskReply, DiskErrorKind> {
+        if let DiskOp::Write { data, .. } | DiskOp::Replace { data, .. } = op {
+            self.bytes_written += Chunk::total(data);
+        }
         match op {
             DiskOp::Write {
                 path,
@@ -309,6 +324,8 @@ impl VirtualDisk {
                 file.write(*offset, gather(data));
                 if *sync {
                     file.sync();
+                } else {
+                    file.pages.add_dirty(Chunk::total(data));
                 }
             }
             DiskOp::Sync { path } => self.tree.file_mut(path)?.sync(),
@@ -318,6 +335,7 @@ impl VirtualDisk {
                 file.sync();
             }
             DiskOp::Read { path, offset, len } => {
+                self.tree.file_mut(path)?.pages.warm(*offset, (*len).into());
                 let file = self.tree.file(path)?;
                 self.note_read(file, *offset, *len as usize);
                 let mut buffer = ReadBuffer::zeroed(*len as usize);
@@ -387,10 +405,12 @@ impl VirtualDisk {
     /// Whether a crash now would find requests running or changes unsynced.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        !self.queues.is_empty() || self.unsynced() > 0
+        self.next_due().is_some() || self.unsynced() > 0
     }
 
     fn note_read(&self, file: &FileContent, offset: u64, len: usize) {
+        let present = file.size().saturating_sub(offset).min(len as u64);
+        self.bytes_read.set(self.bytes_read.get() + present);
         let met = u64::from(file.is_damaged(offset, len));
         self.damage_met.set(self.damage_met.get() + met);
         let strays = [Stray::Misplaced, Stray::Misread, Stray::Unwritten];
@@ -423,8 +443,12 @@ impl VirtualDisk {
 
 impl Disk for VirtualDisk {
     fn submit(&mut self, request: DiskRequest) {
+        let is_cached = self.cold_bytes(&request.op) == Some(0);
         if let Some(device) = &mut self.device {
-            device.scheduler.submit(request);
+            match is_cached {
+                true => device.scheduler.submit_cached(request),
+                false => device.scheduler.submit(request),
+            }
             return self.start_jobs();
         }
         let time = self.latency(&request.op);

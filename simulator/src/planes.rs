@@ -212,6 +212,14 @@ impl PlanesNode {
         self.is_in_batch || self.core.pressure().polls_wait
     }
 
+    /// Bytes that its partitions hold.
+    pub(crate) fn memory(&self) -> usize {
+        let groups = self.groups().into_iter();
+        let uses = groups.filter_map(|group| self.plane(group).memory_use(group));
+        uses.map(|held| held.uncommitted + held.unflushed + held.cached + held.last)
+            .sum()
+    }
+
     pub(crate) fn take_backups(&mut self) -> Vec<Backup> {
         std::mem::take(&mut self.tools.backups)
     }

@@ -16,6 +16,7 @@ use crate::partitions::Cuts;
 use crate::planes::{Mishap, Slip};
 use crate::time::{MILLISECOND, Nanos};
 pub use crate::wire::Shape;
+pub use crate::world::usage::Usage;
 use crate::world::{Outcome, World};
 
 /// A play under way.
@@ -215,6 +216,38 @@ impl Play {
     #[must_use]
     pub fn disk_steps(&self, node: u8) -> u64 {
         self.world.disk_steps(node)
+    }
+
+    /// What a node has read and written, and what it holds in memory.
+    #[must_use]
+    pub fn usage(&mut self, node: u8) -> Usage {
+        self.world.usage(node)
+    }
+
+    /// The paths and lengths of a node's files.
+    #[must_use]
+    pub fn files(&mut self, node: u8) -> Vec<(String, u64)> {
+        let files = self.world.nodes[usize::from(node)].disk.inventory();
+        files
+            .into_iter()
+            .map(|(path, len, _)| (path, len))
+            .collect()
+    }
+
+    /// Takes what a node has synced out of its page cache, and gives its disk this rate.
+    ///
+    /// # Panics
+    ///
+    /// When the rate is zero, or the play lacks the setting `synctime`.
+    pub fn chill_disk(&mut self, node: u8, bytes_per_second: u64) {
+        let disk = &mut self.world.nodes[usize::from(node)].disk;
+        disk.set_rate(bytes_per_second);
+        disk.chill();
+    }
+
+    /// Damages a byte of a segment, if another node has a good copy; says whether.
+    pub fn damage_segment(&mut self, node: u8, path: &str, position: u64) -> bool {
+        DiskPath::new(path).is_ok_and(|path| self.world.rot_segment(node, &path, position))
     }
 
     /// Takes a node down and its disk away, if a copy of everything is left; says whether.

@@ -28,6 +28,7 @@ mod slips;
 mod slow;
 mod tools;
 mod transport;
+pub(crate) mod usage;
 mod v12;
 mod watch;
 mod wear;

@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use biplane_journal::disk_model::{Change, FileBytes};
 
+use super::pages::Pages;
 use crate::prng::Prng;
 
 /// The unit in which unsynced bytes survive a crash or not, and in which damage strikes.
@@ -143,6 +144,7 @@ pub struct FileContent {
     before: Option<Vec<u8>>,
     /// Whether a read brought the bytes of another place.
     misread: Cell<bool>,
+    pub(super) pages: Pages,
 }
 
 impl FileContent {
@@ -185,6 +187,7 @@ impl FileContent {
                 &padded(self.bytes.visible(), offset, bytes.len()),
             );
         }
+        self.pages.warm(offset, bytes.len() as u64);
         self.forget_damage(offset, bytes.len() as u64);
         self.bytes.change(0, Change::Data { offset, bytes });
     }
@@ -221,14 +224,6 @@ impl FileContent {
     #[must_use]
     pub fn unsynced(&self) -> u64 {
         self.bytes.unsynced().len() as u64
-    }
-
-    pub(super) fn unsynced_bytes(&self) -> u64 {
-        let len = |(_, change): &(u64, Change)| match change {
-            Change::Data { bytes, .. } => bytes.len() as u64,
-            _ => 0,
-        };
-        self.bytes.unsynced().iter().map(len).sum()
     }
 
     /// Whether the bytes under later writes are kept from now on.
@@ -290,6 +285,7 @@ impl FileContent {
 
     /// Power off and on.
     pub fn crash(&mut self, fates: &mut Fates<'_>) {
+        self.pages.take_dirty();
         if self.misread.take() {
             self.damage
                 .retain(|_, damage| !damage.is_stray(Stray::Misread));

@@ -1,14 +1,20 @@
 //! A device with a rate, a sync time and a queue, behind the server's own scheduler.
 //!
 //! An unsynced write goes to the page cache. A sync waits for a place in the device's queue, for
-//! the unsynced bytes of its files, and then for the sync time.
+//! the unsynced bytes of its files, and then for the sync time. A read of pages that the cache
+//! lacks shares that queue and rate. Long transfers take turns in pieces.
+
+use std::collections::VecDeque;
 
 use biplane_journal::{Chunk, DiskOp, DiskRequest};
 use biplane_server::core::disk::{Job, Scheduler};
 
 use super::VirtualDisk;
 use crate::prng::Prng;
-use crate::time::{MILLISECOND, Nanos, SECOND};
+use crate::time::{MILLISECOND, Nanos, SECOND, TICK};
+
+/// What one job transfers before the others get their turn.
+const PIECE_BYTES: u64 = 1 << 20;
 
 /// How fast a device is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +47,14 @@ impl Speed {
     }
 }
 
+/// A job between two of its pieces.
+#[derive(Debug)]
+struct Transfer {
+    requests: Vec<DiskRequest>,
+    bytes_left: u64,
+    due: Nanos,
+}
+
 #[derive(Debug)]
 pub(super) struct Device {
     pub(super) speed: Speed,
@@ -49,6 +63,8 @@ pub(super) struct Device {
     places: Vec<Nanos>,
     /// When it has transferred all bytes so far.
     transferred_at: Nanos,
+    /// In the order in which they are due.
+    transfers: VecDeque<Transfer>,
 }
 
 impl Device {
@@ -58,15 +74,16 @@ impl Device {
             scheduler: Scheduler::new(speed.threads),
             places: vec![0; speed.requests_max],
             transferred_at: 0,
+            transfers: VecDeque::new(),
         }
     }
 
-    /// When a sync of so many bytes ends that is asked for `now`.
-    fn sync(&mut self, bytes: u64, now: Nanos) -> Nanos {
+    /// When a request ends that is made `now`, transfers so many bytes and then waits.
+    fn serve(&mut self, bytes: u64, wait: Nanos, now: Nanos) -> Nanos {
         let place = self.places.iter_mut().min().expect("a device has a queue");
         let start = now.max(*place).max(self.transferred_at);
         self.transferred_at = start + bytes * SECOND / self.speed.bytes_per_second;
-        *place = self.transferred_at + self.speed.sync_time;
+        *place = self.transferred_at + wait;
         *place
     }
 }
@@ -74,6 +91,37 @@ impl Device {
 impl VirtualDisk {
     pub(crate) fn set_speed(&mut self, speed: Option<Speed>) {
         self.device = speed.map(Device::new);
+    }
+
+    pub(crate) fn set_rate(&mut self, bytes_per_second: u64) {
+        assert!(bytes_per_second > 0, "a device needs a rate");
+        let device = self.device.as_mut().expect("a disk with a speed");
+        device.speed.bytes_per_second = bytes_per_second;
+    }
+
+    /// Takes all synced bytes out of the page cache.
+    pub(crate) fn chill(&mut self) {
+        if self.device.is_some() {
+            self.tree
+                .for_each_file(|_, file| file.pages.chill(file.durable().len() as u64));
+        }
+    }
+
+    pub(super) fn next_piece(&self) -> Option<Nanos> {
+        Some(self.device.as_ref()?.transfers.front()?.due)
+    }
+
+    /// Brings the device to the present.
+    pub(super) fn run_device(&mut self) {
+        if let Some(device) = &mut self.device {
+            device.scheduler.tick(self.now / TICK);
+        }
+        while self.next_piece().is_some_and(|due| due <= self.now)
+            && let Some(device) = &mut self.device
+            && let Some(transfer) = device.transfers.pop_front()
+        {
+            self.transfer_piece(transfer);
+        }
     }
 
     /// Starts what the scheduler lets through.
@@ -88,35 +136,56 @@ impl VirtualDisk {
                 Job::Shared(requests) => requests,
                 _ => unreachable!("the scheduler has no other job"),
             };
-            let due = self.end_of(&requests);
-            for request in requests {
-                self.enqueue(request, self.now, due);
-            }
+            let ops = requests.iter().map(|request| &request.op);
+            let transfer = Transfer {
+                bytes_left: ops.map(|op| self.take_bytes_to_transfer(op)).sum(),
+                due: self.now + self.latency(&requests[0].op),
+                requests,
+            };
+            self.transfer_piece(transfer);
         }
     }
 
-    fn end_of(&mut self, requests: &[DiskRequest]) -> Nanos {
-        let ops = || requests.iter().map(|request| &request.op);
-        let bytes = ops().map(|op| self.bytes_to_sync(op)).sum();
-        let syncs = ops().map(syncs_of).max().unwrap_or(0);
-        let mut due = self.now + self.latency(&requests[0].op);
-        if let Some(device) = &mut self.device {
-            for bytes in [bytes, 0].into_iter().take(syncs) {
-                due = device.sync(bytes, due);
-            }
+    fn transfer_piece(&mut self, mut transfer: Transfer) {
+        let device = self.device.as_mut().expect("it has started the job");
+        if transfer.bytes_left > PIECE_BYTES {
+            transfer.bytes_left -= PIECE_BYTES;
+            transfer.due = device.serve(PIECE_BYTES, 0, transfer.due);
+            return device.transfers.push_back(transfer);
         }
-        due
+        let ops = transfer.requests.iter().map(|request| &request.op);
+        let syncs = ops.map(syncs_of).max().unwrap_or(0);
+        let mut due = transfer.due;
+        if syncs == 0 && transfer.bytes_left > 0 {
+            due = device.serve(transfer.bytes_left, 0, due);
+        }
+        for bytes in [transfer.bytes_left, 0].into_iter().take(syncs) {
+            due = device.serve(bytes, device.speed.sync_time, due);
+        }
+        for request in transfer.requests {
+            self.enqueue(request, self.now, due);
+        }
     }
 
-    fn bytes_to_sync(&self, op: &DiskOp) -> u64 {
-        let unsynced = self
-            .tree
-            .file(op.path())
-            .map_or(0, |file| file.unsynced_bytes());
+    /// What a read needs from the device; `None` for any other operation.
+    pub(super) fn cold_bytes(&self, op: &DiskOp) -> Option<u64> {
+        let DiskOp::Read { path, offset, len } = op else {
+            return None;
+        };
+        let file = self.tree.file(path);
+        Some(file.map_or(0, |file| file.pages.cold_bytes(*offset, (*len).into())))
+    }
+
+    fn take_bytes_to_transfer(&mut self, op: &DiskOp) -> u64 {
+        if syncs_of(op) == 0 {
+            return self.cold_bytes(op).unwrap_or(0);
+        }
+        let file = self.tree.file_mut(op.path());
+        let dirty = file.map_or(0, |file| file.pages.take_dirty());
         match op {
-            DiskOp::Write { data, .. } => unsynced + Chunk::total(data),
+            DiskOp::Write { data, .. } => dirty + Chunk::total(data),
             DiskOp::Replace { data, .. } => Chunk::total(data),
-            _ => unsynced,
+            _ => dirty,
         }
     }
 }

@@ -81,6 +81,9 @@ impl VirtualDisk {
             |fates, file| file.crash(fates),
         );
         self.counts.torn += fates.torn;
+        if mode != CrashMode::KeepAll {
+            self.chill();
+        }
     }
 
     /// An empty disk in place of this one.

@@ -138,6 +138,18 @@ impl World {
             .damage(path, 0, Damage::rot(0, &mut self.fault_prng))
     }
 
+    /// A byte of a segment goes bad, if the cluster can do without it; says whether.
+    pub(crate) fn rot_segment(&mut self, node: u8, path: &DiskPath, position: u64) -> bool {
+        if !self.claim(Kind::Segment, node, path, &(position..position + 1)) {
+            return false;
+        }
+        self.healed.harm(node);
+        let this = &mut self.nodes[usize::from(node)];
+        this.damaged_partitions.extend(path.parent());
+        let damage = Damage::rot(position, &mut self.fault_prng);
+        this.disk.damage(path, position, damage)
+    }
+
     /// Whether the cluster can do without these bytes of a node.
     fn claim(&mut self, kind: Kind, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
         let disk = &self.nodes[usize::from(node)].disk;
