@@ -320,6 +320,11 @@ impl Wal {
     /// Drops every op below `checkpoint`, which a durable snapshot covers, and keeps that op
     /// itself. Answered by exactly one [`WalOutput::Drained`].
     pub fn drain(&mut self, checkpoint: Op, out: &mut Vec<WalOutput>) {
+        self.drain_with(checkpoint, self.config.rewrite_bytes_min, out);
+    }
+
+    /// The same, with another [`WalConfig::rewrite_bytes_min`] for this once.
+    pub fn drain_with(&mut self, checkpoint: Op, rewrite_bytes_min: u64, out: &mut Vec<WalOutput>) {
         let kept = self.slots.split_off(&checkpoint.0);
         for (op, slot) in std::mem::replace(&mut self.slots, kept) {
             if let Some(stored) = slot.into_stored() {
@@ -329,6 +334,7 @@ impl Wal {
         self.floor = self.floor.max(checkpoint.0.saturating_sub(1));
         self.jobs.push_back(Job::Drain {
             checkpoint: checkpoint.0,
+            rewrite_bytes_min,
         });
         self.pump(out);
     }

@@ -21,7 +21,7 @@ use biplane_wire::{
     FrameBuffer, Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed,
 };
 
-pub use self::memory::{MemoryUse, PollSource};
+pub use self::memory::{Kept, MemoryUse, PollSource};
 use self::waking::Clock;
 use crate::clients::polls::{Polled, Polls};
 use crate::clients::requests::{Clients, Gate, Submitted};
@@ -267,6 +267,7 @@ impl Group {
         let is_locked = self.is_moving_files() || self.purge.is_reached();
         self.storage.make_durable(&mut self.part, is_locked, cx);
         flush::evict(&mut self.part, self.offers.is_peer_behind(cx), cx);
+        self.part.segments.trim_indexes();
         let is_refilled = self.membership.is_amnesic() && self.is_refilled();
         self.membership
             .maintain((is_refilled, self.purge.is_due()), &self.part, cx);
@@ -471,6 +472,7 @@ impl Group {
         cx.provider.forget(self.part.id());
         self.part.evict_all(cx);
         self.storage.cancel_debt(cx);
+        cx.loaded.remove(&self.part.id());
         let held = self.offers.held().map(std::mem::take).unwrap_or_default();
         self.clients.close(held.requests, &self.part, cx);
         self.polls.abandon(cx);

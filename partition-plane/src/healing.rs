@@ -129,6 +129,7 @@ impl Healing {
         if standing.is_locked {
             self.mender.abandon();
         }
+        self.inspector.on_written(done, part);
         let written = self.mender.on_disk(done, part, cx);
         if let Some(Some(segment)) = written {
             // It may have read the bytes as they were before.

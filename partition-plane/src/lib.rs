@@ -81,6 +81,7 @@ mod format {
     pub(crate) mod fingerprint;
     pub mod gap;
     pub(crate) mod gap_runs;
+    pub(crate) mod index_search;
     pub(crate) mod ledger;
     pub(crate) mod marker;
     pub mod offset_request;
@@ -153,6 +154,7 @@ mod log {
 mod storage;
 /// Requests and polls that wait for an answer.
 mod clients {
+    mod bookmarks;
     mod confirmations;
     mod poll_job;
     pub(crate) mod polls;
@@ -198,7 +200,7 @@ pub use format::{
 };
 pub use group::export::{Extent, Standing};
 pub use group::terms::Prospect;
-pub use group::{MemoryUse, PollSource};
+pub use group::{Kept, MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
 pub use node::arrears::{Arrears, DiskPace};

@@ -368,6 +368,7 @@ impl PartitionPlane {
     /// What waited for the group, in the order of arrival. Some of it may have to wait again.
     fn release_parked(&mut self, group: GroupId) {
         for parked in self.parking.take(group) {
+            self.cx.note_loaded(group, parked.footprint());
             match parked {
                 Parked::Request(request, _) => self.request(group, *request),
                 Parked::Frame { from, frame } => self.frame(from, frame),

@@ -340,7 +340,12 @@ mod tests {
         let ((mut part, mut cx), found) = (partition(1), Recovered::empty(Verdict::Absent));
         let file = SuperblockFile::open(part.paths.dir(), part.queues.files(), &found.superblock);
         let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
-        let mut storage = Storage::new(superblock, PrepareLog::new(None), Default::default(), &cx);
+        let mut storage = Storage::new(
+            superblock,
+            PrepareLog::new(None, &part),
+            Default::default(),
+            &cx,
+        );
         commit_batch(&mut part, &mut cx);
         part.spec.purge_generation = 1;
         let mut purge = Purge::new(0, &mut part, 0);

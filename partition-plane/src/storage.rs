@@ -5,6 +5,7 @@ pub(crate) mod flush;
 mod offsets;
 pub(crate) mod opening;
 mod receipts;
+mod reservation;
 pub(crate) mod retention;
 pub(crate) mod shed;
 pub(crate) mod superblock;
@@ -15,12 +16,12 @@ use self::checkpoints::Checkpoints;
 use self::flush::Flusher;
 use self::offsets::OffsetWriter;
 use self::receipts::ReceiptWriter;
+use self::reservation::Reservation;
 use self::retention::Retention;
 use self::shed::{Files, Shedder};
 use self::superblock::Superblock;
 use self::sync::Syncer;
 use self::wal::PrepareLog;
-use crate::format::paths;
 use crate::log::partition::Partition;
 use crate::node::arrears::{Debt, earlier};
 use crate::node::context::{Context, while_busy};
@@ -37,8 +38,7 @@ pub(crate) struct Storage {
     pub(crate) retention: Retention,
     pub(crate) shedder: Shedder,
     pub(crate) receipts: ReceiptWriter,
-    /// Ledger epoch and start of the last segment for which disk space was reserved.
-    preallocated: Option<(u64, u64)>,
+    pub(crate) reservation: Reservation,
     /// As it was last reported.
     debt: Debt,
 }
@@ -60,7 +60,7 @@ impl Storage {
             retention: Retention::new(cx),
             shedder: Shedder::default(),
             receipts: ReceiptWriter::default(),
-            preallocated: None,
+            reservation: Reservation::default(),
             debt: Debt::default(),
         }
     }
@@ -166,8 +166,13 @@ impl Storage {
         if is_locked {
             return;
         }
-        self.log
-            .checkpoint(part, &mut self.superblock, &self.offsets, cx);
+        self.log.checkpoint(
+            part,
+            &mut self.superblock,
+            &self.offsets,
+            &mut self.syncer,
+            cx,
+        );
         if self.receipts == ReceiptWriter::Due && self.is_written(part) {
             self.receipts.start(part, cx);
         }
@@ -196,19 +201,7 @@ impl Storage {
             self.superblock.write_shared_views(part, cx);
         }
         if cx.disk.preallocates(part.id()) && self.superblock.has_files() {
-            self.preallocate(part, cx);
-        }
-    }
-
-    /// Nothing waits for it, and a failure changes nothing.
-    fn preallocate(&mut self, part: &Partition, cx: &mut Context) {
-        let active = (part.ledger.epoch, part.segments.active().start);
-        if self.preallocated.replace(active) != Some(active) {
-            let (path, size) = (part.paths.log(active.1), part.spec.options.segment_size);
-            cx.submit(
-                part.queues.files(),
-                paths::write(path, size, Vec::new(), false),
-            );
+            self.reservation.follow(part, cx);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Polls of messages that have left memory: what they read, and what they answer on a slow disk.
 
-use biplane_journal::Disk;
-use biplane_partition_plane::{Input, Limits, Output, Strategy, TopicOptions, status};
+use biplane_journal::{Disk, DiskPath, MemoryDisk};
+use biplane_partition_plane::{Input, Kept, Limits, Output, Strategy, TopicOptions, status};
 
 use crate::support::world::World;
 use crate::support::*;
@@ -52,7 +52,7 @@ fn a_poll_reads_only_between_the_index_entries_around_its_messages() {
     let mut world = with_history(1 << 30);
     for count in [1, 20, 150] {
         for first in 0..100 {
-            world.read.clear();
+            world.read.insert(0, 0);
             let wanted: Vec<u64> = (first..).take(count).collect();
             assert_eq!(
                 offsets(&mut world, Strategy::Offset(first), count as u32),
@@ -75,6 +75,146 @@ fn a_poll_reads_only_between_the_index_entries_around_its_messages() {
         1
     );
     assert!(world.read[&0] <= 200_000, "{:?}", world.read);
+}
+
+/// Three replicas with 300 messages, which flushes of 1 MiB have written.
+fn with_large_flushes(batch_messages: usize) -> World {
+    let limits = Limits {
+        ring_entries: 1,
+        ring_stretch: 1,
+        flush_delay_ticks: 400,
+        ..Limits::default()
+    };
+    let mut world = World::new(3, limits, spec(TopicOptions::default()), 1);
+    world.nodes[0].options.scrub_bytes_per_second = 0;
+    for _ in 0..300 / batch_messages {
+        world.send(&vec![vec![7; MESSAGE_BYTES]; batch_messages]);
+    }
+    world.tick(600);
+    world
+}
+
+fn restart(world: &mut World) {
+    world.crash(0, false);
+    world.boot(0);
+    world.tick(600);
+    world.converge(3_000);
+}
+
+/// Bytes that node 0 reads for a poll of each message.
+fn cost(world: &mut World, wanted: impl IntoIterator<Item = u64>) -> u64 {
+    world.read.insert(0, 0);
+    world.index_read = 0;
+    for offset in wanted {
+        assert_eq!(offsets(world, Strategy::Offset(offset), 1), [offset]);
+    }
+    world.read[&0] + world.index_read
+}
+
+fn assert_cheap(world: &mut World) {
+    for offset in (0..290).step_by(5) {
+        let bytes = cost(world, [offset]);
+        assert!(bytes <= 128_000, "{bytes} for {offset}");
+    }
+    world.tick(1_001);
+    let bytes = cost(world, 0..200);
+    assert!(bytes <= 300 * MESSAGE_BYTES as u64, "{bytes} in sequence");
+}
+
+fn for_polls(world: &mut World) -> usize {
+    world.call(0, |plane, _| plane.memory_use(group()).unwrap().for_polls)
+}
+
+#[test]
+fn old_messages_are_cheap_after_a_release_a_restart_and_a_refill() {
+    let mut world = with_large_flushes(1);
+    assert_cheap(&mut world);
+    assert!(for_polls(&mut world) > 1_000);
+    world.call(0, |plane, out| plane.release(group(), Kept::ForPolls, out));
+    assert_eq!(for_polls(&mut world), 24);
+    assert_cheap(&mut world);
+    restart(&mut world);
+    assert_cheap(&mut world);
+    world.nodes[0].disk = MemoryDisk::new();
+    world.nodes[0].refilled_revision = u64::MAX;
+    restart(&mut world);
+    restart(&mut world);
+    assert_cheap(&mut world);
+}
+
+#[test]
+fn a_tail_that_a_transfer_adds_keeps_the_index_of_what_was_there() {
+    let mut world = with_large_flushes(1);
+    world.crash(0, false);
+    for _ in 0..30 {
+        world.send(&[vec![7; MESSAGE_BYTES]]);
+    }
+    world.tick(600);
+    restart(&mut world);
+    restart(&mut world);
+    assert_cheap(&mut world);
+}
+
+#[test]
+fn a_reader_in_sequence_reads_each_batch_once_whatever_its_size() {
+    for batch_messages in [2, 4, 7, 50] {
+        let mut world = with_large_flushes(batch_messages);
+        restart(&mut world);
+        let bytes = cost(&mut world, 0..199);
+        assert!(
+            bytes <= 300 * MESSAGE_BYTES as u64,
+            "{bytes} for batches of {batch_messages}"
+        );
+        world.tick(1_001);
+        assert_eq!(for_polls(&mut world), 24);
+    }
+}
+
+#[test]
+fn the_scrub_refines_the_index_of_an_older_build_once() {
+    let mut world = with_large_flushes(1);
+    let path =
+        |name: &str| DiskPath::new(&format!("streams/1/topics/2/partitions/3/{name}")).unwrap();
+    let index = path("00000000000000000000.index");
+    world.crash(0, false);
+    let disk = &mut world.nodes[0].disk;
+    let coarse: Vec<u8> = disk
+        .get(&index)
+        .unwrap()
+        .chunks(24)
+        .step_by(16)
+        .flatten()
+        .copied()
+        .collect();
+    disk.put(&index, &coarse);
+    disk.put(&path("segments.end"), &[]);
+    restart(&mut world);
+    restart(&mut world);
+    assert!(cost(&mut world, [50]) > 128_000);
+    let current = world.nodes[1].disk.get(&index);
+    for node in [1, 0] {
+        world.nodes[node].options.scrub_bytes_per_second = 8 << 20;
+        world.crash(node, false);
+        world.boot(node);
+        world.tick(1_000);
+    }
+    assert_eq!(world.nodes[1].disk.get(&index), current);
+    world.nodes[0].options.scrub_bytes_per_second = 0;
+    restart(&mut world);
+    assert_cheap(&mut world);
+}
+
+#[test]
+fn a_reader_gets_nothing_that_was_read_before_a_purge() {
+    let mut world = with_history(1 << 30);
+    cost(&mut world, [0]);
+    world.spec.purge_generation = 1;
+    world.update(0, world.spec.clone());
+    for _ in 0..9 {
+        world.send(&[vec![8]]);
+    }
+    let reply = world.poll(0, poll_query(Strategy::Offset(1), 1));
+    assert_eq!(messages(&reply), [(1, vec![8])]);
 }
 
 #[test]

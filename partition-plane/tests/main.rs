@@ -12,6 +12,7 @@ mod gap_batches;
 mod hot_path;
 mod layers;
 mod maintenance;
+mod memory;
 mod model;
 mod prepare_log;
 mod producers;

@@ -200,6 +200,10 @@ impl File {
         self.dead.contains_key(&op)
     }
 
+    pub(super) fn dead_ops(&self) -> usize {
+        self.dead.len()
+    }
+
     /// The file was shortened.
     pub(super) fn cut(&mut self, len: u64) {
         self.len = len;

@@ -87,6 +87,24 @@ impl Wal {
         self.file.len
     }
 
+    /// About how many bytes the records below `op` have, whose prepares stay in memory until they
+    /// are drained. It takes them to stand in the order of their ops.
+    #[must_use]
+    pub fn bytes_below(&self, op: Op) -> u64 {
+        let offset_from = |op| {
+            let first = self.slots.range(op..).next();
+            let place = first.and_then(|(_, slot)| slot.place);
+            place.map_or(self.file.len, |place| place.offset)
+        };
+        offset_from(op.0).saturating_sub(offset_from(0))
+    }
+
+    /// Ops whose records no longer count, and stand in the file until it is rewritten.
+    #[must_use]
+    pub fn dead_ops(&self) -> usize {
+        self.file.dead_ops()
+    }
+
     /// The queue whose completions belong here.
     #[must_use]
     pub fn queue(&self) -> QueueId {

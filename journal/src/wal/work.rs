@@ -47,6 +47,7 @@ pub(super) enum Job {
     },
     Drain {
         checkpoint: u64,
+        rewrite_bytes_min: u64,
     },
 }
 
@@ -101,11 +102,14 @@ impl Wal {
                 }
                 Job::Append { op, ticket, len } => self.write_batch(op, ticket, len, out),
                 Job::Truncate { from } => self.start_truncate(from, out),
-                Job::Drain { checkpoint } => {
+                Job::Drain {
+                    checkpoint,
+                    rewrite_bytes_min,
+                } => {
                     let drained = WalOutput::Drained {
                         checkpoint: Op(checkpoint),
                     };
-                    if self.file.dead_bytes(&self.slots) >= self.config.rewrite_bytes_min.max(1) {
+                    if self.file.dead_bytes(&self.slots) >= rewrite_bytes_min.max(1) {
                         self.rewrite(Then::Report(drained), out);
                     } else {
                         out.push(drained);

@@ -7,10 +7,12 @@
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
+use super::bookmarks::{BOOKMARK_TICKS, Bookmark};
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
 use crate::format::gap;
+use crate::format::index_search::IndexSearch;
 use crate::format::poll::{ReadSource, Selection, Start, Taken};
-use crate::format::segments::{INDEX_BYTES_MAX, Location, Segment};
+use crate::format::segments::{INDEX_STRIDE, IndexEntry, Location, Segment};
 use crate::log::partition::Partition;
 use crate::log::state::LogState;
 use crate::node::context::Context;
@@ -37,6 +39,11 @@ pub(super) struct PollJob {
     pub(super) relies_on: Option<Option<u64>>,
     /// The next message exists and cannot be read.
     pub(super) is_blocked: bool,
+    /// Where an earlier poll has stopped in front of this one's first message.
+    pub(super) bookmark: Option<Bookmark>,
+    pub(super) stopped_at: Option<Bookmark>,
+    /// The entries of the index file around the place of the next read.
+    between: Option<(IndexEntry, IndexEntry)>,
     read: Option<(u64, Read)>,
     /// What the disk was last asked to find.
     sought: Option<Start>,
@@ -44,10 +51,9 @@ pub(super) struct PollJob {
     expected: Option<u64>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 enum Read {
-    /// The index file of the segment with this start.
-    Index(u64),
+    Index(Box<IndexSearch>),
     /// So many bytes, of those up to the byte at which the segment ends or a hole begins.
     Log(Location, u32, u64),
 }
@@ -86,6 +92,9 @@ impl PollJob {
                     .min(terms.poll_ticks.unwrap_or(u64::MAX)),
             relies_on: None,
             is_blocked: false,
+            bookmark: None,
+            stopped_at: None,
+            between: None,
             read: None,
             sought: None,
             expected: None,
@@ -94,7 +103,7 @@ impl PollJob {
 
     /// Whether the read `token` is this job's.
     pub(super) fn awaits(&self, token: u64) -> bool {
-        self.read.is_some_and(|read| read.0 == token)
+        self.read.as_ref().is_some_and(|read| read.0 == token)
     }
 
     /// Takes what memory has, and asks the disk for what it lacks.
@@ -127,27 +136,117 @@ impl PollJob {
         JobStep::Finished
     }
 
-    /// Reads from a place that the index gave, or reads the rest of that index first.
+    /// Goes on from a bookmark, from a place that the index in memory gave, or by the index file.
     fn seek(&mut self, mut location: Location, part: &Partition, cx: &mut Context) -> JobStep {
         let start = location.start;
-        let is_at_start = matches!(self.sought, Some(Start::Offset(offset)) if offset <= start);
-        let lacks_index = |it: &&Segment| it.lacks_index() && location.position == 0;
-        match part.segments.get(start).filter(lacks_index) {
-            Some(_) if is_at_start => location.span = 0,
-            Some(segment) => {
-                let len = segment.index_size.min(INDEX_BYTES_MAX) as u32;
-                let (path, offset) = (part.paths.index(start), 0);
-                let token = cx.submit(
-                    part.queues.reads(self.token),
-                    DiskOp::Read { path, offset, len },
-                );
-                self.read = Some((token, Read::Index(start)));
-                return JobStep::Waiting;
-            }
-            None => location.span = location.span.min(SPAN_BYTES_MAX),
+        if let Some(bookmark) = self.bookmark.take()
+            && bookmark.segment == (part.ledger.epoch, start)
+        {
+            return self.resume(bookmark, location, part, cx);
         }
+        let wanted = self.selection.looking_for();
+        let segment = part.segments.get(start);
+        if let Some(search) =
+            segment.and_then(|segment| IndexSearch::new(segment, location, wanted))
+        {
+            return self.search(search.into(), part, cx);
+        }
+        location.span = location.span.min(SPAN_BYTES_MAX);
         self.expected = (location.position == 0).then_some(start);
         self.ask(location, part, cx)
+    }
+
+    fn search(&mut self, search: Box<IndexSearch>, part: &Partition, cx: &mut Context) -> JobStep {
+        let Some(segment) = part.segments.get(search.segment) else {
+            return self.on_segment_gone(part, cx);
+        };
+        if let Some(read) = search.read(&part.paths) {
+            let token = cx.submit(part.queues.reads(self.token), read);
+            self.read = Some((token, Read::Index(search)));
+            return JobStep::Waiting;
+        }
+        let location = Location {
+            start: segment.start,
+            position: search.before.position,
+            size: segment.size,
+            span: 0,
+        };
+        self.between = Some((search.before, search.behind));
+        self.expected = (location.position == 0).then_some(segment.start);
+        self.ask(location, part, cx)
+    }
+
+    fn resume(
+        &mut self,
+        bookmark: Bookmark,
+        mut location: Location,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> JobStep {
+        location.position = bookmark.position;
+        location.span = bookmark.length.min(SPAN_BYTES_MAX);
+        self.expected = Some(bookmark.base_offset);
+        let Some(rest) = bookmark.rest else {
+            return self.ask(location, part, cx);
+        };
+        // The last poll has verified a batch of which it took some messages.
+        let verified = if bookmark.base_offset < bookmark.offset {
+            bookmark.length
+        } else {
+            0
+        };
+        match self.take(&rest, verified, cx) {
+            Walk::Full { consumed } => {
+                self.stop(location, (&rest, bookmark.memory), consumed, part, cx)
+            }
+            Walk::Through { consumed, wanted } => {
+                location.position += consumed as u64;
+                location.span = wanted;
+                self.continue_at(location, part, cx)
+            }
+            // The file may have been repaired since.
+            Walk::Broken => {
+                self.sought = None;
+                self.advance(part, cx)
+            }
+        }
+    }
+
+    /// Ends the job with a bookmark. `bytes` were read at `location`, and keep so much `memory`.
+    fn stop(
+        &mut self,
+        location: Location,
+        (bytes, memory): (&ReadBytes, usize),
+        consumed: usize,
+        part: &Partition,
+        cx: &Context,
+    ) -> JobStep {
+        let length =
+            BatchHeader::read(&bytes.as_bytes()[consumed..]).map_or(0, |header| header.length);
+        let rest = bytes
+            .slice(consumed..bytes.len())
+            .filter(|rest| (1..=rest.len() as u64).contains(&length));
+        let offsets = self.selection.next_offset().zip(self.expected);
+        self.stopped_at = offsets.map(|(offset, base_offset)| Bookmark {
+            offset,
+            segment: (part.ledger.epoch, location.start),
+            position: location.position + consumed as u64,
+            base_offset,
+            length,
+            memory: if rest.is_some() { memory } else { 0 },
+            rest,
+            expires: cx.now + BOOKMARK_TICKS,
+        });
+        JobStep::Finished
+    }
+
+    /// Retention has taken the segment meanwhile.
+    fn on_segment_gone(&mut self, part: &Partition, cx: &mut Context) -> JobStep {
+        self.sought = None;
+        match self.selection.count() {
+            0 => self.advance(part, cx),
+            _ => JobStep::Finished,
+        }
     }
 
     fn ask(&mut self, mut location: Location, part: &Partition, cx: &mut Context) -> JobStep {
@@ -168,6 +267,7 @@ impl PollJob {
         }
         let left = end.saturating_sub(location.position);
         let needed = self.bytes_needed(location, part).unwrap_or(u64::MAX);
+        self.between = None;
         let chunk = needed.min(cx.limits.read_chunk_bytes as u64);
         let len = location.span.max(chunk).min(left).min(READ_BYTES_MAX);
         let len = u32::try_from(len).unwrap_or(u32::MAX);
@@ -185,6 +285,13 @@ impl PollJob {
     /// From `location` to the index entry behind the last message that the poll wants.
     fn bytes_needed(&self, location: Location, part: &Partition) -> Option<u64> {
         let segment = part.segments.get(location.start)?;
+        if segment
+            .index
+            .first()
+            .is_none_or(|first| location.position < first.position)
+        {
+            return self.bytes_estimated(location, segment);
+        }
         let first = match self.selection.looking_for() {
             Start::Offset(offset) => offset.max(segment.start),
             Start::Timestamp(_) | Start::Nothing => segment.offset_behind(location.position),
@@ -194,6 +301,44 @@ impl PollJob {
         // Gap batches and a damaged index put messages further on than their offsets say.
         end.checked_sub(location.position)
             .filter(|bytes| *bytes >= BATCH_HEADER as u64)
+    }
+
+    /// The same where memory lacks the index, by the mean size of the messages around. With the
+    /// header of one more batch, the next read knows its length.
+    fn bytes_estimated(&self, location: Location, segment: &Segment) -> Option<u64> {
+        let from = self
+            .expected
+            .or(self.between.map(|(before, _)| before.offset))?;
+        let first = match (self.selection.looking_for(), self.between) {
+            (Start::Offset(offset), _) => offset.max(from),
+            (_, Some((_, behind))) => behind.offset,
+            (_, None) => from,
+        };
+        let end = first.saturating_add((self.query.count - self.selection.count()).into());
+        let (bytes, messages) = match self.between {
+            Some((before, behind)) => (
+                behind.position - before.position,
+                behind.offset - before.offset,
+            ),
+            None => (segment.size, segment.messages),
+        };
+        let estimate = bytes
+            .div_ceil(messages.max(1))
+            .saturating_mul(end.saturating_sub(from));
+        // A read that ends inside a large batch is repeated, so only small ones are read ahead.
+        let is_large = location.span > INDEX_STRIDE / 4;
+        let least = if is_large {
+            location.span
+        } else {
+            INDEX_STRIDE
+        };
+        let needed = match self.between {
+            // It is the first message of the batch that stands here.
+            _ if end.saturating_sub(from) == 1 => least,
+            Some((_, behind)) if end <= behind.offset && first > from => bytes,
+            _ => estimate.max(least),
+        };
+        Some(needed.saturating_add(BATCH_HEADER as u64))
     }
 
     /// The answer to the job's read.
@@ -215,24 +360,23 @@ impl PollJob {
         };
         let (location, len, end) = match self.read.take() {
             Some((_, Read::Log(location, len, end))) => (location, len, end),
-            Some((_, Read::Index(start))) => {
-                let bytes = bytes.map_or(&[][..], ReadBytes::as_bytes);
-                if let Some(segment) = part.segments.get_mut(start) {
-                    segment.load_index(bytes);
-                    let is_short = (bytes.len() as u64) < segment.index_size.min(INDEX_BYTES_MAX);
-                    part.faults.unchecked.extend(is_short.then_some(start));
-                }
-                self.sought = None;
-                return self.advance(part, cx);
+            Some((_, Read::Index(mut search))) => {
+                search.feed(bytes.map_or(&[], ReadBytes::as_bytes));
+                part.faults
+                    .unchecked
+                    .extend(search.is_short.then_some(search.segment));
+                return self.search(search, part, cx);
             }
             None => return JobStep::Finished,
         };
         let is_whole = bytes.is_some_and(|bytes| bytes.len() == len as usize);
         let left = end - location.position;
-        match bytes.map_or(Walk::Broken, |bytes| {
-            self.take(bytes, cx.limits.validate_checksum)
-        }) {
-            Walk::Full => JobStep::Finished,
+        let walk = bytes.map_or(Walk::Broken, |bytes| self.take(bytes, 0, cx));
+        if let (Walk::Full { consumed }, Some(bytes)) = (&walk, bytes) {
+            cx.note_loaded(part.id(), bytes.len());
+            return self.stop(location, (bytes, bytes.len()), *consumed, part, cx);
+        }
+        match walk {
             // A batch longer than what was read is asked for with the length it announces; one
             // that announces more than the segment has is damage.
             Walk::Through { consumed, wanted }
@@ -245,15 +389,8 @@ impl PollJob {
                 };
                 self.continue_at(location, part, cx)
             }
-            // Retention has taken the segment meanwhile.
-            _ if part.segments.get(location.start).is_none() => {
-                self.sought = None;
-                match self.selection.count() {
-                    0 => self.advance(part, cx),
-                    _ => JobStep::Finished,
-                }
-            }
-            Walk::Broken | Walk::Through { .. } => {
+            _ if part.segments.get(location.start).is_none() => self.on_segment_gone(part, cx),
+            _ => {
                 part.faults.suspects.insert(location.start);
                 self.is_blocked = true;
                 JobStep::Finished
@@ -306,11 +443,12 @@ impl PollJob {
         }
     }
 
-    /// Offers every whole batch of a read.
-    fn take(&mut self, bytes: &ReadBytes, verify: bool) -> Walk {
+    /// Offers every whole batch of a read, whose first bytes may be `verified` already.
+    fn take(&mut self, bytes: &ReadBytes, verified: u64, cx: &Context) -> Walk {
         let mut at = 0;
         let mut wanted = 0;
         while let Some(rest) = bytes.as_bytes().get(at..).filter(|rest| !rest.is_empty()) {
+            let verify = cx.limits.validate_checksum && at as u64 >= verified;
             let header = match read_header(rest, verify) {
                 Ok(header) if self.is_in_place(&header) => header,
                 Err(BatchError::Incomplete) => {
@@ -328,7 +466,11 @@ impl PollJob {
             if gap::is_gap(rest) && self.query.key != gap::BACKUP {
                 self.selection.skip_to(meta.next_offset());
             } else if self.selection.offer(&meta, &ReadSource(batch)) == Taken::Done {
-                return Walk::Full;
+                if self.selection.next_offset() == self.expected {
+                    return Walk::Full { consumed: end };
+                }
+                self.expected = Some(meta.base_offset);
+                return Walk::Full { consumed: at };
             }
             at = end;
         }
@@ -340,8 +482,8 @@ impl PollJob {
 }
 
 enum Walk {
-    /// The selection is complete.
-    Full,
+    /// The selection is complete, and has left no message in front of byte `consumed`.
+    Full { consumed: usize },
     /// A batch is damaged.
     Broken,
     /// Whole batches up to byte `consumed` were offered; the next one announces `wanted` bytes,

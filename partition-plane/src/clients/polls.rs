@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use biplane_journal::DiskCompletion;
 use biplane_wire::PartitionKey;
 
+use super::bookmarks::Bookmarks;
 use super::poll_job::{JobStep, PollJob};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::{Start, Strategy};
@@ -22,6 +23,7 @@ const DECRYPT_WARNING_TICKS: u64 = 6_000;
 #[derive(Debug, Default)]
 pub(crate) struct Polls {
     jobs: Vec<PollJob>,
+    bookmarks: Bookmarks,
     /// Highest offset served to each consumer group, on this node.
     last_served: BTreeMap<u32, u64>,
     /// Tick before which no further message that does not decrypt is logged.
@@ -50,7 +52,16 @@ impl Polled {
 
 impl Polls {
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(!self.jobs.is_empty())
+        while_busy(!self.jobs.is_empty()).min(self.bookmarks.wake())
+    }
+
+    /// Bytes that were read and wait for the next polls.
+    pub(crate) fn memory(&self) -> usize {
+        self.bookmarks.memory()
+    }
+
+    pub(crate) fn free_memory(&mut self) {
+        self.bookmarks.free();
     }
 
     /// Starts a poll. `None` when it waits for the disk, or was answered for lack of messages.
@@ -76,11 +87,17 @@ impl Polls {
         let mut job = PollJob::new(token, query, start, committed, terms, cx);
         let commits_next = query.auto_commit && query.strategy == Strategy::Next;
         job.relies_on = (commits_next && terms.needs_primary).then_some(stored);
+        if let Start::Offset(offset) = start {
+            job.bookmark = self.bookmarks.take(offset);
+        }
         self.follow(job.advance(part, cx), job)
     }
 
-    fn follow(&mut self, step: JobStep, job: PollJob) -> Option<Polled> {
+    fn follow(&mut self, step: JobStep, mut job: PollJob) -> Option<Polled> {
         if step == JobStep::Finished {
+            if let Some(bookmark) = job.stopped_at.take() {
+                self.bookmarks.put(bookmark);
+            }
             return Some(Polled(job));
         }
         self.jobs.push(job);
@@ -101,6 +118,7 @@ impl Polls {
 
     /// A poll that the disk did not answer in time: it is answered with what it has, or refused.
     pub(crate) fn take_late(&mut self, now: u64) -> Option<Polled> {
+        self.bookmarks.expire(now);
         let at = self.jobs.iter().position(|job| job.deadline <= now)?;
         let mut job = self.jobs.swap_remove(at);
         job.is_blocked = true;
@@ -153,6 +171,7 @@ impl Polls {
 
     /// The history changed under the polls that wait for the disk.
     pub(crate) fn abandon(&mut self, cx: &mut Context) {
+        self.bookmarks = Bookmarks::default();
         self.jobs.drain(..).for_each(|it| cx.refuse_poll(it.token));
     }
 

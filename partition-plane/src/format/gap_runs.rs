@@ -102,6 +102,12 @@ impl GapRuns {
         segment.size.saturating_sub(gaps)
     }
 
+    /// An offset of each segment that weighs less than its size.
+    pub(crate) fn lighter(&self) -> impl Iterator<Item = u64> {
+        let runs = self.runs.iter().map(|run| run.offsets.start);
+        runs.chain(self.unmeasured.iter().copied())
+    }
+
     /// The offset behind the last message that a segment is known to have.
     pub(crate) fn messages_end(&self, segment: &Segment) -> Option<u64> {
         let last = self.of(segment).last();

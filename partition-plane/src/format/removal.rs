@@ -40,6 +40,8 @@ pub(crate) enum Reason {
     DamageAccepted,
     /// They are gap batches, or have a verified and synced copy in the next segment.
     Shed,
+    /// There are none: it is the reserved space behind the end of a sealed segment.
+    Unused,
 }
 
 impl Reason {

@@ -85,8 +85,7 @@ pub struct Segment {
     pub sealed: bool,
     /// Length of the index file that counts.
     pub index_size: u64,
-    /// Index in memory, thinned to the stride. After a start it has only its last entries, until a
-    /// poll needs the others.
+    /// Index in memory, thinned to the stride. It may have only its last entries.
     pub index: Vec<IndexEntry>,
     /// XXH3 of its bytes, when it was read whole since the last append.
     pub digest: Option<u64>,
@@ -146,7 +145,7 @@ impl Segment {
         self.messages = next - self.start;
     }
 
-    fn first_entry(&self) -> IndexEntry {
+    pub(super) fn first_entry(&self) -> IndexEntry {
         IndexEntry {
             offset: self.start,
             timestamp: 0,
@@ -166,26 +165,6 @@ impl Segment {
     /// Whether entries of the index file are not in memory.
     pub(crate) fn lacks_index(&self) -> bool {
         self.size > 0 && self.index.first().is_none_or(|first| first.position > 0)
-    }
-
-    /// Puts the entries of the index file in front of those in memory. The file has no checksum,
-    /// so they remain hints that a reader checks against the batch it finds.
-    pub(crate) fn load_index(&mut self, file: &[u8]) {
-        if !self.lacks_index() {
-            return;
-        }
-        let known = self.index.first();
-        let (size, next) = known.map_or((self.size, self.next), |it| (it.position, it.offset));
-        let mut index = vec![self.first_entry()];
-        for entry in IndexEntry::decode_all(file) {
-            let last = index[index.len() - 1];
-            if (last.position + INDEX_STRIDE..size).contains(&entry.position)
-                && (last.offset + 1..next).contains(&entry.offset)
-            {
-                index.push(entry);
-            }
-        }
-        self.index.splice(..0, index);
     }
 
     /// The first position that the index knows to have no message below `offset`.

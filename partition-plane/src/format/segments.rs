@@ -7,11 +7,14 @@
 //! grouped, every replica cuts its segments at the same batch.
 
 mod cursor;
+mod totals;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use self::cursor::Cursor;
+use self::totals::Totals;
 use super::gap_runs::GapRuns;
 pub use super::segment::{
     BatchMeta, INDEX_ENTRY_BYTES, INDEX_STRIDE, IndexEntry, Location, Segment,
@@ -55,11 +58,41 @@ pub struct FlushPlan {
     batches: Vec<BatchMeta>,
     /// Of those batches. Without them their segments lose their sums.
     pub(crate) checksums: Vec<u64>,
+    /// Index entries behind the first of a part, each with the start of its segment.
+    further: Vec<(u64, IndexEntry)>,
 }
 
 impl FlushPlan {
     pub(crate) fn bytes(&self) -> u64 {
         self.batches.iter().map(|batch| batch.len).sum()
+    }
+
+    /// Adds the index entries that memory will have, one for each stride, to those of the parts.
+    pub(crate) fn index_strides(&mut self, active: &Segment) {
+        for part in &mut self.parts {
+            let mut segment = match part.creates {
+                true => Segment::empty(part.start),
+                false => active.summary(),
+            };
+            let known = segment.index.len();
+            self.batches[part.batches.clone()]
+                .iter()
+                .for_each(|batch| segment.append(batch));
+            for entry in segment.index.drain(known..) {
+                if part.index.get_or_insert((segment.index_size, entry)).1 != entry {
+                    self.further.push((part.start, entry));
+                }
+            }
+        }
+    }
+
+    /// What a part adds to its index file.
+    pub(crate) fn entries<'a>(&'a self, part: &'a FlushPart) -> impl Iterator<Item = IndexEntry> {
+        let further = self
+            .further
+            .iter()
+            .filter(|(start, _)| *start == part.start);
+        part.index.iter().chain(further).map(|(_, entry)| *entry)
     }
 
     /// Behind the first 8 KiB of a segment, keeps an index entry only for a part that reaches the
@@ -83,24 +116,28 @@ pub struct Segments {
     segment_size: u64,
     pub(crate) gap_runs: GapRuns,
     pub(crate) sums: Sums,
+    totals: OnceLock<Box<Totals>>,
+    /// Starts of segments that may have more than their last index entry in memory.
+    untrimmed: Vec<u64>,
+    /// Those that keep it all, because their index file cannot be relied on.
+    pinned: BTreeSet<u64>,
 }
 
 impl Segments {
     /// One empty segment at `start`.
     pub fn fresh(start: u64, segment_size: u64) -> Self {
-        Self {
-            list: VecDeque::from([Segment::empty(start)]),
-            sums: Sums::default(),
-            gap_runs: GapRuns::default(),
-            segment_size: segment_size.max(1),
-        }
+        Self::recovered(vec![Segment::empty(start)], segment_size)
     }
 
     /// Segments as recovery found them: ascending, at least one, and contiguous except behind an
     /// empty one.
     pub fn recovered(list: Vec<Segment>, segment_size: u64) -> Self {
         assert!(!list.is_empty(), "a partition has a segment");
+        let indexed = list.iter().filter(|segment| segment.index.len() > 1);
         Self {
+            untrimmed: indexed.map(|segment| segment.start).collect(),
+            pinned: BTreeSet::new(),
+            totals: OnceLock::new(),
             list: list.into(),
             sums: Sums::default(),
             gap_runs: GapRuns::default(),
@@ -143,16 +180,38 @@ impl Segments {
 
     /// Newest base timestamp on disk, or 0.
     pub fn max_timestamp(&self) -> u64 {
-        self.list
-            .iter()
-            .map(|segment| segment.max_timestamp)
-            .max()
-            .unwrap_or(0)
+        self.totals().max_timestamp.max(self.active().max_timestamp)
+    }
+
+    fn totals(&self) -> &Totals {
+        self.totals.get_or_init(|| Totals::of(&self.list).into())
     }
 
     /// Bytes of all logs.
     pub fn bytes(&self) -> u64 {
-        self.list.iter().map(|segment| segment.size).sum()
+        self.totals().bytes(self.count()) + self.active().size
+    }
+
+    /// The [weight](GapRuns::weight) of the first `count` segments.
+    pub(crate) fn weight(&self, count: usize) -> u64 {
+        let bytes = match count < self.count() {
+            true => self.totals().bytes(count),
+            false => self.bytes(),
+        };
+        let lighter: BTreeSet<_> = self
+            .gap_runs
+            .lighter()
+            .map(|offset| self.count_below(offset))
+            .collect();
+        let lighter = lighter.range(..count).filter_map(|at| self.list.get(*at));
+        lighter.fold(bytes, |bytes, segment| {
+            bytes - segment.size + self.gap_runs.weight(segment)
+        })
+    }
+
+    /// How many segments have no offset from `offset` on.
+    pub(crate) fn count_below(&self, offset: u64) -> usize {
+        self.list.partition_point(|segment| segment.next <= offset)
     }
 
     /// Messages of all logs.
@@ -191,6 +250,7 @@ impl Segments {
             parts,
             batches,
             checksums: Vec::new(),
+            further: Vec::new(),
         }
     }
 
@@ -209,12 +269,13 @@ impl Segments {
             parts: vec![part],
             batches: Vec::new(),
             checksums: Vec::new(),
+            further: Vec::new(),
         }
     }
 
     /// Every write of `plan` completed.
     pub fn apply(&mut self, plan: FlushPlan) {
-        for part in plan.parts {
+        for part in &plan.parts {
             if part.creates {
                 self.begin_at(part.start);
             }
@@ -224,11 +285,11 @@ impl Segments {
             let end = part.position + batches.map(|batch| batch.len).sum::<u64>();
             self.sums.add(part.start, part.position..end, sum);
             let active = self.active_mut();
-            plan.batches[part.batches]
+            plan.batches[part.batches.clone()]
                 .iter()
                 .for_each(|batch| active.append(batch));
             if let Some((at, _)) = part.index {
-                active.index_size = at + INDEX_ENTRY_BYTES as u64;
+                active.index_size = at + (plan.entries(part).count() * INDEX_ENTRY_BYTES) as u64;
             }
         }
     }
@@ -236,6 +297,11 @@ impl Segments {
     /// Seals the active segment.
     pub(crate) fn begin_at(&mut self, start: u64) {
         self.active_mut().sealed = true;
+        let sealed = &self.list[self.list.len() - 1];
+        if let Some(totals) = self.totals.get_mut() {
+            totals.push(sealed, start);
+        }
+        self.untrimmed.push(sealed.start);
         self.list.push_back(Segment::empty(start));
     }
 
@@ -250,6 +316,34 @@ impl Segments {
         after.sums.set(self.active(), self.sums.of(self.active()));
         after.apply(plan.clone());
         after.end()
+    }
+
+    /// Leaves the indexes of sealed segments to their files.
+    pub(crate) fn trim_indexes(&mut self) {
+        for start in std::mem::take(&mut self.untrimmed) {
+            if start != self.active().start {
+                self.trim_index(start);
+            }
+        }
+    }
+
+    pub(crate) fn trim_index(&mut self, start: u64) {
+        if let Ok(at) = self
+            .list
+            .binary_search_by_key(&start, |segment| segment.start)
+            && !self.pinned.contains(&start)
+        {
+            let index = &mut self.list[at].index;
+            *index = index[index.len().saturating_sub(1)..].to_vec();
+        }
+    }
+
+    pub(crate) fn pin_index(&mut self, start: u64) {
+        self.pinned.insert(start);
+    }
+
+    pub(crate) fn unpin_index(&mut self, start: u64) {
+        self.untrimmed.extend(self.pinned.take(&start));
     }
 
     fn active_mut(&mut self) -> &mut Segment {
@@ -275,10 +369,8 @@ impl Segments {
 
     /// Where reading goes on after the segment named `start`.
     pub fn after(&self, start: u64) -> Option<Location> {
-        let segment = self
-            .list
-            .iter()
-            .find(|segment| segment.start > start && segment.size > 0)?;
+        let after = self.list.partition_point(|segment| segment.start <= start);
+        let segment = self.list.range(after..).find(|segment| segment.size > 0)?;
         Some(segment.locate(segment.start))
     }
 
@@ -290,6 +382,8 @@ impl Segments {
 
     pub(crate) fn get_mut(&mut self, start: u64) -> Option<&mut Segment> {
         let at = self.list.binary_search_by_key(&start, |it| it.start);
+        self.totals.take();
+        self.untrimmed.push(start);
         self.list.get_mut(at.ok()?)
     }
 
@@ -308,6 +402,8 @@ impl Segments {
     /// Adds a segment that was missing, or that was part of another.
     pub(crate) fn insert(&mut self, segment: Segment) {
         let at = self.list.partition_point(|it| it.start < segment.start);
+        self.totals.take();
+        self.untrimmed.push(segment.start);
         self.list.insert(at, segment);
     }
 
@@ -324,9 +420,7 @@ impl Segments {
 
     /// The offsets between segments, ascending.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
-        let pairs = self.list.iter().zip(self.list.iter().skip(1));
-        let between = pairs.map(|(before, after)| before.next..after.start);
-        between.filter(|gap| !gap.is_empty())
+        self.totals().gaps.iter().cloned()
     }
 
     /// Where offsets continue, if `offset` is one of those.
@@ -341,7 +435,14 @@ impl Segments {
         if self.list.len() > 1 {
             self.gap_runs.set(&self.list[0], &[]);
             self.sums.remove(self.list[0].start);
-            self.list.pop_front()
+            let oldest = self.list.pop_front()?;
+            self.pinned.remove(&oldest.start);
+            let totals = self
+                .totals
+                .take()
+                .and_then(|totals| totals.without(&oldest, self.start()));
+            self.totals = totals.map_or_else(OnceLock::new, |totals| Box::new(totals).into());
+            Some(oldest)
         } else {
             None
         }

@@ -10,7 +10,7 @@ use biplane_state_transfer::SegmentPrefix;
 use super::batch::{self, BATCH_HEADER, BatchHeader};
 use super::gap;
 use super::gap_runs::{self, Run};
-use super::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment};
+use super::segments::{INDEX_ENTRY_BYTES, INDEX_STRIDE, IndexEntry, Segment};
 
 /// No configuration admits a longer batch.
 const BATCH_BYTES_MAX: u64 = 1 << 30;
@@ -207,6 +207,8 @@ impl Walk {
 pub(crate) struct IndexCheck {
     entries: Vec<IndexEntry>,
     matched: usize,
+    /// Some batch begins more than a stride behind its entry, as in the files of older builds.
+    pub(crate) is_coarse: bool,
 }
 
 impl IndexCheck {
@@ -214,6 +216,7 @@ impl IndexCheck {
         Self {
             entries: IndexEntry::decode_all(bytes),
             matched: 0,
+            is_coarse: false,
         }
     }
 
@@ -224,6 +227,8 @@ impl IndexCheck {
             position,
         };
         self.matched += usize::from(self.entries.get(self.matched) == Some(&entry));
+        let last = self.entries[..self.matched].last();
+        self.is_coarse |= position >= last.map_or(0, |last| last.position) + INDEX_STRIDE;
     }
 
     /// The entries that continue `segment` beyond its end. Garbage does not.

@@ -103,6 +103,7 @@ impl Group {
         if self.part.replica.commit_min() < end.op {
             self.part.skip_to(end.op, end.checksum, cx);
         }
+        self.note_loaded(cx);
     }
 
     /// A peer asks where this replica stands, or for the whole state.

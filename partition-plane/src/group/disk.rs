@@ -77,6 +77,7 @@ impl Group {
         }
         storage.checkpoints.complete(&done, part);
         storage.receipts.complete(&done);
+        storage.reservation.complete(&done, part);
         if storage
             .syncer
             .complete(&done, is_locked, &mut storage.checkpoints, part, cx)

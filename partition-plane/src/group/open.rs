@@ -98,7 +98,7 @@ impl Group {
         if known.is_amnesic {
             replica.amnesia_marked(&mut part.state, &mut cx.scratch.vsr);
         }
-        let mut storage = Storage::new(superblock, PrepareLog::new(wal), checkpoints, cx);
+        let mut storage = Storage::new(superblock, PrepareLog::new(wal, &part), checkpoints, cx);
         // What the last process wrote and did not sync looks like the rest.
         let is_urgent = found.lacks_ledger || part.spec.options.needs_prepare_log();
         if part.ledger.has_unsynced && is_urgent {
@@ -134,6 +134,7 @@ impl Group {
                 cx.out.push(Output::Disk(request));
             }
         }
+        group.note_loaded(cx);
         group.publish_role(cx);
         group.settle(cx);
         Ok(group)

@@ -55,10 +55,10 @@ impl Group {
     /// What a client is told. A purge counts once it is committed, and a message once it is
     /// applied, whatever the files say so far.
     pub(crate) fn stats(&self, cx: &Context) -> PartitionStats {
-        let segments_count = u32::try_from(self.sealed_ends().len() + 1).unwrap_or(u32::MAX);
+        let segments_count = u32::try_from(self.part.segments_count()).unwrap_or(u32::MAX);
         match self.purge.is_wanted() {
             true => PartitionStats {
-                segments_count,
+                segments_count: 1,
                 ..PartitionStats::default()
             },
             false => PartitionStats {

@@ -1,6 +1,7 @@
 //! Verifying one segment from its first byte: at once for a suspect, read by read for the scrub.
 //! What it finds replaces what was known of the segment's holes, index, digest and sum.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use biplane_journal::retry::Backoff;
@@ -73,6 +74,8 @@ impl Sweep {
 pub(super) struct Inspector {
     job: Option<Job>,
     sweep: Option<Sweep>,
+    /// Writes of rebuilt indexes, by token, and their segments.
+    rebuilding: BTreeMap<u64, u64>,
 }
 
 struct Job {
@@ -93,7 +96,7 @@ struct Job {
 
 impl Inspector {
     pub(super) fn is_idle(&self) -> bool {
-        self.job.is_none() && self.sweep.is_none()
+        self.job.is_none() && self.sweep.is_none() && self.rebuilding.is_empty()
     }
 
     pub(super) fn has_result(&self) -> bool {
@@ -136,7 +139,7 @@ impl Inspector {
                     storage.syncer.note(None, part, cx);
                 }
             }
-            is_new = job.finish(part, storage, cx);
+            is_new = job.finish(&mut self.rebuilding, part, storage, cx);
         }
         let faults = &part.faults;
         let urgent = faults.suspects.first().or(faults.unchecked.last());
@@ -169,6 +172,15 @@ impl Inspector {
         let job = self.job.as_mut().filter(|job| job.is_paced);
         let read = job.and_then(|job| job.read(part, cx));
         read.map_or(Scrubbed::Waiting, Scrubbed::Read)
+    }
+
+    /// A completion that may be that of a rebuilt index, which memory then need not keep.
+    pub(super) fn on_written(&mut self, done: &DiskCompletion, part: &mut Partition) {
+        if let Some(start) = self.rebuilding.remove(&done.token)
+            && done.result.is_ok()
+        {
+            part.segments.unpin_index(start);
+        }
     }
 
     /// A completion; `false` when it is not the job's.
@@ -281,7 +293,13 @@ impl Job {
     }
 
     /// Whether it found damage that was not known.
-    fn finish(mut self, part: &mut Partition, storage: &mut Storage, cx: &mut Context) -> bool {
+    fn finish(
+        mut self,
+        rebuilding: &mut BTreeMap<u64, u64>,
+        part: &mut Partition,
+        storage: &mut Storage,
+        cx: &mut Context,
+    ) -> bool {
         let (group, whole, faults) = (part.id(), self.whole, &mut part.faults);
         if !self.is_paced
             && part
@@ -326,19 +344,27 @@ impl Job {
         let before = segment.summary();
         segment.index.retain(|entry| entry.position >= whole.size);
         segment.index.splice(..0, good.index);
+        cx.note_loaded(group, size_of_val(&segment.index[..]));
         if is_whole && segment.size == whole.size {
             (segment.digest, segment.max_timestamp) = (good.digest, good.max_timestamp);
             faults.estimated.remove(&whole.start);
         }
-        let good_bytes = self.index.and_then(|index| index.good_bytes());
+        let good_bytes = self
+            .index
+            .filter(|index| !index.is_coarse)
+            .and_then(|index| index.good_bytes());
         let has_index = good_bytes == Some(whole.index_size) && whole.index_size > 0;
         if is_whole && !has_index && segment.size > 0 {
             tracing::info!(%group, segment = whole.start, "rebuilding an index");
             let index = paths::replace(part.paths.index(whole.start), segment.rebuild_index());
-            cx.submit(part.queues.files(), index);
+            rebuilding.insert(cx.submit(part.queues.files(), index), whole.start);
         }
         if has_new_sum || !segment.sealed && segment.summary() != before {
             storage.syncer.note(None, part, cx);
+        }
+        match has_index {
+            true => part.segments.unpin_index(whole.start),
+            false => part.segments.pin_index(whole.start),
         }
         storage.syncer.schedule(part, cx);
         if found > 0 {

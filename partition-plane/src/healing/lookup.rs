@@ -5,8 +5,9 @@ use std::ops::Range;
 use biplane_journal::DiskOp;
 
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
+use crate::format::index_search::IndexSearch;
+use crate::format::poll::Start;
 use crate::format::range_request::{self, Edge};
-use crate::format::segments::INDEX_BYTES_MAX;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
@@ -19,6 +20,7 @@ pub(super) struct Lookup {
     segment: u64,
     /// What is left to search of that segment; `None` while its index is read.
     bytes: Option<Range<u64>>,
+    search: Option<IndexSearch>,
     /// Length of the read under way.
     asked: u64,
 }
@@ -39,6 +41,7 @@ impl Lookup {
             len_max,
             segment: 0,
             bytes: None,
+            search: None,
             asked: 0,
         }
     }
@@ -62,18 +65,24 @@ impl Lookup {
             return REFUSAL;
         };
         self.segment = location.start;
-        if let Some(segment) = part
-            .segments
-            .get(self.segment)
-            .filter(|segment| segment.lacks_index())
-        {
-            return Step::Read(DiskOp::Read {
-                path: part.paths.index(self.segment),
-                offset: 0,
-                len: segment.index_size.min(INDEX_BYTES_MAX) as u32,
-            });
-        }
+        let search = self
+            .search
+            .take()
+            .filter(|search| search.segment == self.segment);
+        self.search = search.or_else(|| {
+            IndexSearch::new(
+                part.segments.get(self.segment)?,
+                location,
+                Start::Offset(wanted),
+            )
+        });
         let mut bytes = location.position..location.size;
+        if let Some(search) = &self.search {
+            match search.read(&part.paths) {
+                Some(read) => return Step::Read(read),
+                None => bytes.start = search.before.position,
+            }
+        }
         for hole in part.faults.holes_in(self.segment) {
             if hole.offsets.contains(&wanted) {
                 return REFUSAL;
@@ -102,11 +111,11 @@ impl Lookup {
     }
 
     pub(super) fn on_read(&mut self, read: &[u8], part: &mut Partition, cx: &Context) -> Step {
-        let Some(segment) = part.segments.get_mut(self.segment) else {
+        if part.segments.get(self.segment).is_none() {
             return REFUSAL;
-        };
+        }
         let Some(bytes) = self.bytes.take() else {
-            segment.load_index(read);
+            self.search.iter_mut().for_each(|search| search.feed(read));
             return self.begin(part, cx);
         };
         // The offset and the byte of each border between good batches.

@@ -200,6 +200,12 @@ impl Partition {
             .collect()
     }
 
+    /// How many segments there will be then.
+    pub(crate) fn segments_count(&self) -> usize {
+        let planned = self.plan_flush(self.unwritten()).parts;
+        self.segments.count() + planned.iter().filter(|part| part.creates).count()
+    }
+
     /// Tells the messages of the segments from those at any other time: timestamps only rise.
     pub(crate) fn messages_identity(&self) -> u64 {
         let fields = [

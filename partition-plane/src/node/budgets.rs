@@ -12,6 +12,9 @@ const REPAIRS_ARMED_MAX: u32 = 16;
 /// Ticks for which a step of shedding keeps the other groups from beginning. Each copy may need
 /// the space of a segment.
 const SHED_TURN_TICKS: u64 = 500;
+/// Prepare logs of a node that may begin an early rewrite in one turn, and the ticks of a turn.
+const TIDIED_MAX: usize = 8;
+pub(crate) const TIDY_TURN_TICKS: u64 = 50;
 
 pub(crate) struct Budgets {
     pub(crate) repairs: repair::Budget,
@@ -20,6 +23,8 @@ pub(crate) struct Budgets {
     planes: usize,
     /// Until this tick some group has the turn to shed gap batches.
     sheds_until: u64,
+    /// The last turn in which logs began to be tidied, and how many.
+    tidied: (u64, usize),
 }
 
 impl Budgets {
@@ -33,6 +38,7 @@ impl Budgets {
             elections: Pace::of(planes),
             planes,
             sheds_until: 0,
+            tidied: (0, 0),
         }
     }
 
@@ -44,6 +50,18 @@ impl Budgets {
     pub(crate) fn begin_tick(&mut self) {
         self.repairs.begin_tick();
         self.pulls.begin_tick();
+    }
+
+    /// Whether one more prepare log may.
+    pub(crate) fn begin_tidying(&mut self, now: u64) -> bool {
+        let turn = now / TIDY_TURN_TICKS;
+        let begun = if self.tidied.0 == turn {
+            self.tidied.1
+        } else {
+            0
+        };
+        self.tidied = (turn, begun + 1);
+        begun < TIDIED_MAX.div_ceil(self.planes)
     }
 
     pub(crate) fn may_begin_shedding(&self, now: u64) -> bool {

@@ -1,6 +1,8 @@
 //! What the groups of a node share: configuration, clock, budgets, shared files, and the outputs
 //! of the running step.
 
+use std::collections::BTreeMap;
+
 use biplane_journal::{DiskOp, DiskRequest, QueueId};
 use biplane_repair as repair;
 use biplane_state_transfer as transfer;
@@ -64,6 +66,8 @@ pub(crate) struct Context {
     pub(crate) fingerprints: Fingerprints,
     /// Bytes of prepares in the memory of all groups.
     pub(crate) resident_total: usize,
+    /// Bytes that groups have taken from the disk or from parking, since the host last asked.
+    pub(crate) loaded: BTreeMap<GroupId, usize>,
     pub(crate) scratch: Scratch,
     tokens: u64,
 }
@@ -114,6 +118,7 @@ impl Context {
             incarnations: Incarnations::default(),
             fingerprints: Fingerprints::default(),
             resident_total: 0,
+            loaded: BTreeMap::new(),
             scratch: Scratch::default(),
             tokens: 0,
         }
@@ -128,6 +133,11 @@ impl Context {
         limits.park_bytes = (limits.park_bytes / planes).max(largest_frame);
         self.provider = transfer::Provider::new(provider_config(self.identity, limits));
         self.budgets = Budgets::new(planes, limits);
+    }
+
+    pub(crate) fn note_loaded(&mut self, group: GroupId, bytes: usize) {
+        let loaded = self.loaded.entry(group).or_default();
+        *loaded = loaded.saturating_add(bytes);
     }
 
     /// Whether other replicas exist.

@@ -1,11 +1,13 @@
 //! What a host with a memory budget needs: what each group holds, and a way to shrink its cache.
 
+use std::collections::BTreeMap;
+
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use super::slots::Slot;
-use crate::group::{MemoryUse, PollSource};
-use crate::node::io::PollQuery;
+use crate::group::{Kept, MemoryUse, PollSource};
+use crate::node::io::{Outputs, PollQuery};
 
 impl PartitionPlane {
     /// What a running group holds in memory.
@@ -17,6 +19,19 @@ impl PartitionPlane {
     pub fn poll_source(&self, group: GroupId, query: &PollQuery) -> PollSource {
         let running = self.running(group);
         running.map_or(PollSource::Disk, |running| running.poll_source(query))
+    }
+
+    /// The groups that have taken bytes from the disk, or requests and frames that were parked,
+    /// since the last call, and how many at most. All other memory comes with an input.
+    pub fn take_loaded(&mut self) -> BTreeMap<GroupId, usize> {
+        std::mem::take(&mut self.cx.loaded)
+    }
+
+    /// Begins to free what a group keeps, if it can now. The host repeats it while memory is short.
+    pub fn release(&mut self, group: GroupId, kept: Kept, out: &mut Outputs) {
+        self.act(out, |plane| {
+            plane.visit(group, |group, cx| group.release(kept, cx));
+        });
     }
 
     /// Frees the oldest prepare of [`MemoryUse::cached`]. Returns its size in bytes and the

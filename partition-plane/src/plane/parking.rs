@@ -85,7 +85,7 @@ impl Parked {
     }
 
     /// A read holds no frame, and a connection has one at a time.
-    fn footprint(&self) -> usize {
+    pub(super) fn footprint(&self) -> usize {
         let size = match self {
             Self::Frame { frame, .. } => frame.message().size(),
             Self::Request(request, _) => match &request.kind {

@@ -65,11 +65,8 @@ impl PartitionPlane {
 fn add_holds(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
     let due = count_due(part, cx);
     for (key, offset) in part.state.offsets.committed_all() {
-        let due = part.segments.iter().take(due).rev();
-        let unread = due.take_while(|it| it.end().is_none_or(|end| end > offset));
-        let bytes = unread
-            .map(|segment| part.segments.gap_runs.weight(segment))
-            .sum();
+        let read = part.segments.count_below(offset.saturating_add(1)).min(due);
+        let bytes = part.segments.weight(due) - part.segments.weight(read);
         if bytes > 0 {
             holds.push(Hold {
                 group: part.id(),

@@ -13,7 +13,7 @@ use super::sync::Unsynced;
 use crate::config::limits::Limits;
 use crate::format::batch::BatchHeader;
 use crate::format::paths;
-use crate::format::segments::FlushPlan;
+use crate::format::segments::{FlushPlan, IndexEntry};
 use crate::log::partition::Partition;
 use crate::log::resident::Resident;
 use crate::log::state::LogState;
@@ -148,6 +148,7 @@ impl Flusher {
         if !cx.is_replicated() && !sync {
             plan.thin_index();
         }
+        plan.index_strides(part.segments.active());
         let mut submit = |op| waiting.push(cx.submit(queue, op));
         if plan.parts[0].creates && (!sync || part.ledger.has_unsynced) {
             let path = part.paths.log(part.segments.active().start);
@@ -168,7 +169,11 @@ impl Flusher {
             submit(paths::write(log, piece.position, data, sync));
             seal.into_iter().for_each(&mut submit);
             let (offset, data) = match piece.index {
-                Some((at, entry)) => (at, vec![Chunk::Bytes(entry.encode().into())]),
+                Some((at, _)) => {
+                    let entries: Vec<u8> =
+                        plan.entries(piece).flat_map(IndexEntry::encode).collect();
+                    (at, vec![Chunk::from(entries)])
+                }
                 None if piece.creates => (0, Vec::new()),
                 None => continue,
             };

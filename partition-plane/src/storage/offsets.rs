@@ -2,6 +2,7 @@
 
 use biplane_journal::DiskCompletion;
 use biplane_journal::retry::Backoff;
+use biplane_wire::Op;
 
 use crate::format::consumer_offsets::{ConsumerKey, FileChange};
 use crate::format::paths;
@@ -15,6 +16,10 @@ use crate::node::context::Context;
 pub(crate) struct OffsetWriter {
     in_flight: Vec<(u64, ConsumerKey)>,
     backoff: Backoff,
+    /// A write under way after which the files have every op up to this one.
+    completing: Option<(u64, Op)>,
+    /// That op of the last such write. Beside busy consumers some file is always behind.
+    written: Op,
 }
 
 impl OffsetWriter {
@@ -25,6 +30,11 @@ impl OffsetWriter {
     /// Whether some file may be older than the committed offsets.
     pub(super) fn is_behind(&self, part: &Partition) -> bool {
         part.state.offsets.is_dirty() || !self.is_idle()
+    }
+
+    /// Whether the files have the effects of an applied op, and of all below it.
+    pub(super) fn has_written(&self, op: Op, part: &Partition) -> bool {
+        op <= self.written || !self.is_behind(part)
     }
 
     /// Submits the write of the next file that is behind; the token that ends it, and its key.
@@ -52,7 +62,12 @@ impl OffsetWriter {
             self.in_flight
                 .push((cx.submit(part.queues.offsets(), op), key));
         }
-        self.in_flight.last().copied()
+        let &(token, _) = self.in_flight.last()?;
+        if !part.state.offsets.is_dirty() {
+            self.completing
+                .get_or_insert((token, part.replica.commit_min()));
+        }
+        Some((token, key))
     }
 
     /// The key whose write this completion answers. After a failure it is written again.
@@ -68,8 +83,12 @@ impl OffsetWriter {
             tracing::warn!(group = %part.id(), %error, "offset write failed");
             self.backoff.fail(cx.now, cx.limits.disk_pause());
             part.state.offsets.mark_dirty(key);
+            self.completing = None;
         } else {
             self.backoff.succeed();
+            if let Some((_, op)) = self.completing.take_if(|(token, _)| *token == done.token) {
+                self.written = op;
+            }
         }
         Some(key)
     }
@@ -80,7 +99,22 @@ mod tests {
     use biplane_journal::DiskErrorKind;
 
     use super::*;
-    use crate::log::testing::{complete, partition};
+    use crate::log::testing::{commit_batch, complete, partition};
+
+    #[test]
+    fn an_op_is_written_although_later_offsets_are_behind() {
+        let ((mut part, mut cx), mut writer) = (partition(1), OffsetWriter::default());
+        commit_batch(&mut part, &mut cx);
+        part.state.offsets.store(ConsumerKey::Group(2), 0);
+        for error in [Some(DiskErrorKind::NoSpace), None] {
+            writer.write_next(&mut part, &mut cx);
+            part.state.offsets.mark_dirty(ConsumerKey::Group(2));
+            writer.complete(&complete(&mut cx, error)[0], &mut part, &cx);
+            assert_eq!(writer.has_written(Op(1), &part), error.is_none());
+            assert!(!writer.has_written(Op(2), &part));
+            cx.now += 2;
+        }
+    }
 
     #[test]
     fn an_offset_whose_write_failed_is_written_again_after_a_pause() {

@@ -187,7 +187,8 @@ impl Retention {
         let Some(expiry) = rule::expiry(&part.spec.options) else {
             return 0;
         };
-        let ages = part.segments.iter().map(|segment| {
+        let is_all_past = earlier.is_empty() && part.segments.max_timestamp() <= now_micros;
+        let mut ages = part.segments.iter().map(|segment| {
             let key = (segment.start, segment.max_timestamp);
             let future = (segment.max_timestamp > now_micros).then_some(now);
             let since = earlier.get(&key).copied().or(future);
@@ -196,8 +197,12 @@ impl Retention {
             let is_dated = segment.max_timestamp != 0;
             watched.max(now_micros.saturating_sub(segment.max_timestamp) * u64::from(is_dated))
         });
-        let ages: Vec<u64> = ages.collect();
-        ages.into_iter().take_while(|age| *age >= expiry).count()
+        let outlived = ages.by_ref().take_while(|age| *age >= expiry).count();
+        if !is_all_past {
+            // The later ones are watched from now on.
+            ages.for_each(drop);
+        }
+        outlived
     }
 }
 

@@ -54,6 +54,9 @@ pub(crate) struct Syncer {
     has_segment: bool,
     offsets: BTreeSet<ConsumerKey>,
     round: Option<Box<Round>>,
+    /// The numbers of the last round that has begun, and of the last that has succeeded.
+    begun: u64,
+    closed: u64,
     backoff: Backoff,
     /// The node is about to stop: nothing waits for its tick.
     is_forced: bool,
@@ -155,6 +158,16 @@ impl Syncer {
         (self.has_segment, self.due) = (true, Some(cx.now));
     }
 
+    /// Hastens a round; the number of the first one that covers what is written now.
+    pub(super) fn ask_for_round(&mut self, cx: &Context) -> u64 {
+        self.hasten(cx);
+        self.begun + 1
+    }
+
+    pub(super) fn has_closed(&self, round: u64) -> bool {
+        self.closed >= round
+    }
+
     /// In the second quarter of the delay, which leaves the round half of it. The groups of a node
     /// choose among the same few ticks, so that their rounds can share syncs.
     pub(crate) fn schedule(&mut self, part: &Partition, cx: &Context) {
@@ -206,6 +219,7 @@ impl Syncer {
             true => round.rewrite(0, 0, part, cx),
             false => round.sync(part, cx),
         }
+        self.begun += 1;
         self.round = Some(round);
         self.advance(checkpoints, part, cx);
         true
@@ -266,6 +280,7 @@ impl Syncer {
                 Stage::Checkpointing => round.record(checkpoints.closing_steps(part), part, cx),
                 Stage::Recording => {
                     checkpoints.on_round_closed();
+                    self.closed = self.begun;
                     part.ledger.table = round.table.map_or(part.ledger.table, |table| table.1);
                     return self.backoff = Backoff::default();
                 }

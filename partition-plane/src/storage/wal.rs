@@ -1,12 +1,16 @@
 //! The prepare log of a topic with a persisted policy: every prepare is on disk before this replica
 //! acknowledges it (chapter 06 sections 3.3 and 7.2).
 
+mod tidying;
+
 use biplane_journal::{AppendRefusal, DiskCompletion, DiskError, Wal, WalOutput};
 use biplane_vsr as vsr;
 use biplane_wire::{Message, Op, PrepareHeader};
 
+use self::tidying::{Mark, Motive, Tidying};
 use super::offsets::OffsetWriter;
 use super::superblock::Superblock;
+use super::sync::Syncer;
 use crate::log::acks::Obstacle;
 use crate::log::admission::LogSpace;
 use crate::log::partition::Partition;
@@ -22,16 +26,44 @@ pub(crate) struct PrepareLog {
     wal: Option<Wal>,
     /// Op through which the log was last drained.
     drained: Op,
+    tidying: Tidying,
+    early: Option<Early>,
+}
+
+/// A checkpoint on its way, of a log that is not half full.
+#[derive(Debug, Clone, Copy)]
+struct Early {
+    motive: Motive,
+    mark: Mark,
+    /// The background round that records its messages as synced. Behind that record a start cuts
+    /// at a defect, and counts on the log for the rest.
+    round: u64,
 }
 
 impl PrepareLog {
-    pub(crate) fn new(wal: Option<Wal>) -> Self {
-        let drained = Op::ZERO;
-        Self { wal, drained }
+    pub(crate) fn new(wal: Option<Wal>, part: &Partition) -> Self {
+        let tidying = wal.as_ref().map(|wal| Tidying::open(wal, part));
+        Self {
+            wal,
+            drained: Op::ZERO,
+            tidying: tidying.unwrap_or_default(),
+            early: None,
+        }
     }
 
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.needs_tick())
+        while_busy(self.needs_tick()).min(self.tidying.wake())
+    }
+
+    /// Bytes of memory that a checkpoint would free.
+    pub(crate) fn memory(&self, part: &Partition) -> usize {
+        self.wal
+            .as_ref()
+            .map_or(0, |wal| tidying::memory(wal, part) as usize)
+    }
+
+    pub(crate) fn want_memory(&mut self) {
+        self.tidying.want_memory();
     }
 
     fn needs_tick(&self) -> bool {
@@ -120,10 +152,29 @@ impl PrepareLog {
             .unwrap_or_else(|| part.step(vsr::Input::Truncated { from }, cx));
     }
 
+    fn is_half_full(&self, cx: &Context) -> bool {
+        self.wal
+            .as_ref()
+            .is_some_and(|wal| wal.free_bytes() < cx.limits.wal_bytes_max / 2)
+    }
+
+    /// The superblock has `checkpoint`.
     pub(crate) fn drain(&mut self, checkpoint: Op, part: &mut Partition, cx: &mut Context) {
-        if checkpoint > self.drained {
+        let early = self.early.take_if(|early| early.mark.op <= checkpoint);
+        if let Some(wal) = &self.wal
+            && (checkpoint > self.drained || early.is_some())
+        {
             self.drained = checkpoint;
-            self.call(part, cx, |wal, out| wal.drain(checkpoint, out));
+            let usual = cx.limits.wal_bytes_max / 4;
+            let mut dead_min = early.map_or(usual, |early| {
+                self.tidying.finish(early.motive, early.mark, wal, part)
+            });
+            if self.is_half_full(cx) {
+                dead_min = dead_min.min(usual);
+            }
+            self.call(part, cx, |wal, out| {
+                wal.drain_with(checkpoint, dead_min, out)
+            });
             // The log never completes an append that it drains; the synced files have its effect.
             let log = part.replica.log();
             let headers = log.iter().map(Message::header::<PrepareHeader>);
@@ -134,6 +185,12 @@ impl PrepareLog {
                 .collect();
             for (op, checksum) in unfinished {
                 part.step(vsr::Input::Appended { op, checksum }, cx);
+            }
+            // The prepare at which a start has begun was never resident, so no eviction takes it.
+            if let Some(oldest) = part.state.resident.front()
+                && let Some(below) = oldest.op.min(checkpoint).previous()
+            {
+                part.replica.log_mut().evict_through(below);
             }
         }
     }
@@ -169,22 +226,41 @@ impl PrepareLog {
         }
     }
 
-    /// When the log is half full, a restart shall begin where everything below is in synced files:
-    /// the superblock learns it first, then the log is drained. Checked after every step, since
-    /// the last of these files may be a segment or a consumer offset.
+    /// A restart shall begin where everything below is in synced files: the superblock learns it
+    /// first, then the log is drained. Checked after every step, since the last of these files may
+    /// be a segment or a consumer offset.
     pub(super) fn checkpoint(
         &mut self,
         part: &mut Partition,
         superblock: &mut Superblock,
         offsets: &OffsetWriter,
+        syncer: &mut Syncer,
         cx: &mut Context,
     ) {
-        let is_filling = |wal: &Wal| wal.free_bytes() < cx.limits.wal_bytes_max / 2;
-        if !self.wal.as_ref().is_some_and(is_filling) {
+        let Some(wal) = &self.wal else {
             return;
-        }
+        };
         let checkpoint = superblock.checkpoint();
-        if self.drained < checkpoint {
+        self.early
+            .take_if(|early| early.mark.epoch != Some(part.ledger.epoch));
+        if self.early.is_none()
+            && let Some(motive) = self.tidying.motive(wal, part, cx)
+        {
+            let mark = Mark::newest(part).unwrap_or_else(|| Mark::unmoved(checkpoint, part));
+            let round = syncer.ask_for_round(cx);
+            self.early = Some(Early {
+                motive,
+                mark,
+                round,
+            });
+        }
+        let through = match self.early {
+            _ if self.is_half_full(cx) => Mark::newest(part).map_or(checkpoint, |mark| mark.op),
+            Some(early) if syncer.has_closed(early.round) => early.mark.op,
+            _ => return,
+        };
+        if self.drained < checkpoint || self.early.is_some_and(|early| early.mark.op <= checkpoint)
+        {
             // A restart found a log that was not drained any more, or one that a purge has cut
             // short, or the superblock is on its way.
             let durable = superblock.durable().record;
@@ -193,16 +269,13 @@ impl PrepareLog {
             } else if superblock.is_idle() {
                 superblock.write(superblock.frontier(), part, cx);
             }
-            return;
         }
-        let Some(newest) = part.resident_on_disk().checked_sub(1) else {
-            return;
-        };
-        let through = part.state.resident[newest].op;
-        if offsets.is_behind(part) || through <= checkpoint || !self.may_restart_at(through) {
-            return;
-        }
-        if !part.ledger.has_unsynced {
+        if self.drained >= checkpoint
+            && through > checkpoint
+            && offsets.has_written(through, part)
+            && self.may_restart_at(through)
+            && !part.ledger.has_unsynced
+        {
             superblock.advance_checkpoint(through);
             superblock.write(superblock.frontier(), part, cx);
         }
@@ -233,7 +306,7 @@ mod tests {
         let queue = part.queues.prepare_log();
         let config = prepare_log::config(cx.identity, &cx.limits, &part.spec, queue).unwrap();
         let wal = RecoveredLog::default().open(config, &cx.options, &mut out);
-        let mut log = PrepareLog::new(Some(wal.unwrap()));
+        let mut log = PrepareLog::new(Some(wal.unwrap()), &part);
         log.call(&mut part, &mut cx, |_, outputs| outputs.append(&mut out));
         (log, part, cx)
     }

@@ -48,6 +48,10 @@ pub struct World {
     pub lost: Vec<Command>,
     /// Bytes of segments that were read, by node.
     pub read: BTreeMap<usize, u64>,
+    /// Bytes of indexes that all nodes read.
+    pub index_read: u64,
+    /// The files that were cut, on any node, and to which length.
+    pub truncated: Vec<(DiskPath, u64)>,
     /// Bytes that all nodes wrote, by file.
     pub written: BTreeMap<DiskPath, u64>,
     /// The messages, counted from 0, before which the test expects a jump.
@@ -99,6 +103,8 @@ impl World {
             lost: Vec::new(),
             read: BTreeMap::new(),
             written: BTreeMap::new(),
+            index_read: 0,
+            truncated: Vec::new(),
             jumps: Vec::new(),
             net: VecDeque::new(),
             ticks: 0,
@@ -209,6 +215,13 @@ impl World {
                         *self.written.entry(path.clone()).or_default() += Chunk::total(data);
                     }
                     self.nodes[at].cost.note(&request.op);
+                    match &request.op {
+                        DiskOp::Read { path, len, .. } if path.as_str().ends_with(".index") => {
+                            self.index_read += u64::from(*len)
+                        }
+                        DiskOp::Truncate { path, len } => self.truncated.push((path.clone(), *len)),
+                        _ => {}
+                    }
                     let is_log = request.op.path().as_str().contains("prepares");
                     if !(is_log && self.stuck_logs.contains(&at)) {
                         self.nodes[at].disk.submit(request);

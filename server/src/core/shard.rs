@@ -225,6 +225,9 @@ impl Shard {
             return;
         }
         self.plane.set_wall_clock(self.wall_micros);
+        if let Some(prepares) = &mut self.prepares {
+            prepares.release(&mut self.plane, &mut self.plane_out);
+        }
         let is_prepare_of_three = self.is_prepare_of_three(&input);
         match input {
             Input::Plane(input) => self.step_plane(input),

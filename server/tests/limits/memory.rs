@@ -115,6 +115,35 @@ fn http_bodies_and_answers_count_against_the_same_budget() {
 }
 
 #[test]
+fn last_batches_and_prepare_logs_stay_within_the_cache() {
+    let nodes = Start {
+        count: 3,
+        sections: "[node]\nmemory_budget = \"64 MiB\"",
+        ..Start::default()
+    }
+    .ready();
+    let mut client = Door::tcp(&nodes.all[0]).login();
+    for number in 0..12 {
+        let topic = format!(
+            r#"{{"name":"t{number}","partitions_count":1,"compression_algorithm":"none",
+            "message_expiry":0,"max_topic_size":0,"options":{{"durability":"persisted"}}}}"#
+        );
+        nodes.all[0].ask("POST", "/streams/s/topics", &topic);
+        client.send(&format!("t{number}"), MEGABYTE);
+    }
+    for node in &nodes.all {
+        wait_until("memory to be released", WAIT, || {
+            let used = |share| node.limit(share, "_used");
+            let is_within = used("memory_pending") == 0
+                && used("memory_last_batches") <= 3 * MIB
+                && used("memory_cache") <= 8 * MIB;
+            is_within.then_some(()).ok_or_else(|| node.shares())
+        });
+    }
+    assert_eq!(client.poll("t0"), 1);
+}
+
+#[test]
 fn nodes_whose_disks_stand_still_take_no_more_than_their_share() {
     const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
     // With the default delay, acknowledgements would stop before the memory is full.

@@ -49,7 +49,7 @@ impl Pass {
         let active = segments.active();
         let candidates = segments.count() - usize::from(!self.takes_active);
         let weight = |segment| segments.gap_runs.weight(segment);
-        let mut bytes: u64 = segments.iter().map(weight).sum();
+        let mut bytes = segments.weight(segments.count());
         let mut below = 0;
         for (index, segment) in segments.iter().take(candidates).enumerate() {
             let is_surplus = match self.size {
@@ -118,8 +118,7 @@ pub(crate) fn count_below(segments: &Segments, offset: u64) -> usize {
         return 0;
     }
     let candidates = segments.count() - usize::from(segments.active().size == 0);
-    let oldest = segments.iter().take(candidates);
-    oldest.take_while(|segment| segment.next <= offset).count()
+    segments.count_below(offset).min(candidates)
 }
 
 /// Where the last of those ends; 0 if there is none.

@@ -78,7 +78,12 @@ impl Rig {
         let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
         Self {
             install: Install::new(plan.unwrap(), offsets, std::iter::empty(), 0, &part),
-            storage: Storage::new(superblock, PrepareLog::new(None), Default::default(), &cx),
+            storage: Storage::new(
+                superblock,
+                PrepareLog::new(None, &part),
+                Default::default(),
+                &cx,
+            ),
             asked: Vec::new(),
             part,
             cx,

@@ -4,12 +4,15 @@
 //! if that is not enough, a primary refuses sends and a backup drops prepares, which repair brings
 //! later. Groups are measured after every few megabytes, not at every prepare.
 //!
+//! Prepare logs, last batches and what polls keep each have a part of the cache's share, and are
+//! released beyond it. Flushed prepares get what those leave.
+//!
 //! Each shard measures its own groups, and adds what the others held when it was last told.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-use biplane_partition_plane::{self as plane, PartitionPlane};
+use biplane_partition_plane::{self as plane, Kept, MemoryUse, PartitionPlane};
 use biplane_vsr::{Replica, mutated};
 use biplane_wire::{FrameBuffer, GroupId, Op, Operation, ReplicaFrame, RoutedRequestHeader};
 
@@ -27,6 +30,51 @@ const QUIET_TICKS: u64 = 300;
 const TURN_TICKS: u64 = 1_000;
 /// The longest pipeline of a primary.
 const PIPELINE_MAX: u64 = 128;
+/// Ticks between measurements while a part of the cache is, or may become, too large.
+const RELEASE_TICKS: u64 = 20;
+
+/// A part of the cache that eviction does not free.
+struct Part {
+    kept: Kept,
+    bytes: fn(&MemoryUse) -> usize,
+    /// Its limit, of the cache's share.
+    eighths: usize,
+    /// Up to so many bytes of a group are not worth their release, and are outside the budget.
+    floor: usize,
+}
+
+const PARTS: [Part; 3] = [
+    Part {
+        kept: Kept::Logged,
+        bytes: |held| held.logged,
+        eighths: 3,
+        floor: 64 << 10,
+    },
+    Part {
+        kept: Kept::Last,
+        bytes: |held| held.last,
+        eighths: 2,
+        floor: 16 << 10,
+    },
+    Part {
+        kept: Kept::ForPolls,
+        bytes: |held| held.for_polls,
+        eighths: 2,
+        floor: 1 << 10,
+    },
+];
+
+impl Part {
+    fn counted(&self, held: &MemoryUse) -> usize {
+        Some((self.bytes)(held))
+            .filter(|bytes| *bytes > self.floor)
+            .unwrap_or(0)
+    }
+
+    fn limit(&self, shares: &Shares) -> usize {
+        shares.cache / 8 * self.eighths
+    }
+}
 
 /// What some shards held at their last measurements.
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,6 +83,8 @@ pub(in crate::core) struct Held {
     uncommitted: usize,
     unflushed: usize,
     cached: usize,
+    /// By [`PARTS`].
+    kept: [usize; PARTS.len()],
     /// Groups that repair beyond the share.
     turns: usize,
 }
@@ -53,6 +103,7 @@ impl Held {
             uncommitted: join(self.uncommitted, other.uncommitted),
             unflushed: join(self.unflushed, other.unflushed),
             cached: join(self.cached, other.cached),
+            kept: std::array::from_fn(|part| join(self.kept[part], other.kept[part])),
             turns: join(self.turns, other.turns),
         }
     }
@@ -73,9 +124,14 @@ pub(in crate::core) struct Prepares {
     uncommitted: usize,
     unflushed: usize,
     cached: usize,
+    kept: [usize; PARTS.len()],
+    /// What the last measurement has found too much.
+    surplus: Vec<(GroupId, Kept)>,
     /// Bytes admitted since the last measurement, and in this period of [`QUIET_TICKS`].
     unmeasured: usize,
     recent: usize,
+    /// The last measurement has evicted prepares, which a prepare log may still keep.
+    has_evicted: bool,
     /// Ticks for which the disk has been behind.
     behind_ticks: u64,
     is_disk_full: bool,
@@ -96,8 +152,11 @@ impl Prepares {
             uncommitted: 0,
             unflushed: 0,
             cached: 0,
+            kept: [0; PARTS.len()],
+            surplus: Vec::new(),
             unmeasured: 0,
             recent: 0,
+            has_evicted: false,
             behind_ticks: 0,
             is_disk_full: false,
             turn: None,
@@ -112,6 +171,7 @@ impl Prepares {
             uncommitted: self.uncommitted,
             unflushed: self.unflushed,
             cached: self.cached,
+            kept: self.kept,
             turns: self.turn.filter(|(_, end)| self.tick < *end).iter().len(),
         }
     }
@@ -225,6 +285,14 @@ impl Prepares {
     fn tick(&mut self, is_disk_full: bool, plane: &mut PartitionPlane) {
         self.tick += 1;
         self.is_disk_full = is_disk_full;
+        for (group, bytes) in plane.take_loaded() {
+            self.holders.insert(group);
+            self.unmeasured += bytes;
+        }
+        self.measure_if_due(plane);
+        if self.tick.is_multiple_of(RELEASE_TICKS) && self.may_keep_too_much() {
+            self.measure(self.shares.cache, plane);
+        }
         // An idle shard makes room for the cache of a busy one.
         let is_crowding = self.elsewhere.cached > 0 && self.must_evict(self.shares.cache);
         if self.total().pending() > self.shares.pending / 2 || self.is_behind() || is_crowding {
@@ -251,9 +319,57 @@ impl Prepares {
         }
     }
 
+    /// What was pending, or has arrived since, may have become any part of the cache.
+    fn may_keep_too_much(&self) -> bool {
+        let unsettled = (self.held().pending() + self.unmeasured) * self.shards;
+        let mut parts = PARTS.iter().zip(self.total().kept);
+        self.has_evicted || parts.any(|(part, bytes)| bytes + unsettled > part.limit(&self.shares))
+    }
+
     /// The node caches too much, and this shard more than an equal part.
     fn must_evict(&self, cache_max: usize) -> bool {
-        self.total().cached > cache_max && self.cached > cache_max / self.shards
+        let parts = PARTS.iter().zip(self.total().kept);
+        let kept: usize = parts
+            .map(|(part, bytes)| bytes.min(part.limit(&self.shares)))
+            .sum();
+        let most = cache_max.min(self.shares.cache - kept);
+        self.total().cached > most && self.cached > most / self.shards
+    }
+
+    /// Chooses the largest holders of each part that is beyond its limit, down to half of that.
+    fn find_surplus(&mut self, plane: &PartitionPlane) {
+        self.surplus.clear();
+        for (at, part) in PARTS.iter().enumerate() {
+            let limit = part.limit(&self.shares);
+            if self.total().kept[at] <= limit {
+                continue;
+            }
+            // Only its primary frees a last batch, and each node would choose others.
+            let most = if part.kept == Kept::Last {
+                0
+            } else {
+                limit / 2 / self.shards
+            };
+            let size = |group: &GroupId| Some((part.counted(&plane.memory_use(*group)?), *group));
+            let mut largest: BinaryHeap<_> = self.holders.iter().filter_map(size).collect();
+            let mut left = self.kept[at];
+            while left > most
+                && let Some((bytes, group)) = largest.pop()
+            {
+                left -= bytes;
+                self.surplus.push((group, part.kept));
+            }
+        }
+    }
+
+    pub(in crate::core) fn release(
+        &mut self,
+        plane: &mut PartitionPlane,
+        out: &mut Vec<plane::Output>,
+    ) {
+        while let Some((group, kept)) = self.surplus.pop() {
+            plane.release(group, kept, out);
+        }
     }
 
     /// Adds up what the groups hold, and evicts what is cached beyond `cache_max`.
@@ -265,6 +381,8 @@ impl Prepares {
         let is_waiting = |group| plane.memory_use(group).is_some_and(|it| it.uncommitted > 0);
         self.turn = self.turn.filter(|(group, _)| is_waiting(*group));
         let mut oldest = Vec::new();
+        self.has_evicted = false;
+        self.kept = [0; PARTS.len()];
         self.holders.retain(|group| {
             let Some(held) = plane.memory_use(*group) else {
                 return false;
@@ -272,9 +390,13 @@ impl Prepares {
             self.uncommitted += held.uncommitted;
             self.unflushed += held.unflushed;
             self.cached += held.cached;
+            for (kept, part) in self.kept.iter_mut().zip(&PARTS) {
+                *kept += part.counted(&held);
+            }
             oldest.extend(held.cached_since.map(|since| Reverse((since, *group))));
             true
         });
+        self.find_surplus(plane);
         if !self.must_evict(cache_max) {
             return;
         }
@@ -285,6 +407,7 @@ impl Prepares {
             if let Some((bytes, next)) = plane.evict_cached(group) {
                 self.cached -= bytes;
                 self.evictions += 1;
+                self.has_evicted = true;
                 oldest.push(Reverse((next, group)));
             }
         }
@@ -295,7 +418,8 @@ impl Prepares {
         report.evictions += self.evictions;
         for held in self.holders.iter().filter_map(|it| plane.memory_use(*it)) {
             report.pending += held.uncommitted + held.unflushed;
-            report.cached += held.cached;
+            report.cached +=
+                held.cached + PARTS.iter().map(|part| part.counted(&held)).sum::<usize>();
             report.last += held.last;
         }
     }

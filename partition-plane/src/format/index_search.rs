@@ -1,0 +1,170 @@
+//! Finding a message in an index file, page by page. The file has no checksum, so the result is a
+//! hint that a reader checks against the batch it finds.
+
+use std::ops::Range;
+
+use biplane_journal::DiskOp;
+
+use super::paths::Paths;
+use super::poll::Start;
+use super::segments::{INDEX_ENTRY_BYTES, INDEX_STRIDE, IndexEntry, Location, Segment};
+
+const ENTRY_BYTES: u64 = INDEX_ENTRY_BYTES as u64;
+/// Entries of one read.
+const PAGE_ENTRIES: u64 = 4096 / ENTRY_BYTES;
+/// Reads that take the offsets for evenly spread. Later ones halve what is left.
+const GUESSES: u32 = 2;
+
+#[derive(Debug, Clone)]
+pub(crate) struct IndexSearch {
+    /// Start of the segment.
+    pub(crate) segment: u64,
+    wanted: Start,
+    /// The closest entries so far: one at or before the message, and one behind it.
+    pub(crate) before: IndexEntry,
+    pub(crate) behind: IndexEntry,
+    /// Numbers of the entries that may be closer.
+    left: Range<u64>,
+    reads: u32,
+    /// The file ends too early.
+    pub(crate) is_short: bool,
+}
+
+impl IndexSearch {
+    /// `None` if memory has the entries around `location`.
+    pub(crate) fn new(segment: &Segment, location: Location, wanted: Start) -> Option<Self> {
+        let end = IndexEntry {
+            offset: segment.next,
+            timestamp: u64::MAX,
+            position: segment.size,
+        };
+        (segment.lacks_index() && location.position == 0).then(|| Self {
+            segment: segment.start,
+            wanted,
+            before: segment.first_entry(),
+            behind: segment.index.first().copied().unwrap_or(end),
+            left: 0..segment.index_size / ENTRY_BYTES,
+            reads: 0,
+            is_short: false,
+        })
+    }
+
+    /// The next read; `None` when the search is over.
+    pub(crate) fn read(&self, paths: &Paths) -> Option<DiskOp> {
+        let is_near = self.behind.position - self.before.position <= INDEX_STRIDE;
+        let is_first = matches!(self.wanted, Start::Offset(offset) if offset <= self.before.offset);
+        let page = self.page();
+        (!is_near && !is_first && !page.is_empty()).then(|| DiskOp::Read {
+            path: paths.index(self.segment),
+            offset: page.start * ENTRY_BYTES,
+            len: ((page.end - page.start) * ENTRY_BYTES) as u32,
+        })
+    }
+
+    fn page(&self) -> Range<u64> {
+        let count = self.left.end - self.left.start;
+        let middle = match self.wanted {
+            Start::Offset(offset) if self.reads < GUESSES => {
+                let distance = |to: u64| u128::from(to.saturating_sub(self.before.offset));
+                (u128::from(count) * distance(offset) / distance(self.behind.offset).max(1)) as u64
+            }
+            _ => count / 2,
+        };
+        let len = count.min(PAGE_ENTRIES);
+        let first = self.left.start + middle.saturating_sub(len / 2).min(count - len);
+        first..first + len
+    }
+
+    /// The bytes of that read.
+    pub(crate) fn feed(&mut self, bytes: &[u8]) {
+        let page = self.page();
+        let mut entries = IndexEntry::decode_all(bytes).into_iter();
+        self.reads += 1;
+        for number in page {
+            let Some(entry) = entries.next() else {
+                self.is_short = true;
+                return self.left.end = number;
+            };
+            let is_between = (self.before.position + 1..self.behind.position)
+                .contains(&entry.position)
+                && (self.before.offset + 1..self.behind.offset).contains(&entry.offset);
+            let is_behind = match self.wanted {
+                Start::Offset(offset) => entry.offset > offset,
+                Start::Timestamp(timestamp) => entry.timestamp > timestamp,
+                Start::Nothing => true,
+            };
+            match (is_between, is_behind) {
+                (true, true) => self.behind = entry,
+                (true, false) => self.before = entry,
+                (false, _) => {}
+            }
+            if is_behind {
+                return self.left.end = number;
+            }
+            self.left.start = number + 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use biplane_wire::GroupId;
+
+    use super::*;
+    use crate::format::segments::BatchMeta;
+
+    /// Of 1 GiB, with far more messages in its first batches, and its index file.
+    fn uneven() -> (Segment, Vec<u8>) {
+        let mut segment = Segment::empty(1_000);
+        for number in 1..=16_384 {
+            segment.append(&BatchMeta {
+                base_offset: segment.next,
+                base_timestamp: 10 * number,
+                count: if number < 2_000 { 900 } else { 3 },
+                len: INDEX_STRIDE + 1,
+            });
+        }
+        let file = segment.rebuild_index();
+        (segment, file)
+    }
+
+    fn find(segment: &Segment, file: &[u8], wanted: Start) -> IndexSearch {
+        let paths = Paths::new(GroupId::partition(1, 2, 3).unwrap().unpack().unwrap());
+        let mut search = IndexSearch::new(&segment.summary(), segment.locate(0), wanted).unwrap();
+        while let Some(DiskOp::Read { offset, len, .. }) = search.read(&paths) {
+            let rest = file.get(offset as usize..).unwrap_or_default();
+            search.feed(&rest[..rest.len().min(len as usize)]);
+            assert!(search.reads <= 9, "{wanted:?}");
+        }
+        search
+    }
+
+    #[test]
+    fn a_few_pages_give_the_entry_that_the_whole_index_gives() {
+        let (segment, file) = uneven();
+        for entry in segment.index.iter().step_by(97) {
+            for wanted in [
+                Start::Offset(entry.offset),
+                Start::Offset(entry.offset + 2),
+                Start::Timestamp(entry.timestamp + 5),
+            ] {
+                assert_eq!(
+                    find(&segment, &file, wanted).before.position,
+                    entry.position
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_blank_garbled_or_missing_file_gives_the_start() {
+        let (segment, file) = uneven();
+        for file in [vec![0; file.len()], vec![0xff; file.len()], Vec::new()] {
+            let search = find(&segment, &file, Start::Offset(500_000));
+            assert_eq!(
+                (search.before.position, search.is_short),
+                (0, file.is_empty())
+            );
+        }
+    }
+}

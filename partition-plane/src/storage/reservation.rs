@@ -1,0 +1,94 @@
+//! The disk space of a topic with `preallocate_segments`: reserved when a segment begins, and given
+//! back when it closes before it is full.
+
+use biplane_journal::{DiskCompletion, DiskErrorKind};
+
+use crate::format::paths;
+use crate::format::removal::Reason;
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::node::queues;
+
+/// Sealed segments that the last process may have left with a reservation: its active one, and the
+/// empty one that begins a gap.
+const INHERITED: usize = 2;
+
+/// Nothing waits for its requests.
+#[derive(Debug, Default)]
+pub(crate) struct Reservation {
+    /// Ledger epoch and start of the last segment for which space was reserved.
+    active: Option<(u64, u64)>,
+    /// Starts of earlier segments that may still have theirs.
+    closed: Vec<u64>,
+    cuts: Vec<u64>,
+}
+
+impl Reservation {
+    pub(super) fn follow(&mut self, part: &Partition, cx: &mut Context) {
+        let start = part.segments.active().start;
+        let active = (part.ledger.epoch, start);
+        let earlier = self.active.replace(active);
+        match earlier {
+            Some(earlier) if earlier == active => return self.give_back(part, cx),
+            Some((_, closed)) => self.closed.push(closed),
+            None => {
+                let last = part.segments.iter().rev().skip(1).take(INHERITED);
+                self.closed.extend(last.map(|segment| segment.start));
+            }
+        }
+        self.give_back(part, cx);
+        let size = part.spec.options.segment_size;
+        let reserve = paths::write(part.paths.log(start), size, Vec::new(), false);
+        cx.submit(part.queues.files(), reserve);
+    }
+
+    /// A cut includes a sync, which must not take the error that a background round is due. A
+    /// sealed segment is synced unless the ledger says otherwise.
+    fn give_back(&mut self, part: &Partition, cx: &mut Context) {
+        if part.ledger.has_unsynced || part.faults.is_damaged() {
+            return;
+        }
+        for segment in self
+            .closed
+            .drain(..)
+            .filter_map(|start| part.segments.get(start))
+        {
+            if segment.start < part.segments.active().start
+                && segment.size < part.spec.options.segment_size
+            {
+                let cut = Reason::Unused.cut(part.paths.log(segment.start), segment.size);
+                self.cuts.push(cx.submit(part.queues.files(), cut));
+            }
+        }
+    }
+
+    pub(crate) fn complete(&mut self, done: &DiskCompletion, part: &mut Partition) {
+        if queues::take_token(&mut self.cuts, done.token)
+            && let Err(error) = &done.result
+            && error.kind != DiskErrorKind::NotFound
+        {
+            tracing::warn!(group = %part.id(), %error, "freeing reserved space failed");
+            part.ledger.note_failed_sync();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::{complete, partition};
+
+    #[test]
+    fn a_cut_waits_for_unsynced_bytes_and_its_failure_is_a_failed_sync() {
+        let ((mut part, mut cx), mut reservation) = (partition(3), Reservation::default());
+        part.segments.begin_at(9);
+        for has_unsynced in [true, false] {
+            part.ledger.has_unsynced = has_unsynced;
+            reservation.follow(&part, &mut cx);
+            for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
+                reservation.complete(&done, &mut part);
+            }
+            assert_eq!(part.ledger.needs_rewrite, !has_unsynced);
+        }
+    }
+}
