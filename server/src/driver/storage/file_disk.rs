@@ -8,6 +8,7 @@ mod execute;
 mod file_systems;
 mod handles;
 mod page_cache;
+mod pieces;
 mod pool;
 mod preallocate;
 mod race;
@@ -265,7 +266,7 @@ impl FileDisk {
             handles: Handles::new(handles_max),
             systems: Arc::clone(&folder.systems),
             syncs_max,
-            reads_ahead: true.into(),
+            restrains_reads: false.into(),
             meter: SyncMeter::default(),
             guard: Arc::clone(guard),
             memory: Arc::clone(memory),

@@ -22,6 +22,7 @@ use biplane_journal::{Chunk, ReadBuffer, ReadBytes};
 use rustix::fs::fcntl_setfl;
 
 use super::page_cache;
+use super::pieces::Portion;
 use crate::driver::os::platform;
 
 /// Position, length and memory of such a write are multiples of this: no disk in use has larger
@@ -61,12 +62,18 @@ impl Direct {
     /// beginning of a block.
     ///
     /// No other thread may use the open file meanwhile: how it reads is changed and changed back.
-    pub(super) fn read(&mut self, file: &File, offset: u64, len: usize) -> io::Result<ReadBytes> {
+    pub(super) fn read(
+        &mut self,
+        file: &File,
+        offset: u64,
+        len: usize,
+        portion: Portion,
+    ) -> io::Result<ReadBytes> {
         // Whole blocks are read, to the beginning of one in memory.
         let mut buffer = ReadBuffer::zeroed(len.next_multiple_of(BLOCK) + BLOCK);
         let start = buffer.as_bytes().as_ptr().align_offset(BLOCK);
         let blocks = &mut buffer.as_mut_bytes()[start..][..len.next_multiple_of(BLOCK)];
-        let read = match read_around(file, blocks, offset) {
+        let read = match portion.fill(offset, blocks, |at, piece| read_around(file, piece, at)) {
             Ok(read) => read,
             Err(error) => {
                 self.refuse(error)?;
@@ -243,7 +250,9 @@ mod tests {
         for round in 0..2 {
             for offset in [0, BLOCK, PIECE + 3 * BLOCK, 2 * PIECE + BLOCK, 4 * PIECE] {
                 for len in [0, 1, BLOCK, PIECE - 1, PIECE + 1, 4 * PIECE] {
-                    let read = direct.read(&file, offset as u64, len).expect("read");
+                    let read = direct
+                        .read(&file, offset as u64, len, Portion::Pieces)
+                        .expect("read");
                     let end = (offset + len).min(bytes.len());
                     let expected = bytes.get(offset..end).unwrap_or_default();
                     assert!(

@@ -16,6 +16,7 @@ use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
 use super::direct::{Direct, read_at};
 use super::file_systems::FileSystems;
 use super::handles::Handles;
+use super::pieces::Portion;
 use super::space::ReserveGuard;
 use super::sync_meter::{SyncMeter, Synced};
 use super::{OwnReplica, disk_error, page_cache, writeback};
@@ -44,7 +45,8 @@ pub(super) struct Files {
     pub(super) systems: Arc<FileSystems>,
     /// Threads for one class of syncs.
     pub(super) syncs_max: usize,
-    pub(super) reads_ahead: AtomicBool,
+    /// As the scheduler says.
+    pub(super) restrains_reads: AtomicBool,
     pub(super) meter: SyncMeter,
     pub(super) guard: Arc<ReserveGuard>,
     /// Of large reads.
@@ -236,12 +238,18 @@ impl Worker {
         // The file's length bounds the buffer: a request beyond the end costs nothing.
         let left = file.metadata()?.len().saturating_sub(offset);
         let len = usize::try_from(left.min(len.into())).unwrap_or(0);
+        let portion = match self.files.restrains_reads.load(Ordering::Relaxed) {
+            true => Portion::Pieces,
+            false => Portion::Whole,
+        };
         if self.direct.is_worth_reading(file, offset, len) {
-            return self.direct.read(file, offset, len);
+            return self.direct.read(file, offset, len, portion);
         }
-        platform::set_read_ahead(file, self.files.reads_ahead.load(Ordering::Relaxed));
+        platform::set_read_ahead(file, portion == Portion::Whole);
         let mut buffer = ReadBuffer::recycled(len, &self.files.memory);
-        let read = read_at(file, offset, buffer.as_mut_bytes())?;
+        let read = portion.fill(offset, buffer.as_mut_bytes(), |at, piece| {
+            read_at(file, at, piece)
+        })?;
         buffer.truncate(read);
         Ok(buffer.freeze())
     }

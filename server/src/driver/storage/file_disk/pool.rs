@@ -95,8 +95,10 @@ impl Pool {
         let mut state = self.state.lock();
         state.scheduler.tick(now);
         state.dirty_bytes = None;
-        let reads_ahead = !state.scheduler.restrains_reads();
-        self.files.reads_ahead.store(reads_ahead, Ordering::Relaxed);
+        let restrains = state.scheduler.restrains_reads();
+        self.files
+            .restrains_reads
+            .store(restrains, Ordering::Relaxed);
         wake_one(state);
     }
 
