@@ -14,6 +14,7 @@ mod inspect;
 mod lookup;
 mod mend;
 mod serve;
+mod spot;
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr::Unready;

@@ -10,6 +10,7 @@ pub(crate) mod retention;
 pub(crate) mod shed;
 pub(crate) mod superblock;
 mod sync;
+mod table;
 pub(crate) mod wal;
 
 use self::checkpoints::Checkpoints;

@@ -1,7 +1,9 @@
 //! What a catch-up, a refill and the scrub read: it follows the work, and not what a node holds.
 
 use biplane_journal::{DiskPath, DiskView, Fate, MemoryDisk};
-use biplane_partition_plane::{DurabilityPolicy, Input, Limits, PartitionPlane, TopicOptions};
+use biplane_partition_plane::{
+    DurabilityPolicy, Input, Limits, PartitionPlane, Strategy, TopicOptions,
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::support::world::World;
@@ -282,6 +284,26 @@ fn damage_in_the_tail_of_a_provider_is_repaired_and_not_spread() {
     assert_caught_up(&mut world);
     assert_eq!(plane(&world, 0).scrub_totals().repaired, 1);
     assert_eq!(world.call(BACKUP, |plane, _| plane.take_losses()), []);
+}
+
+#[test]
+fn healing_reads_around_the_damage_that_a_poll_has_met() {
+    let mut world = filled(DurabilityPolicy::Replicated, ONE, 450);
+    (0..3).for_each(|at| restart(&mut world, at, |_| {}));
+    for (repairs, offset) in (1..).zip([0, 33, 250, 449]) {
+        forget_costs(&mut world);
+        let log = file("00000000000000000000.log");
+        assert!(world.nodes[BACKUP].disk.flip(&log, offset * BATCH + 999, 1));
+        let query = || poll_query(Strategy::Offset(offset), 1);
+        assert_eq!(world.poll(BACKUP, query()).count, 0);
+        world.tick(30);
+        assert_eq!(plane(&world, BACKUP).scrub_totals().repaired, repairs);
+        assert_eq!(plane(&world, BACKUP).unready().count(), 0);
+        let cost = &world.nodes[BACKUP].cost;
+        assert!(cost.read.get() < ONE / 3, "{offset}: {cost:?}");
+        assert_eq!(world.poll(BACKUP, query()).count, 1);
+    }
+    assert_cheap_catch_up(&mut world);
 }
 
 /// Loses frames until a part of the bytes has come, so that it takes time.

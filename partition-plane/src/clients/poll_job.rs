@@ -391,7 +391,8 @@ impl PollJob {
             }
             _ if part.segments.get(location.start).is_none() => self.on_segment_gone(part, cx),
             _ => {
-                part.faults.suspects.insert(location.start);
+                let read = location.position..location.position + u64::from(len);
+                part.faults.suspect_at(location.start, read);
                 self.is_blocked = true;
                 JobStep::Finished
             }

@@ -121,6 +121,8 @@ pub struct Segments {
     untrimmed: Vec<u64>,
     /// Those that keep it all, because their index file cannot be relied on.
     pinned: BTreeSet<u64>,
+    /// Rises whenever a sealed segment may have come, gone or changed.
+    changes: u64,
 }
 
 impl Segments {
@@ -140,6 +142,7 @@ impl Segments {
             totals: OnceLock::new(),
             list: list.into(),
             sums: Sums::default(),
+            changes: 0,
             gap_runs: GapRuns::default(),
             segment_size: segment_size.max(1),
         }
@@ -153,6 +156,10 @@ impl Segments {
     /// Every segment, ascending.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Segment> + ExactSizeIterator {
         self.list.iter()
+    }
+
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// Number of segments.
@@ -296,6 +303,7 @@ impl Segments {
 
     /// Seals the active segment.
     pub(crate) fn begin_at(&mut self, start: u64) {
+        self.changes += 1;
         self.active_mut().sealed = true;
         let sealed = &self.list[self.list.len() - 1];
         if let Some(totals) = self.totals.get_mut() {
@@ -381,6 +389,7 @@ impl Segments {
     }
 
     pub(crate) fn get_mut(&mut self, start: u64) -> Option<&mut Segment> {
+        self.changes += 1;
         let at = self.list.binary_search_by_key(&start, |it| it.start);
         self.totals.take();
         self.untrimmed.push(start);
@@ -395,12 +404,14 @@ impl Segments {
         let Some(segment) = outdated.map(Segment::summary) else {
             return false;
         };
+        self.changes += 1;
         self.sums.set(&segment, Some(sum));
         true
     }
 
     /// Adds a segment that was missing, or that was part of another.
     pub(crate) fn insert(&mut self, segment: Segment) {
+        self.changes += 1;
         let at = self.list.partition_point(|it| it.start < segment.start);
         self.totals.take();
         self.untrimmed.push(segment.start);
@@ -434,6 +445,7 @@ impl Segments {
     pub fn remove_oldest(&mut self) -> Option<Segment> {
         if self.list.len() > 1 {
             self.gap_runs.set(&self.list[0], &[]);
+            self.changes += 1;
             self.sums.remove(self.list[0].start);
             let oldest = self.list.pop_front()?;
             self.pinned.remove(&oldest.start);

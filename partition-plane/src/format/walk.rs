@@ -95,6 +95,13 @@ impl Walk {
         }
     }
 
+    /// Before the first read: begins at an index entry, as if all in front of it were good.
+    pub(crate) fn skip_to(&mut self, entry: IndexEntry) {
+        self.segment.extend_to(entry.position, entry.offset);
+        self.at = entry.position;
+        self.digest = None;
+    }
+
     /// Position and length of the next read; `None` at the end.
     pub(crate) fn want(&self, chunk: usize) -> Option<(u64, u64)> {
         let left = self.limit.0.checked_sub(self.at).filter(|left| *left > 0)?;
@@ -229,6 +236,15 @@ impl IndexCheck {
         self.matched += usize::from(self.entries.get(self.matched) == Some(&entry));
         let last = self.entries[..self.matched].last();
         self.is_coarse |= position >= last.map_or(0, |last| last.position) + INDEX_STRIDE;
+    }
+
+    /// The last entry in front of a byte.
+    pub(crate) fn before(&self, position: u64) -> Option<IndexEntry> {
+        self.entries
+            .iter()
+            .copied()
+            .take_while(|entry| entry.position < position)
+            .last()
     }
 
     /// The entries that continue `segment` beyond its end. Garbage does not.

@@ -7,6 +7,7 @@ use std::ops::Range;
 use biplane_journal::retry::Backoff;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 
+use super::spot::SpotCheck;
 use crate::format::ledger::ScrubPlace;
 use crate::format::paths;
 use crate::format::segments::{INDEX_BYTES_MAX, Segment};
@@ -84,6 +85,8 @@ struct Job {
     /// The [counter](crate::format::sums::Sums::counter) of its sum then.
     counter: u64,
     is_paced: bool,
+    /// Set if only a part is verified.
+    spot: Option<SpotCheck>,
     walk: Walk,
     /// `None` until the index file is read.
     index: Option<IndexCheck>,
@@ -126,6 +129,7 @@ impl Inspector {
             |job: &mut Job| job.is_done() && (job.whole.sealed || !storage.flusher.is_busy());
         if let Some(job) = self.job.take_if(is_ready) {
             if let Some(sweep) = &mut self.sweep
+                && job.spot.is_none()
                 && sweep
                     .next(part)
                     .is_some_and(|next| next.start == job.whole.start)
@@ -145,7 +149,10 @@ impl Inspector {
         let urgent = faults.suspects.first().or(faults.unchecked.last());
         if let Some(segment) = urgent.and_then(|start| part.segments.get(*start)) {
             if self.job.as_ref().is_none_or(|job| job.is_paced) {
-                self.job = Some(Job::new(segment, false, part));
+                self.job = Some(Job {
+                    spot: SpotCheck::of(segment, part, cx),
+                    ..Job::new(segment, false, part)
+                });
             }
             self.job.as_mut().and_then(|job| job.read(part, cx));
         } else if let Some(gone) = urgent.copied() {
@@ -230,6 +237,7 @@ impl Job {
             },
             counter: part.segments.sums.counter(segment.start),
             is_paced,
+            spot: None,
             walk: Walk::new(part.key.partition, empty, segment.size, segment.next),
             index: None,
             read: None,
@@ -245,12 +253,16 @@ impl Job {
     }
 
     fn is_done(&self) -> bool {
-        self.index.is_some() && self.walk.want(0).is_none()
+        let is_passed = self
+            .spot
+            .as_ref()
+            .is_some_and(|spot| spot.is_passed_by(&self.walk));
+        self.index.is_some() && (is_passed || self.walk.want(0).is_none())
     }
 
     /// Starts the next read, if it can; its length.
     fn read(&mut self, part: &Partition, cx: &mut Context) -> Option<u64> {
-        if self.read.is_some() || !self.backoff.is_over(cx.now) {
+        if self.read.is_some() || self.is_done() || !self.backoff.is_over(cx.now) {
             return None;
         }
         let [log, index] = part.paths.segment(self.whole.start);
@@ -276,7 +288,11 @@ impl Job {
     fn take(&mut self, bytes: &[u8], asked: u64, cx: &Context) {
         self.backoff = Backoff::default();
         let Some(index) = &mut self.index else {
-            return self.index = Some(IndexCheck::new(bytes));
+            let index = self.index.insert(IndexCheck::new(bytes));
+            if let Some(spot) = &mut self.spot {
+                spot.begin(index, &self.whole, &mut self.walk);
+            }
+            return;
         };
         let wanted = self.walk.want(cx.limits.read_chunk_bytes);
         let wanted = wanted.map_or(0, |(_, len)| len);
@@ -300,6 +316,10 @@ impl Job {
         storage: &mut Storage,
         cx: &mut Context,
     ) -> bool {
+        if let Some(spot) = self.spot {
+            let found = spot.finish(self.walk, &self.whole, part);
+            return report(found, part, storage, cx);
+        }
         let (group, whole, faults) = (part.id(), self.whole, &mut part.faults);
         if !self.is_paced
             && part
@@ -321,19 +341,9 @@ impl Job {
             good.extend_to(whole.size, whole.next);
             holes.push(rest);
         }
-        let is_new = |hole: &&Hole| !faults.holes.iter().any(|it| it.offsets == hole.offsets);
-        let found = holes.iter().filter(is_new).inspect(|hole| {
-            let (first, last) = (hole.offsets.start, hole.offsets.end - 1);
-            tracing::warn!(%group, segment = hole.segment, first, last, "messages are damaged");
-        });
-        let found = found.count() as u64;
-        cx.findings.scrub.found += found;
-        faults.suspects.remove(&whole.start);
-        faults.unchecked.remove(&whole.start);
-        faults.holes.retain(|hole| hole.segment != whole.start);
         let is_whole = holes.is_empty();
-        faults.holes.append(&mut holes);
-        faults.holes.sort_by_key(|it| (it.segment, it.bytes.start));
+        let found = faults.set_holes(group, whole.start, holes);
+        faults.unchecked.remove(&whole.start);
         if is_whole {
             part.segments.gap_runs.set(&whole, &gap_runs);
         }
@@ -366,10 +376,16 @@ impl Job {
             true => part.segments.unpin_index(whole.start),
             false => part.segments.pin_index(whole.start),
         }
-        storage.syncer.schedule(part, cx);
-        if found > 0 {
-            storage.syncer.hasten(cx);
-        }
-        found > 0
+        report(found, part, storage, cx)
     }
+}
+
+/// Counts the new holes, and has the table follow; whether there are any.
+fn report(found: u64, part: &Partition, storage: &mut Storage, cx: &mut Context) -> bool {
+    cx.findings.scrub.found += found;
+    storage.syncer.schedule(part, cx);
+    if found > 0 {
+        storage.syncer.hasten(cx);
+    }
+    found > 0
 }

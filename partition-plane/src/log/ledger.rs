@@ -43,19 +43,27 @@ impl Partition {
             is_listed(segment.start) && !self.faults.estimated.contains(&segment.start)
         });
         let sealed: Vec<_> = sealed.map(Segment::summary).collect();
+        Table {
+            sums: sealed
+                .iter()
+                .map(|segment| self.segments.sums.of(segment))
+                .collect(),
+            sealed,
+            ..self.table_notes()
+        }
+    }
+
+    /// The table without its segments.
+    pub(crate) fn table_notes(&self) -> Table {
         let mut keys = self.state.offsets.keys();
         keys.extend(&self.faults.lost_offsets);
         // One segment without gap batches needs no table.
         let gap_runs = self.segments.gap_runs.complete();
         Table {
             gap_runs: gap_runs.filter(|runs| !runs.is_empty() || self.segments.count() > 1),
-            sums: sealed
-                .iter()
-                .map(|segment| self.segments.sums.of(segment))
-                .collect(),
-            sealed,
             damaged: self.faults.segments().into_iter().collect(),
             keys,
+            ..Table::default()
         }
     }
 

@@ -1,7 +1,7 @@
 //! What is known of a partition's files: how far they are synced, and where they are damaged.
 //! Recovery finds it, and the running group keeps it current.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 
@@ -77,6 +77,14 @@ impl Ledger {
     }
 }
 
+/// The only part of a segment that is in doubt.
+#[derive(Debug, Clone)]
+pub(crate) struct Spot {
+    pub(crate) bytes: Range<u64>,
+    /// A reader has failed there, and no hole says why yet.
+    pub(crate) is_unexplained: bool,
+}
+
 /// What is wrong with the files, or may be. Segments go by their start.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Faults {
@@ -84,6 +92,8 @@ pub(crate) struct Faults {
     pub(crate) holes: Vec<Hole>,
     /// Segments with a sign of damage, which are verified at once.
     pub(crate) suspects: BTreeSet<u64>,
+    /// Of those suspects and segments with holes that need not be verified whole.
+    pub(crate) spots: BTreeMap<u64, Spot>,
     /// Segments that are verified at once for another reason.
     pub(crate) unchecked: BTreeSet<u64>,
     /// Segments whose end is lost and was not recorded. Their size is a guess, and their offsets
@@ -114,6 +124,51 @@ impl Faults {
         holed.chain(self.suspects.iter().copied()).collect()
     }
 
+    /// A reader has found no batch within these bytes.
+    pub(crate) fn suspect_at(&mut self, segment: u64, mut bytes: Range<u64>) {
+        let is_first = !self.affects(segment);
+        if !self.suspects.insert(segment) {
+            return;
+        }
+        match self.spots.get(&segment) {
+            Some(known) => {
+                bytes = bytes.start.min(known.bytes.start)..bytes.end.max(known.bytes.end)
+            }
+            None if is_first => {}
+            None => return,
+        }
+        self.spots.insert(
+            segment,
+            Spot {
+                bytes,
+                is_unexplained: true,
+            },
+        );
+    }
+
+    /// Replaces the holes of a segment; how many of them are new.
+    pub(crate) fn set_holes(&mut self, group: GroupId, segment: u64, holes: Vec<Hole>) -> u64 {
+        let found = holes
+            .iter()
+            .filter(|hole| self.is_new(hole))
+            .inspect(|hole| {
+                let (first, last) = (hole.offsets.start, hole.offsets.end - 1);
+                tracing::warn!(%group, segment, first, last, "messages are damaged");
+            });
+        let found = found.count() as u64;
+        self.suspects.remove(&segment);
+        self.spots.remove(&segment);
+        self.holes.retain(|hole| hole.segment != segment);
+        self.holes.extend(holes);
+        self.holes
+            .sort_by_key(|hole| (hole.segment, hole.bytes.start));
+        found
+    }
+
+    pub(crate) fn is_new(&self, hole: &Hole) -> bool {
+        self.holes.iter().all(|known| known.offsets != hole.offsets)
+    }
+
     /// A peer's request found no batch at `position`. The peer will ask again and again, and the
     /// segment is verified once.
     pub(crate) fn doubt(&mut self, segment: u64, position: u64) {
@@ -125,6 +180,7 @@ impl Faults {
     /// Forgets the segments that do not stay.
     pub(crate) fn retain(&mut self, stays: impl Fn(u64) -> bool) {
         self.holes.retain(|hole| stays(hole.segment));
+        self.spots.retain(|start, _| stays(*start));
         for set in [&mut self.suspects, &mut self.unchecked, &mut self.estimated] {
             set.retain(|start| stays(*start));
         }

@@ -10,6 +10,7 @@ use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 
 use super::checkpoints::Checkpoints;
 use super::superblock::Superblock;
+use super::table::{self, TableWriter};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::ledger::TABLE_NAME;
 use crate::format::paths;
@@ -53,6 +54,7 @@ pub(crate) struct Syncer {
     /// The end file is behind.
     has_segment: bool,
     offsets: BTreeSet<ConsumerKey>,
+    table: TableWriter,
     round: Option<Box<Round>>,
     /// The numbers of the last round that has begun, and of the last that has succeeded.
     begun: u64,
@@ -134,6 +136,7 @@ impl Syncer {
     pub(crate) fn note_flush(&mut self, written: Unsynced, part: &Partition, cx: &Context) {
         self.note(None, part, cx);
         self.bytes += written.bytes;
+        self.table.note_flush(written.bytes);
         if !part.spec.options.needs_prepare_log() {
             self.owed = self.owed.plus(written);
         }
@@ -197,20 +200,24 @@ impl Syncer {
             return false;
         }
         (self.due, self.bytes) = (None, 0);
-        let table = part.table();
-        let bytes = table.encode(part.spec.created_revision);
-        let fingerprint = table.fingerprint(&bytes);
+        let table = match self.table.judge(part, is_stopping, cx.now) {
+            table::Verdict::Replace(bytes, fingerprint) => Some((bytes, fingerprint)),
+            table::Verdict::Current => None,
+            table::Verdict::Later => {
+                self.schedule(part, cx);
+                None
+            }
+        };
         let has_segment = std::mem::take(&mut self.has_segment);
-        let is_new = fingerprint != part.ledger.table;
         let mut round = Box::new(Round {
             stage: Stage::Syncing,
             position: 0,
             epoch: part.ledger.epoch,
             waiting: Vec::new(),
             has_failed: false,
-            end: (has_segment || is_new).then(|| part.segments.active().summary()),
+            end: (has_segment || table.is_some()).then(|| part.segments.active().summary()),
             end_sum: part.segments.sums.of(part.segments.active()),
-            table: is_new.then_some((bytes, fingerprint)),
+            table,
             checkpoint: checkpoints.base(part),
             offsets: std::mem::take(&mut self.offsets),
             owed: std::mem::take(&mut self.owed),

@@ -1,0 +1,66 @@
+//! Verifying only the part of a large segment in which a poll has met damage, and the same part
+//! after its repair. Whatever that does not explain has the whole segment verified.
+
+use crate::format::segments::Segment;
+use crate::format::walk::{Hole, IndexCheck, Walk};
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::recovery::ledger::Spot;
+
+/// A segment that takes no more reads than this is verified whole.
+const WHOLE_READS_MAX: u64 = 4;
+
+pub(super) struct SpotCheck {
+    spot: Spot,
+    /// The byte at which the walk began.
+    from: u64,
+}
+
+impl SpotCheck {
+    pub(super) fn of(segment: &Segment, part: &Partition, cx: &Context) -> Option<Self> {
+        let spot = part.faults.spots.get(&segment.start)?.clone();
+        let is_enough = segment.size > WHOLE_READS_MAX * cx.limits.read_chunk_bytes as u64
+            && part.segments.sums.of(segment).is_some()
+            && !part.faults.unchecked.contains(&segment.start);
+        is_enough.then_some(Self { spot, from: 0 })
+    }
+
+    /// Has the walk begin at least one batch in front of the spot.
+    pub(super) fn begin(&mut self, index: &IndexCheck, whole: &Segment, walk: &mut Walk) {
+        if let Some(entry) = index.before(self.spot.bytes.start)
+            && entry.position > 0
+            && (whole.start + 1..whole.next).contains(&entry.offset)
+        {
+            self.from = entry.position;
+            walk.skip_to(entry);
+        }
+    }
+
+    pub(super) fn is_passed_by(&self, walk: &Walk) -> bool {
+        walk.segment.size >= self.spot.bytes.end
+    }
+
+    /// Takes what the walk has found; the number of new holes.
+    pub(super) fn finish(self, walk: Walk, whole: &Segment, part: &mut Partition) -> u64 {
+        let group = part.id();
+        let faults = &mut part.faults;
+        let rest = Hole::behind(&walk.segment, whole).filter(|_| !self.is_passed_by(&walk));
+        let holes: Vec<_> = walk.holes.into_iter().chain(rest).collect();
+        // The index has no checksum: only a good batch confirms its entry.
+        let is_anchored = self.from == 0 || holes.iter().all(|hole| hole.bytes.start > self.from);
+        let is_explained =
+            !self.spot.is_unexplained || holes.iter().any(|hole| faults.is_new(hole));
+        if !is_anchored || !is_explained || !walk.gap_runs.is_empty() {
+            faults.spots.remove(&whole.start);
+            return 0;
+        }
+        // It is read back after the repair.
+        let spot = holes.first().zip(holes.last()).map(|(first, last)| Spot {
+            bytes: first.bytes.start..last.bytes.end,
+            is_unexplained: false,
+        });
+        let found = faults.set_holes(group, whole.start, holes);
+        faults.spots.extend(spot.map(|spot| (whole.start, spot)));
+        found
+    }
+}
