@@ -216,8 +216,15 @@ impl PlanesNode {
     pub(crate) fn memory(&self) -> usize {
         let groups = self.groups().into_iter();
         let uses = groups.filter_map(|group| self.plane(group).memory_use(group));
-        uses.map(|held| held.uncommitted + held.unflushed + held.cached + held.last)
-            .sum()
+        uses.map(|held| {
+            held.uncommitted
+                + held.unflushed
+                + held.cached
+                + held.last
+                + held.logged
+                + held.for_polls
+        })
+        .sum()
     }
 
     pub(crate) fn take_backups(&mut self) -> Vec<Backup> {

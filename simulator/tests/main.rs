@@ -2,11 +2,13 @@
 
 mod coincidences;
 mod first_boot;
+mod history;
 mod marks;
 mod mutations;
 mod network;
 mod plays;
 mod seeds;
+mod site;
 mod stage;
 mod sweep;
 mod transfer_steps;

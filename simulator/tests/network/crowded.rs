@@ -4,7 +4,7 @@ use biplane_simulator::Profile;
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::play::{Play, Shape};
 
-use super::site::{Site, group, link};
+use crate::site::{Site, group, link};
 use crate::sweep::Sweep;
 
 const PARTITIONS: u32 = 70;

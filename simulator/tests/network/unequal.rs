@@ -1,7 +1,7 @@
 //! Links of unequal rates: a node that no quorum needs delays nobody.
 
-use super::site::{Site, link};
 use super::{BYTES_MAX, MB};
+use crate::site::{Site, link};
 
 /// Both directions between `node` and each of the `peers` fall to so many megabits a second.
 fn narrow(site: &mut Site, node: u8, peers: impl IntoIterator<Item = u8>, megabits: u64) {

@@ -14,19 +14,19 @@ use biplane_wire::{
 };
 
 /// Milliseconds after which a test gives up waiting.
-pub(super) const PATIENCE: u64 = 600_000;
-const FIRST: Identifier<'static> = Identifier::Numeric(0);
+pub(crate) const PATIENCE: u64 = 600_000;
+pub(crate) const FIRST: Identifier<'static> = Identifier::Numeric(0);
 
 /// A link of so many megabits a second, and a round trip of so many microseconds.
-pub(super) fn link(megabits: u64, round_trip_micros: u64) -> Shape {
+pub(crate) fn link(megabits: u64, round_trip_micros: u64) -> Shape {
     Shape::new(megabits * 125_000, round_trip_micros * 500)
 }
 
-pub(super) fn group(partition: u32) -> GroupId {
+pub(crate) fn group(partition: u32) -> GroupId {
     GroupId::partition(0, 0, partition).expect("small ids")
 }
 
-pub(super) struct Session {
+pub(crate) struct Session {
     client: ClientId,
     epoch: u64,
 }
@@ -44,15 +44,15 @@ struct Producer {
 }
 
 /// What the links had carried at one time, by sender and receiver.
-pub(super) struct Mark {
+pub(crate) struct Mark {
     at: u64,
     carried: Vec<Vec<u64>>,
     acknowledged: u64,
     elections: u64,
 }
 
-pub(super) struct Site {
-    pub(super) play: Play,
+pub(crate) struct Site {
+    pub(crate) play: Play,
     nodes: u8,
     /// Milliseconds that the producers have run.
     now: u64,
@@ -65,16 +65,31 @@ pub(super) struct Site {
 
 impl Site {
     /// Node 0 leads all groups.
-    pub(super) fn new(nodes: u8, partitions: u32, shape: Shape) -> Self {
+    pub(crate) fn new(nodes: u8, partitions: u32, shape: Shape) -> Self {
         Self::with_topic(nodes, partitions, shape, &[])
     }
 
     /// The same with these options of the topic.
-    pub(super) fn with_topic(
+    pub(crate) fn with_topic(
         nodes: u8,
         partitions: u32,
         shape: Shape,
         settings: &[(&str, u64)],
+    ) -> Self {
+        let mut options = TlvBuilder::default();
+        for (key, value) in settings {
+            options.option(key, TlvKind::U64, &value.to_le_bytes());
+        }
+        Self::with_settings(nodes, partitions, shape, options.bytes(), &[])
+    }
+
+    /// The same with encoded options of the topic, and settings of the simulator.
+    pub(crate) fn with_settings(
+        nodes: u8,
+        partitions: u32,
+        shape: Shape,
+        topic_options: &[u8],
+        settings: &[&str],
     ) -> Self {
         let mut play = Play::with(1, nodes, MachineKind::Planes, |options| {
             options.clients = 0;
@@ -83,7 +98,9 @@ impl Site {
             options.disk = DiskOptions::calm();
             options.network.delay_min = 0;
             options.network.delay_mean = 1;
-            overrides::apply(options, "budget=0").expect("a setting");
+            for setting in ["budget=0"].iter().chain(settings) {
+                overrides::apply(options, setting).expect("a setting");
+            }
         });
         for from in 0..nodes {
             for to in (0..nodes).filter(|to| *to != from) {
@@ -99,23 +116,28 @@ impl Site {
             interval: 0,
             acknowledged: 0,
         };
-        site.settle();
-        while site.play.primary(GroupId::METADATA) != 0 {
-            let primary = site.play.primary(GroupId::METADATA);
-            site.play.suffer(primary, Mishap::Lead(0), 10);
-            site.play.run(2_000);
-        }
+        site.lead_from_first();
         let admin = site.log_in();
         let stream = CreateStream {
             name: Name::new("a").expect("a short name"),
             options: Options::EMPTY,
         };
         site.change(&admin, Operation::CreateStream, stream.encode());
-        site.create_topic(&admin, "a", partitions, settings);
+        site.create_topic(&admin, "a", partitions, topic_options);
         site.settle();
         // The first reports measure the round trips.
         site.play.run(3_000);
         site
+    }
+
+    /// Waits for all nodes, and lets node 0 lead.
+    pub(crate) fn lead_from_first(&mut self) {
+        self.settle();
+        while self.play.primary(GroupId::METADATA) != 0 {
+            let primary = self.play.primary(GroupId::METADATA);
+            self.play.suffer(primary, Mishap::Lead(0), 10);
+            self.play.run(2_000);
+        }
     }
 
     fn next(&mut self) -> u64 {
@@ -129,7 +151,7 @@ impl Site {
         self.play.answer(token).expect("an answer").clone()
     }
 
-    pub(super) fn log_in(&mut self) -> Session {
+    pub(crate) fn log_in(&mut self) -> Session {
         let client = ClientId(self.next().into());
         let token = self.play.call(0, Call::Register { client, user_id: 0 });
         match self.wait(token) {
@@ -142,7 +164,7 @@ impl Site {
     }
 
     /// The milliseconds that a login at node 0 takes.
-    pub(super) fn time_login(&mut self) -> u64 {
+    pub(crate) fn time_login(&mut self) -> u64 {
         let client = ClientId(self.next().into());
         let token = self.play.call(0, Call::Register { client, user_id: 0 });
         let began = self.now;
@@ -155,30 +177,25 @@ impl Site {
         self.now - began
     }
 
-    pub(super) fn create_topic(
+    pub(crate) fn create_topic(
         &mut self,
         admin: &Session,
         name: &str,
         partitions: u32,
-        settings: &[(&str, u64)],
+        options: &[u8],
     ) {
         let name = Name::new(name).expect("a short name");
-        let mut options = TlvBuilder::default();
-        for (key, value) in settings {
-            options.option(key, TlvKind::U64, &value.to_le_bytes());
-        }
-        let options = options.into_bytes();
         let topic = CreateTopic {
             stream: FIRST,
             partitions,
             name,
-            options: Options::parse(&options).expect("options"),
+            options: Options::parse(options).expect("options"),
         };
         self.change(admin, Operation::CreateTopic, topic.encode());
     }
 
     /// Deletes the topic of the producers.
-    pub(super) fn delete_topic(&mut self, admin: &Session) {
+    pub(crate) fn delete_topic(&mut self, admin: &Session) {
         let topic = TopicRequest {
             stream: FIRST,
             topic: FIRST,
@@ -186,7 +203,7 @@ impl Site {
         self.change(admin, Operation::DeleteTopic, topic.encode());
     }
 
-    fn change(&mut self, admin: &Session, operation: Operation, body: Vec<u8>) {
+    pub(crate) fn change(&mut self, admin: &Session, operation: Operation, body: Vec<u8>) {
         let call = admin.request(self.next(), GroupId::METADATA, operation, body);
         let token = self.play.call(0, call);
         let answer = self.wait(token);
@@ -195,7 +212,7 @@ impl Site {
     }
 
     /// The first send of a partition waits for disks that make its files.
-    pub(super) fn make_files(&mut self, partitions: u32) {
+    pub(crate) fn make_files(&mut self, partitions: u32) {
         for partition in 0..partitions {
             self.produce(partition, 1);
         }
@@ -206,18 +223,18 @@ impl Site {
     }
 
     /// Each producer sends once in so many milliseconds, and makes up for no time that it lost.
-    pub(super) fn pace(&mut self, interval: u64) {
+    pub(crate) fn pace(&mut self, interval: u64) {
         self.interval = interval;
     }
 
     /// The producers send for so many milliseconds.
-    pub(super) fn run_for(&mut self, milliseconds: u64) {
+    pub(crate) fn run_for(&mut self, milliseconds: u64) {
         let end = self.now + milliseconds;
         self.run_until(|site| site.now >= end);
     }
 
     /// Adds a producer of such batches; its number.
-    pub(super) fn produce(&mut self, partition: u32, bytes: usize) -> usize {
+    pub(crate) fn produce(&mut self, partition: u32, bytes: usize) -> usize {
         let session = self.log_in();
         self.producers.push(Producer {
             session,
@@ -231,7 +248,7 @@ impl Site {
     }
 
     /// Lets a millisecond pass, and takes the answers. No send may fail.
-    fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.play.run(1);
         self.now += 1;
         for producer in &mut self.producers {
@@ -250,7 +267,7 @@ impl Site {
     }
 
     /// Each producer without a send under way begins one.
-    pub(super) fn send(&mut self) {
+    pub(crate) fn send(&mut self) {
         for producer in self
             .producers
             .iter_mut()
@@ -264,7 +281,7 @@ impl Site {
     }
 
     /// The producers send until `is_done`, and then wait for their answers.
-    pub(super) fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
+    pub(crate) fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
         let deadline = self.now + PATIENCE;
         while !is_done(self) {
             assert!(self.now < deadline, "{}", self.play.describe());
@@ -282,27 +299,27 @@ impl Site {
     }
 
     /// The producers send until so many more bytes are acknowledged.
-    pub(super) fn write(&mut self, bytes: u64) {
+    pub(crate) fn write(&mut self, bytes: u64) {
         let until = self.acknowledged + bytes;
         self.run_until(|site| site.acknowledged >= until);
     }
 
-    pub(super) fn dismiss_producers(&mut self) {
+    pub(crate) fn dismiss_producers(&mut self) {
         self.producers.clear();
     }
 
     /// The milliseconds that each send of a producer took.
-    pub(super) fn waits(&self, producer: usize) -> &[u64] {
+    pub(crate) fn waits(&self, producer: usize) -> &[u64] {
         &self.producers[producer].waits
     }
 
-    pub(super) fn is_whole(&self, node: u8) -> bool {
+    pub(crate) fn is_whole(&self, node: u8) -> bool {
         let machine = self.play.machine(node);
         machine.is_some_and(|machine| machine.is_ready()) && self.play.is_caught_up(node)
     }
 
     /// Waits until every node has everything.
-    pub(super) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         let deadline = self.now + PATIENCE;
         while !(0..self.nodes).all(|node| self.is_whole(node)) {
             assert!(self.now < deadline, "{}", self.play.describe());
@@ -310,7 +327,7 @@ impl Site {
         }
     }
 
-    pub(super) fn mark(&self) -> Mark {
+    pub(crate) fn mark(&self) -> Mark {
         let from = |from| {
             (0..self.nodes)
                 .map(|to| self.play.carried(from, to))
@@ -326,22 +343,22 @@ impl Site {
 
     /// Bytes that all links have carried since then, over those that `needed` bytes for each
     /// backup take.
-    pub(super) fn overhead(&self, since: &Mark, needed: u64) -> f64 {
+    pub(crate) fn overhead(&self, since: &Mark, needed: u64) -> f64 {
         let total = |mark: &Mark| mark.carried.iter().flatten().sum::<u64>();
         (total(&self.mark()) - total(since)) as f64 / needed as f64
     }
 
-    pub(super) fn acknowledged(&self, since: &Mark) -> u64 {
+    pub(crate) fn acknowledged(&self, since: &Mark) -> u64 {
         self.acknowledged - since.acknowledged
     }
 
     /// The part of what one such link could have carried since then that `bytes` are.
-    pub(super) fn share(&self, since: &Mark, bytes: u64, shape: Shape) -> f64 {
+    pub(crate) fn share(&self, since: &Mark, bytes: u64, shape: Shape) -> f64 {
         (bytes * 1_000) as f64 / ((self.now - since.at) * shape.bytes_per_second) as f64
     }
 
     /// No election has begun since then, and all oracles pass.
-    pub(super) fn finish(self, since: &Mark) {
+    pub(crate) fn finish(self, since: &Mark) {
         assert_eq!(self.mark().elections, since.elections, "elections");
         let outcome = self.play.finish();
         let line = report::verdict_line(&outcome);

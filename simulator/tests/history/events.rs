@@ -1,0 +1,228 @@
+//! Each event with one and ten times the history: no cost grows by more than half.
+
+use biplane_simulator::disk::CrashMode;
+use biplane_simulator::machine::PollFrom;
+use biplane_wire::request::UpdateTopic;
+use biplane_wire::{Codec as _, Name, Operation, Options, TlvBuilder, TlvKind};
+
+use super::archive::{Archive, Cost, LARGE, NODES, Topic, segments};
+use super::{KB, MB, MIB};
+use crate::site::FIRST;
+
+const HISTORY: u64 = 3 * MB;
+const MISSED: u64 = 2 * MB;
+const DISK: u64 = 5 * MB;
+/// Smaller costs count as these. They depend on where a timer or a segment happens to end.
+const FLOOR: Cost = Cost {
+    read: 2 * LARGE,
+    written: 2 * LARGE,
+    memory: MIB,
+    milliseconds: 1_500,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Event {
+    Stop,
+    Start,
+    Search,
+    Healing,
+    Kill,
+    PowerCut,
+    Failover,
+    CatchUp,
+    /// The primary dies as a backup returns.
+    FailoverInCatchUp,
+    Refill,
+    Retention,
+}
+
+impl Event {
+    const ALL: [Self; 11] = [
+        Self::Stop,
+        Self::Start,
+        Self::Search,
+        Self::Healing,
+        Self::Kill,
+        Self::PowerCut,
+        Self::Failover,
+        Self::CatchUp,
+        Self::FailoverInCatchUp,
+        Self::Refill,
+        Self::Retention,
+    ];
+
+    fn run(self, archive: &mut Archive) -> Cost {
+        archive.restart();
+        let cost = match self {
+            Self::Stop => {
+                archive.fill(LARGE, LARGE);
+                on_cold_disks(archive, |archive| archive.stop(&[0]))
+            }
+            Self::Start => {
+                archive.stop(&NODES);
+                on_cold_disks(archive, |archive| archive.start(&NODES))
+            }
+            Self::Search => search(archive),
+            Self::Healing => healing(archive),
+            Self::Kill => crash_of_backup(archive, CrashMode::KeepAll),
+            Self::PowerCut => crash_of_backup(archive, CrashMode::LoseAll),
+            Self::Failover => on_cold_disks(archive, failover),
+            Self::CatchUp => {
+                leave_behind(archive);
+                on_cold_disks(archive, |archive| archive.start(&[1]))
+            }
+            Self::FailoverInCatchUp => {
+                leave_behind(archive);
+                on_cold_disks(archive, |archive| {
+                    archive.site.play.start(1);
+                    archive.site.play.run(300);
+                    failover(archive);
+                })
+            }
+            Self::Refill => refill(archive),
+            Self::Retention => retention(archive),
+        };
+        println!("{self:?}: {cost:?}");
+        archive.start(&NODES);
+        cost
+    }
+}
+
+fn on_cold_disks(archive: &mut Archive, event: impl FnOnce(&mut Archive)) -> Cost {
+    archive.chill(DISK);
+    archive.measure(|archive| {
+        event(archive);
+        // The bytes of what it has set off count too.
+        archive.site.play.run(1_000);
+    })
+}
+
+fn held_bytes(archive: &mut Archive) -> u64 {
+    let files = archive.site.play.files(0).into_iter();
+    files
+        .filter_map(|(path, len)| path.ends_with(".log").then_some(len))
+        .sum()
+}
+
+fn search(archive: &mut Archive) -> Cost {
+    let middle = held_bytes(archive) / LARGE / 2;
+    let time = archive.poll_one(PollFrom::Offset(middle));
+    archive.restart();
+    on_cold_disks(archive, |archive| {
+        assert_eq!(archive.poll_one(PollFrom::Timestamp(time)), time);
+    })
+}
+
+fn healing(archive: &mut Archive) -> Cost {
+    let oldest = segments(&mut archive.site.play, 0).remove(0);
+    assert!(archive.site.play.damage_segment(0, &oldest, KB));
+    on_cold_disks(archive, |archive| {
+        archive.poll_one(PollFrom::First);
+        archive.settle();
+    })
+}
+
+fn crash_of_backup(archive: &mut Archive, mode: CrashMode) -> Cost {
+    archive.fill(LARGE, LARGE);
+    archive.site.play.run(1_000);
+    archive.site.play.crash(1, mode);
+    on_cold_disks(archive, |archive| archive.start(&[1]))
+}
+
+fn failover(archive: &mut Archive) {
+    let primary = archive.site.play.primary(crate::site::group(0));
+    archive.site.play.crash(primary, CrashMode::KeepAll);
+    archive.settle();
+}
+
+/// Node 1 is down, and lacks what its peers have only on their disks.
+fn leave_behind(archive: &mut Archive) {
+    archive.stop(&[1]);
+    archive.fill(MISSED, LARGE);
+    archive.stop(&[0, 2]);
+    archive.start(&[0, 2]);
+}
+
+/// For as many bytes as the small history has.
+fn refill(archive: &mut Archive) -> Cost {
+    archive.wait(|play| play.wipe(1));
+    let cost = on_cold_disks(archive, |archive| archive.start(&[1]));
+    let held = held_bytes(archive);
+    Cost {
+        read: cost.read * HISTORY / held,
+        written: cost.written * HISTORY / held,
+        milliseconds: cost.milliseconds * HISTORY / held,
+        ..cost
+    }
+}
+
+fn retention(archive: &mut Archive) -> Cost {
+    let limit = held_bytes(archive) - 3 * MIB;
+    let mut options = TlvBuilder::default();
+    options.option("max_topic_size", TlvKind::U64, &limit.to_le_bytes());
+    let update = UpdateTopic {
+        stream: FIRST,
+        topic: FIRST,
+        name: Name::new("a").expect("a short name"),
+        options: Options::parse(options.bytes()).expect("options"),
+    };
+    let admin = archive.site.log_in();
+    on_cold_disks(archive, |archive| {
+        archive
+            .site
+            .change(&admin, Operation::UpdateTopic, update.encode());
+        // One interval of the cleaner.
+        archive.site.play.run(62_000);
+        assert!(held_bytes(archive) < limit + 2 * MIB);
+    })
+}
+
+fn compare(topic: Topic) {
+    // Retention takes whole segments.
+    let applies = |event: &Event| *event != Event::Retention || topic.segment_bytes < HISTORY;
+    let events: Vec<_> = Event::ALL.into_iter().filter(applies).collect();
+    let [small, large] = [HISTORY, 10 * HISTORY].map(|history| {
+        println!("{history} bytes in {topic:?}");
+        let mut archive = Archive::new(topic, &[]);
+        archive.fill(history, LARGE);
+        // Until it is synced and has left the prepare log.
+        archive.site.play.run(12_000);
+        let costs: Vec<_> = events.iter().map(|event| event.run(&mut archive)).collect();
+        archive.finish();
+        costs
+    });
+    let mut costly = Vec::new();
+    for ((event, small), large) in events.into_iter().zip(small).zip(large) {
+        let grows = |part: fn(Cost) -> u64| 2 * part(large) > 3 * part(small).max(part(FLOOR));
+        let has_grown = grows(|cost| cost.read)
+            || grows(|cost| cost.written)
+            || grows(|cost| cost.memory)
+            || grows(|cost| cost.milliseconds);
+        if has_grown || (event == Event::CatchUp && 2 * large.read > 5 * MISSED) {
+            costly.push(event);
+        }
+    }
+    assert_eq!(costly, [], "{topic:?}");
+}
+
+#[test]
+fn no_event_pays_for_the_history_in_one_segment() {
+    compare(Topic::PLAIN);
+}
+
+#[test]
+fn no_event_pays_for_the_history_in_many_segments() {
+    compare(Topic {
+        segment_bytes: MIB,
+        ..Topic::PLAIN
+    });
+}
+
+#[test]
+fn no_event_pays_for_the_history_of_a_persisted_topic() {
+    compare(Topic {
+        durability: "persisted",
+        segment_bytes: MIB,
+        ..Topic::PLAIN
+    });
+}
