@@ -7,6 +7,7 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::snapshot::{TableImage, encode_snapshot};
 use biplane_metadata_plane::state::users::UserStatus;
 use biplane_partition_plane::{PollReply, concat_parts};
+use biplane_wire::checksum::xxh3;
 use biplane_wire::{ErrorCode, GroupId, View};
 
 use super::clients::Work;
@@ -88,6 +89,7 @@ impl Core {
                     node: self.policy.identity.own().name.clone(),
                     key_fingerprint: None,
                     restore: None,
+                    first_root: Some(xxh3(metadata.first_root().password_hash.as_bytes())),
                     metadata: metadata_standing(metadata),
                     partitions: query.partitions.iter().map(standing).collect(),
                 };

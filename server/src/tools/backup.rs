@@ -164,7 +164,9 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
         key_fingerprint: client.key_fingerprint().map(str::to_owned),
         restores: &earlier.restores | &client.restores(),
         metadata: blake3::hash(&payload).to_string(),
-        partitions: partitions.filter(|(_, part)| part.end > 0).collect(),
+        partitions: partitions
+            .filter(|(_, part)| part.end > 0 || !part.offsets.by_key().is_empty())
+            .collect(),
     };
     archive.commit(&manifest, &payload)?;
     client.announce_completion();
@@ -175,6 +177,7 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
         changes::between(
             (state, &earlier.parts),
             (&snapshot.state, &manifest.partitions),
+            |hash| client.is_first_root_hash(hash),
         )
     });
     // A resize waits for "0 B", so a run that has found any change must not say that.

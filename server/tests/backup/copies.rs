@@ -232,7 +232,7 @@ fn accepted_damage_and_skipped_offsets_survive_a_restore() {
     assert_eq!(offsets(0, 0), [0, 1, 2, 4, 5, 6, 7, 8, 9]);
     let skipped_to = offsets(1, 0)[10];
     assert!(skipped_to > 10, "no offset was skipped");
-    succeeds(&mut site.backup(&backup));
+    assert_says(&succeeds(&mut site.backup(&backup)), "of 41 messages");
     assert_says(&succeeds(&mut site.backup(&backup)), "this run: 0 B");
     site.cluster.stop_all();
     succeeds(&mut program("verify", &data));

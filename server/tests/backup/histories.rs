@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, messages, succeeds};
 use crate::support::deployment::LIMIT;
-use crate::support::wait_until;
+use crate::support::{PASSWORD, wait_until};
 
 fn copy(from: &Path, to: &Path) {
     succeeds(Command::new("cp").arg("-a").args([from, to]));
@@ -99,6 +99,28 @@ fn a_resize_loses_nothing() {
     larger.cluster.kill(&[4]);
     larger.cluster.wipe(4);
     succeeds(&mut larger.backup(&backup));
+}
+
+/// Nodes that boot at the same moment keep their own salts, and any of them may lead next.
+#[test]
+fn another_salt_of_the_first_root_password_is_no_change() {
+    let (mut site, mut other) = (Site::new(1), Site::new(1));
+    site.start();
+    other.start();
+    let backup = site.path("backup");
+    succeeds(&mut site.backup(&backup));
+    site.cluster.kill_all();
+    let root = |site: &Site| site.cluster.data(0).join("metadata/root.user");
+    copy(&root(&other), &root(&site));
+    site.start();
+    assert_says(&succeeds(&mut site.backup(&backup)), "Nothing has changed");
+
+    let body = json!({ "current_password": PASSWORD, "new_password": PASSWORD });
+    site.call("PUT", "/users/0/password", body);
+    assert_says(
+        &succeeds(&mut site.backup(&backup)),
+        "users or access tokens",
+    );
 }
 
 #[test]

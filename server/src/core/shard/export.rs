@@ -64,6 +64,8 @@ pub(crate) struct Survey {
     /// The id that `biplane restore` gave to the data folder. The driver fills it in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) restore: Option<Box<str>>,
+    /// A digest of the hash that root's password had when this node was set up.
+    pub(crate) first_root: Option<u64>,
     pub(crate) metadata: Standing,
     /// In the order of the query.
     pub(crate) partitions: Vec<Standing>,
@@ -91,7 +93,20 @@ pub(crate) struct Lead {
     pub(crate) end: u64,
     /// Offsets that no batch has.
     pub(crate) skips: Vec<Range<u64>>,
+    /// Those, and the offsets of gap batches. 0.2.0 does not tell.
+    pub(crate) gaps: Option<Vec<Range<u64>>>,
     pub(crate) offsets: Offsets,
+}
+
+impl Lead {
+    /// How many of these offsets have a message.
+    pub(crate) fn count(&self, offsets: Range<u64>) -> u64 {
+        let overlap = |other: &Range<u64>| {
+            (other.end.min(offsets.end)).saturating_sub(other.start.max(offsets.start))
+        };
+        let gaps = self.gaps.as_ref().unwrap_or(&self.skips);
+        overlap(&offsets).saturating_sub(gaps.iter().map(overlap).sum())
+    }
 }
 
 /// Consumer offsets by id.
@@ -169,7 +184,8 @@ impl Task {
                     if matches!(standing, Standing::Unknown)
                         && let Some(found) = plane.standing(GroupId(it.group), incarnation, out)
                     {
-                        *standing = partition_standing(found, offsets);
+                        *standing =
+                            partition_standing(found, plane.gaps(GroupId(it.group)), offsets);
                     }
                 }
                 Some(self)
@@ -188,7 +204,11 @@ impl Task {
 }
 
 /// `offsets` counts the consumer offsets of the survey so far.
-fn partition_standing(found: plane::Standing, offsets: &mut usize) -> Standing {
+fn partition_standing(
+    found: plane::Standing,
+    gaps: Vec<Range<u64>>,
+    offsets: &mut usize,
+) -> Standing {
     let Some(extent) = found.extent.filter(|_| *offsets < SURVEY_OFFSETS_MAX) else {
         return Standing::InView(found.view.0);
     };
@@ -200,6 +220,7 @@ fn partition_standing(found: plane::Standing, offsets: &mut usize) -> Standing {
         first: extent.first,
         end: extent.end,
         skips: extent.skips,
+        gaps: Some(gaps),
         offsets: Offsets::new(&extent.offsets),
     })
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::streams::{Stream, Topic};
+use biplane_metadata_plane::state::users::{User, Users};
 
 use crate::tools::archive::Part;
 
@@ -12,15 +13,16 @@ pub(super) type Content<'a> = (&'a MetadataState, &'a BTreeMap<u64, Part>);
 
 /// The kinds of things that differ, in words. What retention has removed is no change: it goes on
 /// without clients.
-pub(super) fn between(then: Content<'_>, now: Content<'_>) -> Vec<&'static str> {
+pub(super) fn between(
+    then: Content<'_>,
+    now: Content<'_>,
+    is_first_root_hash: impl Fn(&str) -> bool,
+) -> Vec<&'static str> {
     let (old_state, old_parts) = then;
     let (new_state, new_parts) = now;
     let (old_streams, new_streams) = (old_state.streams(), new_state.streams());
     let kinds = [
-        (
-            "messages",
-            agree(old_parts, new_parts, |old, new| old.end == new.end),
-        ),
+        ("messages", ends(old_parts).eq(ends(new_parts))),
         (
             "consumer offsets",
             consumer_offsets(old_parts).eq(consumer_offsets(new_parts)),
@@ -31,7 +33,7 @@ pub(super) fn between(then: Content<'_>, now: Content<'_>) -> Vec<&'static str> 
         ),
         (
             "users or access tokens",
-            old_state.users() == new_state.users(),
+            are_same_users(old_state.users(), new_state.users(), is_first_root_hash),
         ),
     ];
     let changed = kinds.into_iter().filter(|(_, is_same)| !is_same);
@@ -47,9 +49,27 @@ fn agree<K: Ord, V>(
     old.keys().eq(new.keys()) && pairs.all(|(old, new)| is_same(old, new))
 }
 
+fn ends(parts: &BTreeMap<u64, Part>) -> impl Iterator<Item = (u64, u64)> {
+    let all = parts.iter().map(|(group, part)| (*group, part.end));
+    all.filter(|(_, end)| *end > 0)
+}
+
 fn consumer_offsets(parts: &BTreeMap<u64, Part>) -> impl Iterator<Item = impl PartialEq> {
     let stored = (parts.iter()).map(|(group, part)| (*group, part.offsets.by_key()));
     stored.filter(|(_, offsets)| !offsets.is_empty())
+}
+
+/// Until a client changes root's password, every node has a hash of it with a salt of its own.
+fn are_same_users(old: &Users, new: &Users, is_first_root_hash: impl Fn(&str) -> bool) -> bool {
+    let without_hash = |user: &User| User {
+        password_hash: String::new(),
+        ..user.clone()
+    };
+    agree(old.by_id(), new.by_id(), |then, now| {
+        without_hash(then) == without_hash(now)
+            && (then.password_hash == now.password_hash || is_first_root_hash(&now.password_hash))
+            && old.tokens_of(then.id).eq(new.tokens_of(now.id))
+    })
 }
 
 fn is_same_stream(old: &Stream, new: &Stream) -> bool {

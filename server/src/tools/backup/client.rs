@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use biplane_wire::checksum::xxh3;
 use biplane_wire::{ErrorCode, FRAME_SIZE_MAX_LIMIT};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -74,6 +75,7 @@ pub(super) struct Client {
     cluster: String,
     key_fingerprint: Option<String>,
     restores: Mutex<BTreeSet<String>>,
+    first_roots: Mutex<BTreeSet<u64>>,
     /// `--timeout`, which shortens every other limit.
     pub(super) timeout: Duration,
 }
@@ -107,6 +109,7 @@ impl Client {
             cluster: own.cluster,
             key_fingerprint: own.key_fingerprint,
             restores: Mutex::default(),
+            first_roots: Mutex::default(),
             timeout: args.timeout,
         })
     }
@@ -123,6 +126,11 @@ impl Client {
     /// The ids that `biplane restore` gave to the nodes that have answered a survey.
     pub(super) fn restores(&self) -> BTreeSet<String> {
         self.restores.lock().clone()
+    }
+
+    /// Whether a node that has answered a survey was set up with this hash of root's password.
+    pub(super) fn is_first_root_hash(&self, hash: &str) -> bool {
+        self.first_roots.lock().contains(&xxh3(hash.as_bytes()))
     }
 
     /// Asks all nodes at once.
@@ -160,6 +168,7 @@ impl Client {
         self.restores
             .lock()
             .extend(survey.restore.as_deref().map(String::from));
+        self.first_roots.lock().extend(survey.first_root);
         match survey.partitions.len() == count {
             true => Ok(survey),
             false => Err(Failure::Unexpected(name, "for other partitions".into())),

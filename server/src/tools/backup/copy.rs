@@ -82,7 +82,8 @@ impl<'a> Copier<'a> {
         let client = self.client;
         let first = client.primaries(snapshot, wanted)?;
         let second = client.primaries(snapshot, &first.keys().copied().collect::<Vec<_>>())?;
-        let total = second.values().map(|it| it.lead.end - it.lead.first).sum();
+        let leads = second.values().map(|primary| &primary.lead);
+        let total = leads.map(|lead| lead.count(lead.first..lead.end)).sum();
         let progress = Progress::start("Backing up", total, words::messages);
         let (queue, parts) = (Mutex::new(second.into_iter()), Mutex::new(BTreeMap::new()));
         let failure = Mutex::new(None);
@@ -419,7 +420,8 @@ impl<'a> Job<'a> {
     }
 
     fn reach(&mut self, offset: u64) {
-        self.progress.add(offset.saturating_sub(self.reached));
+        self.progress
+            .add(self.primary.lead.count(self.reached..offset));
         self.reached = self.reached.max(offset);
     }
 }
