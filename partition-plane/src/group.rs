@@ -144,7 +144,7 @@ impl Group {
     /// The consumer or consumer group behind `key` is gone: the primary deletes its offset.
     pub(crate) fn forget_offset(&mut self, key: ConsumerKey, cx: &mut Context) {
         let part = &mut self.part;
-        let is_stored = part.state.offsets.committed(key).is_some();
+        let is_stored = part.state.offsets.has(key);
         if part.replica.is_primary() && is_stored && self.purge.allows_offsets(part) {
             let request = own_request::frame(part.id(), 1, key, None);
             let _ = part.propose(OWN_TOKEN, request, cx);

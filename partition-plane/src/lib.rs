@@ -77,6 +77,7 @@ mod format {
     pub mod batch;
     pub(crate) mod checkpoint;
     pub mod cipher;
+    mod consumer_key;
     pub mod consumer_offsets;
     pub(crate) mod fingerprint;
     pub mod gap;

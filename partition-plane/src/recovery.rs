@@ -363,7 +363,9 @@ impl Folder<'_> {
                 let bytes = scan::read(self.view, &self.paths.offset(key), 0, RECORD_BYTES_MAX)?;
                 if let FileValue::Offset(offset) = consumer_offsets::decode_file(&bytes) {
                     // With the replicated policy a file may be ahead of the messages.
-                    found.offsets.push((key, offset.min(end.saturating_sub(1))));
+                    found
+                        .offsets
+                        .push((key, key.within(offset, end).unwrap_or(0)));
                 } else {
                     // The file stays until the group has repaired it or given it up.
                     self.keep_copy(&key.file(), 0..RECORD_BYTES_MAX, found)?;

@@ -30,6 +30,7 @@ pub(crate) mod monitor;
 #[doc(hidden)]
 pub mod network;
 mod open;
+mod orphans;
 mod room;
 mod setup;
 mod shard;
@@ -51,8 +52,8 @@ use tracing::{debug, info};
 use self::agreement::{Agreement, Feature};
 pub use self::budget::{Pressure, Shares};
 pub(crate) use self::clients::{
-    AS_MANAGER, MemberRow, contexts, is_bind, is_cancel, may_read_servers, members, options,
-    send_target, user_of,
+    AS_MANAGER, BEFORE_START, MemberRow, contexts, is_bind, is_cancel, may_read_servers, members,
+    options, send_target, user_of,
 };
 use self::clients::{Clients, Reads, Sessions, Work};
 use self::disk::Backlog;
@@ -64,6 +65,7 @@ pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
 use self::network::{LinkFigures, Network, RoundTrips};
 pub use self::open::OpenFailure;
+use self::orphans::Orphans;
 pub(crate) use self::setup::message_size_max;
 pub use self::setup::{Host, Policy, SERVER_VERSION, Setup};
 pub use self::shard::{Recovered, Recovery, ShardDone, ShardJob};
@@ -82,6 +84,7 @@ pub struct Core {
     agreement: Agreement,
     network: Network,
     monitor: Monitor,
+    orphans: Orphans,
     stop: Stop,
     tick: u64,
     /// The own wall clock of the current step, and the time that the node goes by.
@@ -291,6 +294,12 @@ impl Core {
         };
         let changed = planes.and_then(|it| self.monitor.check(it, conditions, self.tick));
         out.extend(changed.map(Output::Health));
+        let running = planes.filter(|_| !self.stop.is_stopping());
+        let deletes = running.map(|planes| self.orphans.search(planes, self.tick));
+        for delete in deletes.unwrap_or_default() {
+            self.queue_shard(shard::Input::Plane(delete));
+            self.run(out);
+        }
     }
 
     /// Acts on the shards, and runs all that follows.
@@ -449,6 +458,7 @@ impl Core {
             purge_markers: self.agreement.gate(Feature::PurgeMarkers),
             retention_markers: self.agreement.gate(Feature::RetentionMarkers),
             cluster: self.agreement.cluster_identity(),
+            reserved_offsets: self.agreement.gate(Feature::ReservedOffsets),
             metadata: &self.metadata,
             policy: &self.policy,
             room: &mut self.room,

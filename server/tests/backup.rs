@@ -11,6 +11,7 @@ mod histories;
 mod later_runs;
 mod losses;
 mod mock_s3;
+mod offsets;
 mod refusals;
 mod restores;
 mod retention;

@@ -10,5 +10,6 @@ mod lasting;
 mod manual;
 mod messages;
 mod reach;
+mod rewinds;
 mod site;
 mod topics;

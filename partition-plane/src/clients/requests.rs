@@ -264,10 +264,10 @@ impl Clients {
     /// The write that brings the file of `key` up to date. An operation that changes nothing, as a
     /// second delete, depends on the write of the one before it.
     fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<Wait> {
-        if part.state.offsets.is_behind(key) {
-            return Some(Wait::Store(key));
-        }
-        self.confirmations.storing(key)
+        // The rival's file is removed last.
+        let keys = || key.rival().into_iter().chain([key]);
+        let behind = keys().find(|key| part.state.offsets.is_behind(*key));
+        (behind.map(Wait::Store)).or_else(|| keys().find_map(|key| self.confirmations.storing(key)))
     }
 
     fn take_admitted(&mut self, token: u64) -> Option<Admitted> {

@@ -8,27 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_wire::checksum::xxh3;
 
+pub use super::consumer_key::{ConsumerKey, Meaning};
+
 /// Size of an offset file: the offset and its checksum.
 pub const FILE_BYTES: usize = 16;
-
-/// Whose position. Consumers and groups are separate key spaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum ConsumerKey {
-    /// A plain consumer: its numeric id, or the hash of its name.
-    Consumer(u32),
-    /// A consumer group: its numeric id.
-    Group(u32),
-}
-
-impl ConsumerKey {
-    /// Path of the offset file below the partition folder.
-    pub fn file(self) -> String {
-        match self {
-            Self::Consumer(id) => format!("offsets/consumers/{id}"),
-            Self::Group(id) => format!("offsets/groups/{id}"),
-        }
-    }
-}
 
 /// The bytes of an offset file.
 pub fn encode_file(offset: u64) -> [u8; FILE_BYTES] {
@@ -104,14 +87,18 @@ impl ConsumerOffsets {
         self.committed.get(&key).copied()
     }
 
+    /// Whether a delete of `key` would remove something.
+    pub(crate) fn has(&self, key: ConsumerKey) -> bool {
+        let is_committed = |key| self.committed.contains_key(&key);
+        is_committed(key) || key.rival().is_some_and(is_committed)
+    }
+
     /// Whether a store of `key` stays within the limit of its kind.
     pub fn has_room(&self, key: ConsumerKey) -> bool {
-        if self.committed.contains_key(&key) || self.promised.contains_key(&key) {
+        if self.has(key) || self.promised.contains_key(&key) {
             return true;
         }
-        let same = |other: &ConsumerKey| {
-            matches!(other, ConsumerKey::Group(_)) == matches!(key, ConsumerKey::Group(_))
-        };
+        let same = |other: &ConsumerKey| key.shares_limit_with(*other);
         let held = self.committed.keys().filter(|other| same(other)).count();
         let new = |other: &&ConsumerKey| same(other) && !self.committed.contains_key(other);
         held + self.promised.keys().filter(new).count() < self.limit
@@ -175,9 +162,16 @@ impl ConsumerOffsets {
         }
     }
 
-    /// The lowest committed position: retention never removes a segment that ends above it.
+    /// The lowest committed offset of a message that was read.
     pub fn barrier(&self) -> Option<u64> {
-        self.committed.values().copied().min()
+        let read = (self.committed.iter()).filter(|(key, _)| key.meaning() == Meaning::LastRead);
+        read.map(|(_, offset)| *offset).min()
+    }
+
+    /// The first offset that a committed position keeps from being deleted.
+    pub(crate) fn held_from(&self) -> Option<u64> {
+        let held = (self.committed.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
+        held.min()
     }
 
     /// Whether the file of `key` is behind the committed layer.
@@ -192,7 +186,12 @@ impl ConsumerOffsets {
 
     /// Takes the next file that is behind, if any.
     pub fn take_dirty(&mut self) -> Option<FileChange> {
-        let key = self.dirty.pop_first()?;
+        let first = *self.dirty.first()?;
+        // A crash between the two files must not leave a group without a position.
+        let successor = (first.rival())
+            .filter(|rival| self.dirty.contains(rival) && self.committed.contains_key(rival));
+        let key = successor.unwrap_or(first);
+        self.dirty.remove(&key);
         Some(FileChange {
             key,
             value: self.committed.get(&key).copied(),
@@ -323,6 +322,33 @@ mod tests {
         assert_eq!(offsets.visible(KEY), Some(9));
         offsets.store(KEY, 2);
         assert_eq!(offsets.visible(KEY), Some(2));
+    }
+
+    #[test]
+    fn external_offsets_have_their_own_limit_and_a_full_partition_allows_a_rewind() {
+        let key = |id, meaning| ConsumerKey::of_group(id, meaning).unwrap();
+        let mut offsets = ConsumerOffsets::new(1);
+        offsets.store(key(1, Meaning::LastRead), 5);
+        assert!(offsets.has_room(key(1, Meaning::NothingRead)));
+        assert!(!offsets.has_room(key(2, Meaning::NothingRead)));
+        assert!(offsets.has_room(key(2, Meaning::External)));
+        offsets.store(key(2, Meaning::External), 0);
+        assert!(!offsets.has_room(key(1, Meaning::External)));
+        assert_eq!(offsets.held_from(), Some(6));
+    }
+
+    #[test]
+    fn a_new_position_is_written_before_the_old_one_is_removed() {
+        let read = ConsumerKey::Group(1);
+        let unread = read.rival().unwrap();
+        for (old, new) in [(read, unread), (unread, read)] {
+            let mut offsets = ConsumerOffsets::new(1);
+            offsets.restore(old, 0);
+            offsets.delete(old);
+            offsets.store(new, 0);
+            let order = std::iter::from_fn(|| offsets.take_dirty()).map(|change| change.key);
+            assert_eq!(Vec::from_iter(order), [new, old]);
+        }
     }
 
     #[test]

@@ -248,10 +248,7 @@ impl Partition {
         if !self.faults.lost_offsets.is_empty() {
             return 0;
         }
-        self.state
-            .offsets
-            .barrier()
-            .map_or(u64::MAX, |read| read.saturating_add(1))
+        self.state.offsets.held_from().unwrap_or(u64::MAX)
     }
 
     fn apply_drop(&mut self, below: u64) {
@@ -265,6 +262,16 @@ impl Partition {
         let Ok(request) = OffsetRequest::decode(header.operation(), body) else {
             unreachable!("a journaled offset request was decoded");
         };
+        if let Some(key) = request.key.rival()
+            && (self.state.offsets.visible(key).is_some()
+                || self.faults.lost_offsets.contains(&key))
+        {
+            self.change_offset(header, OffsetRequest { key, offset: None });
+        }
+        self.change_offset(header, request);
+    }
+
+    fn change_offset(&mut self, header: &PrepareHeader, request: OffsetRequest) {
         let offsets = &mut self.state.offsets;
         if self.faults.lost_offsets.remove(&request.key) {
             offsets.mark_dirty(request.key);

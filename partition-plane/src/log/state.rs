@@ -196,10 +196,10 @@ impl LogState {
             {
                 return Ok(());
             }
-            let known = self.offsets.committed(request.key);
-            return known.map(drop).ok_or(status::OFFSET_NOT_FOUND);
+            let is_known = self.offsets.has(request.key);
+            return is_known.then_some(()).ok_or(status::OFFSET_NOT_FOUND);
         };
-        if self.committed().is_none_or(|committed| offset > committed) {
+        if request.key.within(offset, self.committed_next) != Some(offset) {
             return Err(status::INVALID_OFFSET);
         }
         if !self.offsets.has_room(request.key) {

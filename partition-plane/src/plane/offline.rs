@@ -278,6 +278,9 @@ fn replay(
     } else if let Ok(OffsetRequest { key, offset }) =
         OffsetRequest::decode(header.operation(), prepare.body())
     {
+        if let Some(rival) = key.rival() {
+            contents.offsets.remove(&rival);
+        }
         let stored = contents.offsets.remove(&key);
         let offset = match header.client().0 {
             // An auto-commit never moves an offset back.
@@ -307,6 +310,8 @@ pub fn restored_files(
         offset_frontier: contents.end,
         ..SuperblockRecord::fresh(node.journal())
     };
+    let clamped = (contents.offsets.iter())
+        .filter_map(|(key, offset)| Some((*key, key.within(*offset, contents.end)?)));
     let mut files = Vec::new();
     if node.replica_count > 1 && spec.options.needs_prepare_log() {
         (record.commit_max, record.checkpoint_op) = (RESTORED_OP, RESTORED_OP);
@@ -315,17 +320,12 @@ pub fn restored_files(
         let name = format!("prepares-{}/prepares.wal", spec.created_revision);
         files.push((name, sealed));
     } else if node.replica_count > 1 {
-        let last = contents.end.checked_sub(1);
-        let clamped = contents
-            .offsets
-            .iter()
-            .filter_map(|(key, it)| Some((*key, last?.min(*it))));
         let mut checkpoint = Checkpoint {
             view,
             log_view: view,
             generation: spec.purge_generation,
             next_offset: contents.end,
-            offsets: clamped.collect(),
+            offsets: clamped.clone().collect(),
             is_member: true,
             ..Checkpoint::default()
         };
@@ -339,11 +339,8 @@ pub fn restored_files(
         let bytes = purge_record::encode(spec.purge_generation, spec.created_revision);
         files.push((purge_record::FILE_NAME.to_owned(), bytes.to_vec()));
     }
-    if let Some(last) = contents.end.checked_sub(1) {
-        files.extend(contents.offsets.iter().map(|(key, offset)| {
-            let bytes = consumer_offsets::encode_file(last.min(*offset));
-            (key.file(), bytes.to_vec())
-        }));
+    for (key, offset) in clamped {
+        files.push((key.file(), consumer_offsets::encode_file(offset).to_vec()));
     }
     let superblock = encode_superblock(&record, 1).to_vec();
     files.push((SuperblockCopy::of(1).name().to_owned(), superblock));

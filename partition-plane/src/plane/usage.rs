@@ -19,7 +19,7 @@ pub struct Hold {
     pub group: GroupId,
     /// The consumer or consumer group.
     pub key: ConsumerKey,
-    /// Its offset.
+    /// Its offset; 0 too if it has read nothing yet.
     pub offset: u64,
     /// The size of those segments.
     pub bytes: u64,
@@ -65,12 +65,15 @@ impl PartitionPlane {
 fn add_holds(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
     let due = count_due(part, cx);
     for (key, offset) in part.state.offsets.committed_all() {
-        let read = part.segments.count_below(offset.saturating_add(1)).min(due);
+        let Some(first) = key.holds_from(offset) else {
+            continue;
+        };
+        let read = part.segments.count_below(first).min(due);
         let bytes = part.segments.weight(due) - part.segments.weight(read);
         if bytes > 0 {
             holds.push(Hold {
                 group: part.id(),
-                key,
+                key: key.owner(),
                 offset,
                 bytes,
             });

@@ -206,8 +206,12 @@ impl Recovered {
             .filter(|_| self.checkpoints_len > Some(0))
         {
             Some(checkpoint) => checkpoint.offsets.clone().into_iter().collect(),
-            None if self.segments.last().is_none_or(|it| it.next == 0) => Vec::new(),
-            None => self.offsets.clone(),
+            None => {
+                let has_messages = self.segments.last().is_some_and(|segment| segment.next > 0);
+                let mut offsets = self.offsets.clone();
+                offsets.retain(|(key, offset)| has_messages || key.within(*offset, 0).is_some());
+                offsets
+            }
         }
     }
 

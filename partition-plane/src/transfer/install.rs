@@ -488,7 +488,8 @@ impl Install {
         let (consumers, groups) = (self.offsets.consumers.iter(), self.offsets.groups.iter());
         let consumers = consumers.map(|row| (ConsumerKey::Consumer(row.id), row.offset));
         let groups = groups.map(|row| (ConsumerKey::Group(row.id), row.offset));
-        let clamp = |(key, offset)| Some((key, self.plan.clamp(offset)?));
+        let end = self.plan.next_offset();
+        let clamp = |(key, offset): (ConsumerKey, u64)| Some((key, key.within(offset, end)?));
         let rows: Vec<_> = consumers.chain(groups).filter_map(clamp).collect();
         let (paths, state) = (&part.paths, &mut part.state);
         let mut gone = state.offsets.keys();

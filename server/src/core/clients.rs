@@ -45,7 +45,7 @@ pub(crate) use codec::{is_bind, is_cancel};
 pub(super) use context::{Clients, Gate, Work};
 pub(super) use read_state::Reads;
 pub(crate) use resolve::contexts;
-pub(crate) use seek::AS_MANAGER;
+pub(crate) use seek::{AS_MANAGER, BEFORE_START};
 pub(crate) use sends::send_target;
 pub(super) use session::Sessions;
 pub(crate) use system::may_read_servers;

@@ -14,6 +14,7 @@ use super::clients::{Reads, Sessions, Work};
 use super::disk::Backlog;
 use super::monitor::Monitor;
 use super::network::Network;
+use super::orphans::Orphans;
 use super::shards::Shards;
 use super::stop::Stop;
 use super::{Core, Input, Output, SHARDS_MAX, Setup, boot, room, topology};
@@ -105,6 +106,7 @@ impl Core {
                 setup.partitions.limits.poll_bytes_max,
             ),
             monitor: Monitor::new(wall_micros),
+            orphans: Orphans::default(),
             stop,
             tick: setup.first_tick,
             own_micros: wall_micros,

@@ -11,6 +11,7 @@ mod prepares;
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
+use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{
     self as plane, Conditions, ConsumerKey, Lead, Log, Loss, PartitionPlane, PartitionStats,
     PollQuery, RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms, WatchReport,
@@ -267,8 +268,10 @@ impl Shard {
                         .is_some_and(|key| (key.stream, key.topic) == (stream, topic))
                 });
                 for group in groups.collect::<Vec<GroupId>>() {
-                    let key = ConsumerKey::Group(id);
-                    self.step_plane(plane::Input::ForgetOffset { group, key });
+                    let external = ConsumerKey::of_group(id, Meaning::External);
+                    for key in [ConsumerKey::Group(id)].into_iter().chain(external) {
+                        self.step_plane(plane::Input::ForgetOffset { group, key });
+                    }
                 }
             }
             Input::Recovered(Recovered { result, .. }) => {

@@ -232,16 +232,6 @@ async fn messages(client: &IggyClient) {
             .unwrap()
             .is_none()
     );
-    let external = Consumer {
-        kind: ConsumerKind::ExternalGroup,
-        id: id("g"),
-    };
-    refused(
-        client
-            .store_consumer_offset(&external, s, t, Some(0), 1)
-            .await,
-        5,
-    );
 
     // Larger than the default of a fetch, and than every window.
     let large = IggyMessage::builder()

@@ -5,6 +5,7 @@ mod calls;
 mod cli;
 mod commands;
 mod differential;
+mod external;
 mod faults;
 mod frames;
 mod histories;

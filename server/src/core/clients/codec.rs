@@ -27,7 +27,7 @@ pub(crate) fn is_cancel(header: &RequestHeader) -> bool {
 /// The refusal of what 0.12 has retired, or has and a node does not serve.
 fn unserved(header: &RequestHeader, body: &[u8]) -> Option<ErrorCode> {
     use {ClientCode as C, Operation as O};
-    let names_consumer = match (header.operation(), command(header).and_then(C::from_u32)) {
+    let is_poll = match (header.operation(), command(header).and_then(C::from_u32)) {
         (O::UpdateStream | O::UpdateTopic | O::UpdateUser | O::PurgeStream | O::PurgeTopic, _) => {
             return Some(ErrorCode::InvalidCommand);
         }
@@ -43,11 +43,10 @@ fn unserved(header: &RequestHeader, body: &[u8]) -> Option<ErrorCode> {
         ) => {
             return Some(ErrorCode::InvalidCommand);
         }
-        (O::StoreConsumerOffset | O::DeleteConsumerOffset, _) => true,
-        (_, Some(C::PollMessages | C::GetConsumerOffset)) => true,
+        (_, Some(C::PollMessages)) => true,
         _ => matches!(command(header), Some(code::POLL_DEFERRED | code::FETCH)),
     };
-    let is_external = names_consumer && body.first() == Some(&v12::EXTERNAL_GROUP);
+    let is_external = is_poll && body.first() == Some(&v12::EXTERNAL_GROUP);
     (is_external || command(header) == Some(code::GET_METADATA_CHANGES))
         .then_some(ErrorCode::FeatureUnavailable)
 }

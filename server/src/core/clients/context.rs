@@ -58,6 +58,7 @@ pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) purge_markers: Gate,
     pub(in crate::core) retention_markers: Gate,
     pub(in crate::core) cluster: Option<ClusterIdentity>,
+    pub(in crate::core) reserved_offsets: Gate,
     pub(in crate::core) metadata: &'a MetadataPlane,
     pub(in crate::core) policy: &'a Policy,
     pub(in crate::core) traffic: &'a mut Traffic,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::{Partition, Topic};
+use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{ConsumerKey, Terms};
 use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::v12::{Context, status};
@@ -210,5 +211,6 @@ fn consumer_key(
         Some((_, member)) if member.owns(partition) => Ownership::Revoking,
         _ => Ownership::None,
     };
-    Ok((ConsumerKey::Group(id), ownership))
+    let key = ConsumerKey::of_group(id, Meaning::LastRead);
+    Ok((key.ok_or(ErrorCode::ConsumerGroupIdNotFound)?, ownership))
 }

@@ -1,6 +1,6 @@
 //! Who may move a consumer group from outside: a manager of its topic, while it has no members.
 //!
-//! A seek is an ordinary write of an offset in each partition, so replicas learn nothing new.
+//! A seek is one write of an offset in each partition.
 
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_wire::request::GetConsumerOffset;
@@ -11,6 +11,8 @@ use super::session::{Origin, Protocol};
 
 /// The owner generation with which the HTTP listener marks a seek. No session has this epoch.
 pub(crate) const AS_MANAGER: u64 = u64::MAX;
+/// The offset that a seek stores for a group that is to read offset 0 next.
+pub(crate) const BEFORE_START: u64 = u64::MAX;
 
 pub(super) fn is_seek(origin: &Origin, named: &GetConsumerOffset<'_>) -> bool {
     origin.protocol == Protocol::Http

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::{Stream, Topic};
+use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{ConsumerKey, PartitionStats};
 use biplane_vsr::Unready;
 use biplane_wire::{ErrorCode, GroupId, Identifier};
@@ -96,6 +97,8 @@ pub(crate) struct ConsumerRow {
 pub(crate) struct PartitionLag {
     pub(crate) partition: u32,
     pub(crate) stored_offset: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) external_offset: Option<u64>,
     pub(crate) current_offset: u64,
     pub(crate) lag: u64,
     pub(crate) held_bytes: u64,
@@ -176,9 +179,9 @@ impl UsageQuery {
     }
 }
 
-/// The offsets above `stored` and up to `last` that lie in no gap.
-fn messages_between(stored: u64, last: u64, gaps: &[Range<u64>]) -> u64 {
-    let unread = stored.saturating_add(1)..last.saturating_add(1);
+/// The offsets from `first` to `last` that lie in no gap.
+fn messages_between(first: u64, last: u64, gaps: &[Range<u64>]) -> u64 {
+    let unread = first..last.saturating_add(1);
     let within = |offsets: &Range<u64>| {
         let start = offsets.start.max(unread.start);
         offsets.end.min(unread.end).saturating_sub(start)
@@ -348,19 +351,29 @@ impl<'a> Planes<'a> {
             };
             unread.extend((!groups.is_empty()).then_some(whole));
             let gaps = self.partitions.of(group).gaps(group);
+            let mut rows = BTreeMap::new();
+            // The keys ascend, so a group's own position comes before its external offset.
             for (key, offset) in self.partitions.of(group).stored_offsets(group) {
+                // An external offset names the next message, as those of Kafka do.
+                let next = key.holds_from(offset).unwrap_or(offset);
+                let row = rows.entry(key.owner()).or_insert_with(|| PartitionLag {
+                    lag: messages_between(next, stats.current_offset, &gaps).min(whole.lag),
+                    held_bytes: holds.get(&(group, key.owner())).copied().unwrap_or(0),
+                    ..whole
+                });
+                match key.meaning() {
+                    Meaning::LastRead => row.stored_offset = Some(offset),
+                    Meaning::External => row.external_offset = Some(offset),
+                    _ => {}
+                }
+            }
+            for (key, row) in rows {
                 if matches!(key, ConsumerKey::Group(id) if !groups.contains_key(&id.into())) {
                     continue;
                 }
-                let lag = messages_between(offset, stats.current_offset, &gaps).min(whole.lag);
                 let (read, stored) = readers.entry(key).or_default();
-                *read += whole.lag - lag;
-                stored.push(PartitionLag {
-                    stored_offset: Some(offset),
-                    lag,
-                    held_bytes: holds.get(&(group, key)).copied().unwrap_or(0),
-                    ..whole
-                });
+                *read += whole.lag - row.lag;
+                stored.push(row);
             }
         });
         unread.sort_by_key(|it| Reverse(it.lag));

@@ -93,6 +93,7 @@ impl Shards {
             Input::Recovered(recovered) => return recovered.shard,
             Input::Request { group, .. }
             | Input::Close(group)
+            | Input::Plane(plane::Input::ForgetOffset { group, .. })
             | Input::Watch(_, group, _)
             | Input::Ask(_, Question::Route((group, _)))
             | Input::Ask(_, Question::Primary(group) | Question::SealedEnd((group, _), _)) => {

@@ -2,6 +2,8 @@
 //!
 //! The nodes decide whether a seek is allowed. The checks here only spare the user a question.
 
+mod apply;
+
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -84,6 +86,12 @@ struct Group {
     topic_record: Value,
 }
 
+impl Group {
+    fn has_external_offsets(&self) -> bool {
+        (self.partitions.iter()).any(|standing| standing.external_offset.is_some())
+    }
+}
+
 #[derive(Serialize)]
 struct Standing {
     partition: u64,
@@ -93,6 +101,8 @@ struct Standing {
     end_offset: u64,
     lag: u64,
     member: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external_offset: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -174,6 +184,7 @@ impl GroupArgs {
                     number(&it["current_offset"]) + 1
                 },
                 lag: number(&it["lag"]),
+                external_offset: it["external_offset"].as_u64(),
                 member: items(&record["members"])
                     .find(owns)
                     .map(|it| number(&it["id"])),
@@ -205,7 +216,8 @@ fn describe(args: &GroupArgs) -> Outcome<()> {
             vec!["members".to_owned(), group.members.to_string()],
             vec!["lag".to_owned(), group.lag.to_string()],
         ];
-        let keys = ["partition", "next_offset", "end_offset", "lag", "member"];
+        let mut keys = vec!["partition", "next_offset", "end_offset", "lag", "member"];
+        keys.extend(group.has_external_offsets().then_some("external_offset"));
         format!(
             "{}\n{}",
             columns(&head),
@@ -270,20 +282,10 @@ impl SeekArgs {
     }
 
     fn apply(&self, cluster: &Cluster, group: &Group, moves: &[Move]) -> Outcome<()> {
-        let target = format!("{}/offsets", group.path());
-        for (done, step) in moves.iter().enumerate() {
-            let body = json!({ "partition_id": step.partition, "next_offset": step.to });
-            let error = match cluster.change(&group.topic_record, "PUT", &target, &body) {
-                Ok(_) => continue,
-                Err(Error::Refused { id: 409, .. }) => self.of.has_members(),
-                Err(error) => self.of.place.explain(error, "manage"),
-            };
-            return Err(match done {
-                0 => error,
-                _ => format!("{error}. Only the first {done} of the partitions were moved").into(),
-            });
-        }
-        Ok(())
+        apply::moves(cluster, group, moves, |error| match error {
+            Error::Refused { id: 409, .. } => self.of.has_members(),
+            error => self.of.place.explain(error, "manage"),
+        })
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) struct Ages {
     cutoff: u64,
     expired: u64,
     segments: Vec<SegmentAge>,
-    lowest_consumer_offset: Option<u64>,
+    held_from: Option<u64>,
 }
 
 struct SegmentAge {
@@ -62,7 +62,8 @@ impl Ages {
     }
 
     pub(super) fn note_consumers(&mut self, contents: &Contents) {
-        self.lowest_consumer_offset = contents.offsets.values().copied().min();
+        let held = (contents.offsets.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
+        self.held_from = held.min();
     }
 }
 
@@ -97,8 +98,7 @@ impl Forecast {
         };
         let names = (stream.name.to_string(), topic.name.to_string());
         let counts = self.topics.entry(names).or_default();
-        let unread_from =
-            (ages.lowest_consumer_offset).map_or(u64::MAX, |read| read.saturating_add(1));
+        let unread_from = ages.held_from.unwrap_or(u64::MAX);
         let mut is_due = true;
         for (index, segment) in ages.segments.iter().enumerate() {
             let may_go = index + 1 < ages.segments.len() || topic.options.has_prompt_retention();

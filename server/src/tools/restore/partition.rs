@@ -53,19 +53,19 @@ pub(super) fn restore(
     });
     written?;
     let mut contents = contents.map_err(|finding| RestoreError::unusable(source, &finding))?;
-    // A partition that never had a message needs no files.
-    if contents.end == 0 {
+    // A group that is younger than the metadata would pass its offset on to the next one created.
+    let topic = source.metadata.state.streams().partition(spec.group);
+    contents.offsets.retain(|key, _| match key.owner() {
+        ConsumerKey::Consumer(_) => true,
+        ConsumerKey::Group(id) => {
+            topic.is_some_and(|(topic, _)| topic.groups().contains_key(&u64::from(id)))
+        }
+    });
+    // A partition that was never used needs no files.
+    if contents.end == 0 && contents.offsets.is_empty() {
         return Ok(0);
     }
     writer.finish(contents.end)?;
-    // A group that is younger than the metadata would pass its offset on to the next one created.
-    let topic = source.metadata.state.streams().partition(spec.group);
-    contents.offsets.retain(|key, _| match key {
-        ConsumerKey::Consumer(_) => true,
-        ConsumerKey::Group(id) => {
-            topic.is_some_and(|(topic, _)| topic.groups().contains_key(&u64::from(*id)))
-        }
-    });
     writer.ages.note_consumers(&contents);
     for folder in ["offsets/consumers", "offsets/groups"] {
         files::create_dirs(&writer.folder.join(folder))?;

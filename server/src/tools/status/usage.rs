@@ -219,6 +219,9 @@ fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
     if with_partitions {
         keys.extend(["partition", "stored_offset", "current_offset"]);
     }
+    if lines.iter().any(|line| line["external_offset"].is_u64()) {
+        keys.push("external_offset");
+    }
     keys.extend(["lag", "held_bytes"]);
     print!("{}", table(&keys, &lines));
     figures.check_complete()

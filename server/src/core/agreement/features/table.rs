@@ -11,6 +11,7 @@ pub(in crate::core) enum Feature {
     Jumps,
     Fingerprints,
     SegmentSums,
+    ReservedOffsets,
     DeepPipelines,
     TimedRoutes,
     ClientProtocol12,
@@ -38,11 +39,12 @@ pub(super) enum Need {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
         Self::SegmentSums,
+        Self::ReservedOffsets,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -63,6 +65,7 @@ impl Feature {
             Self::Jumps            => ("offset jumps",         Need::Level(Level(1))),
             Self::Fingerprints     => ("request fingerprints", Need::Level(Level(2))),
             Self::SegmentSums      => ("segment sums",         Need::Level(Level(2))),
+            Self::ReservedOffsets  => ("reserved offsets",     Need::Level(Level(2))),
             Self::DeepPipelines    => ("deep pipelines",       Need::Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Need::Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),

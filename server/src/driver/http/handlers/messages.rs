@@ -173,7 +173,8 @@ pub(super) fn of_kind<'a>(kind: Option<&str>, id: Identifier<'a>) -> Result<Cons
         Some("external_group") => return Err(Answer::error(ErrorCode::FeatureUnavailable)),
         Some(_) => {
             let refusal = Answer::error(ErrorCode::InvalidCommand);
-            return Err(refusal.about("consumer_kind", "must be `consumer` or `consumer_group`"));
+            let rule = "must be `consumer` or `consumer_group`, or for an offset `external_group`";
+            return Err(refusal.about("consumer_kind", rule));
         }
     };
     Ok(Consumer { kind, id })

@@ -1,0 +1,56 @@
+//! Finds the offsets that have outlived their consumer group, and would hold messages for ever.
+//!
+//! A partition misses the deletion of a group while it has no primary, or a full queue.
+
+use biplane_partition_plane::{ConsumerKey, Input};
+use biplane_wire::GroupId;
+
+use super::monitor::Planes;
+
+/// Least ticks between two searches.
+const SEARCH_TICKS: u64 = 500;
+/// So many partitions that a search has visited delay the next one by a tick.
+const PARTITIONS_PER_TICK: u64 = 4;
+/// Deletes for one partition in one search, which leaves its queue to the clients.
+const DELETES_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Orphans {
+    /// The tick of the next search.
+    due: u64,
+}
+
+impl Orphans {
+    /// The deletes for the partitions that are led here, if a search is due.
+    pub(super) fn search(&mut self, planes: Planes<'_>, tick: u64) -> Vec<Input> {
+        let metadata = planes.metadata;
+        if tick < self.due || metadata.is_recovering() || !metadata.is_topology_settled() {
+            return Vec::new();
+        }
+        let groups = || planes.partitions.groups();
+        self.due = tick + SEARCH_TICKS + groups().count() as u64 / PARTITIONS_PER_TICK;
+        groups()
+            .filter_map(|group| deletes(planes, group))
+            .flatten()
+            .collect()
+    }
+}
+
+fn deletes(planes: Planes<'_>, group: GroupId) -> Option<impl Iterator<Item = Input>> {
+    let plane = planes.partitions.of(group);
+    let (topic, _) = planes.metadata.state().streams().partition(group)?;
+    let has_lost_groups = topic.next_group_id > topic.groups().len() as u64;
+    if !has_lost_groups || !plane.replica(group)?.is_primary() {
+        return None;
+    }
+    // No id is given out twice. A higher one is of a group that this node has yet to hear of.
+    let is_deleted = move |id: u64| id < topic.next_group_id && !topic.groups().contains_key(&id);
+    let keys = plane.stored_offsets(group).into_iter().map(|(key, _)| key);
+    let orphans = keys
+        .filter(move |key| matches!(key.owner(), ConsumerKey::Group(id) if is_deleted(id.into())));
+    Some(
+        orphans
+            .take(DELETES_MAX)
+            .map(move |key| Input::ForgetOffset { group, key }),
+    )
+}

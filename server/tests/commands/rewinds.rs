@@ -1,0 +1,119 @@
+//! What a group keeps from retention after a seek to the start, and with external offsets.
+
+use serde_json::json;
+
+use super::site::{Site, assert_fails, numbers};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::dev_cluster::text;
+use crate::support::wait_until;
+use crate::support::web::{self, WebAnswer, WebRequest};
+
+/// The group `g` has read 10 of the 100 messages of `s/t`.
+fn start(mut cluster: Deployment) -> Site {
+    cluster.set_all("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "200ms");
+    let site = Site::of(cluster);
+    site.produce("s t --create", numbers(0..100));
+    assert_eq!(site.run("consume s t --group g --count 10"), numbers(0..10));
+    site
+}
+
+fn wait_until_empty(site: &Site, topic: &str) {
+    wait_until("retention", LIMIT, || {
+        let left = site.run(&format!("consume s {topic} --from start"));
+        left.is_empty().then_some(()).ok_or(left)
+    });
+}
+
+/// Waits until retention has taken a message that is younger than all others.
+fn let_retention_pass(site: &Site) {
+    site.run("topic create s witness --retention 1s --if-not-exists");
+    site.produce("s witness", "young\n");
+    wait_until_empty(site, "witness");
+}
+
+fn store_external(site: &Site, token: &str, offset: u64) -> WebAnswer {
+    let body = json!({
+        "consumer_kind": "external_group", "consumer_id": "g", "partition_id": 0, "offset": offset,
+    });
+    let body = body.to_string();
+    let request = WebRequest {
+        method: "PUT",
+        target: "/streams/s/topics/t/consumer-offsets",
+        bearer: Some(token.trim()),
+        content_type: Some("application/json"),
+        body: Some(body.as_bytes()),
+        ..WebRequest::default()
+    };
+    wait_until("an answer", LIMIT, || {
+        match web::send(site.address.parse().unwrap(), &request)? {
+            answer if answer.status == 503 => Err(answer.text()),
+            answer => Ok(answer),
+        }
+    })
+}
+
+#[test]
+fn a_group_at_the_start_holds_all_messages_until_it_has_read_them() {
+    let mut site = start(Deployment::new(Setup::new(3)));
+    site.run("topic alter s t --retention 1s --yes");
+    site.run("group seek s t g --to start --yes");
+    site.cluster.stop_all();
+    site.cluster.start_all();
+    site.cluster.wait_all_ready();
+    let_retention_pass(&site);
+    let group = site.json("group describe s t g");
+    assert!(
+        group["lag"] == 100 && group["partitions"][0]["next_offset"] == 0,
+        "{group}"
+    );
+
+    let token = |rights: &str| site.run(&format!("user create {rights} s/t --with-token"));
+    assert_eq!(
+        store_external(&site, &token("writer --produce"), 3).status,
+        403
+    );
+    assert_eq!(
+        store_external(&site, &token("reader --consume"), 3).status,
+        204
+    );
+    assert_eq!(site.run("consume s t --group g"), numbers(0..100));
+    wait_until_empty(&site, "t");
+}
+
+#[test]
+fn the_hold_of_a_group_at_the_start_is_shown_and_can_be_released() {
+    let site = start(Deployment::new(Setup::new(1)));
+    site.run("group seek s t g --to 1h --yes");
+    site.run("topic alter s t --retention 1s --yes");
+    wait_until("the hold", LIMIT, || {
+        let lag = site.json("lag s t");
+        let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
+        is_held.then_some(()).ok_or(lag.to_string())
+    });
+    site.run("release s t --group g");
+    wait_until_empty(&site, "t");
+}
+
+#[test]
+fn no_seek_gives_up_messages_in_a_cluster_of_a_lower_level() {
+    let mut cluster = Deployment::new(Setup::new(1));
+    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "1");
+    let site = start(cluster);
+    let refusal = store_external(&site, site.token(), 3).text();
+    assert!(refusal.contains("feature_unavailable"), "{refusal}");
+    let seek = "group seek s t g --to start --yes";
+    let told = text(&site.output(seek));
+    assert!(told.contains("below feature level 2"), "{told}");
+    assert_eq!(site.run("consume s t --group g --count 10"), numbers(0..10));
+
+    site.run("topic alter s t --retention 1s --yes");
+    assert_fails(site.output(seek), 1, "partition 0 was not moved");
+    assert_eq!(site.run("consume s t --group g"), numbers(10..100));
+    wait_until_empty(&site, "t");
+
+    site.produce("s t", numbers(100..200));
+    assert_eq!(site.run("consume s t --group g --count 1"), "100\n");
+    site.run(seek);
+    let_retention_pass(&site);
+    assert_eq!(site.run("consume s t --group g"), numbers(100..200));
+}
