@@ -113,9 +113,10 @@ fn verify(source: Source<'_>) -> u8 {
         }
         (Origin::Node(_), 0) => "Start the node: it fetches the rest from its peers.",
         (Origin::Node(_), _) => {
-            "In a cluster, start the node: it repairs itself from its peers. If no node has a good \
-             copy, restore a backup, or accept the loss with `biplane recover accept-damage \
-             STREAM/TOPIC/PARTITION`."
+            "In a cluster, start the node: it repairs itself from its peers when a poll or the \
+             scrub meets the damage. To scrub now, set IGGY_PARTITION_SCRUB_INTERVAL=1s for that \
+             start. If no node has a good copy, restore a backup, or accept the loss with \
+             `biplane recover accept-damage STREAM/TOPIC/PARTITION`."
         }
     });
     DAMAGED
