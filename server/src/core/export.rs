@@ -95,7 +95,7 @@ impl Core {
                 };
                 Task::Survey {
                     partitions: query.partitions,
-                    survey,
+                    survey: Box::new(survey),
                     offsets: 0,
                 }
             }

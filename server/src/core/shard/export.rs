@@ -24,7 +24,7 @@ pub(crate) enum Query {
 pub(crate) enum Reply {
     /// The payload of a snapshot without sessions.
     Metadata(Vec<u8>),
-    Survey(Survey),
+    Survey(Box<Survey>),
     Batches(Vec<BodyPart>),
 }
 
@@ -142,7 +142,7 @@ pub(in crate::core) enum Task {
     /// Each shard in turn fills in the standings of its groups.
     Survey {
         partitions: Vec<Incarnation>,
-        survey: Survey,
+        survey: Box<Survey>,
         /// Consumer offsets in the survey so far.
         offsets: usize,
     },
