@@ -226,6 +226,31 @@ fn a_poll_that_has_nothing_at_its_deadline_is_refused() {
 }
 
 #[test]
+fn retries_of_late_polls_do_not_lengthen_the_queue_without_end() {
+    let mut world = with_history(1 << 30);
+    let mut queued = Vec::new();
+    for _ in 0..8 {
+        queued.push(begin_poll(&mut world));
+        world.tick(world.limits.poll_ticks_max);
+        world.answers.remove(&TOKEN);
+    }
+    let poll = Input::Poll {
+        token: TOKEN,
+        group: group(),
+        query: poll_query(Strategy::First, 1),
+    };
+    let mut out = Vec::new();
+    world.call(0, |plane, _| plane.step(poll, &mut out));
+    let [Output::PollReply { reply, .. }] = &out[..] else {
+        panic!("{out:?}");
+    };
+    assert_eq!(reply.status, status::NOT_ACCEPTED);
+    world.nodes[0].disk.submit(queued.remove(0));
+    world.settle();
+    assert_eq!(offsets(&mut world, Strategy::First, 1), [0]);
+}
+
+#[test]
 fn a_poll_whose_segment_is_deleted_meanwhile_gets_the_oldest_message_that_is_left() {
     let mut world = with_history(100_000);
     let read = begin_poll(&mut world);

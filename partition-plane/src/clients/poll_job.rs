@@ -39,6 +39,8 @@ pub(super) struct PollJob {
     pub(super) relies_on: Option<Option<u64>>,
     /// The next message exists and cannot be read.
     pub(super) is_blocked: bool,
+    /// Otherwise only memory can answer.
+    pub(super) may_read: bool,
     /// Where an earlier poll has stopped in front of this one's first message.
     pub(super) bookmark: Option<Bookmark>,
     pub(super) stopped_at: Option<Bookmark>,
@@ -92,6 +94,7 @@ impl PollJob {
                     .min(terms.poll_ticks.unwrap_or(u64::MAX)),
             relies_on: None,
             is_blocked: false,
+            may_read: true,
             bookmark: None,
             stopped_at: None,
             between: None,
@@ -101,9 +104,18 @@ impl PollJob {
         }
     }
 
-    /// Whether the read `token` is this job's.
-    pub(super) fn awaits(&self, token: u64) -> bool {
-        self.read.as_ref().is_some_and(|read| read.0 == token)
+    /// The token of the read that it waits for.
+    pub(super) fn awaited(&self) -> Option<u64> {
+        self.read.as_ref().map(|(token, _)| *token)
+    }
+
+    fn submit(&mut self, op: DiskOp, read: Read, part: &Partition, cx: &mut Context) -> JobStep {
+        if !self.may_read {
+            self.is_blocked = true;
+            return JobStep::Finished;
+        }
+        self.read = Some((cx.submit(part.queues.reads(self.token), op), read));
+        JobStep::Waiting
     }
 
     /// Takes what memory has, and asks the disk for what it lacks.
@@ -161,9 +173,7 @@ impl PollJob {
             return self.on_segment_gone(part, cx);
         };
         if let Some(read) = search.read(&part.paths) {
-            let token = cx.submit(part.queues.reads(self.token), read);
-            self.read = Some((token, Read::Index(search)));
-            return JobStep::Waiting;
+            return self.submit(read, Read::Index(search), part, cx);
         }
         let location = Location {
             start: segment.start,
@@ -276,10 +286,8 @@ impl PollJob {
             return JobStep::Finished;
         }
         let (path, offset) = (part.paths.log(location.start), location.position);
-        let queue = part.queues.reads(self.token);
-        let token = cx.submit(queue, DiskOp::Read { path, offset, len });
-        self.read = Some((token, Read::Log(location, len, end)));
-        JobStep::Waiting
+        let read = DiskOp::Read { path, offset, len };
+        self.submit(read, Read::Log(location, len, end), part, cx)
     }
 
     /// From `location` to the index entry behind the last message that the poll wants.

@@ -18,11 +18,16 @@ use crate::node::terms::Terms;
 
 /// Ticks between two warnings of a message that does not decrypt.
 const DECRYPT_WARNING_TICKS: u64 = 6_000;
+/// With so many reads still queued for polls that are over, a new poll asks for none. Retries would
+/// lengthen the queue until no poll ended in time.
+const OVERDUE_READS_MAX: usize = 8;
 
 /// Polls that wait for the disk, and how far consumer groups were served.
 #[derive(Debug, Default)]
 pub(crate) struct Polls {
     jobs: Vec<PollJob>,
+    /// Tokens of the reads that have outlasted their polls.
+    overdue: Vec<u64>,
     bookmarks: Bookmarks,
     /// Highest offset served to each consumer group, on this node.
     last_served: BTreeMap<u32, u64>,
@@ -85,6 +90,7 @@ impl Polls {
             return None;
         }
         let mut job = PollJob::new(token, query, start, committed, terms, cx);
+        job.may_read = self.overdue.len() < OVERDUE_READS_MAX;
         let commits_next = query.auto_commit && query.strategy == Strategy::Next;
         job.relies_on = (commits_next && terms.needs_primary).then_some(stored);
         if let Start::Offset(offset) = start {
@@ -111,7 +117,9 @@ impl Polls {
         part: &mut Partition,
         cx: &mut Context,
     ) -> Option<Polled> {
-        let at = self.jobs.iter().position(|job| job.awaits(done.token))?;
+        self.overdue.retain(|token| *token != done.token);
+        let is_awaiting = |job: &PollJob| job.awaited() == Some(done.token);
+        let at = self.jobs.iter().position(is_awaiting)?;
         let mut job = self.jobs.swap_remove(at);
         self.follow(job.on_read(&done.result, part, cx), job)
     }
@@ -122,6 +130,7 @@ impl Polls {
         let at = self.jobs.iter().position(|job| job.deadline <= now)?;
         let mut job = self.jobs.swap_remove(at);
         job.is_blocked = true;
+        self.overdue.extend(job.awaited());
         Some(Polled(job))
     }
 
