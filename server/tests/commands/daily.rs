@@ -148,6 +148,26 @@ fn positions_mean_what_was_typed() {
 }
 
 #[test]
+fn distances_count_messages_across_the_gap_of_a_crash() {
+    let mut site = Site::start(1);
+    site.run("topic create s t");
+    site.produce("s t", numbers(0..10));
+    site.cluster.stop_all();
+    site.cluster.start_all();
+    site.cluster.wait_all_ready();
+    site.produce("s t", numbers(10..11));
+    site.cluster.kill_all();
+    site.cluster.start_all();
+    site.cluster.wait_all_ready();
+    site.produce("s t", numbers(11..13));
+    let all = site.run("consume s t --group g");
+    let last = site.run("consume s t --last 5");
+    assert!(last.lines().count() == 5 && all.ends_with(&last), "{last}");
+    site.run("group seek s t g --to -5 --yes");
+    assert_eq!(site.run("consume s t --group g"), last);
+}
+
+#[test]
 fn produce_reads_what_consume_wrote_and_warns_of_lone_returns() {
     let site = Site::start(1);
     assert_fails(

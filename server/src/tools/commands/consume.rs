@@ -41,7 +41,7 @@ pub(super) struct ConsumeArgs {
         allow_hyphen_values = true
     )]
     from: Position,
-    /// Begin this many offsets before the end of each partition
+    /// Begin this many messages before the end of each partition
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "group"])]
     last: Option<u64>,
     /// End before this position

@@ -3,6 +3,7 @@
 //! The nodes decide whether a seek is allowed. The checks here only spare the user a question.
 
 mod apply;
+mod distance;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -240,14 +241,20 @@ impl SeekArgs {
             if !self.partition.is_empty() && !self.partition.contains(&partition) {
                 continue;
             }
+            let first_from = |kind: &str, value: u64| -> Outcome<u64> {
+                let query = format!("partition_id={partition}&kind={kind}&value={value}");
+                let target = format!("{}/messages?{query}&count=1", group.topic_path);
+                let polled = block_on(cluster.get(node, &target))?;
+                let offset = polled["messages"][0]["header"]["offset"].as_u64();
+                Ok(offset.unwrap_or(end_offset))
+            };
+            let from = standing.next_offset;
             let position = match self.to {
                 Destination::At(position) => position,
-                Destination::By(distance) => Position::Offset(
-                    standing
-                        .next_offset
-                        .saturating_add_signed(distance)
-                        .min(end_offset),
-                ),
+                Destination::By(count) => {
+                    let by_offset = |offset: u64| first_from("offset", offset);
+                    Position::Offset(distance::travel(from, count, end_offset, by_offset)?)
+                }
             };
             let to = match position {
                 Position::Start => 0,
@@ -261,16 +268,8 @@ impl SeekArgs {
                     )
                     .into());
                 }
-                Position::Time(micros) => {
-                    let query = format!("partition_id={partition}&kind=timestamp&value={micros}");
-                    let target = format!("{}/messages?{query}&count=1", group.topic_path);
-                    let polled = block_on(cluster.get(node, &target))?;
-                    polled["messages"][0]["header"]["offset"]
-                        .as_u64()
-                        .unwrap_or(end_offset)
-                }
+                Position::Time(micros) => first_from("timestamp", micros)?,
             };
-            let from = standing.next_offset;
             moves.push(Move {
                 partition,
                 from,

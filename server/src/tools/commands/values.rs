@@ -111,7 +111,7 @@ pub(super) fn pair(text: &str) -> Result<(String, String), String> {
 pub(super) enum Position {
     Start,
     End,
-    /// So many offsets before the end.
+    /// So many messages before the end.
     BeforeEnd(u64),
     Offset(u64),
     /// Microseconds since the epoch.

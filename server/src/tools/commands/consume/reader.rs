@@ -386,14 +386,17 @@ fn poll<'a>(session: &Session<'a>, partition: u32, strategy: PollingStrategy) ->
     }
 }
 
-/// The head of a poll, and the offset of its message.
+/// The head of a poll, and the offset of the first of its `count` messages.
 fn peek(
     session: &mut Session<'_>,
     partition: u32,
     at: PollingStrategy,
+    count: u32,
 ) -> Outcome<(PollHead, Option<u64>)> {
     let (primary, context) = session.route(partition)?;
-    let body = DeferredPoll::new(poll(session, partition, at), limits(Duration::ZERO)).encode();
+    let mut request = poll(session, partition, at);
+    request.count = count;
+    let body = DeferredPoll::new(request, limits(Duration::ZERO)).encode();
     let reply = session.at(primary, |link| {
         link.read(code::POLL_DEFERRED, context, &body)
     })?;
@@ -414,7 +417,7 @@ fn begin(
     partition: u32,
     from: Position,
 ) -> Outcome<Cursor> {
-    let (head, last) = peek(session, partition, strategy(PollingKind::Last, 0))?;
+    let (head, last) = peek(session, partition, strategy(PollingKind::Last, 0), 1)?;
     // The last offset is 0 in an empty partition too.
     let is_unused = last.is_none() && head.current_offset == 0;
     let end = if is_unused {
@@ -426,11 +429,25 @@ fn begin(
         Outcome::Ok(match position {
             Position::Start => 0,
             Position::End => end,
-            Position::BeforeEnd(count) => end.saturating_sub(count),
+            Position::BeforeEnd(count) => {
+                let latest = end.saturating_sub(count);
+                // Only the node knows which offsets a crash has left without a message.
+                let first = match u32::try_from(count) {
+                    Ok(count @ 1..) if latest > 0 => {
+                        peek(session, partition, strategy(PollingKind::Last, 0), count)?.1
+                    }
+                    _ => None,
+                };
+                first.map_or(latest, |first| first.min(latest))
+            }
             Position::Offset(offset) => offset,
             Position::Time(micros) => {
-                let (_, first) =
-                    peek(session, partition, strategy(PollingKind::Timestamp, micros))?;
+                let (_, first) = peek(
+                    session,
+                    partition,
+                    strategy(PollingKind::Timestamp, micros),
+                    1,
+                )?;
                 first.unwrap_or(end)
             }
         })

@@ -1,0 +1,78 @@
+//! Where a relative seek ends. Retention and crashes leave offsets without a message, and a group
+//! that is moved only among those reads the same as before.
+
+use std::ops::Range;
+
+use crate::tools::connect::Outcome;
+
+/// The offset `distance` away from `from`, not counting the gaps in which the move would begin or
+/// end. `first_from` finds the first message at or after an offset, else `end`.
+pub(super) fn travel(
+    mut from: u64,
+    distance: i64,
+    end: u64,
+    first_from: impl Fn(u64) -> Outcome<u64>,
+) -> Outcome<u64> {
+    let mut left = distance.unsigned_abs();
+    if distance > 0 {
+        from = first_from(from)?;
+    } else if distance < 0 && from > 0 {
+        from = gap_around(from - 1, &first_from)?.map_or(from, |gap| gap.start);
+    }
+    loop {
+        let to = match distance > 0 {
+            true => from.saturating_add(left),
+            false => from.saturating_sub(left),
+        };
+        if left == 0 || to == 0 || to >= end {
+            return Ok(to.min(end));
+        }
+        (from, left) = match gap_around(to, &first_from)? {
+            None => return Ok(to),
+            Some(gap) if distance > 0 => (gap.end, to - gap.start.max(from)),
+            Some(gap) => (gap.start, gap.end.min(from) - to),
+        };
+    }
+}
+
+/// `None` if `offset` has a message.
+fn gap_around(
+    offset: u64,
+    first_from: &impl Fn(u64) -> Outcome<u64>,
+) -> Outcome<Option<Range<u64>>> {
+    let mut gap = offset..first_from(offset)?;
+    if gap.is_empty() {
+        return Ok(None);
+    }
+    let mut low: u64 = 0;
+    while low < gap.start {
+        let middle = low.midpoint(gap.start);
+        match first_from(middle)? < gap.end {
+            true => low = middle + 1,
+            false => gap.start = middle,
+        }
+    }
+    Ok(Some(gap))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_distance_counts_messages() {
+        const MESSAGES: [u64; 7] = [3, 4, 5, 100, 200, 201, 202];
+        let rank = |offset: u64| MESSAGES.partition_point(|message| *message < offset);
+        for end in [203_u64, 300] {
+            let first_from =
+                |offset: u64| Outcome::Ok(MESSAGES.get(rank(offset)).copied().unwrap_or(end));
+            for from in 0..=end {
+                for distance in -9..=9_i64 {
+                    let to = travel(from, distance, end, first_from).unwrap();
+                    let expected = (rank(from) as i64 + distance).clamp(0, 7);
+                    assert_eq!(rank(to) as i64, expected, "{distance} from {from}");
+                }
+            }
+        }
+    }
+}
