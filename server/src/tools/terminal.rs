@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::connect::{Cluster, Outcome};
+use super::status::table::items;
 use crate::driver::observe::{is_unprintable, printable};
 
 /// Standard input may be a pipe of messages, so prompts use the terminal itself.
@@ -68,8 +69,15 @@ impl Consent {
             return Ok(());
         }
         self.require(cluster, deed)?;
+        // A stream must not take along a topic that the question did not count.
+        let was_seen = |topic: &Value| {
+            items(&seen["topics"]).any(|old| old["created_at"] == topic["created_at"])
+        };
+        let is_same = |now: &Value| {
+            IDENTITY.iter().all(|key| now[key] == seen[key]) && items(&now["topics"]).all(was_seen)
+        };
         match cluster.read(path) {
-            Ok(now) if IDENTITY.iter().all(|key| now[key] == seen[key]) => Ok(()),
+            Ok(now) if is_same(&now) => Ok(()),
             Err(error) if !error.has_status(404) => Err(error),
             _ => Err("nothing was changed: it was deleted or altered in the meantime".into()),
         }

@@ -59,6 +59,22 @@ fn a_yes_does_not_hit_what_took_the_place_of_a_topic() {
 }
 
 #[test]
+fn a_yes_deletes_no_stream_that_has_gained_a_topic() {
+    let site = Site::start(1);
+    site.run("topic create s scratch");
+    let swap = || {
+        site.run("topic delete s scratch -y");
+        site.run("topic create s invoices");
+    };
+    let delete = site.command("stream delete s");
+    let (is_done, screen) = site.on_terminal_after(&delete, "[y/N]", swap, "y\n");
+    assert!(!is_done && screen.contains("in the meantime"), "{screen}");
+    site.run("topic describe s invoices");
+    let (is_done, screen) = site.on_terminal(&delete, "[y/N]", "y\n");
+    assert!(is_done, "{screen}");
+}
+
+#[test]
 fn the_tcp_port_is_soon_called_a_wrong_address() {
     let site = Site::start(1);
     let login = "--username iggy --password iggy --timeout 30s";
