@@ -23,6 +23,14 @@ pub(super) fn ask_for_grace(last_words: String) {
     *LAST_WORDS.lock() = Some(last_words);
 }
 
+/// Returns when the command has failed to end by itself, and its last words are said.
+pub(super) fn wait_out_grace() {
+    if LAST_WORDS.lock().is_some() {
+        std::thread::sleep(GRACE);
+        LAST_WORDS.lock().iter().for_each(words::complain);
+    }
+}
+
 pub(super) fn has_passed() -> bool {
     HAS_PASSED.load(Ordering::Relaxed)
 }
@@ -66,10 +74,7 @@ pub fn enforce(matches: &ArgMatches) {
                 "not done within --timeout {timeout:?}; a requested change may still happen"
             ));
             HAS_PASSED.store(true, Ordering::Relaxed);
-            if LAST_WORDS.lock().is_some() {
-                std::thread::sleep(GRACE);
-                LAST_WORDS.lock().iter().for_each(words::complain);
-            }
+            wait_out_grace();
             std::process::exit(1);
         });
     }

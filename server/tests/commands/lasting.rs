@@ -75,6 +75,26 @@ fn an_interrupted_producer_names_its_last_line() {
 }
 
 #[test]
+fn a_silent_node_does_not_keep_an_interrupted_producer() {
+    let site = Site::start(1);
+    let mut producer = spawn(&site, "produce s t --create");
+    let mut input = producer.stdin.take().unwrap();
+    input.write_all(b"first\n").unwrap();
+    wait_for(&site, "consume s t", "first");
+    site.cluster.signal(0, Signal::STOP);
+    // By then it waits for the number of partitions.
+    std::thread::sleep(Duration::from_secs(2));
+    kill_process(Pid::from_child(&producer), Signal::TERM).unwrap();
+    let output = producer.wait_with_output().unwrap();
+    site.cluster.signal(0, Signal::CONT);
+    assert!(
+        text(&output).contains("later lines may be stored"),
+        "{output:?}"
+    );
+    assert_eq!(output.status.signal(), Some(Signal::TERM.as_raw()));
+}
+
+#[test]
 fn a_producer_follows_the_number_of_partitions() {
     let site = Site::start(1);
     let mut producer = spawn(&site, "produce s t --create --batch 1");

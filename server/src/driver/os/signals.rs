@@ -25,6 +25,7 @@ pub(crate) fn on_stop_or_reload(stop: impl FnMut() + Send + 'static) -> io::Resu
 
 /// Puts off the first SIGINT or SIGTERM, so that a command can say how far it came. SIGHUP is left
 /// alone for `nohup`.
+#[derive(Clone)]
 pub(crate) struct Interruption(Arc<AtomicUsize>);
 
 impl Interruption {

@@ -167,6 +167,7 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
     std::thread::spawn(move || batcher.run(input, &built));
     let interruption =
         Interruption::defer().map_err(|error| format!("cannot listen for signals: {error}"))?;
+    end_soon_after(interruption.clone());
     let is_stopped = || interruption.has_come() || deadline::has_passed();
     let mut sender = Sender::new(session, spread, &is_stopped)?;
     let mut progress = Progress::default();
@@ -211,6 +212,17 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
         interruption.resume();
     }
     outcome
+}
+
+/// A silent node must not put a signal off for long.
+fn end_soon_after(interruption: Interruption) {
+    std::thread::spawn(move || {
+        while !interruption.has_come() {
+            std::thread::sleep(INPUT_WAIT);
+        }
+        deadline::wait_out_grace();
+        interruption.resume();
+    });
 }
 
 impl Progress {
