@@ -95,6 +95,17 @@ fn the_hold_of_a_group_at_the_start_is_shown_and_can_be_released() {
 }
 
 #[test]
+fn an_external_offset_does_not_hide_the_only_message() {
+    let site = Site::start(1);
+    site.run("topic create s t");
+    site.run("consume s t --group g");
+    site.produce("s t", "only\n");
+    assert_eq!(store_external(&site, site.token(), 1).status, 204);
+    site.run("group seek s t g --to end --yes");
+    assert_eq!(site.run("consume s t --group g"), "");
+}
+
+#[test]
 fn no_seek_gives_up_messages_in_a_cluster_of_a_lower_level() {
     let mut cluster = Deployment::new(Setup::new(1));
     cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "1");

@@ -172,8 +172,18 @@ impl GroupArgs {
         let row = figures.rows.iter().find(is_meant).ok_or_else(missing)?;
         let standing = |it: &Value| {
             let stored = it["stored_offset"].as_u64();
+            let has_message = |partition: &Value| {
+                partition["id"] == it["partition"] && number(&partition["messages_count"]) > 0
+            };
+            let is_read_elsewhere = || {
+                it["external_offset"].is_u64()
+                    && items(&topic_record["partitions"]).any(has_message)
+            };
             // The last offset is 0 in an empty partition too.
-            let is_unused = it["current_offset"] == 0 && it["lag"] == 0 && stored.is_none();
+            let is_unused = it["current_offset"] == 0
+                && it["lag"] == 0
+                && stored.is_none()
+                && !is_read_elsewhere();
             let owns =
                 |member: &&Value| items(&member["partitions"]).any(|id| *id == it["partition"]);
             Standing {
