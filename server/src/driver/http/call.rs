@@ -33,6 +33,8 @@ pub(crate) struct Head {
     pub(crate) origin: Option<String>,
     /// `traceparent`: the caller's span, or ours once the request is traced.
     pub(crate) traceparent: Option<String>,
+    /// The identity of the cluster that it is meant for.
+    pub(crate) cluster: Option<String>,
     /// Another node handed it on.
     pub(crate) forwarded: bool,
     /// It asks whether it may be sent (CORS).
@@ -246,6 +248,7 @@ pub(crate) mod tests {
             content_length: None,
             origin: None,
             traceparent: None,
+            cluster: None,
             forwarded: false,
             preflight: false,
             private_network: false,

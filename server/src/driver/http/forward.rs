@@ -239,7 +239,7 @@ pub(super) fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
         authorization: call.head.authorization.as_deref(),
         content_type: call.head.content_type.as_deref(),
         traceparent: call.head.traceparent.as_deref(),
-        cluster: None,
+        cluster: call.head.cluster.as_deref(),
         body: &call.body,
         forwarded: true,
     }

@@ -224,7 +224,7 @@ impl Connection {
         conn: &mut Conn<T>,
     ) -> Result<Answer, Answer> {
         let web = &self.web;
-        if let Some(meant) = conn.request_headers().get_str(cluster_identity::KEYWORD) {
+        if let Some(meant) = &head.cluster {
             web.check_cluster(meant)?;
         }
         let admitted = web.admit(head).await?;
@@ -366,6 +366,7 @@ fn head_of<T: Transport>(conn: &Conn<T>, peer: SocketAddr) -> Head {
         content_type: text("content-type"),
         content_length: headers.content_length(),
         origin: text("origin"),
+        cluster: text(cluster_identity::KEYWORD),
         traceparent: text("traceparent").filter(|it| it.bytes().all(|it| it.is_ascii_graphic())),
         forwarded: headers.has_header("iggy-forwarded"),
         preflight: method == Method::Options,
