@@ -68,10 +68,11 @@ fn an_interrupted_producer_names_its_last_line() {
     let mut input = producer.stdin.take().unwrap();
     input.write_all(b"first\nsecond\nhal").unwrap();
     wait_for(&site, "consume s t", "second");
-    kill_process(Pid::from_child(&producer), Signal::INT).unwrap();
+    // Not SIGINT, which it would ignore if a shell has started the tests in the background.
+    kill_process(Pid::from_child(&producer), Signal::TERM).unwrap();
     let output = producer.wait_with_output().unwrap();
     assert!(text(&output).contains("All up to line 2"), "{output:?}");
-    assert_eq!(output.status.signal(), Some(Signal::INT.as_raw()));
+    assert_eq!(output.status.signal(), Some(Signal::TERM.as_raw()));
 }
 
 #[test]

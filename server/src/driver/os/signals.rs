@@ -32,7 +32,9 @@ impl Interruption {
     pub(crate) fn defer() -> io::Result<Self> {
         let caught = Arc::new(AtomicUsize::new(0));
         let is_second = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM] {
+        // A shell has its background jobs ignore SIGINT.
+        let is_heeded = |signal: &i32| !super::platform::ignores_signal(*signal);
+        for signal in [SIGINT, SIGTERM].into_iter().filter(is_heeded) {
             signal_hook::flag::register_conditional_default(signal, Arc::clone(&is_second))?;
             signal_hook::flag::register(signal, Arc::clone(&is_second))?;
             signal_hook::flag::register_usize(signal, Arc::clone(&caught), signal as usize)?;

@@ -12,8 +12,8 @@ pub(crate) use pages::{
     bypass_cache, cached_pages, dirty_bytes, forget_pages, set_read_ahead, write_out,
 };
 pub(crate) use process::{
-    CPU_TOPOLOGY, DESCRIPTORS_MAX, PIPE_BYTES, allowed_cpus, bind_thread, lower_thread_priority,
-    memory_limit, open_descriptors, resident_memory,
+    CPU_TOPOLOGY, DESCRIPTORS_MAX, PIPE_BYTES, allowed_cpus, bind_thread, ignores_signal,
+    lower_thread_priority, memory_limit, open_descriptors, resident_memory,
 };
 pub(crate) use sockets::{
     HUNG_UP, abstract_address, give_up_after, limit_unsent, unanswered_sockets,

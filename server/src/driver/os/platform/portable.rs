@@ -111,6 +111,10 @@ pub(crate) fn forget_pages(_file: &File) {}
 
 pub(crate) fn set_read_ahead(_file: &File, _is_allowed: bool) {}
 
+pub(crate) fn ignores_signal(_signal: i32) -> bool {
+    false
+}
+
 pub(crate) fn dirty_bytes() -> Option<u64> {
     None
 }

@@ -51,6 +51,14 @@ pub(crate) fn resident_memory() -> Option<usize> {
     Some(pages * rustix::param::page_size())
 }
 
+/// Whether the process is set to ignore a signal.
+pub(crate) fn ignores_signal(signal: i32) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|digits| u128::from_str_radix(digits.trim(), 16).ok());
+    mask.is_some_and(|bits| (bits >> (signal - 1)) & 1 == 1)
+}
+
 /// Descriptors that the process has open.
 pub(crate) fn open_descriptors() -> Option<usize> {
     // Since Linux 6.2 the size of the folder is their number, which spares listing them.
