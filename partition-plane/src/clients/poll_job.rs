@@ -372,7 +372,7 @@ impl PollJob {
                 search.feed(bytes.map_or(&[], ReadBytes::as_bytes));
                 part.faults
                     .unchecked
-                    .extend(search.is_short.then_some(search.segment));
+                    .extend(search.is_bad.then_some(search.segment));
                 return self.search(search, part, cx);
             }
             None => return JobStep::Finished,

@@ -19,6 +19,7 @@ const GUESSES: u32 = 2;
 pub(crate) struct IndexSearch {
     /// Start of the segment.
     pub(crate) segment: u64,
+    size: u64,
     wanted: Start,
     /// The closest entries so far: one at or before the message, and one behind it.
     pub(crate) before: IndexEntry,
@@ -26,8 +27,8 @@ pub(crate) struct IndexSearch {
     /// Numbers of the entries that may be closer.
     left: Range<u64>,
     reads: u32,
-    /// The file ends too early.
-    pub(crate) is_short: bool,
+    /// The file ends too early, or has an entry that cannot be, as a power cut leaves them.
+    pub(crate) is_bad: bool,
 }
 
 impl IndexSearch {
@@ -40,12 +41,13 @@ impl IndexSearch {
         };
         (segment.lacks_index() && location.position == 0).then(|| Self {
             segment: segment.start,
+            size: segment.size,
             wanted,
             before: segment.first_entry(),
             behind: segment.index.first().copied().unwrap_or(end),
             left: 0..segment.index_size / ENTRY_BYTES,
             reads: 0,
-            is_short: false,
+            is_bad: false,
         })
     }
 
@@ -82,7 +84,7 @@ impl IndexSearch {
         self.reads += 1;
         for number in page {
             let Some(entry) = entries.next() else {
-                self.is_short = true;
+                self.is_bad = true;
                 return self.left.end = number;
             };
             let is_between = (self.before.position + 1..self.behind.position)
@@ -96,7 +98,9 @@ impl IndexSearch {
             match (is_between, is_behind) {
                 (true, true) => self.behind = entry,
                 (true, false) => self.before = entry,
-                (false, _) => {}
+                // Memory has the last entries too, and the first is known.
+                (false, true) => self.is_bad |= entry.position >= self.size,
+                (false, false) => self.is_bad |= number > 0,
             }
             if is_behind {
                 return self.left.end = number;
@@ -148,23 +152,21 @@ mod tests {
                 Start::Offset(entry.offset + 2),
                 Start::Timestamp(entry.timestamp + 5),
             ] {
+                let search = find(&segment, &file, wanted);
                 assert_eq!(
-                    find(&segment, &file, wanted).before.position,
-                    entry.position
+                    (search.before.position, search.is_bad),
+                    (entry.position, false)
                 );
             }
         }
     }
 
     #[test]
-    fn a_blank_garbled_or_missing_file_gives_the_start() {
+    fn a_blank_garbled_or_missing_file_gives_the_start_and_is_reported() {
         let (segment, file) = uneven();
         for file in [vec![0; file.len()], vec![0xff; file.len()], Vec::new()] {
             let search = find(&segment, &file, Start::Offset(500_000));
-            assert_eq!(
-                (search.before.position, search.is_short),
-                (0, file.is_empty())
-            );
+            assert_eq!((search.before.position, search.is_bad), (0, true));
         }
     }
 }
