@@ -186,7 +186,7 @@ fn compare(topic: Topic) {
         let mut archive = Archive::new(topic, &[]);
         archive.fill(history, LARGE);
         // Until it is synced and has left the prepare log.
-        archive.site.play.run(12_000);
+        archive.site.play.run(20_000);
         let costs: Vec<_> = events.iter().map(|event| event.run(&mut archive)).collect();
         archive.finish();
         costs

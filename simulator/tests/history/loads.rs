@@ -71,7 +71,8 @@ fn consumers_that_replay_get_what_producers_leave_of_the_disk() {
             if *offset >= BATCHES {
                 continue;
             }
-            let begin = || archive.begin_poll(partition, PollFrom::Offset(*offset), 4);
+            // A tenth of a second of this disk, which has a tenth of the benchmark's rate.
+            let begin = || archive.begin_poll(partition, PollFrom::Offset(*offset), 1);
             let token = *poll.get_or_insert_with(begin);
             if let Some(batches) = archive.polled(token) {
                 *offset += batches.len() as u64;
