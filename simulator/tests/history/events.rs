@@ -55,7 +55,7 @@ impl Event {
         archive.restart();
         let cost = match self {
             Self::Stop => {
-                archive.fill(LARGE, LARGE);
+                send_once(archive);
                 on_cold_disks(archive, |archive| archive.stop(&[0]))
             }
             Self::Start => {
@@ -122,9 +122,14 @@ fn healing(archive: &mut Archive) -> Cost {
     })
 }
 
-fn crash_of_backup(archive: &mut Archive, mode: CrashMode) -> Cost {
+/// Leaves a batch that every node has written, and that no background sync has reached.
+fn send_once(archive: &mut Archive) {
     archive.fill(LARGE, LARGE);
     archive.site.play.run(1_000);
+}
+
+fn crash_of_backup(archive: &mut Archive, mode: CrashMode) -> Cost {
+    send_once(archive);
     archive.site.play.crash(1, mode);
     on_cold_disks(archive, |archive| archive.start(&[1]))
 }
@@ -216,6 +221,7 @@ fn no_event_pays_for_the_history_in_one_segment() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-long sweeps"]
 fn no_event_pays_for_the_history_in_many_segments() {
     compare(Topic {
         segment_bytes: MIB,
@@ -224,6 +230,7 @@ fn no_event_pays_for_the_history_in_many_segments() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-long sweeps"]
 fn no_event_pays_for_the_history_of_a_persisted_topic() {
     compare(Topic {
         durability: "persisted",
