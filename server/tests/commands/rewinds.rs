@@ -69,7 +69,7 @@ fn a_group_at_the_start_holds_all_messages_until_it_has_read_them() {
 
     let token = |rights: &str| site.run(&format!("user create {rights} s/t --with-token"));
     assert_eq!(
-        store_external(&site, &token("writer --produce"), 3).status,
+        store_external(&site, &token("writer --exact --produce"), 3).status,
         403
     );
     assert_eq!(
