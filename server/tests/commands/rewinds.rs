@@ -1,5 +1,6 @@
 //! What a group keeps from retention after a seek to the start, and with external offsets.
 
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::site::{Site, assert_fails, numbers};
@@ -127,4 +128,19 @@ fn no_seek_gives_up_messages_in_a_cluster_of_a_lower_level() {
     site.run(seek);
     let_retention_pass(&site);
     assert_eq!(site.run("consume s t --group g"), numbers(100..200));
+}
+
+#[test]
+fn a_backup_node_hands_an_offset_on_past_a_frozen_node() {
+    let mut site = start(Deployment::new(Setup::new(3)));
+    site.cluster.signal(0, Signal::STOP);
+    let primary = site.cluster.primary_among(&[1, 2]);
+    site.address = site.http(3 - primary);
+    // Until the partition has elected, a request can still go on to the frozen node.
+    site.cluster.wait_ready(primary);
+    wait_until("a stored offset", LIMIT, || {
+        let answer = store_external(&site, site.token(), 3);
+        (answer.status == 204).then_some(()).ok_or(answer.text())
+    });
+    site.cluster.signal(0, Signal::CONT);
 }

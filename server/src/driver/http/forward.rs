@@ -169,7 +169,8 @@ impl Web {
         Answer::transport(503, "no_reachable_primary", reason)
     }
 
-    /// Asks the other nodes in roster order, each once; `own` is what this node said.
+    /// Asks the other nodes, each once; `own` is what this node said. The metadata primary comes
+    /// first: partitions gather there, and a frozen node would keep the request.
     async fn to_partition(
         &self,
         route: Route,
@@ -183,7 +184,10 @@ impl Web {
         let target = target_of(&call.head);
         let request = handed(call, &target);
         let started = Instant::now();
-        for member in &self.identity.roster {
+        let primary = self.status.primary();
+        let mut members = Vec::from_iter(&self.identity.roster);
+        members.sort_by_key(|member| Some(member.replica.0) != primary);
+        for member in members {
             if member.replica == self.identity.replica || started.elapsed() >= BUDGET {
                 continue;
             }
