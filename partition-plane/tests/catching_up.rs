@@ -1,6 +1,8 @@
 //! What a catch-up, a refill and the scrub read: it follows the work, and not what a node holds.
 
-use biplane_journal::{DiskPath, DiskView, Fate, MemoryDisk};
+use biplane_journal::{
+    Disk as _, DiskOp, DiskPath, DiskRequest, DiskView, Fate, MemoryDisk, QueueId,
+};
 use biplane_partition_plane::{
     DurabilityPolicy, Input, Limits, PartitionPlane, Strategy, TopicOptions,
 };
@@ -415,4 +417,27 @@ fn the_scrub_goes_on_at_its_place_and_keeps_its_time() {
     restart(&mut world, BACKUP, |_| {});
     world.tick(500);
     assert_eq!(totals(&world), Default::default());
+}
+
+#[test]
+fn a_start_has_the_scrub_rebuild_a_missing_index() {
+    let mut world = filled(DurabilityPolicy::Replicated, 8 * BATCH, 80);
+    world.nodes[BACKUP].options.scrub_bytes_per_second = 100_000;
+    let index = file("00000000000000000016.index");
+    restart(&mut world, BACKUP, |disk| {
+        assert!(disk.get(&index).is_some());
+        disk.submit(DiskRequest {
+            queue: QueueId(0),
+            token: 0,
+            op: DiskOp::Remove {
+                path: index.clone(),
+            },
+        });
+        disk.poll().unwrap().result.unwrap();
+        disk.crash_keeping_all();
+        assert!(disk.get(&index).is_none());
+    });
+    assert!(world.run_until(1_000, |world| {
+        world.nodes[BACKUP].disk.get(&index).is_some()
+    }));
 }

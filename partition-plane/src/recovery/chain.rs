@@ -164,6 +164,18 @@ impl Folder<'_> {
         };
         let entries = self.view.list(self.paths.dir())?;
         let mut starts: BTreeSet<u64> = entries.iter().filter_map(|it| start(&it.name)).collect();
+        let names: BTreeSet<&String> = entries.iter().map(|entry| &entry.name).collect();
+        let lacks_index = |start: &&u64| {
+            record
+                .sealed
+                .get(start)
+                .is_some_and(|sealed| sealed.size > 0)
+                && !names.contains(&segments::index_name(**start))
+        };
+        // The scrub rebuilds it.
+        if let Some(start) = starts.iter().find(lacks_index) {
+            found.ledger.scrubbed.below = found.ledger.scrubbed.below.min(*start);
+        }
         let first = record.end.as_ref().map(|end| end.first);
         let Some(first) = first.or(starts.first().copied()) else {
             return Ok(Vec::new());
