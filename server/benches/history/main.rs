@@ -11,15 +11,15 @@ mod disk;
 mod events;
 mod files;
 #[allow(dead_code, reason = "shared with another benchmark")]
-#[path = "../shared/load.rs"]
+#[path = "../common/load.rs"]
 mod load;
 mod memory;
 mod overload;
-#[path = "../shared/producer.rs"]
+#[path = "../common/producer.rs"]
 mod producer;
 mod reads;
 #[allow(dead_code, reason = "shared with another benchmark")]
-#[path = "../shared/report.rs"]
+#[path = "../common/report.rs"]
 mod report;
 #[allow(dead_code, reason = "shared with the tests")]
 #[path = "../../tests/support/standalone.rs"]

@@ -8,16 +8,16 @@ mod bulk;
 mod catch_up;
 mod cluster;
 mod link;
-#[path = "../shared/load.rs"]
+#[path = "../common/load.rs"]
 mod load;
 mod nats;
 mod nats_client;
 mod preload;
-#[path = "../shared/producer.rs"]
+#[path = "../common/producer.rs"]
 mod producer;
 mod pump;
 mod relay;
-#[path = "../shared/report.rs"]
+#[path = "../common/report.rs"]
 mod report;
 mod rows;
 mod small;
