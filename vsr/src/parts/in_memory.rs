@@ -58,6 +58,7 @@ pub(crate) struct InMemory {
     /// Disconnected peers that may still be connected to another replica.
     linked_elsewhere: ReplicaSet,
     /// Peers that stand behind another connected peer, and the tick until which that counts.
+    /// They outlast a view whose head the replica did not get: its position does not outrank them.
     outranked: (ReplicaSet, u64),
     /// Tick at which the replica last stopped being normal.
     normal_until: u64,
@@ -136,6 +137,7 @@ impl InMemory {
         if views.start_head().is_some_and(|head| held >= head) {
             self.view = views.view();
             self.forgot_in = None;
+            self.outranked = Default::default();
         }
     }
 
@@ -152,11 +154,12 @@ impl InMemory {
     pub(crate) fn begin_normal(&mut self, commit_min: Op) {
         self.cut(commit_min.next());
         self.quorum_since = None;
-        self.outranked = Default::default();
     }
 
-    pub(crate) fn end_normal(&mut self, now: u64) {
+    /// Outranked peers stay so for the `comparing_ticks` in which the replica compares them again.
+    pub(crate) fn end_normal(&mut self, now: u64, comparing_ticks: u64) {
         self.normal_until = now;
+        self.outranked.1 = now + comparing_ticks;
     }
 
     pub(crate) fn note_link(&mut self, peer: ReplicaId, is_connected: bool, now: u64) {
@@ -197,6 +200,10 @@ impl InMemory {
         self.outranked = (peers, until);
     }
 
+    pub(crate) fn has_outranked(&self) -> bool {
+        !self.outranked.0.is_empty()
+    }
+
     pub(crate) fn is_outranked(&self, peer: ReplicaId, now: u64) -> bool {
         let (peers, until) = self.outranked;
         peers.contains(peer) && now < until
@@ -214,5 +221,23 @@ impl InMemory {
             self.may_pass_at = now + interval;
         }
         may_pass
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_stays_outranked_after_a_view_that_ended_before_its_head_came() {
+        let behind = ReplicaId(1);
+        let mut peers = ReplicaSet::EMPTY;
+        peers.insert(behind);
+        let mut log = InMemory::new(View(0), Op(1));
+        log.forget(View(0));
+        log.note_outranked(peers, 600);
+        log.begin_normal(Op(1));
+        log.end_normal(1_000, 600);
+        assert!(log.is_outranked(behind, 1_599) && !log.is_outranked(behind, 1_600));
     }
 }

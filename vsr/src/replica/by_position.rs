@@ -15,7 +15,7 @@ use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, StateTransferTargetHe
 use super::{Context, Replica};
 use crate::log::Trust;
 use crate::parts::commit::Applied;
-use crate::parts::in_memory::ElectedByPosition;
+use crate::parts::in_memory::{ElectedByPosition, InMemory};
 use crate::peer_query::{Membership, Standing};
 use crate::plane::Plane;
 use crate::quorum::ReplicaSet;
@@ -79,16 +79,15 @@ impl Replica {
         }
     }
 
-    fn comparing_ticks(&self) -> u64 {
+    pub(super) fn comparing_ticks(&self) -> u64 {
         COMPARING_TIMEOUTS * u64::from(self.config.timers.view_change_status)
     }
 
     fn compares_peers(&self) -> bool {
-        let waited = self
-            .in_memory
-            .as_ref()
-            .map_or(0, |log| log.without_primary(self.timers.now()));
-        !self.is_member() && waited >= self.comparing_ticks()
+        let is_due = |log: &InMemory| {
+            log.has_outranked() || log.without_primary(self.timers.now()) >= self.comparing_ticks()
+        };
+        !self.is_member() && self.in_memory.as_deref().is_some_and(is_due)
     }
 
     /// A peer is durably in this view change, so its answer would count now.

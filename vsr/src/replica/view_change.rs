@@ -103,10 +103,11 @@ impl Replica {
 
     /// Winds up the present role before it is replaced.
     pub(super) fn leave_role<P>(&mut self, cx: &mut Context<'_, P>) {
+        let comparing_ticks = self.comparing_ticks();
         if self.is_normal()
             && let Some(in_memory) = &mut self.in_memory
         {
-            in_memory.end_normal(self.timers.now());
+            in_memory.end_normal(self.timers.now(), comparing_ticks);
         }
         if let Some(primary) = self.role.primary_mut() {
             primary.release_clients(cx.out);
