@@ -92,6 +92,16 @@ impl Cluster {
         self.primary = self.nodes.primary();
     }
 
+    /// After a start, partitions still move to the metadata primary by elections.
+    pub(crate) fn wait_gathered(&self) {
+        wait_until("one primary of all groups", PATIENCE, || {
+            let elsewhere = self.metric(self.primary, "biplane_partition_groups_led_elsewhere")?;
+            (elsewhere == 0)
+                .then_some(())
+                .ok_or(format!("{elsewhere} are led elsewhere"))
+        });
+    }
+
     pub(crate) fn are_equal(&self) -> Result<(), String> {
         let running = self.nodes.running().into_iter();
         let counts = running.map(|node| self.metric(node, "messages"));

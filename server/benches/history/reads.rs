@@ -59,6 +59,7 @@ pub(crate) fn beside_producers(program: &Path, window: Duration) -> Report {
     cluster.restart();
     let reader = |partition| Reader::new(cluster.client(), partition, u64::MAX);
     let mut readers: Vec<_> = (0..PARTITIONS).map(reader).collect();
+    cluster.wait_gathered();
     let elections = cluster.elections();
     cluster.slow_down();
 
