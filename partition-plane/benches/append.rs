@@ -21,6 +21,8 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_mai
 
 const CLUSTER: ClusterId = ClusterId(1);
 const WALL: u64 = 1_700_000_000_000_000;
+/// Sent between two ticks. A plane acknowledges only what each tick grants.
+const TICK_BYTES: u64 = 4 << 20;
 
 struct Nothing;
 
@@ -199,6 +201,9 @@ fn appends(criterion: &mut Criterion) {
                     },
                     |request| {
                         let token = world.replies;
+                        if token.is_multiple_of(TICK_BYTES / batch.len() as u64) {
+                            world.tick(WALL);
+                        }
                         let input = Input::Submit {
                             token,
                             group: self::group(0),
@@ -221,6 +226,7 @@ fn polls(criterion: &mut Criterion) {
     let mut world = World::new(1, 1);
     let batch = batch(1000, 1000);
     for number in 1..=10 {
+        world.tick(WALL);
         let request = request(number, &batch, 1000);
         world.step(
             0,

@@ -25,6 +25,8 @@ use crate::support::host;
 const CLUSTER: ClusterId = ClusterId(1);
 const WALL: u64 = 1_700_000_000_000_000;
 const REPLICAS: u8 = 3;
+/// Sent between two ticks. A plane acknowledges only what each tick grants.
+const TICK_BYTES: u64 = 4 << 20;
 
 struct Nothing;
 
@@ -170,6 +172,13 @@ impl World {
         self.take(at);
     }
 
+    fn tick(&mut self) {
+        for at in 0..self.planes.len() {
+            self.planes[at].tick(&host::conditions(WALL), &mut self.out);
+            self.take(at);
+        }
+    }
+
     fn run(&mut self) {
         while let Some((at, input)) = self.work.pop() {
             self.step(at, input);
@@ -227,6 +236,9 @@ fn per_batch(count: u32, payload: usize, batches: u64) -> [[f64; 4]; REPLICAS as
     for number in 1..=2 * batches {
         if number == batches + 1 {
             world.cost = Default::default();
+        }
+        if number.is_multiple_of(TICK_BYTES / batch.len() as u64) {
+            world.tick();
         }
         let request = request(number, &batch, count);
         let (token, group) = (number, group());
