@@ -21,8 +21,6 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_mai
 
 const CLUSTER: ClusterId = ClusterId(1);
 const WALL: u64 = 1_700_000_000_000_000;
-/// Sent between two ticks. A plane acknowledges only what each tick grants.
-const TICK_BYTES: u64 = 4 << 20;
 
 struct Nothing;
 
@@ -201,9 +199,6 @@ fn appends(criterion: &mut Criterion) {
                     },
                     |request| {
                         let token = world.replies;
-                        if token.is_multiple_of(TICK_BYTES / batch.len() as u64) {
-                            world.tick(WALL);
-                        }
                         let input = Input::Submit {
                             token,
                             group: self::group(0),
@@ -211,6 +206,10 @@ fn appends(criterion: &mut Criterion) {
                         };
                         world.step(0, input);
                         world.run();
+                        // A plane acknowledges only what each tick grants.
+                        while world.replies == token {
+                            world.tick(WALL);
+                        }
                     },
                     BatchSize::LargeInput,
                 );
