@@ -161,7 +161,7 @@ impl<'a> Session<'a> {
     }
 
     /// Looks up the present names of the stream and the topic; whether they have changed.
-    fn follow(&mut self) -> Outcome<bool> {
+    pub(in crate::tools) fn follow(&mut self) -> Outcome<bool> {
         let before = (self.stream, self.topic);
         let stream = self
             .stream_trail

@@ -325,9 +325,14 @@ impl<'a> Reader<'a> {
                     ack: AckLevel::Quorum,
                 }
                 .encode();
-                session.at(primary, |link| {
+                let reply = session.at(primary, |link| {
                     link.replicate(Operation::StoreConsumerOffset, context, &[], &body)
-                })
+                });
+                match reply {
+                    // The refusal came from another topic, which has taken the name.
+                    Err(error) if !error.is_passing() && session.follow()? => Err(AGAIN),
+                    reply => reply,
+                }
             });
             match stored.map_err(|error| self.refusal(partition, error)) {
                 Ok(_) => continue,
