@@ -11,7 +11,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked -p biplane-server && cp target/release/biplane /biplane
+RUN cargo build --profile image --locked -p biplane-server && cp target/image/biplane /biplane
 
 FROM ${RUNTIME_IMAGE}
 # Certificates for the keys of token issuers and for telemetry over HTTPS; curl checks the health.
