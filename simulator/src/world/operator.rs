@@ -59,6 +59,12 @@ impl Operator {
             rests_until: SECOND,
         }
     }
+
+    /// Whether it waits for this node's stop in order to take its disk.
+    pub(super) fn takes_disk_of(&self, node: u8) -> bool {
+        self.stopping
+            .is_some_and(|(id, procedure)| id == node && procedure != Procedure::Restart)
+    }
 }
 
 impl World {

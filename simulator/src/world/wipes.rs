@@ -53,7 +53,8 @@ impl World {
     /// Whether a copy of everything that was acknowledged is left without this node's disk.
     pub(crate) fn may_wipe(&self, node: u8) -> bool {
         let others = || self.nodes.iter().filter(|other| other.id != node);
-        let forgotten = others().filter(|other| other.is_refilling()).count();
+        let forgets = |other: &&Node| other.is_refilling() || self.operator.takes_disk_of(other.id);
+        let forgotten = others().filter(forgets).count();
         // Where records go bad, one of the copies that count may be gone already.
         let is_level = |other: &Node| self.nodes.iter().all(|it| self.has_all_of(other, it.id));
         self.options.machine == MachineKind::Planes
