@@ -205,6 +205,27 @@ fn the_scrub_refines_the_index_of_an_older_build_once() {
 }
 
 #[test]
+fn polls_that_a_damaged_index_entry_leads_astray_have_it_rebuilt() {
+    let index =
+        DiskPath::new("streams/1/topics/2/partitions/3/00000000000000000000.index").unwrap();
+    // In the third entry: an offset within the segment, one beyond it, and a time in the future.
+    for (byte, bit) in [(48, 128), (53, 1), (62, 16)] {
+        let mut world = with_large_flushes(1);
+        let intact = world.nodes[0].disk.get(&index).unwrap();
+        let mut damaged = intact.clone();
+        damaged[byte] ^= bit;
+        world.nodes[0].disk.put(&index, &damaged);
+        restart(&mut world);
+        assert_eq!(offsets(&mut world, Strategy::Offset(100), 1), [100]);
+        let middle = u64::from_le_bytes(intact[20 * 24 + 8..][..8].try_into().unwrap());
+        assert_eq!(offsets(&mut world, Strategy::Timestamp(middle), 1).len(), 1);
+        world.tick(100);
+        assert!(world.nodes[0].disk.get(&index) == Some(intact), "{byte}");
+        assert_cheap(&mut world);
+    }
+}
+
+#[test]
 fn a_reader_gets_nothing_that_was_read_before_a_purge() {
     let mut world = with_history(1 << 30);
     cost(&mut world, [0]);

@@ -19,7 +19,8 @@ const GUESSES: u32 = 2;
 pub(crate) struct IndexSearch {
     /// Start of the segment.
     pub(crate) segment: u64,
-    size: u64,
+    /// The segment's next offset, its newest timestamp and its size.
+    end: IndexEntry,
     wanted: Start,
     /// The closest entries so far: one at or before the message, and one behind it.
     pub(crate) before: IndexEntry,
@@ -27,7 +28,7 @@ pub(crate) struct IndexSearch {
     /// Numbers of the entries that may be closer.
     left: Range<u64>,
     reads: u32,
-    /// The file ends too early, or has an entry that cannot be, as a power cut leaves them.
+    /// The file ends too early, or has an entry that cannot be.
     pub(crate) is_bad: bool,
 }
 
@@ -36,12 +37,12 @@ impl IndexSearch {
     pub(crate) fn new(segment: &Segment, location: Location, wanted: Start) -> Option<Self> {
         let end = IndexEntry {
             offset: segment.next,
-            timestamp: u64::MAX,
+            timestamp: segment.max_timestamp,
             position: segment.size,
         };
         (segment.lacks_index() && location.position == 0).then(|| Self {
             segment: segment.start,
-            size: segment.size,
+            end,
             wanted,
             before: segment.first_entry(),
             behind: segment.index.first().copied().unwrap_or(end),
@@ -80,13 +81,26 @@ impl IndexSearch {
     /// The bytes of that read.
     pub(crate) fn feed(&mut self, bytes: &[u8]) {
         let page = self.page();
-        let mut entries = IndexEntry::decode_all(bytes).into_iter();
+        let entries = IndexEntry::decode_all(bytes);
+        // An offset that is too high would end every search for a later one.
+        self.is_bad |= !entries.is_sorted_by(|entry, next| {
+            entry.offset < next.offset && entry.position < next.position
+        });
+        let mut entries = entries.into_iter();
         self.reads += 1;
         for number in page {
             let Some(entry) = entries.next() else {
                 self.is_bad = true;
                 return self.left.end = number;
             };
+            if entry.offset >= self.end.offset
+                || entry.timestamp > self.end.timestamp
+                || entry.position >= self.end.position
+            {
+                self.is_bad = true;
+                self.left.start = number + 1;
+                continue;
+            }
             let is_between = (self.before.position + 1..self.behind.position)
                 .contains(&entry.position)
                 && (self.before.offset + 1..self.behind.offset).contains(&entry.offset);
@@ -99,7 +113,7 @@ impl IndexSearch {
                 (true, true) => self.behind = entry,
                 (true, false) => self.before = entry,
                 // Memory has the last entries too, and the first is known.
-                (false, true) => self.is_bad |= entry.position >= self.size,
+                (false, true) => {}
                 (false, false) => self.is_bad |= number > 0,
             }
             if is_behind {
