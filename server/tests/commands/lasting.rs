@@ -182,3 +182,38 @@ fn running_commands_follow_their_topic_and_not_its_id() {
     assert_eq!(site.run("consume s invoices"), "");
     assert_eq!(site.run("consume s u"), "");
 }
+
+#[test]
+fn a_smaller_topic_that_takes_the_name_neither_ends_nor_rewinds_a_command() {
+    let site = Site::start(1);
+    site.run("topic create s t0 --partitions 2");
+    let mut producer = spawn(&site, "produce s t0 --partition 1");
+    let mut input = producer.stdin.take().unwrap();
+    let mut followers = ["", " --partition 1"]
+        .map(|flags| spawn(&site, &format!("consume s t0 -f -n 5 --timeout 2m{flags}")));
+    let mut outputs = followers
+        .each_mut()
+        .map(|follower| BufReader::new(follower.stdout.take().unwrap()).lines());
+    let signal_all = |signal| {
+        for command in followers.iter().chain([&producer]) {
+            kill_process(Pid::from_child(command), signal).unwrap();
+        }
+    };
+    for round in 0..5 {
+        if let Some(before) = u32::checked_sub(round, 1) {
+            // No command sees the moment in which the name is free.
+            signal_all(Signal::STOP);
+            site.run(&format!("topic alter s t{before} --name t{round}"));
+            site.run(&format!("topic create s t{before}"));
+            signal_all(Signal::CONT);
+        }
+        writeln!(input, "{round}").unwrap();
+        for output in &mut outputs {
+            assert_eq!(output.next().transpose().unwrap(), Some(round.to_string()));
+        }
+    }
+    drop(input);
+    for command in followers.into_iter().chain([producer]) {
+        printed(command.wait_with_output().unwrap());
+    }
+}

@@ -161,7 +161,7 @@ impl<'a> Session<'a> {
     }
 
     /// Looks up the present names of the stream and the topic; whether they have changed.
-    pub(in crate::tools) fn follow(&mut self) -> Outcome<bool> {
+    fn follow(&mut self) -> Outcome<bool> {
         let before = (self.stream, self.topic);
         let stream = self
             .stream_trail
@@ -169,6 +169,15 @@ impl<'a> Session<'a> {
         self.topic_trail
             .follow(self.cluster, &format!("{stream}/topics"), &mut self.topic)?;
         Ok(before != (self.stream, self.topic))
+    }
+
+    /// Whether a refusal may come from a topic that has taken the name of this one. The next
+    /// request then has the present names.
+    pub(in crate::tools) fn may_be_of_another_topic(&mut self, error: &Error) -> bool {
+        matches!(error, Error::Status(_))
+            && !error.is_passing()
+            && !self.incarnations.is_empty()
+            && self.follow().unwrap_or_else(|trouble| trouble.is_passing())
     }
 
     /// Prepares the next attempt after `error`, or gives it back if there is no hope.
@@ -183,7 +192,7 @@ impl<'a> Session<'a> {
                 Err(error) if !error.is_passing() => return Err(error),
                 _ => {}
             }
-        } else if !error.is_passing() {
+        } else if !error.is_passing() && !self.may_be_of_another_topic(&error) {
             // The client protocol does not say that a token has ended.
             let is_refusal = matches!(error, Error::Evicted(_) | Error::Status(_));
             let cause = is_refusal.then(|| self.cluster.learn().err()).flatten();

@@ -228,6 +228,13 @@ impl<'a> Reader<'a> {
         mut deliver: impl FnMut(&Delivery<'_>),
     ) -> Outcome<Page> {
         let (fetched, mut page) = (Fetched::decode(reply.body())?, Page::default());
+        let refused = fetched.entries.iter().find(|(entry, _)| entry.status != 0);
+        if let Some((entry, _)) = refused
+            && (self.session).may_be_of_another_topic(&Error::Status(entry.status))
+        {
+            page.trouble = Some(AGAIN);
+            return Ok(page);
+        }
         let is_empty = fetched
             .entries
             .iter()
@@ -325,14 +332,9 @@ impl<'a> Reader<'a> {
                     ack: AckLevel::Quorum,
                 }
                 .encode();
-                let reply = session.at(primary, |link| {
+                session.at(primary, |link| {
                     link.replicate(Operation::StoreConsumerOffset, context, &[], &body)
-                });
-                match reply {
-                    // The refusal came from another topic, which has taken the name.
-                    Err(error) if !error.is_passing() && session.follow()? => Err(AGAIN),
-                    reply => reply,
-                }
+                })
             });
             match stored.map_err(|error| self.refusal(partition, error)) {
                 Ok(_) => continue,
