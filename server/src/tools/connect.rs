@@ -33,7 +33,7 @@ use serde_json::Value;
 
 pub(super) use self::access::{Access, Credential, Settings};
 pub(super) use self::address::{Address, unresolved};
-pub(super) use self::error::{Error, Outcome};
+pub(super) use self::error::{Error, NOT_ASKED, Outcome};
 pub(super) use self::http::Request;
 use self::http::Web;
 use self::nodes::Way;
@@ -164,7 +164,20 @@ impl Cluster {
         };
         let request = Request::change(method, target, &body);
         let attempt = |address| block_on(self.at(address, request));
-        self.patiently(PATIENCE, || self.at_each_address(attempt))
+        let mut answer = self.patiently(PATIENCE, || self.at_each_address(attempt));
+        if let Err(Error::Refused {
+            status: 503,
+            reason,
+            ..
+        }) = &mut answer
+            && self.is_primary_relayed()
+        {
+            reason.push_str(
+                ". Nodes that share no key for tokens forward no change: add the primary's \
+                 address to --address",
+            );
+        }
+        answer
     }
 
     /// A change of the stream, topic or user whose record is `seen`, and of no successor.
@@ -204,6 +217,7 @@ impl Cluster {
                 match block_on(self.confirm(node)).and_then(|()| read(node)) {
                     Err(Error::Stale(_)) => troubles.push(format!("{name:?} is cut off or behind")),
                     Err(Error::NoAnswer(_)) => troubles.push(format!("{name:?} does not answer")),
+                    Err(error @ Error::OutOfReach(_)) => troubles.push(error.to_string()),
                     Err(error) if error.is_passing() => troubles.push(format!("{name:?}: {error}")),
                     outcome => return outcome,
                 }

@@ -17,14 +17,14 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::tools::cli::StatusArgs;
-use crate::tools::connect::{Access, Cluster, Outcome};
+use crate::tools::connect::{Access, Cluster, NOT_ASKED, Outcome};
 use crate::tools::{terminal, words};
 
 /// Pause between two refreshes.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);
 /// Every node is ready, all are linked, and all follow the same metadata primary.
 const HEALTHY: u8 = 0;
-/// The cluster could not be asked.
+/// The cluster could not be asked, or only some nodes, and those are well.
 const FAILED: u8 = 1;
 /// It serves, with less than it has: a node or a link is down, a node is not ready, or
 /// nodes differ in their number or key.
@@ -129,6 +129,15 @@ impl NodeStatus {
         links.all(|link| link["up"] == true)
     }
 
+    fn is_well(&self) -> bool {
+        let differs = self.warnings().any(|it| it["is_serious"] == true);
+        self.is_ready() && self.has_all_links() && !differs
+    }
+
+    fn is_unasked(&self) -> bool {
+        self.problem.as_deref() == Some(NOT_ASKED)
+    }
+
     /// It says that its metadata group has no primary with a quorum.
     fn lacks_metadata_quorum(&self) -> bool {
         const CODES: [&str; 4] = ["no_primary", "no_quorum", "quorum_lost", "awaiting_peers"];
@@ -164,22 +173,26 @@ impl ClusterStatus {
 
     /// Any one node may be stopped now.
     fn is_healthy(&self) -> bool {
-        let is_well = |node: &NodeStatus| {
-            let differs = node.warnings().any(|it| it["is_serious"] == true);
-            node.is_ready() && node.has_all_links() && !differs
-        };
-        self.primary.is_some() && self.nodes.iter().all(is_well) && self.is_in_one_view()
+        self.primary.is_some()
+            && self.nodes.iter().all(NodeStatus::is_well)
+            && self.is_in_one_view()
+    }
+
+    /// Otherwise a primary may be among those that were not.
+    fn has_asked_all(&self) -> bool {
+        self.complete && !self.nodes.iter().any(NodeStatus::is_unasked)
     }
 
     fn exit_code(&self) -> u8 {
-        let leaderless = match self.complete {
-            true => self.primary.is_none(),
-            false => self.nodes.iter().any(NodeStatus::lacks_metadata_quorum),
-        };
+        let leaderless = self.primary.is_none()
+            && (self.has_asked_all() || self.nodes.iter().any(NodeStatus::lacks_metadata_quorum));
+        let may_be_well = |node: &NodeStatus| node.is_well() || node.is_unasked();
         if leaderless {
             LEADERLESS
         } else if self.is_healthy() {
             HEALTHY
+        } else if !self.has_asked_all() && self.nodes.iter().all(may_be_well) {
+            FAILED
         } else {
             DEGRADED
         }

@@ -186,11 +186,10 @@ fn distances_count_messages_across_the_gap_of_a_crash() {
 #[test]
 fn produce_reads_what_consume_wrote_and_warns_of_lone_returns() {
     let site = Site::start(1);
-    assert_fails(
-        feed(&mut site.command("produce s cr --create"), b"a\rb\r"),
-        0,
-        "CR alone",
-    );
+    for input in ["a\rb\r", "a\rb\r\n"] {
+        let sent = feed(&mut site.command("produce s cr --create"), input.as_bytes());
+        assert_fails(sent, 0, "CR alone");
+    }
     site.run("topic create s t --partitions 3");
     site.run("topic create s copy --partitions 3");
     let headers = json!({ "a": "b", "c": -1, "d": 1.5, "e": true, "f": { "base64": "/w==" } });

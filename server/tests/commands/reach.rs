@@ -6,9 +6,10 @@ use std::thread;
 
 use serde_json::json;
 
-use super::site::{Site, assert_fails, numbers};
-use crate::support::deployment::{Deployment, Setup};
+use super::site::{Site, assert_fails, feed, numbers, printed};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::wait_until;
 
 /// Forwards one port. In what comes back, the nodes' host becomes one where none of them listens,
 /// as their addresses are out of reach from behind `kubectl port-forward`.
@@ -108,6 +109,41 @@ fn one_reachable_node_is_enough() {
     }
     let several = format!("drain --address {},{}", site.http(0), site.http(1));
     assert_fails(site.output(&several), 1, "about one node");
+}
+
+#[test]
+fn nodes_that_refuse_a_carried_login_are_not_called_unwell() {
+    let mut cluster = Deployment::new(Setup {
+        shared_secret: false,
+        // No election moves the primary behind the forwarded port.
+        timers: "",
+        ..Setup::new(3)
+    });
+    cluster.start_all();
+    let nodes = Vec::from_iter((0..3).map(|node| cluster.ports(node).http.address));
+    let site = Site {
+        cluster,
+        address: nodes[0].to_string(),
+    };
+    let run = |address: &str, words: &str| {
+        let flags = format!("--address {address} --username iggy --password iggy");
+        feed(&mut site.bare(&format!("{words} {flags}")), b"a\n")
+    };
+    let status = |address: &str, code| {
+        wait_until("the exit code of status", LIMIT, || {
+            let output = run(address, "status");
+            let told = text(&output);
+            (output.status.code() == Some(code))
+                .then(|| told.clone())
+                .ok_or(told)
+        })
+    };
+    let backup = usize::from(status(&site.address, 0).contains("primary node-0"));
+    printed(run(&site.address, "produce s t --create"));
+
+    let port = forward_only(vec![nodes[backup]]);
+    assert!(status(&port, 1).contains("was not asked"));
+    printed(run(&port, "topic describe s t"));
 }
 
 #[test]

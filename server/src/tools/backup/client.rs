@@ -27,7 +27,7 @@ const SILENT_PAUSE: Duration = Duration::from_secs(15);
 pub(super) enum Failure {
     #[error("node {0:?} does not answer")]
     NoAnswer(String),
-    #[error("{0} refuses the credentials")]
+    #[error("{0} refuses the credentials: they are wrong, or the token has expired or was deleted")]
     Credentials(SocketAddr),
     #[error(
         "{0} refuses: a backup needs an administrator, with the global permissions \

@@ -148,12 +148,13 @@ impl GroupArgs {
         deed: &str,
     ) -> Outcome<()> {
         consent.require_for(cluster, &group.topic_path, &group.topic_record, deed)?;
-        match cluster.read(&group.path())? {
-            now if now["name"] != group.group => {
-                Err("nothing was changed: the group is gone".into())
-            }
-            now if now["members_count"] != 0 => Err(self.has_members()),
-            _ => Ok(()),
+        match cluster.read(&group.path()) {
+            Ok(now) if now["name"] == group.group => match now["members_count"] == 0 {
+                true => Ok(()),
+                false => Err(self.has_members()),
+            },
+            Err(error) if !error.has_status(404) => Err(error),
+            _ => Err("nothing was changed: the group is gone".into()),
         }
     }
 

@@ -11,6 +11,10 @@ use crate::tools::files::FileError;
 
 pub(in crate::tools) type Outcome<T> = Result<T, Error>;
 
+/// What is said of a node that is [`Error::OutOfReach`].
+pub(in crate::tools) const NOT_ASKED: &str =
+    "was not asked: add its address to --address (from 0.2.0 on, a token does too)";
+
 #[derive(Debug, thiserror::Error)]
 pub(in crate::tools) enum Error {
     #[error(
@@ -23,6 +27,9 @@ pub(in crate::tools) enum Error {
         either(.0)
     )]
     NoAnswer(Vec<SocketAddr>),
+    /// No address is known to be that of this node, and no other node can carry the request.
+    #[error("node {0:?} {NOT_ASKED}")]
+    OutOfReach(String),
     #[error("{0} did not answer, and may or may not have made the change; look before you repeat")]
     Uncertain(SocketAddr),
     /// An HTTP status, with the `id` of the error's body.

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::address::look_up;
 use super::http::{PROBE_LIMIT, TURNS_MAX};
-use super::{Cluster, Error, Node, NodeList, Outcome, Request, parsed};
+use super::{Cluster, Credential, Error, Node, NodeList, Outcome, Request, parsed};
 use crate::driver::os::runtime::block_on;
 
 pub(super) const LIST: &str = "/cluster/nodes";
@@ -164,7 +164,10 @@ impl Cluster {
             Way::Relayed => self.relay(node, request).await,
         };
         if answer.as_ref().is_err_and(|error| {
-            matches!(error, Error::NoAnswer(_) | Error::Tls(_)) || error.is_other_cluster()
+            matches!(
+                error,
+                Error::NoAnswer(_) | Error::OutOfReach(_) | Error::Tls(_)
+            ) || error.is_other_cluster()
         }) {
             self.forget_way(node);
         }
@@ -173,11 +176,17 @@ impl Cluster {
 
     async fn relay(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
         let target = relayed(node, request.target);
+        let out_of_reach = || Error::OutOfReach(node.name.clone());
         let answer = match node.mark.is_empty() {
             false => self.carry(self.carrier(), request.to(&target)).await,
+            // Nodes without marks carry nothing.
+            true if self.seeds.len() < self.list().nodes.len() => Err(out_of_reach()),
             true => Err(Error::NoAnswer(Vec::new())),
         };
+        let has_password = matches!(self.settings.credential, Credential::Password { .. });
         match answer {
+            // Nodes without a common key refuse each other's logins.
+            Err(error) if error.has_status(401) && has_password => Err(out_of_reach()),
             // A carrier of an earlier release has no such route, and gives no error id.
             Err(Error::NoAnswer(_) | Error::Refused { status: 502, .. })
             | Err(Error::Refused {
@@ -261,9 +270,9 @@ impl Cluster {
         direct.collect()
     }
 
-    /// Whether no given address is the node's, in a cluster whose nodes carry nothing.
-    pub(in crate::tools) fn is_out_of_reach(&self, node: &Node) -> bool {
-        node.mark.is_empty() && self.seeds.len() < self.list().nodes.len()
+    pub(super) fn is_primary_relayed(&self) -> bool {
+        let known = self.known.lock();
+        (known.list.primary).is_some_and(|primary| known.ways.get(&primary) == Some(&Way::Relayed))
     }
 
     pub(super) fn forget_way(&self, node: &Node) {

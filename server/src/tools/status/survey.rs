@@ -6,7 +6,7 @@ use futures::future::join_all;
 
 use super::{ClusterStatus, NodeStatus};
 use crate::driver::os::runtime::block_on;
-use crate::tools::connect::{Cluster, Error, Node, Outcome};
+use crate::tools::connect::{Cluster, Error, NOT_ASKED, Node, Outcome};
 
 /// A survey that took longer is repeated before it may say that all is well.
 const FRESH_FOR: Duration = Duration::from_secs(1);
@@ -66,9 +66,7 @@ async fn ask(cluster: &Cluster, node: &Node) -> Outcome<NodeStatus> {
             status.problem = match error {
                 Error::Tls(error) => Some(error.to_string()),
                 _ if address.is_none() => Some("has no HTTP address that can be reached".into()),
-                _ if cluster.is_out_of_reach(node) => {
-                    Some("was not asked: add its address to --address".into())
-                }
+                Error::OutOfReach(_) => Some(NOT_ASKED.into()),
                 _ => None,
             };
             return Ok(status);
@@ -93,6 +91,7 @@ async fn ask(cluster: &Cluster, node: &Node) -> Outcome<NodeStatus> {
             status.problem = Some(format!("answers {code}: {reason}"));
             status.reasons = cluster.reasons_of(node).await.unwrap_or_default();
         }
+        Err(Error::OutOfReach(_)) => status.problem = Some(NOT_ASKED.into()),
         Err(_) => {}
     }
     Ok(status)

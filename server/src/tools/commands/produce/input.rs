@@ -236,8 +236,11 @@ impl Batcher {
                 Framing::Json if size <= Record::line_max(self.message_max) => Ok(()),
                 _ => self.check_size(size, line),
             };
-            let is_unended = reached == Reached::InputEnd || fits.is_err();
-            if is_unended
+            // An editor may have put one newline behind a whole file of such lines.
+            let is_suspect = reached == Reached::InputEnd
+                || reached == Reached::LineEnd && line == 1
+                || fits.is_err();
+            if is_suspect
                 && self.framing == Framing::Lines
                 && payload.trim_ascii_end().contains(&b'\r')
             {
