@@ -26,12 +26,13 @@ pub(crate) mod root;
 pub mod supervised;
 mod workers;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use biplane_journal::DiskCompletion;
 use biplane_wire::ReplicaId;
 use futures::future::{BoxFuture, Fuse};
+use rustc_hash::FxHashMap;
 
 use crate::config::Identity;
 use crate::core::{ConnectionId, Core, Input, Output, ShardDone};
@@ -106,7 +107,7 @@ pub struct Node {
     links: BTreeSet<ReplicaId>,
     listener: Arc<ListenerState>,
     doors: Vec<Listening>,
-    connections: HashMap<ConnectionId, Handle>,
+    connections: FxHashMap<ConnectionId, Handle>,
     http: Option<HttpListener>,
     quic: Option<crate::driver::connection::quic_listener::Listener>,
     questions: questions::Questions,
@@ -119,5 +120,7 @@ pub struct Node {
     workers: workers::Workers,
     cpus: cpus::Plan,
     balancer: Balancer,
+    /// Shards that are on other threads.
+    shards_lent: usize,
     shard_post: Post<std::thread::Result<ShardDone>>,
 }

@@ -93,7 +93,7 @@ impl Threads {
 
     fn spawn(&self, thread: usize, task: BoxFuture<'static, ()>) {
         match thread {
-            0 => drop(runtime::spawn(task)),
+            0 => runtime::spawn_hot(task),
             _ => self.send(thread, Work::Task(task)),
         }
     }

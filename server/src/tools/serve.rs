@@ -152,11 +152,12 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         stop_with_input(stop, join_timeout);
     }
     // On an executor thread, next to the sockets' tasks, not on this one.
-    let run = async {
+    let (report, end) = futures::channel::oneshot::channel();
+    runtime::spawn_hot(async move {
         node.pin_thread();
-        node.run().await
-    };
-    match runtime::block_on(runtime::spawn(run)) {
+        drop(report.send(node.run().await));
+    });
+    match runtime::block_on(end).expect("a panic of the loop ends the process") {
         NodeEnd::Stopped => Ok(()),
         NodeEnd::Halted {
             reason,

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use biplane_partition_plane::BodyPart;
+use parking_lot::Mutex;
 
 use super::requests::Ticket;
 use super::{ClientEvent, ListenerState, Listening, Outgoing};
 use crate::core::{ClientFrame, ClientInput, ConnectionId};
 use crate::driver::limits::Client;
 use crate::driver::net::vectored::Slices;
-use crate::driver::os::runtime::{self, Receiver, Sender, bounded};
+use crate::driver::os::mailbox::Bell;
+use crate::driver::os::runtime::{self, Sender};
 
 /// Bytes of replies that may wait to be written before the connection's next request is served,
 /// unless a sixteenth of the budget for replies is less.
@@ -38,29 +40,70 @@ impl Slices for ClientFrame {
 /// The node's end of a connection.
 #[derive(Debug)]
 pub(crate) struct Handle {
-    outbox: Sender<ClientFrame>,
-    /// `None` without a socket.
-    backlog: Option<Arc<Backlog>>,
+    outbox: Outbox,
     /// Of the requests in flight.
     tickets: VecDeque<Ticket>,
+}
+
+#[derive(Debug)]
+enum Outbox {
+    Socket(Arc<Backlog>),
+    Http(Sender<ClientFrame>),
 }
 
 /// The replies that wait to be written.
 #[derive(Debug)]
 struct Backlog {
     client: Arc<Client>,
+    frames_max: usize,
     bytes_max: usize,
+    queue: Mutex<Queue>,
+    /// Wakes the writer.
+    bell: Bell,
     /// The node wants to know when there is room again.
     wanted: AtomicBool,
 }
 
+#[derive(Debug, Default)]
+struct Queue {
+    frames: VecDeque<ClientFrame>,
+    /// Either end has gone.
+    is_closed: bool,
+}
+
 /// The connection's end of the queue of replies.
 pub(super) struct Outlet {
-    replies: Receiver<ClientFrame>,
     backlog: Arc<Backlog>,
 }
 
 impl Backlog {
+    fn push(&self, mut frame: ClientFrame) -> bool {
+        let size = frame.size();
+        let is_slice =
+            |part: &BodyPart| matches!(part, BodyPart::Read(_) | BodyPart::BodyRange(..));
+        if let ClientFrame::Parts { body, .. } = &mut frame
+            && size < COPIED_MAX
+            && body.iter().any(is_slice)
+        {
+            let slices: Vec<&[u8]> = body.iter().map(BodyPart::as_bytes).collect();
+            *body = vec![BodyPart::Bytes(slices.concat().into())];
+        }
+        let mut queue = self.queue.lock();
+        if queue.is_closed || queue.frames.len() >= self.frames_max {
+            return false;
+        }
+        self.client.note_queued(size);
+        queue.frames.push_back(frame);
+        drop(queue);
+        self.bell.ring();
+        true
+    }
+
+    fn close(&self) {
+        self.queue.lock().is_closed = true;
+        self.bell.ring();
+    }
+
     fn is_full(&self) -> bool {
         self.client.unwritten() >= self.bytes_max
     }
@@ -75,7 +118,31 @@ impl Backlog {
 impl Outlet {
     /// The next reply; `None` once the queue is closed and empty.
     pub(super) async fn next(&self) -> Option<ClientFrame> {
-        self.replies.recv().await.ok()
+        self.take(VecDeque::pop_front).await?
+    }
+
+    /// Waits for a reply and then takes from the queue; `None` once that is closed and empty.
+    async fn take<T>(&self, take: impl FnOnce(&mut VecDeque<ClientFrame>) -> T) -> Option<T> {
+        loop {
+            match &mut *self.backlog.queue.lock() {
+                Queue { frames, .. } if !frames.is_empty() => return Some(take(frames)),
+                Queue { is_closed, .. } if *is_closed => return None,
+                Queue { .. } => {}
+            }
+            self.backlog.bell.wait().await;
+        }
+    }
+
+    /// Moves the replies of one write into `batch`; false once the queue is closed and empty.
+    async fn fill(&self, batch: &mut Vec<ClientFrame>) -> bool {
+        let taken = self.take(|frames| {
+            while batch.len() < BATCH_MAX
+                && let Some(frame) = frames.pop_front()
+            {
+                batch.push(frame);
+            }
+        });
+        taken.await.is_some()
     }
 
     /// Counts what was written, and tells the node if it waits for room.
@@ -87,67 +154,65 @@ impl Outlet {
     }
 }
 
+impl Drop for Outlet {
+    fn drop(&mut self) {
+        self.backlog.close();
+    }
+}
+
 /// Both ends of a connection's queue of replies. Its transport may ask for a smaller backlog.
 pub(super) fn queue(
     client: &Arc<Client>,
     transport_max: usize,
     state: &ListenerState,
 ) -> (Handle, Outlet) {
-    let (outbox, replies) = bounded(state.outbox_capacity);
     let bytes_max = BACKLOG_MAX.min(state.limits.shares.replies / 16);
     let backlog = Arc::new(Backlog {
         client: Arc::clone(client),
+        frames_max: state.outbox_capacity,
         bytes_max: bytes_max.min(transport_max),
+        queue: Mutex::default(),
+        bell: Bell::default(),
         wanted: AtomicBool::new(false),
     });
-    let handle = Handle {
-        backlog: Some(Arc::clone(&backlog)),
-        ..Handle::without_socket(outbox)
-    };
-    (handle, Outlet { replies, backlog })
+    let handle = Handle::new(Outbox::Socket(Arc::clone(&backlog)));
+    (handle, Outlet { backlog })
 }
 
 impl Handle {
+    fn new(outbox: Outbox) -> Self {
+        let tickets = VecDeque::new();
+        Self { outbox, tickets }
+    }
+
     pub(super) fn without_socket(outbox: Sender<ClientFrame>) -> Self {
-        Self {
-            outbox,
-            backlog: None,
-            tickets: VecDeque::new(),
+        Self::new(Outbox::Http(outbox))
+    }
+
+    fn backlog(&self) -> Option<&Backlog> {
+        match &self.outbox {
+            Outbox::Socket(backlog) => Some(backlog),
+            Outbox::Http(_) => None,
         }
     }
 
     /// `None` without a socket.
     pub(crate) fn client(&self) -> Option<&Arc<Client>> {
-        self.backlog.as_ref().map(|backlog| &backlog.client)
+        self.backlog().map(|backlog| &backlog.client)
     }
 
     /// Queues a reply. False when the connection is gone or its queue is full; the client then runs
     /// into its own timeout.
-    pub(crate) fn send(&self, mut frame: ClientFrame) -> bool {
-        let Some(client) = self.client() else {
-            return self.outbox.try_send(frame).is_ok();
-        };
-        // Only the node sends, so what has room now is queued below.
-        if self.outbox.is_full() {
-            return false;
+    pub(crate) fn send(&self, frame: ClientFrame) -> bool {
+        match &self.outbox {
+            Outbox::Socket(backlog) => backlog.push(frame),
+            Outbox::Http(sender) => sender.try_send(frame).is_ok(),
         }
-        let size = frame.size();
-        let is_slice =
-            |part: &BodyPart| matches!(part, BodyPart::Read(_) | BodyPart::BodyRange(..));
-        if let ClientFrame::Parts { body, .. } = &mut frame
-            && size < COPIED_MAX
-            && body.iter().any(is_slice)
-        {
-            let slices: Vec<&[u8]> = body.iter().map(BodyPart::as_bytes).collect();
-            *body = vec![BodyPart::Bytes(slices.concat().into())];
-        }
-        client.note_queued(size);
-        self.outbox.try_send(frame).is_ok()
     }
 
     /// True while too much waits to be written. [`ClientInput::Resume`] follows in that case.
     pub(crate) fn is_clogged(&self) -> bool {
-        let Some(backlog) = self.backlog.as_ref().filter(|backlog| backlog.is_full()) else {
+        let Some(backlog) = self.backlog().filter(|backlog| backlog.is_full()) else {
             return false;
         };
         backlog.wanted.store(true, Ordering::SeqCst);
@@ -169,7 +234,18 @@ impl Handle {
 
     /// Ends the connection once what is queued has been written.
     pub(crate) fn close(&self) {
-        self.outbox.close();
+        match &self.outbox {
+            Outbox::Socket(backlog) => backlog.close(),
+            Outbox::Http(sender) => _ = sender.close(),
+        }
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if let Some(backlog) = self.backlog() {
+            backlog.close();
+        }
     }
 }
 
@@ -182,14 +258,12 @@ pub(super) async fn write(
     state: Arc<ListenerState>,
 ) {
     let mut batch: Vec<ClientFrame> = Vec::new();
-    while let Some(first) = outlet.next().await {
-        batch.push(first);
-        let more = std::iter::from_fn(|| outlet.replies.try_recv().ok());
-        batch.extend(more.take(BATCH_MAX - 1));
+    while outlet.fill(&mut batch).await {
         if writer.write_batch(&batch).await.is_err() {
             break;
         }
-        let written = batch.drain(..).map(|frame| frame.size()).sum();
+        let written = batch.iter().map(ClientFrame::size).sum();
+        batch.clear();
         outlet.written(id, written, &state).await;
     }
     listening.end_if_closing(&state).await;

@@ -79,9 +79,12 @@ impl Share {
 
     /// Returns an amount whose lease was [detached](Lease::detach), and serves the waiters.
     pub(crate) fn give(self: &Arc<Self>, amount: usize) {
-        let mut granted = Vec::new();
         let mut state = self.state.lock();
         state.used -= amount.min(self.capacity);
+        if state.waiting.is_empty() {
+            return;
+        }
+        let mut granted = Vec::new();
         while let Some((amount, sender)) = state.waiting.pop_front() {
             if sender.is_canceled() {
                 continue;

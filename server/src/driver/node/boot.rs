@@ -2,7 +2,7 @@
 //! replica listener opens last, since until then a dialer is better refused (chapter 02 section
 //! 2.1).
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,6 +13,7 @@ use biplane_handshake::{Keys, SecretError};
 use biplane_wire::Recycler;
 use biplane_wire::response::TransportKind;
 use futures::future::Fuse;
+use rustc_hash::FxHashMap;
 use tracing::info;
 
 use super::boot_error::BootError;
@@ -232,7 +233,8 @@ impl Node {
             shard_post,
             listener,
             doors: Vec::new(),
-            connections: HashMap::new(),
+            connections: FxHashMap::default(),
+            shards_lent: 0,
             http: None,
             quic: None,
             questions: Questions::default(),

@@ -18,7 +18,7 @@ use crate::driver::connection::ClientEvent;
 use crate::driver::limits::count;
 use crate::driver::node::advice;
 use crate::driver::node::supervised::Report;
-use crate::driver::os::{clock, notify, runtime};
+use crate::driver::os::{clock, mailbox, notify, runtime};
 use crate::driver::peer::{self, PeerEvent};
 use crate::driver::storage::boot_folder::BootFolder;
 
@@ -51,10 +51,13 @@ impl Node {
         notify::ready();
         self.inbox.bell.ring();
         let (end, is_clean) = 'run: loop {
-            self.wait().await;
+            runtime::after_others(self.wait()).await;
             self.turn();
             if !self.core.waits_for_shard() {
                 notify::alive();
+            }
+            if self.deferred.is_empty() {
+                continue;
             }
             for output in std::mem::take(&mut self.deferred) {
                 match output {
@@ -84,7 +87,6 @@ impl Node {
                     _ => {}
                 }
             }
-            runtime::yield_now().await;
         };
         self.space.shut_down();
         if let Some(disk) = self.disk.take() {
@@ -121,11 +123,13 @@ impl Node {
             false => 1,
         }));
         // Completions first: they release messages that peers and clients wait for.
-        self.drain(|node| node.inbox.disk.try_recv().ok(), Self::on_disk);
-        self.drain(|node| node.inbox.peers_first.try_recv().ok(), Self::on_peer);
+        self.drain(|node| mailbox::take(&node.inbox.disk), Self::on_disk);
+        self.drain(|node| mailbox::take(&node.inbox.peers_first), Self::on_peer);
         self.drain(Self::next_of_peers, Self::on_peer);
-        self.drain(|node| node.inbox.workers.try_recv().ok(), Self::on_worker);
-        self.drain(|node| node.inbox.clients.try_recv().ok(), Self::on_client);
+        self.drain(|node| mailbox::take(&node.inbox.workers), Self::on_worker);
+        self.drain(|node| mailbox::take(&node.inbox.clients), Self::on_client);
+        // What the loop has read or written itself for these requests needs no further turn.
+        self.drain(|node| mailbox::take(&node.inbox.disk), Self::on_disk);
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::InodesLow(self.space.lacks_inodes()));
@@ -137,8 +141,10 @@ impl Node {
                 self.listener.frames.trim();
             }
         }
-        for question in std::mem::take(&mut self.questions.postponed) {
-            self.answer(question);
+        if !self.questions.postponed.is_empty() {
+            for question in std::mem::take(&mut self.questions.postponed) {
+                self.answer(question);
+            }
         }
         self.step(Input::DiskRoom(self.space.room()));
         self.step(Input::EndOfBatch);
@@ -146,6 +152,9 @@ impl Node {
         let status = &self.questions.status;
         *status.cluster.lock() = self.core.cluster_identity();
         status.update(self.core.metadata(), self.identity.replica);
+        if !self.inbox.disk.is_empty() {
+            self.inbox.bell.ring();
+        }
     }
 
     fn tick_links(&mut self) {
@@ -158,7 +167,9 @@ impl Node {
 
     fn drain<T>(&mut self, next: impl Fn(&Self) -> Option<T>, serve: impl Fn(&mut Self, T)) {
         for _ in 0..BUDGET {
-            self.take_back_shards();
+            if self.shards_lent > 0 {
+                self.take_back_shards();
+            }
             match next(self) {
                 Some(item) => serve(self, item),
                 None => return,
@@ -178,12 +189,14 @@ impl Node {
         for _ in 0..self.inbox.shards.len() {
             if let Ok(done) = self.inbox.shards.try_recv() {
                 let done = done.unwrap_or_else(|panic| resume_unwind(panic));
+                self.shards_lent -= 1;
                 self.step(Input::ShardDone(done));
             }
         }
     }
 
-    fn start_shard(&self, job: ShardJob) {
+    fn start_shard(&mut self, job: ShardJob) {
+        self.shards_lent += 1;
         let back = self.shard_post.clone();
         self.listener.threads.call(job.thread(), move || {
             back.post(catch_unwind(AssertUnwindSafe(|| job.run())));
@@ -272,14 +285,16 @@ impl Node {
         }
     }
 
+    #[inline]
     pub(super) fn step(&mut self, input: Input) {
         self.core.step(self.wall_micros, input, &mut self.outputs);
-        self.carry_out();
+        if !self.outputs.is_empty() {
+            self.carry_out();
+        }
     }
 
     pub(super) fn carry_out(&mut self) {
         let mut outputs = std::mem::take(&mut self.outputs);
-        let mut resumed = Vec::new();
         for output in outputs.drain(..) {
             let (mesh, connection) = (self.mesh.as_ref(), |id| self.connections.get(&id));
             match output {
@@ -297,7 +312,8 @@ impl Node {
                 }
                 // A clogged connection asks to resume once it has drained.
                 Output::Pause(id) if connection(id).is_some_and(|it| it.is_clogged()) => {}
-                Output::Pause(id) => resumed.push(id),
+                // By way of the inbox, so that a client with a long queue gets only its turn.
+                Output::Pause(id) => self.workers.post(Input::Client(id, ClientInput::Resume)),
                 Output::Close(id) => _ = self.connections.remove(&id).map(|it| it.close()),
                 Output::Identified(number, owner) => self.questions.identified(number, owner),
                 Output::Evicted(number, result) => self.questions.evicted(number, result),
@@ -314,10 +330,6 @@ impl Node {
             }
         }
         self.outputs = outputs;
-        // By way of the inbox, so that a client with a long queue gets no more than its turn.
-        resumed
-            .into_iter()
-            .for_each(|id| self.workers.post(Input::Client(id, ClientInput::Resume)));
     }
 
     /// A password is not verified for a client that has gone by the time its turn comes.

@@ -1,8 +1,7 @@
 //! How other tasks and threads reach the node's loop: typed boxes, and one bell for all of them.
 //!
 //! The loop takes from every box without waiting and sleeps on the bell alone, so a wake-up costs
-//! one
-//! atomic swap however many boxes there are.
+//! one atomic swap however many boxes there are.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use futures::task::AtomicWaker;
 
 use crate::driver::os::runtime::{self, Receiver, Sender, TrySendError};
 
-/// Wakes the loop.
+/// Wakes one task, such as the loop.
 #[derive(Debug, Default)]
 pub(crate) struct Bell {
     rung: AtomicBool,
@@ -31,7 +30,9 @@ impl Bell {
     /// Returns once the bell has been rung since the last return.
     pub(crate) async fn wait(&self) {
         poll_fn(|context| {
-            self.waker.register(context.waker());
+            if !self.rung.load(Ordering::Relaxed) {
+                self.waker.register(context.waker());
+            }
             if self.rung.swap(false, Ordering::AcqRel) {
                 Poll::Ready(())
             } else {
@@ -85,11 +86,25 @@ impl<T> Post<T> {
         sent
     }
 
+    /// As [`Post::post`] without a ring, for the loop itself: it must look before it sleeps.
+    pub(crate) fn post_quietly(&self, item: T) {
+        let _ = self.sender.try_send(item);
+    }
+
     /// As [`Post::post`], with one ring for all. `before_ring` runs once they are in the box.
     pub(crate) fn post_all(&self, items: impl Iterator<Item = T>, before_ring: impl FnOnce()) {
         items.for_each(|item| _ = self.sender.try_send(item));
         before_ring();
         self.bell.ring();
+    }
+}
+
+/// The next item. Most boxes are empty, which costs less to see than to be told.
+#[inline]
+pub(crate) fn take<T>(items: &Receiver<T>) -> Option<T> {
+    match items.is_empty() {
+        true => None,
+        false => items.try_recv().ok(),
     }
 }
 

@@ -63,6 +63,15 @@ where
     }
 }
 
+/// Starts a task that is woken for most requests. On a node's executor its wake-ups cost less than
+/// those of [`spawn`], and its panic ends all tasks.
+pub(crate) fn spawn_hot(task: impl Future<Output = ()> + Send + 'static) {
+    match EXECUTOR.get() {
+        Some(reactor) => reactor.host(task),
+        None => drop(async_std::task::spawn(task)),
+    }
+}
+
 /// Runs `main`, and the tasks of [`spawn_local`], on the calling thread until `main` ends.
 pub(crate) fn run_local(has_reactor: bool, main: impl Future<Output = ()> + 'static) {
     let main = async move {
@@ -110,6 +119,16 @@ pub async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Outp
         Either::Left((output, _)) => Some(output),
         Either::Right(_) => None,
     }
+}
+
+/// Awaits `future`, and lets the other tasks have their turn even if it is ready at once.
+pub(crate) async fn after_others(future: impl Future<Output = ()>) {
+    let mut future = pin!(future);
+    if futures::poll!(future.as_mut()).is_ready() {
+        return yield_now().await;
+    }
+    futures::pending!();
+    future.await;
 }
 
 /// Lets every other task that can run have its turn.

@@ -1,12 +1,13 @@
 //! The [`Scheduler`] of one connection, shared by the loop and the connection's writer.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use biplane_wire::Message;
 use parking_lot::Mutex;
 
 use crate::core::network::{Ended, LinkLoad, Moved, Queued, Scheduler};
-use crate::driver::os::runtime::{Receiver, Sender, bounded};
+use crate::driver::os::mailbox::Bell;
 
 /// Outcome of a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,71 +23,87 @@ pub(super) enum Sent {
 /// [`Scheduler::push_metadata`] or [`Scheduler::push_partition`].
 pub(super) type Push = fn(&mut Scheduler, Message) -> Queued;
 
-/// The end into which frames are put.
-pub(super) struct Outgoing {
-    scheduler: Arc<Mutex<Scheduler>>,
-    /// Wakes the writer. Once it is closed, nothing more is queued.
-    bell: Sender<()>,
+struct Shared {
+    scheduler: Mutex<Scheduler>,
+    /// Wakes the writer.
+    bell: Bell,
+    /// Nothing more is queued.
+    is_closed: AtomicBool,
 }
+
+impl Shared {
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.bell.ring();
+    }
+}
+
+/// The end into which frames are put.
+pub(super) struct Outgoing(Arc<Shared>);
 
 /// The writer's end.
-pub(super) struct Waiting {
-    scheduler: Arc<Mutex<Scheduler>>,
-    bell: Receiver<()>,
-}
+pub(super) struct Waiting(Arc<Shared>);
 
 pub(super) fn share(scheduler: Scheduler) -> (Outgoing, Waiting) {
-    let scheduler = Arc::new(Mutex::new(scheduler));
-    let (ring, hear) = bounded(1);
-    let outgoing = Outgoing {
-        scheduler: Arc::clone(&scheduler),
-        bell: ring,
-    };
-    (
-        outgoing,
-        Waiting {
-            scheduler,
-            bell: hear,
-        },
-    )
+    let shared = Arc::new(Shared {
+        scheduler: Mutex::new(scheduler),
+        bell: Bell::default(),
+        is_closed: AtomicBool::new(false),
+    });
+    (Outgoing(Arc::clone(&shared)), Waiting(shared))
+}
+
+impl Drop for Outgoing {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.close();
+    }
 }
 
 impl Outgoing {
     pub(super) fn send(&self, message: Message, push: Push) -> Sent {
-        if self.bell.is_closed() {
+        if self.0.is_closed() {
             return Sent::NoLink;
         }
-        if push(&mut self.scheduler.lock(), message) == Queued::Dropped {
+        if push(&mut self.0.scheduler.lock(), message) == Queued::Dropped {
             return Sent::Full;
         }
-        // A bell that has rung already wakes the writer too.
-        let _ = self.bell.try_send(());
+        self.0.bell.ring();
         Sent::Queued
     }
 
     /// See [`Scheduler::withdraw`].
     pub(super) fn withdraw(&self, ended: &Ended) {
-        self.scheduler.lock().withdraw(ended);
+        self.0.scheduler.lock().withdraw(ended);
     }
 
     /// See [`Scheduler::tick`].
     pub(super) fn tick(&self, sent_bytes: u64, received: Moved) -> LinkLoad {
-        self.scheduler.lock().tick(sent_bytes, received)
+        self.0.scheduler.lock().tick(sent_bytes, received)
     }
 
     /// Bytes that are not written yet.
     pub(super) fn bytes(&self) -> usize {
-        self.scheduler.lock().bytes()
+        self.0.scheduler.lock().bytes()
     }
 
     /// Takes no more; the writer writes what is there and ends.
     pub(super) fn close(&self) {
-        self.bell.close();
+        self.0.close();
     }
 
     /// Frames that wait.
     pub(super) fn len(&self) -> usize {
-        self.scheduler.lock().frames()
+        self.0.scheduler.lock().frames()
     }
 }
 
@@ -94,30 +111,30 @@ impl Waiting {
     /// Waits for frames and appends those of one write to `batch`, up to `most`. False when the
     /// queue is closed and empty.
     pub(super) async fn take(&self, batch: &mut Vec<Message>, most: usize) -> bool {
-        let mut is_open = true;
         loop {
-            self.scheduler.lock().take(batch, most);
+            let is_open = !self.0.is_closed();
+            self.0.scheduler.lock().take(batch, most);
             if !batch.is_empty() || !is_open {
                 return !batch.is_empty();
             }
-            is_open = self.bell.recv().await.is_ok();
+            self.0.bell.wait().await;
         }
     }
 
     /// The writer has written what it took.
     pub(super) fn written(&self) {
-        self.scheduler.lock().written();
+        self.0.scheduler.lock().written();
     }
 
     /// Frames that wait.
     pub(super) fn len(&self) -> usize {
-        self.scheduler.lock().frames()
+        self.0.scheduler.lock().frames()
     }
 
     /// Whether nothing more will be put in.
     #[cfg(test)]
     pub(super) fn is_closed(&self) -> bool {
-        self.bell.is_closed()
+        self.0.is_closed()
     }
 }
 

@@ -290,18 +290,19 @@ impl FileDisk {
         }
     }
 
-    /// Executes `request` after those that its queue has already.
+    /// Executes `request` after those that its queue has already. If the caller has done so itself,
+    /// no bell rings for the completion.
     pub(crate) fn submit(&mut self, request: DiskRequest) {
         let files = self.caller.files();
         let is_cached = files.is_cached_read(&request);
         let is_for_caller = self.tick >= self.busy_until
-            && self.pool.is_idle(request.queue)
             && match request.op {
                 DiskOp::Read { len, .. } => is_cached && len <= QUICK_READ_MAX,
                 _ => files.is_quick_write(&request),
-            };
+            }
+            && self.pool.is_idle(request.queue);
         if is_for_caller {
-            let _ = self.completions.post(self.caller.execute(request));
+            self.completions.post_quietly(self.caller.execute(request));
         } else if is_cached {
             self.pool.submit_cached(request);
         } else {

@@ -4,9 +4,12 @@
 //! each wait, which is half of the calls of a small request. So one more task runs on the thread's
 //! executor, [`Reactor::drive`], and blocks in `mio` whenever no other task is runnable. It learns
 //! that from [`Reactor::track`], which must wrap every other task of the thread.
+//!
+//! The tasks that every request passes are [hosted](Reactor::host) instead: `drive` polls them
+//! itself, which spares each wake-up two passes through the executor's queues.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::fd::RawFd;
 use std::pin::Pin;
@@ -16,10 +19,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
+use async_task::Runnable;
 use futures::task::AtomicWaker;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Registry, Token};
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 
 /// Events that one wait returns.
 const EVENTS_MAX: usize = 1024;
@@ -55,10 +60,12 @@ pub(super) struct Reactor {
     registry: Registry,
     interrupt: mio::Waker,
     is_waiting: AtomicBool,
-    /// Tasks that were woken and not yet polled.
+    /// Tracked tasks that were woken and not yet polled.
     runnable: AtomicUsize,
+    /// The same of the hosted ones, in the order of their wake-ups.
+    hosted: Mutex<VecDeque<Runnable>>,
     next_key: AtomicUsize,
-    sockets: Mutex<HashMap<Token, Directions>>,
+    sockets: Mutex<FxHashMap<Token, Directions>>,
     timers: Mutex<BTreeMap<(Instant, usize), Waker>>,
 }
 
@@ -71,6 +78,7 @@ impl Reactor {
             poll: Mutex::new((poll, Events::with_capacity(EVENTS_MAX))),
             is_waiting: AtomicBool::new(false),
             runnable: AtomicUsize::new(0),
+            hosted: Mutex::default(),
             next_key: AtomicUsize::new(INTERRUPT.0 + 1),
             sockets: Mutex::default(),
             timers: Mutex::default(),
@@ -111,13 +119,37 @@ impl Reactor {
 
     /// Never returns.
     pub(super) async fn drive(&self) {
-        let (mut checked, mut woken) = (Instant::now(), Vec::new());
+        let mut check_at = Instant::now();
+        let mut woken = Vec::new();
+        let mut round = VecDeque::new();
         loop {
-            if self.runnable.load(SeqCst) == 0 || checked.elapsed() >= BUSY_PERIOD {
-                checked = self.wait(&mut woken);
+            if !self.has_runnable() || Instant::now() >= check_at {
+                check_at = self.wait(&mut woken) + BUSY_PERIOD;
             }
-            super::yield_now().await;
+            std::mem::swap(&mut round, &mut self.hosted.lock());
+            let is_round_empty = round.is_empty();
+            while let Some(task) = round.pop_front() {
+                task.run();
+            }
+            if is_round_empty || self.runnable.load(SeqCst) != 0 {
+                super::yield_now().await;
+            }
         }
+    }
+
+    fn has_runnable(&self) -> bool {
+        self.runnable.load(SeqCst) != 0 || !self.hosted.lock().is_empty()
+    }
+
+    /// Starts a task that [`Self::drive`] polls. Its panic ends that too.
+    pub(super) fn host(self: &Arc<Self>, future: impl Future<Output = ()> + Send + 'static) {
+        let reactor = Arc::clone(self);
+        let (runnable, task) = async_task::spawn(future, move |runnable| {
+            reactor.hosted.lock().push_back(runnable);
+            reactor.interrupt();
+        });
+        task.detach();
+        runnable.schedule();
     }
 
     /// Blocks unless a task is runnable, wakes the tasks that can go on, and returns the time.
@@ -127,9 +159,9 @@ impl Reactor {
         loop {
             // Set first: another thread's change is either seen below or followed by an interrupt.
             self.is_waiting.store(true, SeqCst);
-            let next = self.timers.lock().keys().next().map(|key| key.0);
+            let next = self.timers.lock().first_key_value().map(|(key, _)| key.0);
             let limit = match next {
-                _ if self.runnable.load(SeqCst) != 0 => Duration::ZERO,
+                _ if self.has_runnable() => Duration::ZERO,
                 Some(at) => at.saturating_duration_since(Instant::now()).min(WAIT_MAX),
                 None => WAIT_MAX,
             };
@@ -141,8 +173,9 @@ impl Reactor {
             }
         }
         self.is_waiting.store(false, SeqCst);
+        let sockets = self.sockets.lock();
         for event in events.iter() {
-            let Some(socket) = self.sockets.lock().get(&event.token()).cloned() else {
+            let Some(socket) = sockets.get(&event.token()) else {
                 continue;
             };
             let news = [
@@ -154,10 +187,13 @@ impl Reactor {
                 if is_ready || direction.is_closed {
                     direction.events += 1;
                     direction.is_blocked = false;
-                    woken.append(&mut direction.waiters);
+                    if !direction.waiters.is_empty() {
+                        woken.append(&mut direction.waiters);
+                    }
                 }
             }
         }
+        drop(sockets);
         let (now, mut timers) = (Instant::now(), self.timers.lock());
         while let Some(due) = timers.first_entry().filter(|it| it.key().0 <= now) {
             woken.push(due.remove());
@@ -292,6 +328,35 @@ mod tests {
         drop(task);
         waker.wake();
         assert_eq!(runnable(), 0);
+    }
+
+    #[test]
+    fn hosted_and_tracked_tasks_timers_and_other_threads_all_get_their_turn() {
+        let (to_hosted, from_outside) = runtime::bounded(1);
+        let (to_outside, from_hosted) = runtime::bounded(1);
+        let thread = std::thread::spawn(|| {
+            runtime::run_local(true, async move {
+                let reactor = Reactor::own().expect("its own");
+                let (to_tracked, from_hosted) = runtime::bounded(1);
+                let (busy, is_busy) = runtime::bounded::<()>(1);
+                reactor.host(async move {
+                    while !is_busy.is_closed() {
+                        runtime::yield_now().await;
+                    }
+                });
+                reactor.host(async move {
+                    runtime::sleep(Duration::from_millis(5)).await;
+                    drop(busy);
+                    to_outside.send(()).await.expect("it waits");
+                    let number = from_outside.recv().await.expect("a number");
+                    to_tracked.send(number).await.expect("it waits");
+                });
+                assert_eq!(from_hosted.recv().await, Ok(7));
+            });
+        });
+        from_hosted.recv_blocking().expect("the timer has fired");
+        to_hosted.send_blocking(7).expect("it waits");
+        thread.join().expect("no panic");
     }
 
     #[test]

@@ -318,14 +318,20 @@ fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Writes the chunks back to back from `offset` with as few calls as possible.
-fn write_at(file: &File, mut offset: u64, data: &[Chunk]) -> io::Result<()> {
-    let mut slices: Vec<IoSlice<'_>> = data
-        .iter()
-        .flat_map(Chunk::slices)
-        .filter(|slice| !slice.is_empty())
-        .map(IoSlice::new)
-        .collect();
-    let mut rest = slices.as_mut_slice();
+fn write_at(file: &File, offset: u64, data: &[Chunk]) -> io::Result<()> {
+    if let [chunk] = data {
+        let [head, rest] = chunk.slices();
+        return write_slices(file, offset, &mut [IoSlice::new(head), IoSlice::new(rest)]);
+    }
+    let slices = data.iter().flat_map(Chunk::slices);
+    let mut filled = Vec::with_capacity(data.len());
+    filled.extend(slices.filter(|slice| !slice.is_empty()).map(IoSlice::new));
+    write_slices(file, offset, &mut filled)
+}
+
+fn write_slices(file: &File, mut offset: u64, mut rest: &mut [IoSlice<'_>]) -> io::Result<()> {
+    // Drops the empty ones in front: a write of nothing would look like a failure.
+    IoSlice::advance_slices(&mut rest, 0);
     while !rest.is_empty() {
         let most = rest.len().min(SLICES_MAX);
         match rustix::io::pwritev(file, &rest[..most], offset).map_err(io::Error::from) {

@@ -3,7 +3,6 @@
 //! Each queue has its own, since a request changes how its file is read and written. A rename or a
 //! removal closes them all: a write through a handle whose name is gone would be lost silently.
 
-use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
@@ -11,6 +10,7 @@ use std::sync::Arc;
 
 use biplane_journal::{DiskPath, QueueId};
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 
 use crate::driver::limits::descriptors::retrying;
 
@@ -27,7 +27,7 @@ pub(super) struct Handles {
 #[derive(Default)]
 struct Cache {
     /// Each file with the clock at its last use.
-    open: HashMap<(QueueId, DiskPath), (Arc<File>, u64)>,
+    open: FxHashMap<(QueueId, DiskPath), (Arc<File>, u64)>,
     clock: u64,
     /// Rises when names change.
     generation: u64,
