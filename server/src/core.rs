@@ -316,8 +316,22 @@ impl Core {
     }
 
     /// Steps the planes and serves requests until neither has anything to do.
+    #[inline]
     fn run(&mut self, out: &mut Vec<Output>) {
-        loop {
+        if !self.is_idle() {
+            self.work_off(out);
+        }
+    }
+
+    #[inline]
+    fn is_idle(&self) -> bool {
+        self.work.is_empty()
+            && !self.shards.has_waiting_polls()
+            && self.sessions.is_idle(self.metadata.commit_min())
+    }
+
+    fn work_off(&mut self, out: &mut Vec<Output>) {
+        while !self.is_idle() {
             match self.work.pop_front() {
                 Some(Work::Metadata(input)) => {
                     self.metadata.step(input, &mut self.metadata_out);
@@ -401,6 +415,9 @@ impl Core {
     fn route_shard(&mut self, out: &mut Vec<Output>) {
         use partition::Output as From;
         use shard::Output::{Lost, Plane, Recover, Surveyed};
+        if self.shard_out.is_empty() {
+            return;
+        }
         let mut outputs = std::mem::take(&mut self.shard_out);
         for output in outputs.drain(..) {
             match output {
@@ -442,14 +459,17 @@ impl Core {
         self.work.push_back(Work::Metadata(input));
     }
 
+    #[inline]
     fn queue_shard(&mut self, input: shard::Input) {
         self.work.push_back(Work::Shard(input));
     }
 
+    #[inline]
     fn queue_plane(&mut self, input: partition::Input) {
         self.queue_shard(shard::Input::Plane(input));
     }
 
+    #[inline]
     fn clients<'a>(&'a mut self, out: &'a mut Vec<Output>) -> Clients<'a> {
         Clients {
             sessions: &mut self.sessions,

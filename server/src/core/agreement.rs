@@ -102,6 +102,7 @@ impl Agreement {
     }
 
     /// The time to use while the own clock shows `own`.
+    #[inline]
     pub(super) fn time(&self, own: u64) -> u64 {
         self.clock.majority().correct(own)
     }
@@ -119,10 +120,12 @@ impl Agreement {
         Some(&self.peers.get(peer)?.round_trips)
     }
 
+    #[inline]
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.features.has(feature)
     }
 
+    #[inline]
     pub(super) fn gate(&self, feature: Feature) -> Gate {
         self.features.gate(feature)
     }
@@ -131,6 +134,7 @@ impl Agreement {
         self.features.report(&self.peers, config)
     }
 
+    #[inline]
     pub(super) fn cluster_identity(&self) -> Option<ClusterIdentity> {
         self.features.record().identity
     }
@@ -530,11 +534,13 @@ impl Core {
     }
 
     /// `None` until a primary has drawn it, and this node has heard of it.
+    #[inline]
     pub(crate) fn cluster_identity(&self) -> Option<ClusterIdentity> {
         self.agreement.cluster_identity()
     }
 
     /// The time that the node goes by, in microseconds since the epoch.
+    #[inline]
     pub(crate) fn time(&self) -> u64 {
         self.wall_micros
     }

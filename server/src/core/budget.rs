@@ -102,7 +102,7 @@ impl Core {
         let prepares = self.shards.first().prepares();
         Pressure {
             is_disk_behind: prepares.is_some_and(|it| it.is_disk_behind()),
-            polls_wait: self.shards.polls.as_ref().is_some_and(|it| it.is_waiting()),
+            polls_wait: self.shards.has_waiting_polls(),
         }
     }
 

@@ -335,6 +335,7 @@ pub enum ClientFrame {
 
 impl ClientFrame {
     /// Bytes on the wire.
+    #[inline]
     pub fn size(&self) -> usize {
         match self {
             Self::Message(message) => message.size(),

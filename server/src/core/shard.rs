@@ -198,20 +198,24 @@ impl Shard {
         self.index
     }
 
+    #[inline]
     pub(super) fn plane(&self) -> &PartitionPlane {
         &self.plane
     }
 
+    #[inline]
     pub(super) fn prepares(&self) -> Option<&Prepares> {
         self.prepares.as_ref()
     }
 
     /// What its groups hold in memory.
+    #[inline]
     pub(super) fn held(&self) -> Held {
         self.prepares().map_or_else(Held::default, Prepares::held)
     }
 
     /// The time of the next steps, and what the other shards hold meanwhile.
+    #[inline]
     pub(super) fn inform(&mut self, wall_micros: u64, elsewhere: Held) {
         self.wall_micros = wall_micros;
         if let Some(prepares) = &mut self.prepares {
@@ -314,6 +318,7 @@ impl Shard {
         self.reading != Reading::Idle
     }
 
+    #[inline]
     pub(super) fn wants_recovery(&self) -> bool {
         self.reading == Reading::Wanted
     }
@@ -368,13 +373,26 @@ impl Shard {
     /// Passes on the plane's outputs.
     fn settle(&mut self, out: &mut Vec<Output>) {
         // A client waits for acknowledgements, not yet for what goes down the chain.
-        self.plane_out
-            .sort_by_key(|output| !is_acknowledgement(output));
-        out.extend(self.plane_out.drain(..).map(Output::Plane));
-        out.extend(self.plane.take_watch_reports().map(Output::Watched));
-        out.extend(self.plane.take_rows().map(Output::Rows));
-        out.extend(self.plane.take_losses().into_iter().map(Output::Lost));
-        if self.reading == Reading::Idle {
+        if self.plane_out.iter().skip(1).any(is_acknowledgement) {
+            self.plane_out
+                .sort_by_key(|output| !is_acknowledgement(output));
+        }
+        if !self.plane_out.is_empty() {
+            for output in self.plane_out.drain(..) {
+                out.push(Output::Plane(output));
+            }
+        }
+        for report in self.plane.take_watch_reports() {
+            out.push(Output::Watched(report));
+        }
+        if let Some(rows) = self.plane.take_rows() {
+            out.push(Output::Rows(rows));
+        }
+        let losses = self.plane.take_losses();
+        if !losses.is_empty() {
+            out.extend(losses.into_iter().map(Output::Lost));
+        }
+        if self.reading == Reading::Idle && !self.questions.is_empty() {
             for (token, question) in std::mem::take(&mut self.questions) {
                 out.push(Output::Answer(token, self.answer(question)));
             }

@@ -56,8 +56,25 @@ struct Slot {
     queue: Queue,
     /// As of its last step.
     held: Held,
+    /// As of the start of its last job.
     arrears: Arrears,
+    /// As of that, or of the last tick.
     passes: Passes,
+}
+
+impl Slot {
+    fn arrears(&self) -> Arrears {
+        let here = self.shard.as_ref().map(|shard| shard.plane().arrears());
+        here.unwrap_or(self.arrears)
+    }
+
+    /// Gives the shard away, and keeps what a tick asks of it.
+    fn lend(&mut self) -> Option<Box<Shard>> {
+        let shard = self.shard.take()?;
+        self.arrears = shard.plane().arrears();
+        self.passes.note(shard.plane());
+        Some(shard)
+    }
 }
 
 /// Whether the shared files may be written yet; see [`PartitionPlane::release_rows`].
@@ -136,6 +153,7 @@ impl Shards {
         GroupCommit::owns(queue) || self.first().plane().owns(queue)
     }
 
+    #[inline]
     pub(super) fn first(&self) -> &Shard {
         let first = self.slots[0].shard.as_deref();
         first.expect("the first shard never leaves")
@@ -148,7 +166,7 @@ impl Shards {
 
     /// Of all shards, as of their last steps.
     pub(super) fn arrears(&self) -> Arrears {
-        let each = self.slots.iter().map(|slot| slot.arrears);
+        let each = self.slots.iter().map(Slot::arrears);
         each.fold(Arrears::default(), Arrears::plus)
     }
 
@@ -158,6 +176,7 @@ impl Shards {
         slot.shard.as_deref().map(Shard::plane)
     }
 
+    #[inline]
     pub(super) fn step(&mut self, input: Input, out: &mut Vec<Output>) {
         self.route(input, out);
         self.settle(out);
@@ -198,6 +217,11 @@ impl Shards {
         None
     }
 
+    #[inline]
+    pub(super) fn has_waiting_polls(&self) -> bool {
+        self.polls.as_ref().is_some_and(Polls::is_waiting)
+    }
+
     /// Runs a poll that has waited for memory; false when none can run.
     pub(super) fn resume_poll(&mut self, out: &mut Vec<Output>) -> bool {
         let Some(poll) = self.polls.as_mut().and_then(Polls::next) else {
@@ -214,6 +238,7 @@ impl Shards {
     }
 
     /// Tells a shard that is here the time, and what the others hold.
+    #[inline]
     fn inform(&mut self, index: usize) {
         let slot = &mut self.slots[index];
         if let Some(shard) = &mut slot.shard {
@@ -225,14 +250,16 @@ impl Shards {
         self.inform(index);
         let shard = self.slots[index].shard.as_deref_mut();
         let shard = shard.expect("only a shard that is here is stepped");
-        let admitted = match &mut self.polls {
-            Some(polls) => polls.screen(input, shard.plane(), out),
-            None => Some(input),
-        };
-        if let Some(input) = admitted {
-            shard.step(input, &mut self.shard_out);
-            self.absorb(index, out);
+        match &mut self.polls {
+            Some(polls) if Polls::concern(&input) => {
+                match polls.screen(input, shard.plane(), out) {
+                    Some(admitted) => shard.step(admitted, &mut self.shard_out),
+                    None => return,
+                }
+            }
+            _ => shard.step(input, &mut self.shard_out),
         }
+        self.absorb(index, out);
     }
 
     /// Takes the outputs of a shard that is here.
@@ -241,12 +268,15 @@ impl Shards {
         if let Some(shard) = &slot.shard {
             let before = std::mem::replace(&mut slot.held, shard.held());
             self.held = self.held.minus(before).plus(slot.held);
-            slot.arrears = shard.plane().arrears();
-            slot.passes.note(shard.plane());
+        }
+        if self.shard_out.is_empty() {
+            return;
         }
         let mut outputs = std::mem::take(&mut self.shard_out);
         for output in outputs.drain(..) {
-            self.polls.iter_mut().for_each(|it| it.observe(&output));
+            if let Some(polls) = &mut self.polls {
+                polls.observe(&output);
+            }
             match output {
                 Output::Plane(plane::Output::Disk(mut request)) => {
                     request.queue.0 += index as u64 * QUEUE_SPAN;
@@ -283,7 +313,10 @@ impl Shards {
                 break;
             }
         }
-        let requests = self.disk_out.drain(..).map(plane::Output::Disk);
-        out.extend(requests.map(Output::Plane));
+        if !self.disk_out.is_empty() {
+            for request in self.disk_out.drain(..) {
+                out.push(Output::Plane(plane::Output::Disk(request)));
+            }
+        }
     }
 }

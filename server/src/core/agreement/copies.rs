@@ -93,10 +93,12 @@ impl Copies {
         }
     }
 
+    #[inline]
     pub(super) fn note_request(&mut self, op: &DiskOp) {
         self.has_changed |= matches!(op, DiskOp::Write { .. } | DiskOp::Replace { .. });
     }
 
+    #[inline]
     pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.file.note_completion(done, now);
     }

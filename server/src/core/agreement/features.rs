@@ -149,6 +149,7 @@ impl Features {
         );
     }
 
+    #[inline]
     pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.record_file.note_completion(done, now);
         self.jumps_file.note_completion(done, now);

@@ -379,6 +379,15 @@ impl Sessions {
         None
     }
 
+    /// Whether no request can be due, so that none needs to be looked for.
+    #[inline]
+    pub(in crate::core) fn is_idle(&self, applied: Op) -> bool {
+        self.ready.is_empty()
+            && self.due.is_empty()
+            && self.catching_up.is_empty()
+            && self.held.1 == applied
+    }
+
     /// What is served next. Its connection is busy until [`Sessions::proceed`].
     pub(super) fn next_turn(&mut self, applied: Op) -> Option<Turn> {
         if std::mem::replace(&mut self.held.1, applied) != applied {

@@ -340,13 +340,18 @@ impl Scheduler {
     }
 
     fn next_body(&mut self, before: u64) -> Option<(Waiting, Body)> {
+        if self.live.is_empty() && self.catch_up.is_empty() {
+            return None;
+        }
         let is_shared = !self.live.is_empty() && !self.catch_up.is_empty();
         let is_live_due = !self.live.is_empty() && (!is_shared || self.live_lead <= 0);
         let (queue, kind) = match is_live_due {
             true => (&mut self.live, Body::Live),
             false => (&mut self.catch_up, Body::CatchUp),
         };
-        queue.peek().filter(|next| next.since < before)?;
+        if before < u64::MAX {
+            queue.peek().filter(|next| next.since < before)?;
+        }
         let waiting = queue.pop()?;
         let size = waiting.message.size() as i64;
         // A kind that goes alone pays off its debt, and saves up nothing.

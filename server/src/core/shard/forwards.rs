@@ -47,6 +47,7 @@ impl Forwards {
 
     /// Puts them in front of the `outputs` of any other input. So they wait for a tick at most, and
     /// no frame of a later view passes them.
+    #[inline]
     pub(super) fn release(&mut self, outputs: &mut Vec<Output>) {
         if !self.waiting.is_empty() {
             outputs.splice(..0, self.waiting.drain(..));

@@ -90,20 +90,24 @@ pub(in crate::core) struct Held {
 }
 
 impl Held {
+    #[inline]
     pub(in crate::core) fn plus(self, other: Self) -> Self {
         self.zip(other, |a, b| a + b)
     }
 
+    #[inline]
     pub(in crate::core) fn minus(self, other: Self) -> Self {
         self.zip(other, |a, b| a - b)
     }
 
+    #[inline]
     fn zip(self, other: Self, join: impl Fn(usize, usize) -> usize) -> Self {
+        let kept = |part: usize| join(self.kept[part], other.kept[part]);
         Self {
             uncommitted: join(self.uncommitted, other.uncommitted),
             unflushed: join(self.unflushed, other.unflushed),
             cached: join(self.cached, other.cached),
-            kept: std::array::from_fn(|part| join(self.kept[part], other.kept[part])),
+            kept: [kept(0), kept(1), kept(2)],
             turns: join(self.turns, other.turns),
         }
     }
@@ -166,17 +170,19 @@ impl Prepares {
         }
     }
 
+    #[inline]
     pub(in crate::core) fn held(&self) -> Held {
         Held {
             uncommitted: self.uncommitted,
             unflushed: self.unflushed,
             cached: self.cached,
             kept: self.kept,
-            turns: self.turn.filter(|(_, end)| self.tick < *end).iter().len(),
+            turns: self.turn.is_some_and(|(_, end)| self.tick < end).into(),
         }
     }
 
     /// What the node holds.
+    #[inline]
     fn total(&self) -> Held {
         self.held().plus(self.elsewhere)
     }
@@ -217,6 +223,7 @@ impl Prepares {
         self.total().unflushed + self.shares.requests > self.shares.pending / 8 * 7
     }
 
+    #[inline]
     pub(in crate::core) fn is_disk_behind(&self) -> bool {
         self.is_behind() && self.behind_ticks < SLOWING_TICKS_MAX && !self.is_disk_full
     }
@@ -362,6 +369,7 @@ impl Prepares {
         }
     }
 
+    #[inline]
     pub(in crate::core) fn release(
         &mut self,
         plane: &mut PartitionPlane,

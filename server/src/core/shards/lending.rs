@@ -100,6 +100,7 @@ impl Lending {
 }
 
 impl Shards {
+    #[inline]
     pub(in crate::core) fn set_threads(&mut self, threads: usize) {
         self.lending.threads = threads.max(1);
     }
@@ -111,11 +112,13 @@ impl Shards {
     }
 
     /// Whether every shard has been given all openings and closings of groups.
+    #[inline]
     pub(in crate::core) fn have_topology(&self) -> bool {
         self.slots.iter().all(|slot| slot.queue.changes == 0)
     }
 
     /// The batch is over, with all that its end has caused: light inputs wait for each other again.
+    #[inline]
     pub(in crate::core) fn start_gathering(&mut self) {
         self.lending.is_gathering = true;
     }
@@ -153,6 +156,7 @@ impl Shards {
         self.pump(index, out);
     }
 
+    #[inline]
     fn may_leave(&self, index: usize) -> bool {
         let (slot, lending) = (&self.slots[index], &self.lending);
         !index.is_multiple_of(lending.threads)
@@ -208,7 +212,7 @@ impl Shards {
     fn lend(&mut self, index: usize, count: usize, out: &mut Vec<Output>) {
         self.inform(index);
         let slot = &mut self.slots[index];
-        if let Some(shard) = slot.shard.take() {
+        if let Some(shard) = slot.lend() {
             out.push(Output::Job(ShardJob {
                 thread: index % self.lending.threads,
                 shard,

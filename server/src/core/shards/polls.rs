@@ -58,6 +58,15 @@ impl Polls {
         used == 0 || used + reservations * self.reservation <= self.capacity
     }
 
+    /// Whether [`Self::screen`] must see an input.
+    #[inline]
+    pub(in crate::core) fn concern(input: &Input) -> bool {
+        match input {
+            Input::Request { input, .. } => matches!(input, plane::Input::Poll { .. }),
+            other => matches!(other, Input::Close(_) | Input::Replace(..)),
+        }
+    }
+
     /// Returns an input if its shard may have it now. Refusals go to `out`.
     pub(in crate::core) fn screen(
         &mut self,
@@ -106,6 +115,7 @@ impl Polls {
     }
 
     /// Must see every output of the shards.
+    #[inline]
     pub(in crate::core) fn observe(&mut self, output: &Output) {
         match output {
             Output::Plane(plane::Output::PollReply { token, reply }) => {
@@ -181,6 +191,7 @@ impl Polls {
         self.waiting.retain(|poll| !is_due(poll));
     }
 
+    #[inline]
     pub(in crate::core) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }

@@ -87,6 +87,7 @@ impl Shards {
     }
 
     /// The shard of an input that concerns one. A survey begins with the first.
+    #[inline]
     pub(super) fn index_for(&self, input: &Input) -> usize {
         let group = match input {
             _ if self.slots.len() == 1 => None,

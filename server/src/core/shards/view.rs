@@ -37,6 +37,11 @@ impl Shards {
 
     /// The node has made a pass when every shard with groups has. Returns how many scrub now.
     pub(super) fn count_passes(&mut self) -> u64 {
+        for slot in &mut self.slots {
+            if let Some(shard) = &slot.shard {
+                slot.passes.note(shard.plane());
+            }
+        }
         let all = || self.slots.iter().map(|slot| &slot.passes);
         let scrubbing = all().filter(|it| it.is_scrubbing).count();
         let is_ahead = |it: &Passes| it.done > it.counted;
