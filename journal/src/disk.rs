@@ -114,6 +114,7 @@ pub enum DiskOp {
 impl DiskOp {
     /// The path the operation is about; the old name of a rename.
     #[must_use]
+    #[inline]
     pub fn path(&self) -> &DiskPath {
         match self {
             Self::Write { path, .. }
@@ -174,6 +175,7 @@ impl Chunk {
     ///
     /// When a `BodyRange` was built by hand and reaches beyond its body.
     #[must_use]
+    #[inline]
     pub fn slices(&self) -> [&[u8]; 2] {
         match self {
             Self::Frame(message) => message.slices(),
@@ -185,6 +187,7 @@ impl Chunk {
 
     /// Number of bytes.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         match self {
             Self::Frame(message) => message.size(),
@@ -202,6 +205,7 @@ impl Chunk {
 
     /// Number of bytes of a list of chunks.
     #[must_use]
+    #[inline]
     pub fn total(chunks: &[Self]) -> u64 {
         chunks.iter().map(|chunk| chunk.len() as u64).sum()
     }

@@ -10,7 +10,11 @@ use thiserror::Error;
 
 /// A path relative to the data folder. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DiskPath(Arc<str>);
+pub struct DiskPath {
+    text: Arc<str>,
+    /// Where the last part begins. Every write is told from others by its name.
+    name_at: usize,
+}
 
 /// Longest path, in bytes. Far above any name this server makes.
 pub const PATH_BYTES_MAX: usize = 1024;
@@ -36,10 +40,15 @@ pub enum PathError {
 }
 
 impl DiskPath {
+    fn checked(text: Arc<str>) -> Self {
+        let name_at = text.rfind('/').map_or(0, |slash| slash + 1);
+        Self { text, name_at }
+    }
+
     /// The data folder itself.
     #[must_use]
     pub fn root() -> Self {
-        Self(Arc::from(""))
+        Self::checked(Arc::from(""))
     }
 
     /// Checks `path` and takes it over. The empty text is the data folder.
@@ -54,7 +63,7 @@ impl DiskPath {
         if !path.is_empty() {
             path.split('/').try_for_each(check_name)?;
         }
-        Ok(Self(Arc::from(path)))
+        Ok(Self::checked(Arc::from(path)))
     }
 
     /// `self/name`, where `name` may have several parts itself.
@@ -66,14 +75,14 @@ impl DiskPath {
         if name.is_empty() {
             return Err(PathError::EmptyPart);
         }
-        if self.0.is_empty() {
+        if self.text.is_empty() {
             return Self::new(name);
         }
-        if self.0.len() + 1 + name.len() > PATH_BYTES_MAX {
+        if self.text.len() + 1 + name.len() > PATH_BYTES_MAX {
             return Err(PathError::TooLong);
         }
         name.split('/').try_for_each(check_name)?;
-        Ok(Self([&self.0, "/", name].concat().into()))
+        Ok(Self::checked([&self.text, "/", name].concat().into()))
     }
 
     /// The same path with `suffix` appended to its last part, as in `journal.wal` + `.tmp`.
@@ -82,41 +91,42 @@ impl DiskPath {
     ///
     /// As [`DiskPath::new`]; the data folder itself has no name to extend.
     pub fn with_suffix(&self, suffix: &str) -> Result<Self, PathError> {
-        if self.0.is_empty() {
+        if self.text.is_empty() {
             return Err(PathError::EmptyPart);
         }
-        Self::new(&format!("{}{suffix}", self.0))
+        Self::new(&format!("{}{suffix}", self.text))
     }
 
     /// The directory that holds this entry; `None` for the data folder.
     #[must_use]
     pub fn parent(&self) -> Option<Self> {
-        if self.0.is_empty() {
+        if self.text.is_empty() {
             return None;
         }
-        let parent = self.0.rsplit_once('/').map_or("", |(parent, _)| parent);
-        Some(Self(Arc::from(parent)))
+        let parent = self.text.rsplit_once('/').map_or("", |(parent, _)| parent);
+        Some(Self::checked(Arc::from(parent)))
     }
 
     /// The last part; empty for the data folder.
     #[must_use]
+    #[inline]
     pub fn name(&self) -> &str {
-        self.0.rsplit_once('/').map_or(&self.0, |(_, name)| name)
+        &self.text[self.name_at..]
     }
 
     /// The path as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.text
     }
 
     /// Whether `self` is `ancestor` or lies below it.
     #[must_use]
     pub fn is_within(&self, ancestor: &Self) -> bool {
-        if ancestor.0.is_empty() {
+        if ancestor.text.is_empty() {
             return true;
         }
-        match self.0.strip_prefix(&*ancestor.0) {
+        match self.text.strip_prefix(&*ancestor.text) {
             Some(rest) => rest.is_empty() || rest.starts_with('/'),
             None => false,
         }
@@ -125,13 +135,17 @@ impl DiskPath {
 
 impl fmt::Display for DiskPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_empty() { "." } else { &self.0 })
+        f.write_str(if self.text.is_empty() {
+            "."
+        } else {
+            &self.text
+        })
     }
 }
 
 impl fmt::Debug for DiskPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", &*self.0)
+        write!(f, "{:?}", &*self.text)
     }
 }
 

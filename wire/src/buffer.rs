@@ -98,11 +98,13 @@ impl FrameBuffer {
 
     /// The whole frame.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         &self.storage.bytes()[self.start..self.start + self.size]
     }
 
     /// The whole frame, writable.
+    #[inline]
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         match self.storage.bytes_mut() {
             Some(bytes) => &mut bytes[self.start..self.start + self.size],
@@ -112,6 +114,7 @@ impl FrameBuffer {
 
     /// The header bytes.
     #[must_use]
+    #[inline]
     pub fn header_bytes(&self) -> &[u8; HEADER_SIZE] {
         match self.bytes().first_chunk() {
             Some(header) => header,
@@ -120,6 +123,7 @@ impl FrameBuffer {
     }
 
     /// The header bytes, writable.
+    #[inline]
     pub fn header_bytes_mut(&mut self) -> &mut [u8; HEADER_SIZE] {
         match self.bytes_mut().first_chunk_mut() {
             Some(header) => header,
@@ -129,17 +133,20 @@ impl FrameBuffer {
 
     /// A typed view of the header, unchecked.
     #[must_use]
+    #[inline]
     pub fn header<H: Header>(&self) -> &H {
         H::over(self.header_bytes())
     }
 
     /// The body.
     #[must_use]
+    #[inline]
     pub fn body(&self) -> &[u8] {
         &self.bytes()[HEADER_SIZE..]
     }
 
     /// The body, writable.
+    #[inline]
     pub fn body_mut(&mut self) -> &mut [u8] {
         &mut self.bytes_mut()[HEADER_SIZE..]
     }
@@ -192,6 +199,7 @@ impl FrameBuffer {
         self.storage
     }
 
+    #[inline]
     pub(crate) fn assert_size_field(&self) {
         let announced = GenericHeader::over(self.header_bytes()).frame.size();
         assert!(

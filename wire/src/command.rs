@@ -75,6 +75,7 @@ listed! {
 impl Command {
     /// The command of a byte; `None` when the byte is undefined.
     #[must_use]
+    #[inline]
     pub fn from_u8(byte: u8) -> Option<Self> {
         Self::ALL.get(usize::from(byte)).copied()
     }

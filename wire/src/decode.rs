@@ -53,24 +53,28 @@ impl<H: Header> Typed<H> {
 
     /// The checked header.
     #[must_use]
+    #[inline]
     pub fn header(&self) -> &H {
         H::over(self.message.header_bytes())
     }
 
     /// The body.
     #[must_use]
+    #[inline]
     pub fn body(&self) -> &[u8] {
         self.message.body()
     }
 
     /// The frame.
     #[must_use]
+    #[inline]
     pub fn message(&self) -> &Message {
         &self.message
     }
 
     /// The frame.
     #[must_use]
+    #[inline]
     pub fn into_message(self) -> Message {
         self.message
     }
@@ -130,6 +134,7 @@ pub enum ReplicaFrame {
 impl ReplicaFrame {
     /// The frame, whatever its kind.
     #[must_use]
+    #[inline]
     pub fn message(&self) -> &Message {
         match self {
             Self::RoutedRequest(typed) => typed.message(),
@@ -155,6 +160,7 @@ impl ReplicaFrame {
 
     /// The operation of the frames that carry one; routing looks at it before the group.
     #[must_use]
+    #[inline]
     pub fn operation(&self) -> Option<Operation> {
         match self {
             Self::RoutedRequest(typed) => Some(typed.header().operation()),
@@ -167,6 +173,7 @@ impl ReplicaFrame {
     /// The group field as it stands, legal or not. The forward frames have none and belong to
     /// the metadata group.
     #[must_use]
+    #[inline]
     pub fn group(&self) -> GroupId {
         match self {
             Self::RoutedRequest(typed) => typed.header().group(),
@@ -195,6 +202,7 @@ impl ReplicaFrame {
     /// frame without operation go by the field. `None` when no plane claims the operation or
     /// the field names no legal group.
     #[must_use]
+    #[inline]
     pub fn route(&self) -> Option<GroupId> {
         let group = self.group();
         match self.operation() {

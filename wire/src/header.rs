@@ -49,11 +49,13 @@ macro_rules! accessors {
             $(
                 $(#[$meta])*
                 #[must_use]
+                #[inline]
                 pub fn $field(&self) -> $view {
                     self.$field.into()
                 }
 
                 #[doc = concat!("Sets `", stringify!($field), "`.")]
+                #[inline]
                 pub fn $set(&mut self, value: $view) {
                     self.$field = value.into();
                 }
@@ -82,6 +84,7 @@ macro_rules! accessors {
 /// The shared part of every `Header` implementation.
 macro_rules! header_basics {
     () => {
+        #[inline]
         fn frame(&self) -> &$crate::FramePrefix {
             &self.frame
         }
@@ -113,6 +116,7 @@ macro_rules! operation_accessors {
             ///
             /// [`Operation::Reserved`]: crate::Operation::Reserved
             #[must_use]
+            #[inline]
             pub fn operation(&self) -> $crate::Operation {
                 $crate::Operation::from_u8(self.operation).unwrap_or($crate::Operation::Reserved)
             }
@@ -203,6 +207,7 @@ pub trait Header:
     }
 
     /// The header as wire bytes.
+    #[inline]
     fn bytes(&self) -> &[u8; HEADER_SIZE] {
         const { assert!(size_of::<Self>() == HEADER_SIZE) };
         match self.as_bytes().try_into() {
@@ -212,6 +217,7 @@ pub trait Header:
     }
 
     /// A typed view over wire bytes, without any check.
+    #[inline]
     fn over(bytes: &[u8; HEADER_SIZE]) -> &Self {
         const { assert!(size_of::<Self>() == HEADER_SIZE) };
         match Self::ref_from_bytes(bytes) {
@@ -267,11 +273,13 @@ macro_rules! prefix_fields {
             $(
                 $(#[$meta])*
                 #[must_use]
+                #[inline]
                 pub fn $field(&self) -> $view {
                     self.$field.into()
                 }
 
                 #[doc = concat!("Sets `", stringify!($field), "`.")]
+                #[inline]
                 pub fn $set(&mut self, value: $view) {
                     self.$field = value.into();
                 }
@@ -306,6 +314,7 @@ impl FramePrefix {
     /// The command. An undefined byte reads as [`Command::Reserved`], which is dropped
     /// everywhere; a frame that passed the generic check holds a defined one.
     #[must_use]
+    #[inline]
     pub fn command(&self) -> Command {
         Command::from_u8(self.command).unwrap_or(Command::Reserved)
     }

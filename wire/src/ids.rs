@@ -113,6 +113,7 @@ impl View {
     ///
     /// When `replica_count` is zero: a cluster has at least one member.
     #[must_use]
+    #[inline]
     pub fn primary(self, replica_count: u8) -> ReplicaId {
         assert!(replica_count > 0, "a cluster has at least one replica");
         let index = self.0 % u32::from(replica_count);
@@ -190,6 +191,7 @@ impl GroupId {
 
     /// The partition key of a legal partition group; `None` for metadata and illegal values.
     #[must_use]
+    #[inline]
     pub const fn unpack(self) -> Option<PartitionKey> {
         if self.0 >> 52 != 0 {
             return None;
@@ -209,6 +211,7 @@ impl GroupId {
 
     /// Whether this is the metadata group.
     #[must_use]
+    #[inline]
     pub const fn is_metadata(self) -> bool {
         self.0 == Self::METADATA.0
     }

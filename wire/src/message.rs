@@ -32,6 +32,7 @@ impl FrameBuffer {
     /// When the size field is not the length of the frame or the command byte is undefined:
     /// a message is a frame that passed the generic check.
     #[must_use]
+    #[inline]
     pub fn freeze(self) -> Message {
         self.assert_size_field();
         let command = self.header::<GenericHeader>().frame.command_byte();
@@ -77,6 +78,7 @@ impl Message {
         FrameBuffer::from_parts(&header, body).freeze()
     }
 
+    #[inline]
     fn stored(&self) -> &[u8] {
         &self.storage.bytes()[self.start..self.start + self.size]
     }
@@ -89,6 +91,7 @@ impl Message {
 
     /// The header bytes.
     #[must_use]
+    #[inline]
     pub fn header_bytes(&self) -> &[u8; HEADER_SIZE] {
         if let Some(replaced) = &self.replaced {
             return replaced;
@@ -101,18 +104,21 @@ impl Message {
 
     /// The body, `frame[256..size]`.
     #[must_use]
+    #[inline]
     pub fn body(&self) -> &[u8] {
         &self.stored()[HEADER_SIZE..]
     }
 
     /// The command.
     #[must_use]
+    #[inline]
     pub fn command(&self) -> Command {
         self.generic().frame.command()
     }
 
     /// The header without regard to its command.
     #[must_use]
+    #[inline]
     pub fn generic(&self) -> &GenericHeader {
         GenericHeader::over(self.header_bytes())
     }
@@ -123,17 +129,20 @@ impl Message {
     ///
     /// When the command of the frame does not use the layout of `H`.
     #[must_use]
+    #[inline]
     pub fn header<H: Header>(&self) -> &H {
-        let command = self.command();
+        let header = H::over(self.header_bytes());
+        let byte = header.frame().command_byte();
         assert!(
-            H::COMMANDS.contains(&command),
+            H::COMMANDS.iter().any(|command| command.as_u8() == byte),
             "the command uses this layout"
         );
-        H::over(self.header_bytes())
+        header
     }
 
     /// The frame as one slice; `None` when the header was replaced and stands apart.
     #[must_use]
+    #[inline]
     pub fn contiguous(&self) -> Option<&[u8]> {
         match self.replaced {
             None => Some(self.stored()),
@@ -144,6 +153,7 @@ impl Message {
     /// The frame as the two slices to write one after the other. The second is empty when the
     /// first is the whole frame.
     #[must_use]
+    #[inline]
     pub fn slices(&self) -> [&[u8]; 2] {
         match &self.replaced {
             None => [self.stored(), &[]],

@@ -84,6 +84,7 @@ listed! {
 impl Operation {
     /// The operation of a byte; `None` when the byte is undefined.
     #[must_use]
+    #[inline]
     pub const fn from_u8(byte: u8) -> Option<Self> {
         let index = match byte {
             0..=3 => byte,
@@ -115,12 +116,14 @@ impl Operation {
 
     /// Lives in the metadata log: metadata plus register and logout.
     #[must_use]
+    #[inline]
     pub const fn is_metadata_plane(self) -> bool {
         self.is_metadata() || matches!(self, Self::Register | Self::Logout)
     }
 
     /// Lives in the log of a partition group.
     #[must_use]
+    #[inline]
     pub const fn is_partition(self) -> bool {
         self.as_u8() >= 160
     }

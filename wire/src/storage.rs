@@ -67,11 +67,13 @@ impl Memory {
 
     /// The bytes.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         self.0.bytes()
     }
 
     /// The bytes, writable, unless a clone exists.
+    #[inline]
     pub fn bytes_mut(&mut self) -> Option<&mut [u8]> {
         self.0.bytes_mut()
     }
@@ -122,10 +124,12 @@ impl Storage {
         storage
     }
 
+    #[inline]
     fn unique(&mut self) -> Option<&mut Blocks> {
         self.shared.as_mut().and_then(Arc::get_mut)
     }
 
+    #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         match &self.shared {
             Some(shared) => shared.blocks.as_bytes(),
@@ -134,11 +138,13 @@ impl Storage {
     }
 
     /// The bytes, writable, when nobody else holds them.
+    #[inline]
     pub(crate) fn bytes_mut(&mut self) -> Option<&mut [u8]> {
         self.unique().map(|unique| unique.blocks.as_mut_bytes())
     }
 
     /// Whether nobody else holds the bytes.
+    #[inline]
     pub(crate) fn is_unique(&mut self) -> bool {
         self.unique().is_some()
     }

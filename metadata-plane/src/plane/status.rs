@@ -53,6 +53,7 @@ impl MetadataPlane {
     }
 
     /// Highest op applied here.
+    #[inline]
     pub fn commit_min(&self) -> Op {
         self.replica.commit_min()
     }

@@ -88,7 +88,7 @@ impl End {
     pub(crate) fn write(&self, paths: &Paths, revision: u64, sync: bool) -> DiskOp {
         let data = vec![Chunk::from(self.encode(revision))];
         let position = self.sequence % 2 * SLOT_BYTES as u64;
-        paths::write(paths.file(END_NAME), position, data, sync)
+        paths::write(paths.end(), position, data, sync)
     }
 
     /// The bytes of its slot.
@@ -210,13 +210,13 @@ impl Table {
 pub(crate) fn reset(paths: &Paths) -> [DiskOp; 2] {
     [
         removal::discard(paths.file(TABLE_NAME)),
-        paths::replace(paths.file(END_NAME), Vec::new()),
+        paths::replace(paths.end(), Vec::new()),
     ]
 }
 
 /// Creates the end file. Its name is durable with the next sync of the directory.
 pub(crate) fn create(paths: &Paths) -> DiskOp {
-    paths::write(paths.file(END_NAME), 0, Vec::new(), false)
+    paths::write(paths.end(), 0, Vec::new(), false)
 }
 
 fn sum_words(sum: Option<u64>) -> [u64; 2] {
@@ -276,10 +276,10 @@ pub(super) fn seal(magic: u64, words: impl Iterator<Item = u64>, revision: u64) 
 
 fn append_sealed(bytes: &mut Vec<u8>, magic: u64, words: impl Iterator<Item = u64>, seed: u64) {
     let from = bytes.len();
-    for word in std::iter::once(magic).chain(words) {
-        bytes.extend(word.to_le_bytes());
-    }
-    bytes.extend(xxh3_64_with_seed(&bytes[from..], seed).to_le_bytes());
+    bytes.extend_from_slice(&magic.to_le_bytes());
+    words.for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
+    let checksum = xxh3_64_with_seed(&bytes[from..], seed);
+    bytes.extend_from_slice(&checksum.to_le_bytes());
 }
 
 pub(super) fn unseal(magic: u64, bytes: &[u8], revision: u64) -> Option<Vec<u64>> {

@@ -1,13 +1,15 @@
 //! Names of one partition's files below the data folder (chapter 06 section 14.1), and the disk
 //! operations on them that several machines need.
 
+use std::sync::OnceLock;
+
 use biplane_journal::{
     Chunk, DiskOp, DiskPath, SuperblockCopy, SuperblockRecord, encode_superblock,
 };
 use biplane_wire::PartitionKey;
 
 use super::consumer_offsets::{self, ConsumerKey};
-use super::{purge_record, segments};
+use super::{ledger, purge_record, segments};
 
 /// Folder of the offsets of plain consumers, below the partition folder.
 pub(crate) const CONSUMERS: &str = "offsets/consumers";
@@ -25,9 +27,11 @@ pub(crate) const REFILLS: &str = "refills";
 pub(crate) const RECEIPTS: &str = "receipts";
 
 /// Paths of one partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) struct Paths {
     dir: DiskPath,
+    /// A single node writes it for every send.
+    end: OnceLock<DiskPath>,
 }
 
 impl Paths {
@@ -41,6 +45,7 @@ impl Paths {
         let dir = format!("streams/{stream}/topics/{topic}/partitions/{partition}");
         Self {
             dir: DiskPath::new(&dir).expect("decimal parts make a path"),
+            end: OnceLock::new(),
         }
     }
 
@@ -80,6 +85,11 @@ impl Paths {
         self.dir
             .join(name)
             .expect("names of this crate are allowed")
+    }
+
+    /// The file that tells where the segments end.
+    pub(crate) fn end(&self) -> DiskPath {
+        self.end.get_or_init(|| self.file(ledger::END_NAME)).clone()
     }
 
     /// Log file of the segment that starts at `start`.

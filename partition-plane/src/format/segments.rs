@@ -328,6 +328,9 @@ impl Segments {
 
     /// Leaves the indexes of sealed segments to their files.
     pub(crate) fn trim_indexes(&mut self) {
+        if self.untrimmed.is_empty() {
+            return;
+        }
         for start in std::mem::take(&mut self.untrimmed) {
             if start != self.active().start {
                 self.trim_index(start);

@@ -57,6 +57,9 @@ impl Group {
     /// and count their own tokens. All other tokens are unique, so a machine ignores those of the
     /// others that share its queue.
     pub(crate) fn on_disk(&mut self, done: DiskCompletion, cx: &mut Context) {
+        if done.queue == self.part.queues.files() && self.storage.flusher.takes_early(&done) {
+            return;
+        }
         if done.queue == self.part.queues.superblock() {
             self.on_superblock(&done, cx);
         } else if done.queue == self.part.queues.prepare_log() {

@@ -117,6 +117,9 @@ pub(crate) struct Debts {
 impl Debts {
     /// A group that had `reported` one debt has another now.
     pub(crate) fn update(&mut self, reported: &mut Debt, new: Debt) {
+        if *reported == new {
+            return;
+        }
         let old = std::mem::replace(reported, new);
         self.unwritten
             .replace(old.unwritten_since, new.unwritten_since);

@@ -47,6 +47,7 @@ impl MajorityClock {
     }
 
     /// The time for timestamps while the own clock shows `own`.
+    #[inline]
     pub fn correct(&self, own: u64) -> u64 {
         let is_far_behind = |early: u64, late| early.saturating_add(Self::TOLERANCE_MICROS) < late;
         match self.bounds.filter(|_| !mutated!(OwnClockWins)) {

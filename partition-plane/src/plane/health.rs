@@ -26,6 +26,7 @@ impl PartitionPlane {
     }
 
     /// The losses since the last call, for the host to log and count.
+    #[inline]
     pub fn take_losses(&mut self) -> Vec<Loss> {
         self.cx.findings.take_losses()
     }

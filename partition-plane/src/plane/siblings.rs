@@ -86,13 +86,17 @@ impl PartitionPlane {
 
     /// Of the first plane: the rows that have become durable, for the planes of their groups. Of
     /// any other: the rows to write, for the first. The host asks after every step.
+    #[inline]
     pub fn take_rows(&mut self) -> Option<Rows> {
-        let rows = Rows {
-            dormant: self.cx.files.dormant.take_relayed(),
-            registry: self.cx.files.registry.take_relayed(),
-            views: self.cx.files.views.take_relayed(),
-        };
-        rows.if_any()
+        let files = &mut self.cx.files;
+        let has_any = files.dormant.has_relayed()
+            || files.registry.has_relayed()
+            || files.views.has_relayed();
+        has_any.then(|| Rows {
+            dormant: files.dormant.take_relayed(),
+            registry: files.registry.take_relayed(),
+            views: files.views.take_relayed(),
+        })
     }
 
     /// For the first plane: writes the rows of another one.

@@ -58,8 +58,11 @@ impl PartitionPlane {
     }
 
     /// The reports since the last call.
+    #[inline]
     pub fn take_watch_reports(&mut self) -> impl Iterator<Item = WatchReport> {
-        self.watches.reports.drain(..)
+        let reports = &mut self.watches.reports;
+        let any = (!reports.is_empty()).then(|| reports.drain(..));
+        any.into_iter().flatten()
     }
 
     /// Watches that have not ended.

@@ -6,13 +6,13 @@
 //! a failure the same bytes are planned again at the same places.
 
 use biplane_journal::retry::Backoff;
-use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskVerb};
+use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskPath, DiskVerb};
 use biplane_wire::Op;
 
 use super::sync::Unsynced;
 use crate::config::limits::Limits;
 use crate::format::batch::BatchHeader;
-use crate::format::paths;
+use crate::format::paths::{self, Paths};
 use crate::format::segments::{FlushPlan, IndexEntry};
 use crate::log::partition::Partition;
 use crate::log::resident::Resident;
@@ -37,6 +37,21 @@ pub(crate) struct Flusher {
     since: Option<u64>,
     /// The same tick for those that the flush under way leaves.
     rest_since: Option<u64>,
+    last_log: LastLog,
+}
+
+/// The log file that was written last, by the start of its segment. Without peers every request may
+/// be a flush, and spelling the name would be a tenth of its cost.
+#[derive(Debug, Default)]
+struct LastLog(Option<(u64, DiskPath)>);
+
+impl LastLog {
+    fn path(&mut self, start: u64, paths: &Paths) -> DiskPath {
+        self.0.take_if(|(known, _)| *known != start);
+        let (_, path) = self.0.get_or_insert_with(|| (start, paths.log(start)));
+        debug_assert_eq!(*path, paths.log(start));
+        path.clone()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -162,7 +177,7 @@ impl Flusher {
             // A full segment is durable before the next one has anything: power that fails leaves
             // no hole between two of them, which a lone replica could not fill.
             let is_full = at + 1 < plan.parts.len();
-            let log = part.paths.log(piece.start);
+            let log = self.last_log.path(piece.start, &part.paths);
             let bodies = batches[piece.batches.clone()].iter();
             let data = bodies.map(|it| Chunk::Body(it.message.clone())).collect();
             let seal = (is_full && !sync).then(|| DiskOp::Sync { path: log.clone() });
@@ -196,6 +211,15 @@ impl Flusher {
             error: None,
             needs_witness,
         };
+    }
+
+    /// Takes the completion of a write that has succeeded and is not the last of its flush. Nothing
+    /// follows from such a one.
+    pub(crate) fn takes_early(&mut self, done: &DiskCompletion) -> bool {
+        let Stage::Writing { waiting, .. } = &mut self.stage else {
+            return false;
+        };
+        waiting.len() > 1 && done.result.is_ok() && queues::take_token(waiting, done.token)
     }
 
     /// A completion of the files' queue; what the segments have gained, if they have.

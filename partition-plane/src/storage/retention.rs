@@ -85,13 +85,22 @@ impl Retention {
         if is_pass {
             self.due = cx.now + cx.limits.retention_ticks;
         }
-        let mut awaits_sync = remove_below(part.state.drops.applied, Reason::Dropped, part, cx);
+        let dropped = part.state.drops.applied;
+        let mut awaits_sync = dropped > 0 && remove_below(dropped, Reason::Dropped, part, cx);
         let is_logged = cx.retention.is_logged && !mutated!(RetentionUnconfirmed);
         let may_propose =
             is_logged && generation == Generation::Current && part.replica.is_primary();
         if is_logged && !may_propose && !cx.disk.is_full {
             self.candidate = None;
             self.stuck_since = None;
+            return awaits_sync;
+        }
+        // Between two passes only a client's request or a full disk gives anything to do.
+        if !is_pass && part.spec.deleted_up_to == 0 && !cx.disk.is_full {
+            if may_propose && part.has_applied_log() {
+                part.state.drops.proposed = 0;
+            }
+            self.stuck_since.take_if(|_| is_logged);
             return awaits_sync;
         }
         let mut below = match generation {

@@ -13,6 +13,7 @@ use crate::timeout::TimerName;
 impl Replica {
     /// View.
     #[must_use]
+    #[inline]
     pub fn view(&self) -> View {
         self.views.view()
     }
@@ -30,6 +31,7 @@ impl Replica {
 
     /// Highest applied op.
     #[must_use]
+    #[inline]
     pub fn commit_min(&self) -> Op {
         self.commit.applied().op
     }
@@ -49,12 +51,14 @@ impl Replica {
 
     /// Highest op known to be committed.
     #[must_use]
+    #[inline]
     pub fn commit_max(&self) -> Op {
         self.commit.max()
     }
 
     /// Highest op of the logical log. On a backup the bodies below it may be missing.
     #[must_use]
+    #[inline]
     pub fn op_head(&self) -> Op {
         self.op_head
     }
@@ -67,12 +71,14 @@ impl Replica {
 
     /// Whether the status is Normal.
     #[must_use]
+    #[inline]
     pub fn is_normal(&self) -> bool {
         self.role.status() == Status::Normal
     }
 
     /// Primary of the current view.
     #[must_use]
+    #[inline]
     pub fn primary(&self) -> ReplicaId {
         self.view().primary(self.config.replica_count)
     }
@@ -80,6 +86,7 @@ impl Replica {
     /// Whether this replica takes requests: primary of its view, normal, not
     /// transferring.
     #[must_use]
+    #[inline]
     pub fn is_primary(&self) -> bool {
         self.leads() && !self.is_transferring() && self.halted.is_none()
     }
@@ -178,12 +185,14 @@ impl Replica {
     /// # Panics
     ///
     /// When one of them would have had an effect.
+    #[inline]
     pub fn skip_ticks(&mut self, count: u64) {
         self.timers.skip(count);
     }
 
     /// All numbers at once.
     #[must_use]
+    #[inline]
     pub fn status(&self) -> StatusView {
         StatusView {
             status: self.role.status(),

@@ -19,6 +19,7 @@ impl Replica {
     /// The next prepare to apply: known to be committed, held, and proven to be the one the
     /// cluster committed. `None` when there is none, or when it has to be repaired first.
     #[must_use]
+    #[inline]
     pub fn next_committed(&self) -> Option<&Message> {
         if self.commit_min() >= self.commit_max() || self.halted.is_some() {
             return None;

@@ -89,6 +89,7 @@ impl Replica {
         self.orders.depth_max.map_or(own, |depth| depth.min(own))
     }
 
+    #[inline]
     pub(super) fn requests_queued(&self) -> usize {
         self.role.primary().map_or(0, Primary::queued)
     }

@@ -1,7 +1,7 @@
 //! The two header types inside a batch and the batch checksum over them
 //! (chapter 01 sections 12.1 to 12.3).
 
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use zerocopy::little_endian::{U32, U64, U128};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -14,11 +14,13 @@ macro_rules! fields {
             $(
                 $(#[$meta])*
                 #[must_use]
+                #[inline]
                 pub fn $field(&self) -> $view {
                     self.$field.get()
                 }
 
                 #[doc = concat!("Sets `", stringify!($field), "`.")]
+                #[inline]
                 pub fn $set(&mut self, value: $view) {
                     self.$field.set(value);
                 }
@@ -88,6 +90,7 @@ impl BatchHeader {
 
     /// The header in front of `bytes`; nothing of it is checked.
     #[must_use]
+    #[inline]
     pub fn over(bytes: &[u8]) -> Option<&Self> {
         Self::ref_from_prefix(bytes).ok().map(|(header, _)| header)
     }
@@ -117,7 +120,7 @@ impl BatchHeader {
         frame_checksums: impl Iterator<Item = u64>,
     ) -> u64 {
         let mut hash = ChecksumHash::new(self);
-        hash.hasher.update(producer);
+        hash.feed(producer);
         for checksum in frame_checksums {
             hash.add(checksum);
         }
@@ -134,7 +137,8 @@ impl Default for BatchHeader {
 /// The batch checksum while frames are walked. Frame checksums are gathered, because the
 /// hasher is fast on blocks and slow on eight bytes at a time.
 pub(super) struct ChecksumHash {
-    hasher: Xxh3,
+    /// Only for more than `gathered` holds: its state costs more than the hash of a small batch.
+    hasher: Option<Box<Xxh3>>,
     gathered: [u8; Self::GATHER_SIZE],
     used: usize,
 }
@@ -143,7 +147,6 @@ impl ChecksumHash {
     const GATHER_SIZE: usize = 256;
 
     pub(super) fn new(header: &BatchHeader) -> Self {
-        let mut hasher = Xxh3::new();
         let fixed = [
             header.partition_id,
             header.base_offset,
@@ -151,30 +154,47 @@ impl ChecksumHash {
             header.origin_timestamp,
             header.batch_length,
         ];
-        hasher.update(fixed.as_bytes());
-        hasher.update(header.message_count.as_bytes());
-        Self {
-            hasher,
+        let mut hash = Self {
+            hasher: None,
             gathered: [0; Self::GATHER_SIZE],
             used: 0,
-        }
+        };
+        hash.feed(fixed.as_bytes());
+        hash.feed(header.message_count.as_bytes());
+        hash
     }
 
+    #[inline]
     pub(super) fn add(&mut self, frame_checksum: u64) {
-        let end = self.used + 8;
-        self.gathered[self.used..end].copy_from_slice(&frame_checksum.to_le_bytes());
-        self.used = end;
-        if end == Self::GATHER_SIZE {
-            crate::meter::hashed(end);
-            self.hasher.update(&self.gathered);
-            self.used = 0;
+        crate::meter::hashed(size_of::<u64>());
+        self.feed(&frame_checksum.to_le_bytes());
+    }
+
+    #[inline]
+    fn feed(&mut self, bytes: &[u8]) {
+        match self.gathered.get_mut(self.used..self.used + bytes.len()) {
+            Some(room) => {
+                room.copy_from_slice(bytes);
+                self.used += bytes.len();
+            }
+            None => self.spill(bytes),
         }
     }
 
-    pub(super) fn finish(mut self) -> u64 {
-        crate::meter::hashed(self.used);
-        self.hasher.update(&self.gathered[..self.used]);
-        self.hasher.digest()
+    fn spill(&mut self, bytes: &[u8]) {
+        let hasher = self.hasher.get_or_insert_default();
+        hasher.update(&self.gathered[..std::mem::take(&mut self.used)]);
+        hasher.update(bytes);
+    }
+
+    #[inline]
+    pub(super) fn finish(self) -> u64 {
+        let rest = &self.gathered[..self.used];
+        let Some(mut hasher) = self.hasher else {
+            return xxh3_64(rest);
+        };
+        hasher.update(rest);
+        hasher.digest()
     }
 }
 

@@ -58,12 +58,22 @@ impl<R: Row> SharedFile<R> {
     }
 
     /// The changes that another plane must hear of.
-    pub(crate) fn take_relayed(&mut self) -> Vec<Change<R>> {
+    #[inline]
+    fn relayed(&mut self) -> Option<&mut Vec<Change<R>>> {
         match &mut self.role {
-            Role::Alone => Vec::new(),
-            Role::Writer { written, .. } => std::mem::take(written),
-            Role::Follower => std::mem::take(&mut self.waiting),
+            Role::Alone => None,
+            Role::Writer { written, .. } => Some(written),
+            Role::Follower => Some(&mut self.waiting),
         }
+    }
+
+    #[inline]
+    pub(crate) fn has_relayed(&mut self) -> bool {
+        self.relayed().is_some_and(|changes| !changes.is_empty())
+    }
+
+    pub(crate) fn take_relayed(&mut self) -> Vec<Change<R>> {
+        self.relayed().map(std::mem::take).unwrap_or_default()
     }
 
     /// Takes the changes of a follower.
