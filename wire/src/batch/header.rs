@@ -261,3 +261,24 @@ impl Default for FrameHeader {
         Self::new()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_checksum_is_one_hash_of_its_input_however_many_frames_there_are() {
+        let mut header = BatchHeader::new();
+        header.set_base_offset(7);
+        header.set_message_count(9);
+        for producer in [&[][..], &[3; 21], &[5; 300]] {
+            let fixed = header.to_bytes();
+            let mut input = [&fixed[..40], &fixed[48..52], producer].concat();
+            for count in 0..200_u64 {
+                let checksum = header.checksum_with(producer, 0..count);
+                assert_eq!(checksum, xxh3_64(&input), "{count} frames");
+                input.extend(count.to_le_bytes());
+            }
+        }
+    }
+}
