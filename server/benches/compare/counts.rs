@@ -11,6 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 #[derive(Default)]
 pub(crate) struct Usage {
     pub(crate) switches: u64,
+    /// Of each process. Each is a page of fresh memory, once the program is loaded.
+    pub(crate) page_faults: Vec<u64>,
     /// The peak resident size of the largest process.
     pub(crate) peak_kib: u64,
     /// By thread name.
@@ -19,7 +21,10 @@ pub(crate) struct Usage {
 
 impl Usage {
     pub(crate) fn of(pids: &[u32]) -> Self {
-        let mut usage = Self::default();
+        let mut usage = Self {
+            page_faults: pids.iter().map(|pid| page_faults(*pid)).collect(),
+            ..Self::default()
+        };
         let lists = pids
             .iter()
             .flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
@@ -39,11 +44,22 @@ impl Usage {
 
     pub(crate) fn since(mut self, before: &Self) -> Self {
         self.switches = self.switches.saturating_sub(before.switches);
+        for (faults, earlier) in self.page_faults.iter_mut().zip(&before.page_faults) {
+            *faults -= earlier;
+        }
         for (name, nanos) in &mut self.cpu_nanos {
             *nanos = nanos.saturating_sub(before.cpu_nanos.get(name).copied().unwrap_or(0));
         }
         self
     }
+}
+
+/// The minor ones, also of threads that have ended.
+fn page_faults(pid: u32) -> u64 {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let behind_name = stat.rsplit(')').next().unwrap_or_default();
+    let field = behind_name.split_whitespace().nth(7);
+    field.and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 
 /// `strace`, counting the system calls of some processes.

@@ -11,11 +11,12 @@ use iggy::prelude::{
 };
 
 use crate::counts::{Tracer, Usage};
-use crate::nodes::Nodes;
+use crate::nodes::Servers;
+use crate::store::Rules;
 
-/// Bytes of a segment, and of a topic, in the steady state.
-const STEADY_SEGMENT: u64 = 64 << 20;
-const STEADY_TOPIC: u64 = 2 * STEADY_SEGMENT;
+/// A topic in the steady state.
+const STEADY_SEGMENT_BYTES: u64 = 64 << 20;
+const STEADY_SEGMENTS: usize = 2;
 
 /// How all loads run.
 #[derive(Debug, Clone, Copy, Args)]
@@ -26,6 +27,20 @@ pub(crate) struct Mode {
     /// Use `persisted` topics
     #[arg(long)]
     pub(crate) persisted: bool,
+    /// Messages of 1,000 B in a batch of the large loads, which move 700 to 800 MB
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=45_000))]
+    pub(crate) batch: u32,
+}
+
+/// How the measured pass of a turn runs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Turn {
+    /// Each client sends as soon as it has its answer.
+    Eager,
+    /// The same under `strace`.
+    Traced,
+    /// So many requests a second from all clients, at even distances.
+    Offered(f64),
 }
 
 /// A load, by its name on the command line.
@@ -50,6 +65,8 @@ pub(crate) struct Figures {
     /// Of all nodes together and for each request, as are the following.
     pub(crate) cpu_micros: f64,
     pub(crate) switches: f64,
+    /// By process.
+    pub(crate) page_faults: Vec<f64>,
     pub(crate) cpu_micros_by_thread: BTreeMap<String, f64>,
     /// Empty unless the turn was traced.
     pub(crate) calls: BTreeMap<String, f64>,
@@ -74,65 +91,74 @@ impl Load {
         Self::Small1,
     ];
 
-    pub(crate) fn title(self) -> &'static str {
-        match self {
-            Self::Large1 => "1 producer, 1,000 x 1,000 B, 700 MB",
-            Self::Large4 => "4 producers, the same, 800 MB",
-            Self::Consume4 => "4 consumers reading those 800 MB",
-            Self::Small8 => "8 producers, 1 x 100 B",
-            Self::Small64 => "64 producers, 1 x 100 B",
-            Self::Small1 => "1 producer, 10 x 100 B",
-        }
+    pub(crate) fn title(self, mode: Mode) -> String {
+        let Shape {
+            clients,
+            batch,
+            size,
+            ..
+        } = self.shape(mode);
+        let kind = match self {
+            Self::Consume4 => "consumer",
+            _ => "producer",
+        };
+        let plural = if clients == 1 { "" } else { "s" };
+        format!("{clients} {kind}{plural}, {batch} x {size} B")
     }
 
-    fn shape(self) -> Shape {
-        let (clients, requests, batch, size) = match self {
-            Self::Large1 => (1, 700, 1000, 1000),
-            Self::Large4 | Self::Consume4 => (4, 200, 1000, 1000),
+    pub(crate) fn is_large(self) -> bool {
+        matches!(self, Self::Large1 | Self::Large4 | Self::Consume4)
+    }
+
+    fn shape(self, mode: Mode) -> Shape {
+        let (clients, messages, batch, size) = match self {
+            Self::Large1 => (1, 700_000, mode.batch, 1000),
+            Self::Large4 | Self::Consume4 => (4, 200_000, mode.batch, 1000),
             Self::Small8 => (8, 3000, 1, 100),
             Self::Small64 => (64, 500, 1, 100),
-            Self::Small1 => (1, 6000, 10, 100),
+            Self::Small1 => (1, 60_000, 10, 100),
         };
         Shape {
             clients,
-            requests,
+            requests: messages / batch,
             batch,
             size,
         }
     }
 
     /// Payload bytes of one request.
-    pub(crate) fn bytes(self) -> f64 {
-        f64::from(self.shape().batch) * self.shape().size as f64
+    pub(crate) fn bytes(self, mode: Mode) -> f64 {
+        let shape = self.shape(mode);
+        f64::from(shape.batch) * shape.size as f64
     }
 
     /// Consumers need all that was sent, so their topics have no retention.
-    fn topic(self, mode: Mode) -> TopicCreateOptions {
-        let mut options = TopicCreateOptions {
-            partitions_count: Some(1),
-            ..TopicCreateOptions::default()
-        };
-        if mode.persisted {
-            options.durability = Durability::Persisted;
+    pub(crate) fn rules(self, mode: Mode) -> Rules {
+        let has_retention = mode.steady && self != Self::Consume4;
+        Rules {
+            is_persisted: mode.persisted,
+            retention: has_retention.then_some((STEADY_SEGMENT_BYTES, STEADY_SEGMENTS)),
         }
-        if mode.steady && self != Self::Consume4 {
-            options.segment_size = Some(STEADY_SEGMENT.into());
-            options.max_topic_size = Some(MaxTopicSize::Custom(STEADY_TOPIC.into()));
-        }
-        options
     }
 
-    pub(crate) async fn run(self, nodes: &Nodes, mode: Mode, is_traced: bool) -> Figures {
-        let (shape, topic, mut workers) = (self.shape(), self.topic(mode), Vec::new());
-        for index in 0..shape.clients {
-            workers.push(Worker::new(nodes.client().await, index, shape, &topic).await);
+    pub(crate) async fn run(self, servers: &Servers, mode: Mode, turn: Turn) -> Figures {
+        let mut workers = Vec::new();
+        for index in 0..self.shape(mode).clients {
+            let worker = Worker::new(servers.client().await, index, self.shape(mode));
+            if matches!(servers, Servers::Nodes(_)) {
+                worker.create_topic(self.rules(mode)).await;
+            }
+            workers.push(worker);
         }
         if mode.steady || self == Self::Consume4 {
-            measure(nodes, false, &mut workers, Worker::produce).await;
+            measure(servers, Turn::Eager, &mut workers, Worker::produce).await;
+        }
+        if mode.steady && self == Self::Consume4 {
+            measure(servers, Turn::Eager, &mut workers, Worker::consume).await;
         }
         let figures = match self {
-            Self::Consume4 => measure(nodes, is_traced, &mut workers, Worker::consume).await,
-            _ => measure(nodes, is_traced, &mut workers, Worker::produce).await,
+            Self::Consume4 => measure(servers, turn, &mut workers, Worker::consume).await,
+            _ => measure(servers, turn, &mut workers, Worker::produce).await,
         };
         for worker in workers {
             let _ = worker.client.shutdown().await;
@@ -143,23 +169,32 @@ impl Load {
 
 /// Runs `work` for all workers at once.
 async fn measure<F>(
-    nodes: &Nodes,
-    is_traced: bool,
+    servers: &Servers,
+    turn: Turn,
     workers: &mut Vec<Worker>,
-    work: fn(Worker) -> F,
+    work: fn(Worker, Clock) -> F,
 ) -> Figures
 where
-    F: Future<Output = (Worker, Vec<Duration>)> + Send + 'static,
+    F: Future<Output = (Worker, Clock)> + Send + 'static,
 {
-    let pids = nodes.pids();
-    let tracer = is_traced.then(|| Tracer::attach(&pids));
-    let (before, start) = (Usage::of(&pids), Instant::now());
-    let tasks: Vec<_> = workers.drain(..).map(work).map(tokio::spawn).collect();
+    let pids = servers.pids();
+    let tracer = matches!(turn, Turn::Traced).then(|| Tracer::attach(&pids));
+    let gap = match turn {
+        Turn::Offered(rate) => Duration::from_secs_f64(rate.recip()),
+        Turn::Eager | Turn::Traced => Duration::ZERO,
+    };
+    let interval = gap * workers.len() as u32;
+    let before = Usage::of(&pids);
+    let start = Instant::now();
+    let spawn = |(index, worker): (u32, Worker)| {
+        tokio::spawn(work(worker, Clock::new(start + gap * index, interval)))
+    };
+    let tasks: Vec<_> = (0..).zip(workers.drain(..)).map(spawn).collect();
     let mut latencies = Vec::new();
     for task in tasks {
-        let (worker, own) = task.await.expect("a worker");
+        let (worker, clock) = task.await.expect("a worker");
         workers.push(worker);
-        latencies.extend(own);
+        latencies.extend(clock.latencies);
     }
     let (elapsed, requests) = (start.elapsed(), latencies.len());
     let usage = Usage::of(&pids).since(&before);
@@ -168,6 +203,7 @@ where
         totals.into_iter().map(share).collect()
     };
     let cpu_micros_by_thread = each(usage.cpu_nanos, 1e3);
+    let faults = usage.page_faults.iter();
     latencies.sort_unstable();
     Figures {
         rate: requests as f64 / elapsed.as_secs_f64(),
@@ -176,8 +212,37 @@ where
         peak_megabytes: usage.peak_kib as f64 * 1024.0 / 1e6,
         cpu_micros: cpu_micros_by_thread.values().sum(),
         switches: usage.switches as f64 / requests as f64,
+        page_faults: faults.map(|all| *all as f64 / requests as f64).collect(),
         cpu_micros_by_thread,
         calls: each(tracer.map(Tracer::finish).unwrap_or_default(), 1.0),
+    }
+}
+
+/// When the requests of a worker are due, and how long each took. One that is behind catches up.
+struct Clock {
+    due: Instant,
+    interval: Duration,
+    latencies: Vec<Duration>,
+}
+
+impl Clock {
+    fn new(due: Instant, interval: Duration) -> Self {
+        Self {
+            due,
+            interval,
+            latencies: Vec::new(),
+        }
+    }
+
+    async fn time<T>(&mut self, request: impl Future<Output = T>) -> T {
+        if self.due > Instant::now() {
+            tokio::time::sleep_until(self.due.into()).await;
+        }
+        self.due += self.interval;
+        let start = Instant::now();
+        let answer = request.await;
+        self.latencies.push(start.elapsed());
+        answer
     }
 }
 
@@ -189,33 +254,38 @@ struct Worker {
 }
 
 impl Worker {
-    async fn new(
-        client: IggyClient,
-        index: usize,
-        shape: Shape,
-        options: &TopicCreateOptions,
-    ) -> Self {
-        let text = format!("load-{index}");
-        let name = Identifier::named(&text).expect("a name");
-        client.create_stream(&text).await.expect("a stream");
-        let topic = client.create_topic(&name, &text, options).await;
-        topic.expect("a topic");
+    fn new(client: IggyClient, index: usize, shape: Shape) -> Self {
         Self {
             client,
-            name,
+            name: Identifier::named(&format!("load-{index}")).expect("a name"),
             shape,
         }
     }
 
-    async fn produce(self) -> (Self, Vec<Duration>) {
-        let (
-            Self {
-                client,
-                name,
-                shape,
-            },
-            mut latencies,
-        ) = (&self, Vec::new());
+    async fn create_topic(&self, rules: Rules) {
+        let mut options = TopicCreateOptions {
+            partitions_count: Some(1),
+            ..TopicCreateOptions::default()
+        };
+        if rules.is_persisted {
+            options.durability = Durability::Persisted;
+        }
+        if let Some((bytes, segments)) = rules.retention {
+            options.segment_size = Some(bytes.into());
+            options.max_topic_size = Some(MaxTopicSize::Custom((bytes * segments as u64).into()));
+        }
+        let text = self.name.get_string_value().expect("a name");
+        self.client.create_stream(&text).await.expect("a stream");
+        let topic = self.client.create_topic(&self.name, &text, &options).await;
+        topic.expect("a topic");
+    }
+
+    async fn produce(self, mut clock: Clock) -> (Self, Clock) {
+        let Self {
+            client,
+            name,
+            shape,
+        } = &self;
         let message = |index: u32| {
             let payload: Vec<u8> = (0..shape.size).map(|at| at as u8 ^ index as u8).collect();
             let message = IggyMessage::builder().payload(payload.into()).build();
@@ -224,36 +294,28 @@ impl Worker {
         let mut batch: Vec<IggyMessage> = (0..shape.batch).map(message).collect();
         let partition = Partitioning::partition_id(0);
         for _ in 0..shape.requests {
-            let start = Instant::now();
-            let sent = client
-                .send_messages(name, name, &partition, &mut batch)
-                .await;
-            latencies.push(start.elapsed());
-            sent.expect("a send");
+            let send = client.send_messages(name, name, &partition, &mut batch);
+            clock.time(send).await.expect("a send");
         }
-        (self, latencies)
+        (self, clock)
     }
 
-    async fn consume(self) -> (Self, Vec<Duration>) {
-        let (
-            Self {
-                client,
-                name,
-                shape,
-            },
-            mut latencies,
-        ) = (&self, Vec::new());
+    async fn consume(self, mut clock: Clock) -> (Self, Clock) {
+        let Self {
+            client,
+            name,
+            shape,
+        } = &self;
         let consumer = Consumer::default();
         for request in 0..shape.requests {
             let offset = u64::from(request * shape.batch);
-            let (from, start) = (PollingStrategy::offset(offset), Instant::now());
+            let from = PollingStrategy::offset(offset);
             let poll =
                 client.poll_messages(name, name, Some(0), &consumer, &from, shape.batch, false);
-            let polled = poll.await.expect("a poll");
-            latencies.push(start.elapsed());
+            let polled = clock.time(poll).await.expect("a poll");
             assert_eq!(polled.messages.len(), shape.batch as usize);
             assert_eq!(polled.messages[0].header.offset, offset);
         }
-        (self, latencies)
+        (self, clock)
     }
 }

@@ -1,23 +1,31 @@
-//! Runs the same loads through the official Rust client against two binaries by turns, and prints
-//! the second's figures over the first's. Every turn gets fresh nodes.
+//! Runs the same loads through the official Rust client against two binaries by turns, and against
+//! a ceiling. It prints the second's figures over the first's, and the rates of both as a share of
+//! the ceiling's. Every turn gets fresh nodes.
 //!
 //! The sides may also differ in transport or variables, to compare QUIC with TLS, encryption with
 //! none, or two shards with one.
 
+mod ceiling;
 mod counts;
 mod loads;
 mod nodes;
+#[allow(dead_code, unused_imports, reason = "shared with `biplane bench`")]
+#[path = "../../src/tools/bench/probe.rs"]
+mod probe;
+mod store;
 #[allow(dead_code, reason = "shared with the tests")]
 #[path = "../../tests/support/standalone.rs"]
 mod support;
+mod tables;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Parser;
 
-use loads::{Figures, Load, Mode};
-use nodes::{Nodes, Side, Transport};
+use ceiling::Ceiling;
+use loads::{Figures, Load, Mode, Turn};
+use nodes::{Nodes, Servers, Side, Transport};
+use probe::Probes;
 
 /// The C library's allocator maps and unmaps every large batch, which would bound the clients.
 #[global_allocator]
@@ -40,6 +48,9 @@ struct Arguments {
     rounds: u32,
     #[command(flatten)]
     mode: Mode,
+    /// Repeat each large load at this share of its ceiling's rate, for the latency
+    #[arg(long, value_name = "SHARE", value_parser = share)]
+    offer: Option<f64>,
     /// Count system calls, in one more turn of each side under strace
     #[arg(long)]
     calls: bool,
@@ -58,6 +69,9 @@ struct Arguments {
     /// Folder for the nodes' data; the temporary folder by default
     #[arg(long)]
     dir: Option<PathBuf>,
+    /// Be a process of the ceiling
+    #[arg(long, hide = true)]
+    serve_ceiling: Option<String>,
     /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
@@ -68,9 +82,56 @@ fn variable(text: &str) -> Result<(String, String), &'static str> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
+fn share(text: &str) -> Result<f64, &'static str> {
+    let share = text.parse().ok().filter(|it| (0.01..=1.0).contains(it));
+    share.ok_or("expected a number from 0.01 to 1")
+}
+
+/// What takes turns: the old binary, the new one and the ceiling.
+const CONTENDERS: usize = 3;
+
+/// The turns of each contender.
+type Turns = [Vec<Figures>; CONTENDERS];
+
+struct Contest {
+    sides: [Side; 2],
+    mode: Mode,
+    dir: PathBuf,
+}
+
+impl Contest {
+    async fn run(&self, count: usize, load: Load, turn: Turn, rounds: u32) -> Turns {
+        let mut turns = Turns::default();
+        for round in 0..rounds as usize {
+            // None always inherits what the same other one left in the caches.
+            let mut order: [usize; CONTENDERS] = std::array::from_fn(|it| it);
+            order.swap(0, round % 2);
+            order.rotate_left(round % CONTENDERS);
+            for contender in order {
+                let servers = match self.sides.get(contender) {
+                    Some(side) => Servers::Nodes(Nodes::start(side, count, &self.dir).await.into()),
+                    None if load.is_large() => {
+                        Servers::Ceiling(Ceiling::chain(count, &self.dir, load.rules(self.mode)))
+                    }
+                    None => Servers::Ceiling(Ceiling::responder()),
+                };
+                turns[contender].push(load.run(&servers, self.mode, turn).await);
+            }
+        }
+        turns
+    }
+}
+
+fn main() {
+    let arguments = Arguments::parse();
+    match &arguments.serve_ceiling {
+        Some(role) => ceiling::serve(role).expect("a ceiling"),
+        None => compare(arguments),
+    }
+}
+
 #[tokio::main]
-async fn main() {
-    let mut arguments = Arguments::parse();
+async fn compare(mut arguments: Arguments) {
     if arguments.mode.steady {
         for variables in [&mut arguments.old_env, &mut arguments.new_env] {
             variables.extend(variable("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL=50ms"));
@@ -80,82 +141,37 @@ async fn main() {
         // A plain `cargo bench` of the workspace has no binaries to give.
         return println!("compare: name two binaries; see --help");
     };
-    let sides = [
-        Side::new(old, arguments.old_over, &arguments.old_env),
-        Side::new(new, arguments.new_over, &arguments.new_env),
-    ];
-    let dir = arguments.dir.unwrap_or_else(std::env::temp_dir);
+    let contest = Contest {
+        sides: [
+            Side::new(old, arguments.old_over, &arguments.old_env),
+            Side::new(new, arguments.new_over, &arguments.new_env),
+        ],
+        mode: arguments.mode,
+        dir: arguments.dir.unwrap_or_else(std::env::temp_dir),
+    };
     let loads = match arguments.loads.is_empty() {
         true => Load::ALL.to_vec(),
         false => arguments.loads,
     };
-    println!(
-        "| Nodes | Load | Rate | p99 | CPU of the nodes | Requests a second | p50, µs | \
-         p99, µs | CPU a request, µs | CPU a GB, s | Peak MB | Context switches | System calls |"
-    );
-    println!("|---|---|---|---|---|---|---|---|---|---|---|---|---|");
+    tables::print_probes(&Probes::run(&contest.dir).expect("the probes"));
+    println!("{}", tables::RATES);
+    let mut offered = Vec::new();
     for &count in &arguments.nodes {
         for &load in &loads {
-            let mut turns = [Vec::new(), Vec::new()];
-            for round in 0..arguments.rounds as usize {
-                // Neither side always inherits what the other left in the caches.
-                for side in [round % 2, 1 - round % 2] {
-                    let nodes = Nodes::start(&sides[side], count, &dir).await;
-                    turns[side].push(load.run(&nodes, arguments.mode, false).await);
-                }
+            let name = format!("{count} | {}", load.title(contest.mode));
+            let run = |turn, rounds| contest.run(count, load, turn, rounds);
+            let turns = run(Turn::Eager, arguments.rounds).await;
+            let traced = run(Turn::Traced, arguments.calls.into()).await;
+            tables::print_rates(&name, load.bytes(contest.mode), &turns, &traced);
+            if let Some(share) = arguments.offer.filter(|_| load.is_large()) {
+                let [.., ceiling] = tables::medians(&turns, |it| it.rate);
+                let rate = share * ceiling;
+                let turns = run(Turn::Offered(rate), arguments.rounds).await;
+                offered.push(tables::offered(&name, rate, &turns));
             }
-            let mut calls = Vec::new();
-            for side in sides.iter().filter(|_| arguments.calls) {
-                let nodes = Nodes::start(side, count, &dir).await;
-                calls.push(load.run(&nodes, arguments.mode, true).await.calls);
-            }
-            print_row(count, load, &turns, &calls);
         }
     }
-}
-
-fn print_row(count: usize, load: Load, turns: &[Vec<Figures>; 2], calls: &[BTreeMap<String, f64>]) {
-    let medians = |figure: fn(&Figures) -> f64| {
-        turns.each_ref().map(|side| {
-            let mut values: Vec<f64> = side.iter().map(figure).collect();
-            values.sort_unstable_by(f64::total_cmp);
-            values[values.len() / 2]
-        })
-    };
-    let ratio = |[old, new]: [f64; 2]| new / old;
-    let (rate, p99) = (medians(|it| it.rate), medians(|it| it.p99_micros));
-    let cpu = medians(|it| it.cpu_micros);
-    let both = |[old, new]: [f64; 2], digits: usize| format!("{old:.digits$}, {new:.digits$}");
-    let cells = [rate, p99, cpu].map(|it| format!("{:.2}", ratio(it)));
-    let pairs = [
-        both(rate, 0),
-        both(medians(|it| it.p50_micros), 0),
-        both(p99, 0),
-        both(cpu, 0),
-        both(cpu.map(|micros| micros * 1e3 / load.bytes()), 2),
-        both(medians(|it| it.peak_megabytes), 0),
-        both(medians(|it| it.switches), 2),
-        match calls {
-            [old, new] => both([old["total"], new["total"]], 1),
-            _ => String::new(),
-        },
-    ];
-    let (title, cells, pairs) = (load.title(), cells.join(" | "), pairs.join(" | "));
-    println!("| {count} | {title} | {cells} | {pairs} |");
-    let rates = |side: &Vec<Figures>| side.iter().map(|it| it.rate).collect::<Vec<f64>>();
-    eprintln!("    each turn: {:.0?}", turns.each_ref().map(rates));
-    for (side, name) in ["old", "new"].into_iter().enumerate() {
-        let threads = notable(&turns[side][0].cpu_micros_by_thread);
-        eprintln!("    {name}, µs by thread in the first turn: {threads}");
-        if let Some(calls) = calls.get(side) {
-            eprintln!("    {name}, calls: {}", notable(calls));
-        }
+    if !offered.is_empty() {
+        println!("\n{}\n{}", tables::OFFERED, offered.join("\n"));
     }
-}
-
-/// The figures that do not round to zero.
-fn notable(figures: &BTreeMap<String, f64>) -> String {
-    let shown = figures.iter().filter(|(_, value)| **value >= 0.05);
-    let shown = shown.map(|(name, value)| format!("{name} {value:.1}"));
-    shown.collect::<Vec<_>>().join(", ")
 }

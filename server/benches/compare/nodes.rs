@@ -1,12 +1,14 @@
 //! Fresh nodes of one side, and clients for them.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use iggy::prelude::{AutoLogin, Client as _, Credentials, IggyClient, IggyClientBuilder};
 
+use crate::ceiling::Ceiling;
 use crate::support::deployment::{Deployment, LOG_FILES, Listener, QUICK_REDIAL, Setup};
 
 const START_LIMIT: Duration = Duration::from_secs(30);
@@ -87,23 +89,39 @@ impl Nodes {
         }
     }
 
+    fn address(&self) -> SocketAddr {
+        let ports = self.deployment.ports(0);
+        match self.transport {
+            Transport::Quic => ports.quic.address,
+            Transport::Tcp | Transport::Tls => ports.tcp.address,
+        }
+    }
+}
+
+/// What a turn runs against.
+pub(crate) enum Servers {
+    Nodes(Box<Nodes>),
+    /// It speaks only TCP.
+    Ceiling(Ceiling),
+}
+
+impl Servers {
     /// A client that has logged in.
     pub(crate) async fn client(&self) -> IggyClient {
-        let ports = self.deployment.ports(0);
-        let address = match self.transport {
-            Transport::Quic => ports.quic.address.to_string(),
-            Transport::Tcp | Transport::Tls => ports.tcp.address.to_string(),
+        let (address, transport) = match self {
+            Self::Nodes(nodes) => (nodes.address().to_string(), nodes.transport),
+            Self::Ceiling(ceiling) => (ceiling.address().to_string(), Transport::Tcp),
         };
         let login = AutoLogin::Enabled(Credentials::UsernamePassword("iggy".into(), "iggy".into()));
         let builder = IggyClientBuilder::new();
-        let client = match self.transport {
+        let client = match transport {
             Transport::Quic => {
                 let builder = builder.with_quic().with_server_address(address);
                 builder.with_auto_sign_in(login).build()
             }
             Transport::Tcp | Transport::Tls => {
                 let builder = builder.with_tcp().with_server_address(address);
-                let builder = builder.with_tls_enabled(self.transport == Transport::Tls);
+                let builder = builder.with_tls_enabled(transport == Transport::Tls);
                 let builder = builder.with_tls_validate_certificate(false);
                 builder.with_no_delay().with_auto_sign_in(login).build()
             }
@@ -114,7 +132,12 @@ impl Nodes {
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
-        let nodes = &self.deployment;
-        nodes.all().map(|node| nodes.process_id(node)).collect()
+        match self {
+            Self::Nodes(nodes) => {
+                let nodes = &nodes.deployment;
+                nodes.all().map(|node| nodes.process_id(node)).collect()
+            }
+            Self::Ceiling(ceiling) => ceiling.pids(),
+        }
     }
 }
