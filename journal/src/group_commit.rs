@@ -61,6 +61,9 @@ pub const GATHERED_BYTES_MAX: u64 = 256 << 10;
 /// Bytes of a write that is gathered however busy the disk is.
 const SMALL_BYTES: u64 = 16 << 10;
 
+/// The allowance for larger ones grows by 1 MB a second, up to the size of a redo file.
+const ALLOWANCE_BYTES_PER_TICK: u64 = 10_000;
+
 /// First number of the two queues of this machine; no plane uses them.
 const QUEUE_REDO: QueueId = QueueId(0b11 << 62);
 const QUEUE_FILES: QueueId = QueueId((0b11 << 62) | 1);
@@ -138,6 +141,8 @@ pub struct GroupCommit {
     len: u64,
     /// Writes that wait for the next batch.
     queued: VecDeque<DiskRequest>,
+    /// Bytes of writes above [`SMALL_BYTES`] that may still be gathered.
+    allowance: u64,
     /// Writes in the batch that is being written.
     writing: Option<Vec<DiskRequest>>,
     /// Writes of the present epoch, whose files do not have them yet.
@@ -199,6 +204,7 @@ impl GroupCommit {
             batch: 0,
             len: BLOCK_BYTES,
             queued: VecDeque::new(),
+            allowance: config.file_bytes,
             writing: None,
             dirty: BTreeMap::new(),
             retiring: writes,
@@ -251,27 +257,36 @@ impl GroupCommit {
         queue == QUEUE_REDO
     }
 
-    /// Whether the write of a request shall be gathered. That saves a sync and costs two more
-    /// copies, which only a disk with little else to write can afford for more than a few pages.
-    fn is_gathered(&self, op: &DiskOp) -> bool {
+    /// The bytes of a write that could be gathered.
+    fn gatherable_len(&self, op: &DiskOp) -> Option<u64> {
         match op {
             DiskOp::Write {
                 path,
                 data,
                 sync: true,
                 ..
-            } => {
-                let len = Chunk::total(data);
-                let others = || match len <= SMALL_BYTES {
-                    true => 0,
-                    false => self.bytes_under_way(),
-                };
-                self.files != Files::Off
-                    && [GATHERED_NAME, WITNESS_NAME].contains(&path.name())
-                    && len + others() <= self.config.gathered_bytes_max
+            } if self.files != Files::Off
+                && [GATHERED_NAME, WITNESS_NAME].contains(&path.name()) =>
+            {
+                Some(Chunk::total(data)).filter(|len| *len <= self.config.gathered_bytes_max)
             }
-            _ => false,
+            _ => None,
         }
+    }
+
+    /// Whether such a write shall be gathered. That saves a sync and costs two more copies, which
+    /// only a disk with little else to write can afford for more than a few pages.
+    fn is_gathered(&self, len: u64) -> bool {
+        len <= SMALL_BYTES
+            || len <= self.allowance
+                && len + self.bytes_under_way() <= self.config.gathered_bytes_max
+    }
+
+    /// Such a write is under way. It counts also if it is not gathered, so a sustained load above
+    /// the allowance makes no copies at all.
+    fn spend_allowance(&mut self, len: Option<u64>) {
+        let len = len.filter(|len| *len > SMALL_BYTES);
+        self.allowance = self.allowance.saturating_sub(len.unwrap_or(0));
     }
 
     /// Bytes that logs wait for.

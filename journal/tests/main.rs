@@ -1,5 +1,6 @@
 //! The integration tests of this crate, in one binary.
 
+mod allowance;
 #[cfg(feature = "files")]
 mod blocking_disk;
 mod crash_points;

@@ -4,7 +4,10 @@ use super::format::{
     BLOCK_BYTES, Head, encode, entry_len, file_head, redo_dir, redo_path, stored_len, zeros,
 };
 use super::replay::{Overlay, ReplayedView};
-use super::{Files, GATHERED_NAME, GroupCommit, QUEUE_FILES, QUEUE_REDO, RETRY_TICKS, is_rows};
+use super::{
+    ALLOWANCE_BYTES_PER_TICK, Files, GATHERED_NAME, GroupCommit, QUEUE_FILES, QUEUE_REDO,
+    RETRY_TICKS, is_rows,
+};
 use crate::disk::{
     Chunk, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskReply, DiskRequest, DiskView,
     QueueId,
@@ -25,7 +28,8 @@ impl GroupCommit {
     ) -> Option<DiskRequest> {
         let under_way = self.under_way.get(&request.queue).copied();
         let super::UnderWay { gathered, direct } = under_way.unwrap_or_default();
-        if self.is_gathered(&request.op) {
+        let len = self.gatherable_len(&request.op);
+        if len.is_some_and(|len| self.is_gathered(len)) {
             if direct > 0 {
                 return Some(request);
             }
@@ -33,6 +37,7 @@ impl GroupCommit {
                 self.refuse(request);
                 return None;
             }
+            self.spend_allowance(len);
             self.count(request.queue).gathered += 1;
             self.queued.push_back(request);
             return None;
@@ -45,6 +50,7 @@ impl GroupCommit {
         if gathered > 0 || barred || direct > 0 && is_rows(&request.op) {
             return Some(request);
         }
+        self.spend_allowance(len);
         self.count(request.queue).direct += 1;
         // A log that is cut asks for something else when there is no room.
         let is_write = matches!(request.op, DiskOp::Write { .. } | DiskOp::Replace { .. });
@@ -449,6 +455,7 @@ impl GroupCommit {
     /// Ten milliseconds passed: what failed is tried again. [`Self::flush`] follows.
     pub fn tick(&mut self, out: &mut Vec<DiskRequest>) {
         self.now += 1;
+        self.allowance = (self.allowance + ALLOWANCE_BYTES_PER_TICK).min(self.config.file_bytes);
         if self.now < self.retry_at {
             return;
         }

@@ -24,6 +24,7 @@ mod report;
 #[allow(dead_code, reason = "shared with the tests")]
 #[path = "../../tests/support/standalone.rs"]
 mod support;
+mod writes;
 
 use std::panic;
 use std::path::{Path, PathBuf};
@@ -86,6 +87,8 @@ enum Row {
     Expiring,
     /// 180,000 small sends to a `persisted` topic of 4 MiB, with a budget of 64 MiB
     Persisted,
+    /// one node at 25 MB/s: four producers of `persisted` batches of 50 kB
+    Written,
     /// one batch of 1 MB in each of 800 partitions, with a budget of 256 MiB
     LastBatches,
     /// producers offer 20 MB/s to disks of 10 MB/s
@@ -111,6 +114,7 @@ impl Row {
             Self::Replay => reads::beside_producers(program, window),
             Self::Expiring => reads::beside_retention(program, window),
             Self::Persisted => memory::prepare_log(program),
+            Self::Written => writes::medium_batches(program, window),
             Self::LastBatches => memory::last_batches(program),
             Self::Overload => overload::by_producers(program, 2 * window),
             Self::Neighbour => overload::by_neighbour(program, window),

@@ -51,6 +51,26 @@ fn a_poll_that_outlasts_its_deadline_is_no_empty_success() {
 }
 
 #[test]
+fn a_sustained_load_of_persisted_batches_is_written_little_more_than_twice() {
+    const BATCH: u64 = 50 * KB;
+    let topic = Topic {
+        durability: "persisted",
+        ..Topic::PLAIN
+    };
+    let mut archive = Archive::new(topic, &[]);
+    // This uses up the allowance of the redo files.
+    archive.fill(12 * MB, BATCH);
+    archive.chill(25 * MB);
+    archive.add_producers(BATCH);
+    let start = archive.site.mark();
+    let cost = archive.measure(|archive| archive.site.write(5 * MB));
+    let times = cost.written as f64 / archive.site.acknowledged(&start) as f64;
+    println!("{times:.2} x bytes");
+    assert!(times <= 2.5);
+    archive.finish();
+}
+
+#[test]
 fn consumers_that_replay_get_what_producers_leave_of_the_disk() {
     const DISK: u64 = 2_500 * KB;
     const SECONDS: u64 = 15;
