@@ -14,8 +14,9 @@
 //! handed out. While a large frame is being filled, `head == tail`.
 //!
 //! Memory is bounded by what arrived, not by what a header claims: a body is not allocated
-//! before the size check, and a large one grows as its bytes come in. A reader that looks at
-//! frames and lets them go uses [`Deframer::next_ref`], which takes no memory per frame.
+//! before the size check, and a large one grows as its bytes come in, unless the recycler has
+//! memory for all of it. A reader that looks at frames and lets them go uses
+//! [`Deframer::next_ref`], which takes no memory per frame.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -324,6 +325,7 @@ impl Large {
         let first = size.min(LARGE_ALLOCATION_FIRST);
         let mut storage = spare
             .filter(|spare| spare.size() >= first)
+            .or_else(|| Storage::recycled(size, home))
             .unwrap_or_else(|| Storage::at_least(first, home));
         sole(&mut storage)[..received.len()].copy_from_slice(received);
         Self {

@@ -27,13 +27,13 @@ pub trait Recycler: fmt::Debug + Send + Sync {
 
 /// Memory without a frame. What it holds is what its last frame held: it is given only to
 /// whoever overwrites it before anybody looks.
-pub struct Spare(Arc<Blocks>);
+pub struct Spare(Vec<Block>);
 
 impl Spare {
     /// Bytes of memory.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.0.blocks.len() * BLOCK_SIZE
+        self.0.len() * BLOCK_SIZE
     }
 }
 
@@ -91,46 +91,40 @@ struct Blocks {
 /// Storage with one holder or several. Cloning counts a reference.
 #[derive(Clone)]
 pub(crate) struct Storage {
-    /// `None` only while it is being dropped.
-    shared: Option<Arc<Blocks>>,
+    shared: Arc<Blocks>,
 }
 
 impl Storage {
     pub(crate) fn new(blocks: Vec<Block>) -> Self {
-        let home = None;
+        Self::homed(blocks, None)
+    }
+
+    fn homed(blocks: Vec<Block>, home: Option<&Arc<dyn Recycler>>) -> Self {
+        let home = home.cloned();
         Self {
-            shared: Some(Arc::new(Blocks { blocks, home })),
+            shared: Arc::new(Blocks { blocks, home }),
         }
     }
 
     /// At least `size` bytes: recycled ones where there are any, zeroed ones otherwise. The
     /// caller overwrites whatever it shows to anybody.
     pub(crate) fn at_least(size: usize, home: Option<&Arc<dyn Recycler>>) -> Self {
-        let fresh = || Self::new(vec![0; size.div_ceil(BLOCK_SIZE)]);
-        let Some(home) = home else {
-            return fresh();
-        };
-        let mut storage = match home.take(size).filter(|spare| spare.size() >= size) {
-            Some(Spare(shared)) => Self {
-                shared: Some(shared),
-            },
-            None => fresh(),
-        };
-        if let Some(blocks) = storage.unique() {
-            blocks.home = Some(Arc::clone(home));
-        }
-        storage
+        let fresh = || Self::homed(vec![0; size.div_ceil(BLOCK_SIZE)], home);
+        Self::recycled(size, home).unwrap_or_else(fresh)
+    }
+
+    /// The same, only if `home` has them.
+    pub(crate) fn recycled(size: usize, home: Option<&Arc<dyn Recycler>>) -> Option<Self> {
+        let spare = home?.take(size).filter(|spare| spare.size() >= size)?;
+        Some(Self::homed(spare.0, home))
     }
 
     fn unique(&mut self) -> Option<&mut Blocks> {
-        self.shared.as_mut().and_then(Arc::get_mut)
+        Arc::get_mut(&mut self.shared)
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
-        match &self.shared {
-            Some(shared) => shared.blocks.as_bytes(),
-            None => &[],
-        }
+        self.shared.blocks.as_bytes()
     }
 
     /// The bytes, writable, when nobody else holds them.
@@ -160,17 +154,10 @@ impl Storage {
     }
 }
 
-impl Drop for Storage {
+impl Drop for Blocks {
     fn drop(&mut self) {
-        let Some(mut shared) = self.shared.take() else {
-            return;
-        };
-        // Of two holders that let go at the same moment neither may see itself alone; the memory
-        // is freed then, which is right too.
-        if let Some(blocks) = Arc::get_mut(&mut shared)
-            && let Some(home) = blocks.home.take()
-        {
-            home.give(Spare(shared));
+        if let Some(home) = &self.home {
+            home.give(Spare(std::mem::take(&mut self.blocks)));
         }
     }
 }

@@ -8,8 +8,6 @@ use super::{Core, Setup};
 
 /// Largest poll reply, unless the budget asks for less.
 const POLL_BYTES_MAX: usize = 48 << 20;
-/// Recycled frame memory, unless the budget asks for less.
-const RECYCLED_BYTES_MAX: usize = 64 << 20;
 
 /// How a budget is divided, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +51,7 @@ impl Shares {
             cache: 4 * unit,
             to_peer: 4 * unit,
             from_peers: unit,
-            recycled: (2 * unit).min(RECYCLED_BYTES_MAX),
+            recycled: 2 * unit,
             poll: (unit / 2).min(POLL_BYTES_MAX),
         }
     }

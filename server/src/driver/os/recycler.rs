@@ -113,6 +113,7 @@ mod tests {
     use biplane_wire::{Deframer, FrameBuffer, Message, PrepareHeader};
 
     use super::*;
+    use crate::core::Shares;
 
     fn frame(size: usize) -> Vec<u8> {
         let mut header = PrepareHeader::new(biplane_wire::Command::Prepare);
@@ -152,6 +153,23 @@ mod tests {
         pool.trim();
         pool.trim();
         assert_eq!(pool.bytes(), 0);
+    }
+
+    #[test]
+    fn a_steady_load_of_any_size_takes_no_fresh_memory() {
+        const IN_FLIGHT: usize = 3;
+        let frame_max = biplane_wire::FRAME_SIZE_MAX_DEFAULT;
+        for size in [1_000_000, 8_000_000, frame_max as usize] {
+            let pool = Arc::new(FramePool::new(Shares::of(4 << 30).recycled));
+            let mut deframer = Deframer::new(frame_max).with_recycler(pool.clone());
+            let bytes = frame(size);
+            let mut round = || [(); IN_FLIGHT].map(|()| receive(&mut deframer, &bytes));
+            drop(round());
+            assert_eq!(pool.bytes(), IN_FLIGHT * size);
+            let held = round();
+            assert_eq!(pool.bytes(), 0, "frames of {size} bytes");
+            assert!(held.iter().all(|message| message.body() == &bytes[256..]));
+        }
     }
 
     #[test]

@@ -17,8 +17,10 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
 
 use biplane_journal::{Chunk, ReadBuffer, ReadBytes};
+use biplane_wire::Recycler;
 use rustix::fs::fcntl_setfl;
 
 use super::page_cache;
@@ -68,9 +70,10 @@ impl Direct {
         offset: u64,
         len: usize,
         portion: Portion,
+        memory: &Arc<dyn Recycler>,
     ) -> io::Result<ReadBytes> {
         // Whole blocks are read, to the beginning of one in memory.
-        let mut buffer = ReadBuffer::zeroed(len.next_multiple_of(BLOCK) + BLOCK);
+        let mut buffer = ReadBuffer::recycled(len.next_multiple_of(BLOCK) + BLOCK, memory);
         let start = buffer.as_bytes().as_ptr().align_offset(BLOCK);
         let blocks = &mut buffer.as_mut_bytes()[start..][..len.next_multiple_of(BLOCK)];
         let read = match portion.fill(offset, blocks, |at, piece| read_around(file, piece, at)) {
@@ -191,6 +194,7 @@ mod tests {
     use rustix::fs::fcntl_getfl;
 
     use super::*;
+    use crate::driver::os::recycler::FramePool;
 
     fn chunks(lens: &[usize]) -> (Vec<Chunk>, Vec<u8>) {
         let bytes = |(index, len): (usize, &usize)| -> Vec<u8> {
@@ -247,11 +251,12 @@ mod tests {
         let mut direct = Direct::default();
         let (data, bytes) = chunks(&[2 * PIECE, BLOCK + 77]);
         assert!(direct.write(&file, 0, &data).expect("written"));
+        let memory: Arc<dyn Recycler> = Arc::new(FramePool::default());
         for round in 0..2 {
             for offset in [0, BLOCK, PIECE + 3 * BLOCK, 2 * PIECE + BLOCK, 4 * PIECE] {
                 for len in [0, 1, BLOCK, PIECE - 1, PIECE + 1, 4 * PIECE] {
                     let read = direct
-                        .read(&file, offset as u64, len, Portion::Pieces)
+                        .read(&file, offset as u64, len, Portion::Pieces, &memory)
                         .expect("read");
                     let end = (offset + len).min(bytes.len());
                     let expected = bytes.get(offset..end).unwrap_or_default();

@@ -243,7 +243,7 @@ impl Worker {
             false => Portion::Whole,
         };
         if self.direct.is_worth_reading(file, offset, len) {
-            return self.direct.read(file, offset, len, portion);
+            return (self.direct).read(file, offset, len, portion, &self.files.memory);
         }
         platform::set_read_ahead(file, portion == Portion::Whole);
         let mut buffer = ReadBuffer::recycled(len, &self.files.memory);
