@@ -53,6 +53,24 @@ fn a_frame_that_outlasts_the_heartbeat_timeout_deposes_nobody() {
 }
 
 #[test]
+fn the_first_batches_of_a_new_topic_are_not_repaired() {
+    let mut site = Site::new(3, 4, link(100, 2_000));
+    let admin = site.log_in();
+    for partition in 0..4 {
+        site.produce(partition, 1_000_000);
+    }
+    site.delete_topic(&admin);
+    site.create_topic(&admin, "b", 4, &[]);
+    site.settle();
+    let start = site.mark();
+    site.write(8 * MB);
+    site.settle();
+    let bytes = site.overhead(&start, 2 * site.acknowledged(&start));
+    assert!(bytes <= 1.01, "{bytes:.3} x bytes");
+    site.finish(&start);
+}
+
+#[test]
 fn a_small_send_waits_for_few_of_the_batches_that_fill_the_link() {
     /// Milliseconds of a megabyte at 100 Mbit/s.
     const BATCH: u64 = 80;

@@ -4,6 +4,8 @@
 //! whatever a peer answers at network speed must not be answered at network speed for ever, and
 //! whatever a peer does not answer must be asked again.
 
+use biplane_wire::Op;
+
 use super::report::{RepairOutput, SessionOutcome};
 use super::{Prompt, Requester, is_elect, matches_status, window};
 use crate::budget::Budget;
@@ -11,7 +13,8 @@ use crate::view::{GroupStatus, GroupView, PlaneKind, RepairNeed, TransferState};
 
 impl Requester {
     /// Events that are visible in the group's state and prompt a session: entering Normal in a
-    /// view (a StartView was adopted) and the end of a state transfer.
+    /// view (a StartView was adopted) and the end of a state transfer. A new group has missed
+    /// nothing, and its first heartbeats overtake prepares like any later ones.
     pub(super) fn observe(&mut self, group: &GroupView) {
         let transferring = group.transfer == TransferState::Active;
         if self.was_transferring && !transferring && self.prompt.is_none() {
@@ -23,7 +26,8 @@ impl Requester {
             self.normal_in = normal_in;
             self.failed = None;
             self.refusals = 0;
-            if normal_in.is_some() && self.prompt.is_none() {
+            let is_new = group.head.max(group.commit_max) == Op::ZERO;
+            if normal_in.is_some() && !is_new && self.prompt.is_none() {
                 self.prompt(None);
             }
         }

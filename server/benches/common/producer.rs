@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use biplane_wire::batch::{BATCH_HEADER_SIZE, FRAME_HEADER_SIZE};
 use biplane_wire::{
-    BatchBuilder, Codec as _, ErrorCode, Identifier, Operation, Partitioning, SendMetadata,
+    BatchBuilder, ErrorCode, Identifier, Operation, Partitioning, SendMessages, SendMetadata,
 };
 
 use crate::support::deployment::Deployment;
@@ -67,7 +67,8 @@ pub(crate) struct RawProducer {
     credential: Credential,
     topic: String,
     messages: u32,
-    batch: Vec<u8>,
+    /// The metadata of the last send, and the batch.
+    body: Vec<u8>,
     client: Option<RawClient>,
     refused_since: Option<Instant>,
 }
@@ -86,10 +87,11 @@ impl RawProducer {
             credential: nodes.credential.clone(),
             topic: topic.to_owned(),
             messages: batch.messages,
-            batch: builder.finish().expect("a batch"),
+            body: builder.finish().expect("a batch"),
             client: None,
             refused_since: None,
         };
+        producer.body.splice(..0, producer.metadata(0));
         producer.addresses.rotate_left(node);
         let login = || producer.login().map_err(|error| error.to_string());
         producer.client = Some(wait_until("a login", ANSWER_LIMIT, login));
@@ -100,22 +102,26 @@ impl RawProducer {
         RawClient::login_within(self.addresses[0], &self.credential, ANSWER_LIMIT)
     }
 
-    fn send(&mut self, partition: u32) -> Result<(), RawError> {
+    /// What precedes the batch. It has one length for all partitions.
+    fn metadata(&self, partition: u32) -> Vec<u8> {
         let metadata = SendMetadata {
             stream: Identifier::named(STREAM).expect("a name"),
             topic: Identifier::named(&self.topic).expect("a name"),
             partitioning: Partitioning::PartitionId(partition),
             messages_count: self.messages,
-        }
-        .encode();
-        let length = u32::try_from(metadata.len()).expect("short");
-        let body = [&length.to_le_bytes()[..], &metadata, &self.batch].concat();
+        };
+        SendMessages::encode(&metadata, &[])
+    }
+
+    fn send(&mut self, partition: u32) -> Result<(), RawError> {
+        let metadata = self.metadata(partition);
+        self.body[..metadata.len()].copy_from_slice(&metadata);
         let client = match self.client.take() {
             Some(client) => client,
             None => self.login()?,
         };
         let client = self.client.insert(client);
-        client.write(Operation::SendMessages, &body)?;
+        client.write(Operation::SendMessages, &self.body)?;
         // Only now, so that the node can tell a retry from a new send.
         client.next_request();
         Ok(())

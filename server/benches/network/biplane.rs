@@ -105,11 +105,17 @@ impl Biplane {
 
     /// The sum of a metric over its labels.
     fn metric(&self, node: usize, name: &str) -> Result<u64, String> {
+        self.metric_with(node, name, &[])
+    }
+
+    /// Of the series that have all these labels.
+    fn metric_with(&self, node: usize, name: &str, labels: &[&str]) -> Result<u64, String> {
         let page = success(self.nodes.get_as_root(node, "/metrics")?)?.text();
         let value = |line: &str| {
             let (series, value) = line.rsplit_once(' ')?;
             let is_named = series.split('{').next() == Some(name);
-            is_named.then(|| value.parse::<u64>().ok())?
+            let has_labels = labels.iter().all(|label| series.contains(label));
+            (is_named && has_labels).then(|| value.parse::<u64>().ok())?
         };
         let sum = page.lines().filter_map(value).reduce(|sum, one| sum + one);
         sum.ok_or_else(|| format!("node {node} has no metric {name}"))
@@ -173,5 +179,15 @@ impl Cluster for Biplane {
     fn elections(&self, node: usize) -> Option<u64> {
         let count = || self.metric(node, "biplane_view_changes_total");
         Some(wait_until("a node's metrics", ANSWER_LIMIT, count))
+    }
+
+    fn repair_bytes(&self) -> Option<u64> {
+        let sent = |node, traffic| {
+            let labels = [r#"direction="sent""#, traffic];
+            let bytes = || self.metric_with(node, "biplane_link_bytes_total", &labels);
+            wait_until("a node's metrics", ANSWER_LIMIT, bytes)
+        };
+        let of_node = |node| sent(node, r#"traffic="repair""#);
+        Some(self.nodes.all().map(of_node).sum())
     }
 }

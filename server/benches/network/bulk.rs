@@ -27,6 +27,7 @@ pub(crate) fn throughput(
     let elections = Elections::watch(cluster, 0..NODES);
     let relay = cluster.relay();
     let crossed_before = relay.crossed();
+    let repair_before = cluster.repair_bytes();
     let load = cluster.load(TOPIC, producers);
     thread::sleep(window);
     let record = load.finish();
@@ -41,6 +42,9 @@ pub(crate) fn throughput(
     let overhead = (relay.crossed() - crossed_before) as f64 / (HOPS * bytes) as f64;
     report.ratio("share of the link", share, Target::AtLeast(share_min));
     report.ratio("bytes crossed / needed", overhead, Target::AtMost(1.05));
+    if let Some((before, after)) = repair_before.zip(cluster.repair_bytes()) {
+        report.count("bytes of repair", after - before, Target::ZERO);
+    }
     report.elections(elections.count(cluster));
     report.count("batches", record.acknowledged(), Target::None);
     report.setbacks(&[&record], Target::None);

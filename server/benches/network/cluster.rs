@@ -44,6 +44,11 @@ pub(crate) trait Cluster {
 
     /// The elections that `node` has seen, of all groups; `None` if the system does not count them.
     fn elections(&self, node: usize) -> Option<u64>;
+
+    /// What all nodes have sent as repair; `None` if the system does not tell.
+    fn repair_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Counts elections from its creation on, at nodes that keep running.

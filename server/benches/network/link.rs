@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::support::Random;
+use crate::support::random::Random;
 
 /// What a packet carries on Ethernet.
 pub(crate) const PACKET_BYTES: usize = 1448;

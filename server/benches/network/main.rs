@@ -22,7 +22,7 @@ mod report;
 mod rows;
 mod small;
 #[allow(dead_code, reason = "shared with the tests")]
-#[path = "../../tests/support/mod.rs"]
+#[path = "../../tests/support/standalone.rs"]
 mod support;
 mod unequal;
 

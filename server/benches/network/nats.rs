@@ -17,7 +17,8 @@ use crate::nats_client::NatsClient;
 use crate::producer::{Batch, Producer, Setback};
 use crate::relay::{NODES, Relay, others};
 use crate::support::ports::ClaimedPort;
-use crate::support::{Random, TestFolder, server, show_logs, wait_until, web};
+use crate::support::random::Random;
+use crate::support::{TestFolder, server, show_logs, wait_until, web};
 
 /// Debian's is not on an ordinary user's path.
 const DEBIAN_PROGRAM: &str = "/usr/sbin/nats-server";

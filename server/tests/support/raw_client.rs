@@ -2,15 +2,15 @@
 //! answer is always that node's own.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
+use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use biplane_wire::response::StreamRecord;
 use biplane_wire::{
     BatchBuilder, Checksum, ClientCode, ClientId, Codec as _, Command, EvictionHeader,
-    EvictionReason, HEADER_SIZE, Identifier, Message, Operation, Partitioning, ProtocolVersion,
-    ReplyHeader, RequestHeader, RequestNumber, ResultSection, SendMetadata, xxh3,
+    EvictionReason, HEADER_SIZE, Header as _, Identifier, Message, Operation, Partitioning,
+    ProtocolVersion, ReplyHeader, RequestHeader, RequestNumber, ResultSection, SendMetadata, xxh3,
 };
 
 use super::polled::{Fields, RawPolled};
@@ -340,8 +340,15 @@ impl RawClient {
         } else {
             header.set_request(RequestNumber(self.request));
         }
-        self.stream
-            .write_all(&Message::from_parts(header, body).to_vec())?;
+        header.frame.set_size((HEADER_SIZE + body.len()) as u32);
+        // Not copied, since benchmarks send megabytes on the cores of the nodes.
+        let mut parts = &mut [IoSlice::new(header.bytes()), IoSlice::new(body)][..];
+        while !parts.is_empty() {
+            match self.stream.write_vectored(parts) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                written => IoSlice::advance_slices(&mut parts, written?),
+            }
+        }
         let reply = self.answer()?;
         match reply.command() {
             Command::Reply => {}
