@@ -11,6 +11,9 @@ use parking_lot::Mutex;
 
 /// Bytes kept at most by default.
 const KEPT_BYTES_MAX: usize = 64 << 20;
+/// Calls of [`FramePool::trim`] over which a pool in use judges its need. That need swings with the
+/// backlog of the disk and the peers, over several seconds.
+const BUSY_PERIODS: u32 = 10;
 
 /// Memory by its size.
 #[derive(Debug)]
@@ -31,6 +34,10 @@ struct Kept {
     bytes: usize,
     /// The fewest bytes kept since the last look: so many were not needed.
     bytes_min: usize,
+    /// Periods that have ended since that look.
+    periods: u32,
+    /// Memory has come or gone in the present period.
+    is_used: bool,
 }
 
 impl Kept {
@@ -54,6 +61,7 @@ impl Recycler for FramePool {
         let found = kept.by_size.range(fits).next().map(|(size, _)| *size)?;
         let spare = kept.pop(found);
         kept.bytes_min = kept.bytes_min.min(kept.bytes);
+        kept.is_used = true;
         spare
     }
 
@@ -66,6 +74,7 @@ impl Recycler for FramePool {
         }
         kept.by_size.entry(size).or_default().push(spare);
         kept.bytes += size;
+        kept.is_used = true;
         // Sizes that were wanted once make room for those that are wanted now.
         while kept.bytes > self.bytes_max {
             let other = kept.by_size.keys().copied().find(|other| *other != size);
@@ -87,11 +96,18 @@ impl FramePool {
         self.kept.lock().bytes
     }
 
-    /// Frees what was not needed since the last call.
+    /// Ends a period. Frees what was not needed in the last [`BUSY_PERIODS`], and all after one
+    /// without any use.
     pub(crate) fn trim(&self) {
         let mut freed = Vec::new();
         let mut kept = self.kept.lock();
-        let mut unneeded = kept.bytes_min;
+        kept.periods += 1;
+        let mut unneeded = match std::mem::take(&mut kept.is_used) {
+            true if kept.periods < BUSY_PERIODS => return,
+            true => kept.bytes_min,
+            false => kept.bytes,
+        };
+        kept.periods = 0;
         while let Some(size) = kept.by_size.keys().next_back().copied() {
             if size > unneeded {
                 break;
@@ -170,6 +186,24 @@ mod tests {
             assert_eq!(pool.bytes(), 0, "frames of {size} bytes");
             assert!(held.iter().all(|message| message.body() == &bytes[256..]));
         }
+    }
+
+    #[test]
+    fn a_busy_pool_keeps_what_a_recent_peak_needed_and_no_longer() {
+        const SIZE: usize = 1_000_000;
+        let pool = Arc::new(FramePool::default());
+        let mut deframer = Deframer::new(64 << 20).with_recycler(pool.clone());
+        let bytes = frame(SIZE);
+        drop([(); 4].map(|()| receive(&mut deframer, &bytes)));
+        let mut kept_after = |periods| {
+            for _ in 0..periods {
+                drop(receive(&mut deframer, &bytes));
+                pool.trim();
+            }
+            pool.bytes()
+        };
+        assert_eq!(kept_after(BUSY_PERIODS), 4 * SIZE);
+        assert_eq!(kept_after(BUSY_PERIODS), SIZE);
     }
 
     #[test]
