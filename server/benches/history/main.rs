@@ -87,7 +87,7 @@ enum Row {
     Expiring,
     /// 180,000 small sends to a `persisted` topic of 4 MiB, with a budget of 64 MiB
     Persisted,
-    /// one node at 25 MB/s: four producers of `persisted` batches of 50 kB
+    /// four producers of `persisted` batches of 50 kB, on disks of 25 MB/s
     Written,
     /// one batch of 1 MB in each of 800 partitions, with a budget of 256 MiB
     LastBatches,

@@ -12,12 +12,13 @@ use crate::producer::Batch;
 use crate::report::{Report, Target};
 use crate::{MB, per};
 
-/// The node creates its redo files and uses up their allowance in this time.
+/// The nodes create their redo files and use up their allowance in this time.
 const WARM_UP: Duration = Duration::from_secs(4);
 
 pub(crate) fn medium_batches(program: &Path, window: Duration) -> Report {
     const PRODUCERS: Producers = Producers::eager(4, 4, Batch::kilobytes(50));
-    let mut cluster = Cluster::launch(program, 1, Disks::Slow(25 * MB), "");
+    // A single node has no prepare log.
+    let mut cluster = Cluster::launch(program, 3, Disks::Slow(25 * MB), "");
     let settings = json!({ "options": { "durability": "persisted" } });
     cluster.create_topic(TOPIC, PRODUCERS.partitions, &settings);
     cluster.slow_down();
@@ -25,9 +26,10 @@ pub(crate) fn medium_batches(program: &Path, window: Duration) -> Report {
     thread::sleep(WARM_UP);
 
     let start = Instant::now();
-    let [_, before] = cluster.disks[0].traffic();
+    let disk = &cluster.disks[cluster.primary];
+    let [_, before] = disk.traffic();
     thread::sleep(window);
-    let [_, after] = cluster.disks[0].traffic();
+    let [_, after] = disk.traffic();
     let sends = load.acknowledged_before(Instant::now()) - load.acknowledged_before(start);
     let bytes = sends * PRODUCERS.batch.bytes();
     let record = load.finish();
