@@ -2,6 +2,7 @@
 
 mod ingest;
 mod lossy_link;
+mod new_group;
 mod partition;
 mod serving;
 mod sessions;

@@ -136,17 +136,6 @@ fn adopting_a_view_starts_at_once_with_its_primary() {
 }
 
 #[test]
-fn new_group_waits_for_a_prepare_that_its_heartbeat_has_overtaken() {
-    let mut backup = Backup::new(partition_group(), 0, 0, 1);
-    backup.tick();
-    backup.view.commit_max = Op(1);
-    backup.ticks(4);
-    assert!(backup.sent().is_empty());
-    backup.tick();
-    assert_eq!(backup.sent().len(), 1);
-}
-
-#[test]
 fn finished_transfer_starts_at_once() {
     let mut backup = backup(5, 9);
     backup.view.transfer = TransferState::Active;

@@ -66,7 +66,8 @@ fn the_first_batches_of_a_new_topic_are_not_repaired() {
     site.write(8 * MB);
     site.settle();
     let bytes = site.overhead(&start, 2 * site.acknowledged(&start));
-    assert!(bytes <= 1.01, "{bytes:.3} x bytes");
+    // One batch of repair would add 0.04.
+    assert!(bytes <= BYTES_MAX, "{bytes:.3} x bytes");
     site.finish(&start);
 }
 
