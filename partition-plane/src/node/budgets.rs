@@ -16,9 +16,28 @@ const SHED_TURN_TICKS: u64 = 500;
 const TIDIED_MAX: usize = 8;
 pub(crate) const TIDY_TURN_TICKS: u64 = 50;
 
+/// Bytes that a plane has pulled and not written yet. The groups count them anew in each tick, so
+/// one that is closed leaks none.
+#[derive(Default)]
+pub(crate) struct Unwritten {
+    last_tick: usize,
+    this_tick: usize,
+}
+
+impl Unwritten {
+    pub(crate) fn note(&mut self, bytes: usize) {
+        self.this_tick += bytes;
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.last_tick
+    }
+}
+
 pub(crate) struct Budgets {
     pub(crate) repairs: repair::Budget,
     pub(crate) pulls: PullBudget,
+    pub(crate) unwritten: Unwritten,
     pub(crate) elections: Pace,
     planes: usize,
     /// Until this tick some group has the turn to shed gap batches.
@@ -35,6 +54,7 @@ impl Budgets {
         Self {
             repairs: repair::Budget::new(part(REPAIRS_LIVE_MAX), part(REPAIRS_ARMED_MAX)),
             pulls: PullBudget::new(pulled),
+            unwritten: Unwritten::default(),
             elections: Pace::of(planes),
             planes,
             sheds_until: 0,
@@ -50,6 +70,7 @@ impl Budgets {
     pub(crate) fn begin_tick(&mut self) {
         self.repairs.begin_tick();
         self.pulls.begin_tick();
+        self.unwritten.last_tick = std::mem::take(&mut self.unwritten.this_tick);
     }
 
     /// Whether one more prepare log may.

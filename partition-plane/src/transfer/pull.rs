@@ -225,7 +225,10 @@ impl Transfer {
                 self.puller.start(from, &mut cx.budgets.pulls, out);
             }
             Pull::Cancel => self.puller.cancel(out),
-            Pull::Tick => self.puller.tick(&view, &mut cx.budgets.pulls, out),
+            Pull::Tick => {
+                cx.budgets.unwritten.note(self.spool.unwritten_bytes());
+                self.puller.tick(&view, &mut cx.budgets.pulls, out);
+            }
             Pull::Target(from, target) => {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
@@ -266,9 +269,13 @@ impl Transfer {
             self.carry_out_one(output, &mut out, part, cx);
         }
         out.clear();
-        if self.spool.is_behind(cx.budgets.pulls.live()) != self.is_paused {
-            self.is_paused = !self.is_paused;
-            self.puller.set_paused(self.is_paused, &mut out);
+        let was_paused = self.is_paused;
+        self.is_paused = self.spool.is_behind(&cx.budgets);
+        if self.is_paused {
+            // Each time, since the puller forgets a pause when an attempt ends.
+            self.puller.set_paused(true, &mut out);
+        } else if was_paused {
+            self.puller.set_paused(false, &mut out);
             return self.carry_out(out, part, cx);
         }
         cx.scratch.pull = out;

@@ -21,6 +21,7 @@ use crate::format::removal;
 use crate::format::segments::Segment;
 use crate::format::staged::{Notes, Relation, Staged};
 use crate::log::partition::Partition;
+use crate::node::budgets::Budgets;
 use crate::node::context::Context;
 use crate::recovery::scan::MARKS_MAX;
 
@@ -81,15 +82,22 @@ impl Spool {
         }
     }
 
-    /// Whether so much is under way that the peer should wait, while so many groups pull.
-    pub(super) fn is_behind(&self, pulls: u32) -> bool {
+    /// Bytes of the writes that are under way.
+    pub(super) fn unwritten_bytes(&self) -> usize {
         let chunks = self.requests.values().flat_map(|purpose| match purpose {
             Purpose::Segment(_, Step::Chunks(chunks)) => chunks.as_slice(),
             _ => &[],
         });
-        let lengths = chunks.map(|chunk| chunk.body().len());
+        chunks.map(|chunk| chunk.body().len()).sum()
+    }
+
+    /// Whether so much is under way that the peer should wait. A group that has fetched all gives
+    /// up its place among those that pull, but its writes still count for the plane.
+    pub(super) fn is_behind(&self, budgets: &Budgets) -> bool {
+        let share = WRITE_BYTES_MAX / budgets.pulls.live().max(1) as usize;
         self.requests.len() >= WRITES_MAX
-            || lengths.sum::<usize>() >= WRITE_BYTES_MAX / pulls.max(1) as usize
+            || self.unwritten_bytes() >= share
+            || budgets.unwritten.bytes() >= WRITE_BYTES_MAX
     }
 
     /// Whether nothing is under way.
