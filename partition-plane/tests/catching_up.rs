@@ -4,8 +4,9 @@ use biplane_journal::{
     Disk as _, DiskOp, DiskPath, DiskRequest, DiskView, Fate, MemoryDisk, QueueId,
 };
 use biplane_partition_plane::{
-    DurabilityPolicy, Input, Limits, PartitionPlane, Strategy, TopicOptions,
+    DurabilityPolicy, GroupSpec, Input, Limits, PartitionPlane, Strategy, TopicOptions,
 };
+use biplane_wire::GroupId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::support::world::World;
@@ -440,4 +441,48 @@ fn a_start_has_the_scrub_rebuild_a_missing_index() {
     assert!(world.run_until(1_000, |world| {
         world.nodes[BACKUP].disk.get(&index).is_some()
     }));
+}
+
+#[test]
+fn a_refill_of_many_partitions_waits_for_its_disk() {
+    const PARTITIONS: u32 = 40;
+    const BATCHES: u64 = 4;
+    const PAYLOAD: usize = 500_000;
+    let groups = (10..10 + PARTITIONS).map(|id| GroupId::partition(1, 2, id).unwrap());
+    let mut world = World::new(3, Limits::default(), spec(TopicOptions::default()), 1);
+    world.tick(110);
+    let specs = groups.clone().map(|group| GroupSpec {
+        group,
+        ..spec(TopicOptions::default())
+    });
+    world.add_siblings(specs.collect());
+    world.tick(110);
+    for group in groups.clone() {
+        for request in 1..=BATCHES {
+            let primary = (0..3).find(|at| world.leads(*at, group)).unwrap();
+            let send = send_request(0x66, request, &[vec![7; PAYLOAD]]);
+            let token = world.submit_to(primary, group, send);
+            assert!(world.run_until(400, |world| world.answers.contains_key(&token)));
+            assert_eq!(world.answers.remove(&token).unwrap().status(), 0);
+        }
+    }
+    world.tick(300);
+    // So that no peer has the prepares for a repair.
+    restart(&mut world, 1, |_| {});
+    restart(&mut world, 0, |_| {});
+    wipe(&mut world);
+    forget_costs(&mut world);
+    world.hold_staging(BACKUP);
+    world.boot(BACKUP);
+    world.tick(2_000);
+    let waiting = world.nodes[BACKUP].cost.pulled;
+    assert!((30 << 20..50 << 20).contains(&waiting), "{waiting} bytes");
+
+    world.release_staging(BACKUP);
+    let is_refilled = |world: &World, group| {
+        let status = plane(world, BACKUP).status(group);
+        status.is_some_and(|status| status.flushed_next == BATCHES)
+    };
+    let are_refilled = |world: &World| groups.clone().all(|group| is_refilled(world, group));
+    assert!(world.run_until(20_000, are_refilled));
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use biplane_journal::{Chunk, Disk, DiskOp, DiskPath, MemoryDisk};
+use biplane_journal::{Chunk, Disk, DiskOp, DiskPath, DiskRequest, MemoryDisk};
 use biplane_partition_plane::{
     Conditions, Coordination, GroupSpec, GroupStatus, Input, Limits, Log, Output, PartitionPlane,
     PollQuery, PollReply, RecoveryOptions, Strategy,
@@ -42,6 +42,8 @@ pub struct World {
     pub stalled: Vec<usize>,
     /// Nodes whose prepare log gets nothing done any more, while their other files do.
     pub stuck_logs: Vec<usize>,
+    /// Nodes at which the queue of a staged write waits, and the requests that wait there.
+    slow_staging: BTreeMap<usize, Vec<DiskRequest>>,
     /// Links that carry nothing.
     pub cut: Vec<(usize, usize)>,
     /// Frames of logs that never arrive.
@@ -99,6 +101,7 @@ impl World {
             loss: 0,
             stalled: Vec::new(),
             stuck_logs: Vec::new(),
+            slow_staging: BTreeMap::new(),
             cut: Vec::new(),
             lost: Vec::new(),
             read: BTreeMap::new(),
@@ -223,7 +226,13 @@ impl World {
                         _ => {}
                     }
                     let is_log = request.op.path().as_str().contains("prepares");
-                    if !(is_log && self.stuck_logs.contains(&at)) {
+                    let is_staged = matches!(&request.op, DiskOp::Write { path, .. }
+                        if path.name().ends_with(".log.staging"));
+                    if let Some(held) = self.slow_staging.get_mut(&at)
+                        && (is_staged || held.iter().any(|earlier| earlier.queue == request.queue))
+                    {
+                        held.push(request);
+                    } else if !(is_log && self.stuck_logs.contains(&at)) {
                         self.nodes[at].disk.submit(request);
                     }
                 }
@@ -371,6 +380,17 @@ impl World {
         });
         self.siblings.extend(known);
         self.settle();
+    }
+
+    /// Writes of pulled segments wait from now on.
+    pub fn hold_staging(&mut self, at: usize) {
+        self.slow_staging.insert(at, Vec::new());
+    }
+
+    pub fn release_staging(&mut self, at: usize) {
+        for request in self.slow_staging.remove(&at).unwrap() {
+            self.nodes[at].disk.submit(request);
+        }
     }
 
     pub fn expect_jump_before(&mut self, number: u64) {
