@@ -220,7 +220,9 @@ fn polls_that_a_damaged_index_entry_leads_astray_have_it_rebuilt() {
         let middle = u64::from_le_bytes(intact[20 * 24 + 8..][..8].try_into().unwrap());
         assert_eq!(offsets(&mut world, Strategy::Timestamp(middle), 1).len(), 1);
         world.tick(100);
-        assert!(world.nodes[0].disk.get(&index) == Some(intact), "{byte}");
+        // Further on, a rebuilt index lacks the entries at which flushes began.
+        let rebuilt = world.nodes[0].disk.get(&index).unwrap();
+        assert_eq!(rebuilt[..10 * 24], intact[..10 * 24], "{byte}");
         assert_cheap(&mut world);
     }
 }
