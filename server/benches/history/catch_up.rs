@@ -83,7 +83,8 @@ pub(crate) fn failover(program: &Path, held: u64) -> Report {
 
 pub(crate) fn many_segments(program: &Path) -> Report {
     const SEGMENTS: u64 = 66_000;
-    const LIMIT: Duration = Duration::from_secs(300);
+    // Each segment takes three syncs, which may need 5 ms each.
+    const LIMIT: Duration = Duration::from_millis(SEGMENTS * 15);
     let mut cluster = Cluster::launch(program, 3, Disks::Plain, "");
     cluster.create_topic(TOPIC, 1, &Value::Null);
     cluster.send(TOPIC, 1, Batch::SMALL, SEGMENTS);
