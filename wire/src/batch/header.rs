@@ -138,7 +138,7 @@ impl Default for BatchHeader {
 /// hasher is fast on blocks and slow on eight bytes at a time.
 pub(super) struct ChecksumHash {
     /// Only for more than `gathered` holds: its state costs more than the hash of a small batch.
-    hasher: Option<Box<Xxh3>>,
+    hasher: Option<Xxh3>,
     gathered: [u8; Self::GATHER_SIZE],
     used: usize,
 }
@@ -188,9 +188,9 @@ impl ChecksumHash {
     }
 
     #[inline]
-    pub(super) fn finish(self) -> u64 {
+    pub(super) fn finish(mut self) -> u64 {
         let rest = &self.gathered[..self.used];
-        let Some(mut hasher) = self.hasher else {
+        let Some(hasher) = &mut self.hasher else {
             return xxh3_64(rest);
         };
         hasher.update(rest);
