@@ -51,9 +51,11 @@ fn a_damaged_backup_is_replaced_only_by_the_cluster_that_its_remains_show() {
     succeeds(&mut intact.serves(site.backup(place())));
     let damaged = || {
         let names = [".snapshot", ".manifest"].map(|ending| intact.keys(ending).remove(0));
-        let copies = [(); 5].map(|()| intact.copy());
+        let copies = [(); 6].map(|()| intact.copy());
         for (index, name) in names.iter().enumerate() {
-            copies[index].state().objects.remove(name);
+            for copy in [&copies[index], &copies[5]] {
+                copy.state().objects.remove(name);
+            }
             for copy in [&copies[2 + index], &copies[4]] {
                 copy.state().objects.get_mut(name).unwrap().0[90] ^= 1;
             }

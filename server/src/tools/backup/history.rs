@@ -64,12 +64,19 @@ impl Earlier {
                 }
             }
         };
-        if let Some(flaw) = flaws.into_iter().next()
-            && archive.may_have_been_complete()?
-        {
-            if !args.replace && !continues_remains(archive, unreadable, client, now)? {
-                return Err(BackupError::UnknownHistory(flaw));
-            }
+        let Some(flaw) = flaws.into_iter().next() else {
+            return Ok(earlier);
+        };
+        let may_have_been_complete = archive.may_have_been_complete()?;
+        let is_continued = args.replace
+            || match may_have_been_complete {
+                true => continues_remains(archive, unreadable, client, now)?,
+                false => continues_first_run(archive, client, now)?,
+            };
+        if !is_continued {
+            return Err(BackupError::UnknownHistory(flaw));
+        }
+        if may_have_been_complete {
             words::complain(format_args!("{flaw}; this run replaces it"));
         }
         Ok(earlier)
@@ -148,6 +155,31 @@ fn continues_remains(
         }
     }
     Ok(has_evidence && chunks.is_empty())
+}
+
+/// Whether files of messages without any manifest or snapshot are from this cluster. Retention and
+/// deletions go on after an interrupted run, so one partition is evidence enough.
+fn continues_first_run(
+    archive: &Archive,
+    client: &Client,
+    now: &Snapshot,
+) -> Result<bool, BackupError> {
+    let chunks = archive.chunks()?;
+    if chunks.is_empty() {
+        return Ok(true);
+    }
+    let mut has_evidence = false;
+    for (partition, primary) in client.primaries(now, &incarnations(&now.state))? {
+        let stored = chunks.get(&archive::folder_name(GroupId(partition.group)));
+        let Some(last) = stored.into_iter().flatten().max_by_key(|chunk| chunk.end) else {
+            continue;
+        };
+        if primary.lead.end < last.end {
+            return Ok(false);
+        }
+        has_evidence = has_evidence || client.has_end_of(last, partition, &primary)?;
+    }
+    Ok(has_evidence)
 }
 
 /// Whether `now` can have grown out of `then`. Metadata has no id of its cluster, but revisions
