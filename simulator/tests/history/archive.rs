@@ -1,5 +1,6 @@
 //! Three nodes with a history, and the cost of what happens to them.
 
+use biplane_simulator::disk::CrashMode;
 use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
 use biplane_simulator::play::Play;
 use biplane_wire::response::PolledMessages;
@@ -117,6 +118,15 @@ impl Archive {
     pub(super) fn start(&mut self, nodes: &[u8]) {
         nodes.iter().for_each(|node| self.site.play.start(*node));
         self.settle();
+    }
+
+    /// A kernel writes back the active index of old data, which the nodes never sync. A simulated
+    /// disk does not, but a start after a kill has the same effect.
+    pub(super) fn write_back(&mut self) {
+        for node in NODES {
+            self.site.play.crash(node, CrashMode::KeepAll);
+            self.start(&[node]);
+        }
     }
 
     /// Leaves no message in the nodes' memory, and node 0 in the lead.

@@ -192,11 +192,7 @@ fn compare(topic: Topic) {
         archive.fill(history, LARGE);
         // Until it is synced and has left the prepare log.
         archive.site.play.run(20_000);
-        // A kernel would have written back the active index by now, as a start after a kill does.
-        for node in NODES {
-            archive.site.play.crash(node, CrashMode::KeepAll);
-            archive.start(&[node]);
-        }
+        archive.write_back();
         let costs: Vec<_> = events.iter().map(|event| event.run(&mut archive)).collect();
         archive.finish();
         costs

@@ -21,6 +21,8 @@ fn a_poll_reads_little_more_than_its_message() {
     const MESSAGE: u64 = 10 * KB;
     let mut archive = Archive::new(Topic::PLAIN, &[]);
     archive.fill(400 * MESSAGE, MESSAGE);
+    archive.site.play.run(1_000);
+    archive.write_back();
     archive.restart();
     let mut read_by_poll = |offset| {
         let cost = archive.measure(|archive| _ = archive.poll_one(PollFrom::Offset(offset)));
@@ -31,6 +33,23 @@ fn a_poll_reads_little_more_than_its_message() {
     println!("{apart:?} bytes apart, {in_sequence} in sequence");
     assert!(apart.iter().all(|bytes| *bytes <= 128 * KB));
     assert!(2 * in_sequence <= 3 * MESSAGE);
+    archive.finish();
+}
+
+#[test]
+fn an_index_that_a_power_cut_has_torn_costs_one_reading_of_its_segment() {
+    const MESSAGE: u64 = 10 * KB;
+    const HISTORY: u64 = 400 * MESSAGE;
+    let mut archive = Archive::new(Topic::PLAIN, &[]);
+    archive.fill(HISTORY, MESSAGE);
+    // The power fails behind each simulated stop.
+    archive.restart();
+    let [first, later @ ..] = [170, 3, 91, 48].map(|offset| {
+        let cost = archive.measure(|archive| _ = archive.poll_one(PollFrom::Offset(offset)));
+        cost.read
+    });
+    assert!(first <= HISTORY + HISTORY / 10, "{first}");
+    assert!(later.iter().all(|bytes| *bytes <= 128 * KB), "{later:?}");
     archive.finish();
 }
 
