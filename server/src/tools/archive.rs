@@ -85,6 +85,9 @@ pub(super) struct Manifest {
     /// The ids that `biplane restore` gave to the nodes, if it made this cluster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) restores: BTreeSet<String>,
+    /// The freeze of the cluster that spanned the whole run, if one did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) freeze: Option<String>,
     /// BLAKE3 of the snapshot.
     pub(super) metadata: String,
     /// By group id. A partition that never had a message is left out.
@@ -122,6 +125,11 @@ impl Manifest {
 
     pub(super) fn messages(&self) -> u64 {
         self.partitions.values().map(Part::messages).sum()
+    }
+
+    /// Whether it has all that the cluster ever acknowledged, unless its freeze is undone.
+    pub(super) fn is_final(&self) -> bool {
+        self.freeze.is_some()
     }
 
     pub(super) fn generation(&self) -> Generation {

@@ -163,6 +163,7 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
         keep,
         key_fingerprint: client.key_fingerprint().map(str::to_owned),
         restores: &earlier.restores | &client.restores(),
+        freeze: None,
         metadata: blake3::hash(&payload).to_string(),
         partitions: partitions
             .filter(|(_, part)| part.end > 0 || !part.offsets.by_key().is_empty())
