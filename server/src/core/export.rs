@@ -90,6 +90,7 @@ impl Core {
                     key_fingerprint: None,
                     restore: None,
                     first_root: Some(xxh3(metadata.first_root().password_hash.as_bytes())),
+                    freeze: None,
                     metadata: metadata_standing(metadata),
                     partitions: query.partitions.iter().map(standing).collect(),
                 };

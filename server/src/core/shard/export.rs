@@ -66,6 +66,17 @@ pub(crate) struct Survey {
     pub(crate) restore: Option<Box<str>>,
     /// A digest of the hash that root's password had when this node was set up.
     pub(crate) first_root: Option<u64>,
+    /// The id of the freeze that this node is under, once it knows the freeze to be complete: no
+    /// application gets anything more acknowledged, and all that was admitted is committed. A
+    /// freeze after an undo has another id.
+    ///
+    /// A run is final if any node gave an id before the run took the metadata, and a majority of
+    /// the nodes gives the same id after the run's last copy. A minority proves nothing then, since
+    /// it may have missed an undo; no node serves again before a majority has stored that. The
+    /// metadata must be as current as in any run: a node that gives the id may lag. Sessions and
+    /// the cluster's own work, such as retention, still add ops under a freeze.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) freeze: Option<String>,
     pub(crate) metadata: Standing,
     /// In the order of the query.
     pub(crate) partitions: Vec<Standing>,
