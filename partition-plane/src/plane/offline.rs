@@ -17,7 +17,7 @@ use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::{self, ConsumerKey};
-use crate::format::ledger::END_NAME;
+use crate::format::ledger::{END_NAME, End, ScrubPlace, TABLE_NAME, Table};
 use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
@@ -51,6 +51,12 @@ impl Contents {
     pub fn new(end: u64, offsets: impl IntoIterator<Item = (ConsumerKey, u64)>) -> Self {
         let offsets = offsets.into_iter().collect();
         Self { end, offsets }
+    }
+
+    /// The consumer offsets, of which none lies beyond the messages.
+    fn clamped(&self) -> impl Iterator<Item = (ConsumerKey, u64)> + Clone {
+        let offsets = self.offsets.iter();
+        offsets.filter_map(|(key, offset)| Some((*key, key.within(*offset, self.end)?)))
     }
 }
 
@@ -310,8 +316,7 @@ pub fn restored_files(
         offset_frontier: contents.end,
         ..SuperblockRecord::fresh(node.journal())
     };
-    let clamped = (contents.offsets.iter())
-        .filter_map(|(key, offset)| Some((*key, key.within(*offset, contents.end)?)));
+    let clamped = contents.clamped();
     let mut files = Vec::new();
     if node.replica_count > 1 && spec.options.needs_prepare_log() {
         (record.commit_max, record.checkpoint_op) = (RESTORED_OP, RESTORED_OP);
@@ -345,6 +350,43 @@ pub fn restored_files(
     let superblock = encode_superblock(&record, 1).to_vec();
     files.push((SuperblockCopy::of(1).name().to_owned(), superblock));
     files
+}
+
+/// The files that spare the first start of a restored partition from reading its `segments`. Those
+/// ascend, are synced with their indexes, and have no gap batches. Each comes with the wrapping sum
+/// of its batches' checksums. The scrub counts from `verified_at`, in microseconds since the epoch.
+pub fn summary_files(
+    spec: &GroupSpec,
+    contents: &Contents,
+    segments: &[(Segment, u64)],
+    verified_at: u64,
+) -> Vec<(String, Vec<u8>)> {
+    let Some(((active, sum), sealed)) = segments.split_last() else {
+        return Vec::new();
+    };
+    let end = End {
+        sequence: 0,
+        page_cache_id: 0,
+        first: segments[0].0.start,
+        written: active.next,
+        synced: active.summary(),
+        sum: Some(*sum),
+        scrubbed: ScrubPlace::finished(verified_at),
+    };
+    let (sealed, sums) = (sealed.iter())
+        .map(|(segment, sum)| (segment.summary(), Some(*sum)))
+        .unzip();
+    let table = Table {
+        sealed,
+        sums,
+        damaged: Vec::new(),
+        gap_runs: Some(Vec::new()),
+        keys: contents.clamped().map(|(key, _)| key).collect(),
+    };
+    vec![
+        (END_NAME.to_owned(), end.encode(spec.created_revision)),
+        (TABLE_NAME.to_owned(), table.encode(spec.created_revision)),
+    ]
 }
 
 /// The prepare that view changes and the next op name as the checkpoint. It is never applied.
