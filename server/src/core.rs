@@ -380,6 +380,7 @@ impl Core {
             match output {
                 From::Send { message, .. }
                     if self.agreement.withholds(message.command(), self.tick) => {}
+                From::Send { to, message } if self.agreement.shuns(to, message.command()) => {}
                 From::Send { to, message } => out.push(Output::SendMetadata(to, message)),
                 From::Disk(request) => self.submit(request, out),
                 From::Topology(change) => {

@@ -16,4 +16,6 @@ mod refusals;
 mod restores;
 mod retention;
 pub(crate) mod site;
+mod standby;
+mod standby_starts;
 mod uploads;

@@ -12,6 +12,7 @@ mod features;
 mod front;
 mod lead;
 mod orders;
+mod origin;
 mod peers;
 mod reliance;
 mod report;
@@ -22,6 +23,7 @@ mod syncs;
 mod view_floor;
 
 use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
+use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io as metadata;
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
@@ -36,6 +38,8 @@ use self::copies::{Consequence, Copies};
 pub(super) use self::features::Feature;
 use self::features::Features;
 use self::lead::{Causes, Leadership};
+use self::origin::Descent;
+pub(crate) use self::origin::Origin;
 use self::peers::{Peer, Peers};
 use self::reliance::Reliance;
 pub(super) use self::report::Settings;
@@ -56,6 +60,7 @@ use super::{Core, Halt, JobResult, Output, shard};
 /// What this node knows of its peers, and has made of it.
 pub(super) struct Agreement {
     peers: Peers,
+    descent: Descent,
     barriers: Barriers,
     root: Root,
     syncs: Syncs,
@@ -72,6 +77,8 @@ pub(super) struct Agreement {
     admitted: ReplicaSet,
     /// The peers of which only queries and reports are heard.
     barred: ReplicaSet,
+    /// Those to which nothing else is sent either.
+    shunned: ReplicaSet,
 }
 
 impl Agreement {
@@ -84,6 +91,7 @@ impl Agreement {
     ) -> Self {
         Self {
             peers: Peers::new(config, settings),
+            descent: Descent::read(disk),
             barriers: Barriers::default(),
             root: Root::new(password),
             syncs: Syncs::default(),
@@ -98,6 +106,7 @@ impl Agreement {
             lead: Lead::Keep,
             admitted: ReplicaSet::EMPTY,
             barred: ReplicaSet::EMPTY,
+            shunned: ReplicaSet::EMPTY,
         }
     }
 
@@ -153,6 +162,13 @@ impl Agreement {
         self.condition.logs_jumps = self.has(Feature::Jumps) && metadata.config().replica_count > 1;
     }
 
+    fn judge_origins(&mut self, metadata: &MetadataPlane, now: u64, out: &mut Vec<Output>) {
+        let own = (metadata.replica(), metadata.is_empty());
+        (self.descent).update(&mut self.peers, self.features.record(), own, now, out);
+        self.shunned = self.descent.shunned(&self.peers);
+        self.barred = self.barred.union(self.shunned);
+    }
+
     fn judge_copy(
         &mut self,
         metadata: &biplane_vsr::Replica,
@@ -198,7 +214,16 @@ impl Agreement {
 
     /// The setting, or the old copy, for which this node cannot be relied on.
     pub(super) fn odd_setting(&self) -> Option<Notice> {
-        self.verdict.reason(&self.peers).or(self.copies.reason())
+        let differing = self.verdict.reason(&self.peers);
+        (self.descent.reason(&self.peers).or(differing)).or(self.copies.reason())
+    }
+
+    /// Whether a frame of the metadata group must not reach a peer that may have another history.
+    #[inline]
+    pub(super) fn shuns(&self, peer: ReplicaId, command: Command) -> bool {
+        use Command::{RequestStateTransfer, StateTransferTarget};
+        self.shunned.contains(peer)
+            && !matches!(command, RequestStateTransfer | StateTransferTarget)
     }
 
     /// Whether a frame of the metadata group is a vote that must neither leave nor count yet.
@@ -280,6 +305,7 @@ impl Core {
     pub(super) fn on_link(&mut self, peer: ReplicaId, is_linked: bool, out: &mut Vec<Output>) {
         self.network.on_link(peer);
         self.agreement.peers.on_link(peer, is_linked, self.tick);
+        self.agreement.judge_origins(&self.metadata, self.tick, out);
         self.agreement.barriers.on_link(peer);
         self.exchange_barriers(out);
         // The planes hear of a link that replaces another one too.
@@ -302,6 +328,7 @@ impl Core {
         self.agreement.view_floor.note_completion(done, self.tick);
         self.agreement.features.note_completion(done, self.tick);
         self.agreement.copies.note_completion(done, self.tick);
+        self.agreement.descent.note_completion(done, self.tick);
         if let Some(root) = self.agreement.root.note_completion(done, self.tick) {
             self.metadata.adopt_root(root);
             let (root, settings) = (
@@ -344,6 +371,7 @@ impl Core {
         let replica = self.metadata.replica();
         if self.tick.is_multiple_of(replica.config().timers.beat()) {
             let mut warnings = verdict.warnings(peers);
+            warnings.extend(self.agreement.descent.warning(peers));
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
             warnings.extend(self.sessions.crowding.warning(self.tick));
@@ -358,6 +386,7 @@ impl Core {
         if self.stop.is_offline() {
             return;
         }
+        self.agreement.judge_origins(&self.metadata, self.tick, out);
         self.judge_settings(out);
         self.agreement
             .judge_features(self.metadata.replica(), self.tick, out);
@@ -391,9 +420,13 @@ impl Core {
 
     pub(super) fn exchange_barriers(&mut self, out: &mut Vec<Output>) {
         let Agreement {
-            peers, barriers, ..
+            peers,
+            barriers,
+            shunned,
+            ..
         } = &mut self.agreement;
-        for change in barriers.advance(peers, self.metadata.replica().config(), self.tick, out) {
+        let config = self.metadata.replica().config();
+        for change in barriers.advance((peers, *shunned), config, self.tick, out) {
             self.queue_shard(change);
         }
     }
@@ -453,18 +486,23 @@ impl Core {
     fn judge_links(&mut self) {
         let it = &mut self.agreement;
         // A silent node still hears its peers, or it would come back in a view change of its own.
-        it.barred = it
+        let given_up = it
             .peers
             .being(|peer| peer.is_silent || peer.age == Age::Old)
             .union(it.peers.those(|_| it.condition.age == Age::Old))
+            .union(
+                it.peers
+                    .those(|peer| peer.is_stranger() && peer.is_linked()),
+            )
             .union(it.verdict.other_count);
+        it.barred = given_up.union(it.shunned);
         let (wanted, admitted) = (it.peers.linked().minus(it.barred), it.admitted);
         let unlinked = it.peers.iter().filter(|peer| !wanted.contains(peer.id));
         it.condition.unlinked = unlinked.map(|peer| 1 << peer.id.0).sum();
         for peer in wanted.minus(admitted).union(admitted.minus(wanted)).iter() {
             self.tell_link(peer, wanted.contains(peer));
         }
-        for peer in self.agreement.barred.iter() {
+        for peer in given_up.iter() {
             self.metadata.give_up_link(peer);
         }
     }

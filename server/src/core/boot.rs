@@ -23,14 +23,17 @@ use tracing::warn;
 pub(crate) use self::folder::read;
 pub use self::folder::{FileError, Folder};
 pub use self::orders::{Order, OrderKind};
+pub(crate) use super::agreement::Origin;
 pub use super::agreement::ROOT_FILE;
 use super::counters::{self, Counters};
 use super::{Core, OpenFailure, Output, Setup, checked_json};
 
 /// Exists from a stop that wrote and synced everything until the next start.
 pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
-/// Exists while `biplane restore` fills the folder.
+/// Exists while `biplane restore` fills the folder, and says how far it has come.
 pub(crate) const RESTORING: &str = "restore.unfinished";
+/// The same file from the end of the restore until the first start. By it a restore may be repeated.
+pub(crate) const UNUSED: &str = "restore.unused";
 
 impl Core {
     /// As [`Core::open`], with all that the folder says about this start.
@@ -138,9 +141,10 @@ fn check_metadata_exists(folder: &dyn Folder) -> Result<(), FileError> {
 
 /// Refuses a folder in which a restore was interrupted.
 pub(crate) fn check_restored(folder: &dyn Folder) -> Result<(), FileError> {
-    read(folder, RESTORING)?.map_or(Ok(()), |_| {
-        let source = io::Error::new(io::ErrorKind::InvalidData, "a restore was interrupted");
-        let path = folder::path(RESTORING);
+    let path = folder::path(RESTORING);
+    folder.view().len(&path)?.map_or(Ok(()), |_| {
+        let text = "a restore was interrupted, or this is a standby that is not finished";
+        let source = io::Error::new(io::ErrorKind::InvalidData, text);
         Err(FileError { path, source })
     })
 }
@@ -160,6 +164,9 @@ pub fn begin_run(folder: &mut dyn Folder) -> Result<(), FileError> {
                 kind.command()
             );
         }
+    }
+    if folder.view().len(&folder::path(UNUSED))?.is_some() {
+        folder::remove(folder, &[UNUSED])?;
     }
     let [force_lead, accept_damage] = OrderKind::ALL.map(OrderKind::file);
     folder::remove(folder, &[CLEAN_STOP, force_lead, accept_damage])

@@ -101,6 +101,9 @@ pub(super) struct Part {
     pub(super) first: u64,
     /// Offset after the last message.
     pub(super) end: u64,
+    /// Of its primary. Earlier releases wrote none.
+    #[serde(default)]
+    pub(super) view: u32,
     pub(super) offsets: Offsets,
     pub(super) chunks: Vec<Chunk>,
 }
@@ -121,6 +124,11 @@ impl Manifest {
     pub(super) fn bytes(&self) -> u64 {
         let chunks = self.partitions.values().flat_map(|part| &part.chunks);
         chunks.map(|chunk| chunk.bytes).sum()
+    }
+
+    pub(super) fn highest_view(&self) -> u32 {
+        let views = self.partitions.values().map(|part| part.view);
+        views.max().unwrap_or(0)
     }
 
     pub(super) fn messages(&self) -> u64 {

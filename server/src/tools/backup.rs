@@ -8,7 +8,7 @@ mod changes;
 mod checks;
 mod client;
 mod copy;
-mod history;
+pub(super) mod history;
 mod list;
 mod merge;
 mod primaries;

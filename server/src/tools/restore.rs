@@ -1,12 +1,19 @@
 //! `biplane restore`: builds the data folder of one node from a backup, or from the copy of a
 //! stopped node.
 //!
-//! The state that it writes depends only on the source and on the node's identity. So nodes that
+//! A restore is a [round](round) and a [finish](finish), and a standby is a folder on which rounds
+//! have run before. The result depends only on the source and on the node's identity. So nodes that
 //! are restored from one source start like a cluster that was stopped with nothing in flight.
 
+mod cuts;
 mod expiry;
+mod finish;
+mod follow;
+mod history;
 mod metadata;
-mod partition;
+mod record;
+mod round;
+mod segments;
 mod target;
 
 use std::path::{Path, PathBuf};
@@ -15,15 +22,17 @@ use std::process::ExitCode;
 use biplane_partition_plane::recovery::NodeIdentity;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
-use self::expiry::Forecast;
-use self::target::Target;
+use self::cuts::Piece;
+use self::history::Direction;
+use self::record::Record;
+use self::round::{AtDamage, Standby};
+use self::target::{State, Target};
 use super::files::FileError;
 use super::progress::Progress;
 use super::source::{Choice, Finding, Origin, Severity, Source, SourceError};
-use super::store::{Location, StoreError};
+use super::store::{Access, Location, StoreError};
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
-use crate::driver::storage::boot_folder::FINGERPRINT;
 
 /// Name of the subcommand.
 pub const NAME: &str = "restore";
@@ -40,7 +49,7 @@ struct RestoreArgs {
     /// above
     #[arg(long)]
     config: Option<PathBuf>,
-    /// The node's data folder, new or empty; wins over the `path` key
+    /// The node's data folder: new, empty or a standby; wins over the `path` key
     #[arg(long)]
     data: Option<PathBuf>,
     /// Leave out the unreadable ends of partitions in a copy that an earlier release wrote. A crash
@@ -50,6 +59,13 @@ struct RestoreArgs {
     /// Leave out the messages in damaged or missing files of a backup, and list their offsets
     #[arg(long)]
     accept_damage: bool,
+    /// Keep the folder up to date with the backup, as a standby. A run with --generation ends
+    /// this one, and makes the folder ready to serve
+    #[arg(long, conflicts_with_all = ["generation", "accept_damage", "drop_damaged_tails"])]
+    follow: bool,
+    /// Where a standby writes its age for Prometheus [default: standby.prom in the data folder]
+    #[arg(long, value_name = "FILE", requires = "follow")]
+    metrics_file: Option<PathBuf>,
     #[command(flatten)]
     choice: Choice,
 }
@@ -68,8 +84,8 @@ enum RestoreError {
     Unread(String),
     #[error("the data folder {} must be a local one", .0.display())]
     NotLocal(PathBuf),
-    #[error("{} is not a backup, so --accept-damage does not apply", .0.display())]
-    NotBackup(PathBuf),
+    #[error("{} is not a backup, so {} does not apply", .0.display(), .1)]
+    NotBackup(PathBuf, &'static str),
     #[error(
         "{} is not empty, and a restore overwrites nothing: move it away, or name another folder \
          with --data",
@@ -80,8 +96,34 @@ enum RestoreError {
     InUse(PathBuf),
     #[error("the data folder {} lies inside the source", .0.display())]
     InsideSource(PathBuf),
-    #[error("the {0} is {1}: {2}. Nothing was restored; `biplane verify` lists all problems")]
-    Unusable(String, &'static str, String),
+    #[error("the {0} is {1}: {2}{3}. Nothing was restored; `biplane verify` lists all problems")]
+    Unusable(String, &'static str, String, &'static str),
+    #[error(
+        "{} is a standby: finish it with --generation, and give all nodes the same one{}",
+        .0.display(), .1
+    )]
+    NeedsGeneration(PathBuf, String),
+    #[error(
+        "the source is of another history than the data folder: {0}. Nothing was deleted: name \
+         the right backup, or an empty folder with --data"
+    )]
+    OtherHistory(String),
+    #[error(
+        "the record of the restore in {} is damaged, or needs a newer release: move the folder \
+         away, or name another one with --data",
+        .0.display()
+    )]
+    UnreadableRecord(PathBuf),
+    #[error("{0}. The standby stops, and keeps what it has")]
+    Stopped(Box<RestoreError>),
+}
+
+/// The node whose folder is filled.
+struct Node {
+    config: Config,
+    identity: NodeIdentity,
+    cluster_name: String,
+    data: PathBuf,
 }
 
 impl RestoreError {
@@ -91,15 +133,15 @@ impl RestoreError {
             Severity::Incomplete => "incomplete",
             Severity::Data | Severity::Tail | Severity::Bookkeeping => "damaged",
         };
-        let mut text = finding.describe(&source.metadata.state);
-        text.push_str(match (finding.severity, &source.origin) {
+        let text = finding.describe(&source.metadata.state);
+        let advice = match (finding.severity, &source.origin) {
             (Severity::Tail, _) => " (--drop-damaged-tails leaves these offsets out)",
             (_, Origin::Backup { .. }) => {
                 " (--accept-damage restores the rest, and lists the gaps)"
             }
             (_, Origin::Node(_)) => "",
-        });
-        Self::Unusable(source.title.clone(), state, text)
+        };
+        Self::Unusable(source.title.clone(), state, text, advice)
     }
 }
 
@@ -107,7 +149,8 @@ impl RestoreError {
 pub fn command() -> clap::Command {
     RestoreArgs::augment_args(clap::Command::new(NAME)).about(
         "Build a node's data folder from a backup, or from the copy of a stopped node. Run it for \
-         every node of the new cluster, with the arguments of `serve`",
+         every node of the new cluster, with the arguments of `serve`. With --follow the folder \
+         is a standby, which a last run with --generation finishes in seconds",
     )
 }
 
@@ -122,63 +165,98 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let variables = Variables::of_process()?;
     let config = Config::without_secrets(args.config.as_deref(), &variables)?;
     let identity = Identity::new(&config, args.replica_id)?;
-    let path = args.data.as_deref().unwrap_or(Path::new(&config.path));
-    if !matches!(Location::parse(path), Ok(Location::Folder(_))) {
-        return Err(RestoreError::NotLocal(path.to_owned()));
+    let data = args.data.as_deref().unwrap_or(Path::new(&config.path));
+    if !matches!(Location::parse(data), Ok(Location::Folder(_))) {
+        return Err(RestoreError::NotLocal(data.to_owned()));
     }
-    let node = NodeIdentity {
-        cluster: identity.cluster,
-        replica: identity.replica,
-        replica_count: identity.replica_count(),
+    let node = Node {
+        identity: NodeIdentity {
+            cluster: identity.cluster,
+            replica: identity.replica,
+            replica_count: identity.replica_count(),
+        },
+        cluster_name: identity.cluster_name.clone(),
+        data: data.to_owned(),
+        config,
     };
-    Source::with(&location, &args.choice, |source| {
-        if args.accept_damage
-            && let Origin::Node(copy) = source.origin
-        {
-            return Err(RestoreError::NotBackup(copy.to_owned()));
-        }
-        let mut findings = source.findings.iter();
-        if let Some(finding) = findings.find(|it| it.severity != Severity::Bookkeeping) {
-            return Err(RestoreError::unusable(&source, finding));
-        }
-        let target = Target::begin(path, location.folder())?;
-        let mut forecast = Forecast::new(&config);
-        let summary =
-            fill(&target, node, &source, args, &mut forecast).inspect_err(|_| target.abandon())?;
-        target.finish()?;
-        let (title, path) = (&source.title, path.display());
-        words::say(format_args!("Restored the {title} into {path}: {summary}."));
-        forecast.tell();
-        words::say(match node.replica_count {
-            1 => "It is the data folder of a single node. Start it.".to_owned(),
-            count => format!(
-                "It is the data folder of node {} of {count} in cluster {:?}. Restore the other \
-                 nodes from the same source, then start all of them.",
-                node.replica, identity.cluster_name
-            ),
-        });
-        Ok(())
+    if args.follow {
+        let metrics = args.metrics_file.as_deref();
+        return follow::follow(&node, &location, args.choice.timeout, metrics);
+    }
+    let record = match State::of(&node)? {
+        State::Taken => return Err(RestoreError::NotEmpty(node.data)),
+        _ => target::read_record(&node.data)?,
+    };
+    // A standby's backup is still being fed, and its finish reads little.
+    let access = match record.is_followed {
+        true => Access::List,
+        false => Access::Read,
+    };
+    Source::with(&location, &args.choice, access, |source| {
+        check_order(&node, record, &source, args)?;
+        let target = Target::lock(&node, location.folder(), Some(args.choice.timeout))?;
+        complete(Standby::open(target)?, &node, &source, args)
     })?
 }
 
-/// Writes everything, and says how much that was.
-fn fill(
-    target: &Target,
-    node: NodeIdentity,
+/// Refuses what can be refused before a follower is disturbed, or a folder made.
+fn check_order(
+    node: &Node,
+    record: Record,
     source: &Source<'_>,
     args: &RestoreArgs,
-    forecast: &mut Forecast,
-) -> Result<String, RestoreError> {
-    let metadata = metadata::Restored::new(&source.metadata);
-    metadata.write_superblock(target, node)?;
-    let fingerprint = source.key_fingerprint()?;
-    if let Some(fingerprint) = &fingerprint {
-        target.write(FINGERPRINT, fingerprint)?;
+) -> Result<(), RestoreError> {
+    if args.accept_damage
+        && let Origin::Node(copy) = source.origin
+    {
+        return Err(RestoreError::NotBackup(copy.to_owned(), "--accept-damage"));
     }
-    let specs = source.specs();
-    let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
-    let progress = Progress::start("Restoring", total, words::bytes);
-    let mut messages = 0;
+    let mut findings = source.findings.iter();
+    if let Some(finding) = findings.find(|finding| finding.severity != Severity::Bookkeeping) {
+        return Err(RestoreError::unusable(source, finding));
+    }
+    check_generation(node, State::of(node)?, &record, source, args)?;
+    if record.is_followed {
+        history::check_metadata(&record, source, Direction::Either)?;
+    }
+    Ok(())
+}
+
+/// The latest generation may be another one at each node.
+fn check_generation(
+    node: &Node,
+    state: State,
+    record: &Record,
+    source: &Source<'_>,
+    args: &RestoreArgs,
+) -> Result<(), RestoreError> {
+    let latest = source.manifest().map(|manifest| manifest.generation());
+    let latest = latest.map_or(String::new(), |name| format!("; the latest is {name}"));
+    match (state, &args.choice.generation) {
+        (State::Unused, None) => Err(RestoreError::NotEmpty(node.data.clone())),
+        (_, None) if record.is_followed => {
+            Err(RestoreError::NeedsGeneration(node.data.clone(), latest))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The last round and the finish.
+fn complete(
+    mut standby: Standby,
+    node: &Node,
+    source: &Source<'_>,
+    args: &RestoreArgs,
+) -> Result<(), RestoreError> {
+    let state = standby.target.state;
+    check_generation(node, state, &standby.record, source, args)?;
+    // Of a plain restore that was interrupted, nobody expects anything.
+    let is_kept = standby.record.is_followed || state == State::Unused;
+    match history::check(&standby.target, &standby.record, source, Direction::Either) {
+        Err(RestoreError::OtherHistory(_)) if !is_kept => standby.record = Record::default(),
+        checked => checked?,
+    }
+    standby.target.begin(node)?;
     let mut gaps = 0;
     let mut accept = |finding: &Finding| {
         let is_accepted = match finding.severity {
@@ -187,30 +265,25 @@ fn fill(
         };
         if is_accepted {
             gaps += 1;
-            progress.clear();
             let gap = finding.describe(&source.metadata.state);
             words::say(format_args!("left out: {gap}"));
         }
         is_accepted
     };
-    for spec in &specs {
-        let mut ages = forecast.ages(spec);
-        messages += partition::restore(
-            target,
-            node,
-            source,
-            spec,
-            &mut accept,
-            &mut ages,
-            &progress,
-        )?;
-        forecast.add(&source.metadata.state, spec, &ages);
+    let progress = |total| Progress::start("Restoring", total, words::bytes);
+    let finished =
+        (standby.round(node, source, AtDamage::Ask(&mut accept), progress)).and_then(|outcome| {
+            let forecast = finish::finish(&standby, node, source, outcome.contents)?;
+            Ok((outcome.copied_bytes, forecast))
+        });
+    if finished.is_err() && !is_kept {
+        let _ = standby.target.abandon();
     }
-    metadata.write_state(target, node)?;
-    progress.finish();
-    let partitions = words::counted(specs.len() as u64, "partition");
-    let messages = words::messages(messages);
-    let key = fingerprint.map_or("", |_| ", encrypted with the encryption.key of the source");
+    let (copied_bytes, forecast) = finished?;
+    let partitions = words::counted(standby.record.partitions.len() as u64, "partition");
+    let messages = words::messages(standby.record.all_pieces().map(Piece::messages).sum());
+    let key = (source.key_fingerprint()?)
+        .map_or("", |_| ", encrypted with the encryption.key of the source");
     let gaps = match gaps {
         0 => String::new(),
         count => format!(
@@ -218,5 +291,39 @@ fn fill(
             words::counted(count, "gap")
         ),
     };
-    Ok(format!("{partitions}, {messages}{key}{gaps}"))
+    words::say(format_args!(
+        "Restored the {} into {}: {partitions}, {messages}{key}{gaps}. Copied in this run: {}.",
+        source.title,
+        node.data.display(),
+        words::bytes(copied_bytes),
+    ));
+    forecast.tell();
+    tell_next_steps(node, source);
+    Ok(())
+}
+
+fn tell_next_steps(node: &Node, source: &Source<'_>) {
+    const RESTART: &str = "Its offsets are given out again, so restart every consumer that has \
+                           read beyond it, before producers send.";
+    words::say(match source.manifest() {
+        Some(manifest) if manifest.is_final() => format!(
+            "The generation is final: unless its freeze was undone, {} has all that the old \
+             cluster has acknowledged, and running clients carry on.",
+            manifest.generation()
+        ),
+        Some(manifest) => format!(
+            "The generation is not final: {} lacks what was acknowledged after {}. {RESTART}",
+            manifest.generation(),
+            words::time(manifest.began_at)
+        ),
+        None => format!("The copy lacks what its node had not received. {RESTART}"),
+    });
+    words::say(match node.identity.replica_count {
+        1 => "It is the data folder of a single node. Start it.".to_owned(),
+        count => format!(
+            "It is the data folder of node {} of {count} in cluster {:?}. Restore the other nodes \
+             from the same source, then start all of them.",
+            node.identity.replica, node.cluster_name
+        ),
+    });
 }

@@ -15,7 +15,7 @@ use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_wire::GroupId;
 
 use super::archive::generations::Generation;
-use super::archive::{Archive, ArchiveError};
+use super::archive::{Archive, ArchiveError, Manifest};
 use super::deadline::parse_timeout;
 use super::files::{self, At as _, FileError};
 use super::progress::Progress;
@@ -29,10 +29,10 @@ use crate::driver::storage::boot_folder::FINGERPRINT;
 pub(super) struct Choice {
     /// A generation of the backup, as `biplane backup --list` names it
     #[arg(long, value_name = "NAME", value_parser = Generation::parse)]
-    generation: Option<Generation>,
+    pub(super) generation: Option<Generation>,
     /// Give up when a request to a bucket has failed for this long
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 /// Why a directory cannot be read at all.
@@ -51,7 +51,7 @@ pub(super) enum SourceError {
     #[error("a node is running on {}: stop it first, or use `biplane backup`", .0.display())]
     Running(PathBuf),
     #[error(
-        "{} holds an interrupted restore: run `biplane restore` into it again",
+        "{} holds an interrupted restore or a standby: run `biplane restore` into it again",
         .0.display()
     )]
     Unfinished(PathBuf),
@@ -122,11 +122,16 @@ pub(super) trait Partitions {
     /// Reads every byte of the partition, and lists all damage.
     fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding>;
 
-    /// Gives `sink` the partition's batches in order. They are all of them and intact only if this
-    /// returns `Ok` and `sink` did not break. Damage that can be left out is, if `accept` agrees.
+    /// Says which reads come next, in this order.
+    fn plan(&self, _reads: &mut dyn Iterator<Item = (GroupId, Range<u64>)>) {}
+
+    /// Gives `sink` the batches that begin at these `offsets`, in order. They are all of them and
+    /// intact only if this returns `Ok` and `sink` did not break. Damage that can be left out is,
+    /// if `accept` agrees.
     fn read(
         &self,
         spec: &GroupSpec,
+        offsets: Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
     ) -> Result<Contents, Finding>;
@@ -134,7 +139,7 @@ pub(super) trait Partitions {
 
 /// The kind of a source.
 pub(super) enum Origin<'a> {
-    Backup { key_fingerprint: Option<String> },
+    Backup { manifest: &'a Manifest },
     Node(&'a Path),
 }
 
@@ -155,6 +160,7 @@ impl Source<'_> {
     pub(super) fn with<T>(
         location: &Location,
         choice: &Choice,
+        access: Access,
         work: impl FnOnce(Source<'_>) -> T,
     ) -> Result<T, SourceError> {
         if let Some(path) = location.other_folder() {
@@ -163,9 +169,17 @@ impl Source<'_> {
                 None => Source::with_node(path, work),
             };
         }
-        let archive = Archive::open(location, Access::Read, choice.timeout)?;
-        let checked = backup::Checked::default();
-        backup::with(&archive, choice.generation.as_ref(), &checked, work)
+        let archive = Archive::open(location, access, choice.timeout)?;
+        Source::with_backup(&archive, choice.generation.as_ref(), work)
+    }
+
+    /// Opens a generation, or the latest, for the time of `work`.
+    pub(super) fn with_backup<T>(
+        archive: &Archive,
+        generation: Option<&Generation>,
+        work: impl FnOnce(Source<'_>) -> T,
+    ) -> Result<T, SourceError> {
+        backup::with(archive, generation, &backup::Checked::default(), work)
     }
 
     /// The same for all generations in turn unless one is chosen, until `work` breaks.
@@ -175,7 +189,8 @@ impl Source<'_> {
         mut work: impl FnMut(Result<Source<'_>, SourceError>) -> ControlFlow<()>,
     ) -> Result<(), SourceError> {
         if choice.generation.is_some() || location.other_folder().is_some() {
-            return Source::with(location, choice, |source| work(Ok(source))).map(drop);
+            let work = |source: Source<'_>| work(Ok(source));
+            return Source::with(location, choice, Access::Read, work).map(drop);
         }
         let archive = Archive::open(location, Access::Read, choice.timeout)?;
         let checked = backup::Checked::default();
@@ -200,10 +215,17 @@ impl Source<'_> {
     /// The file by which a restored node refuses another key than the source's, or none.
     pub(super) fn key_fingerprint(&self) -> Result<Option<Vec<u8>>, FileError> {
         match &self.origin {
-            Origin::Backup { key_fingerprint } => {
-                Ok((key_fingerprint.as_ref()).map(|text| format!("{text}\n").into_bytes()))
-            }
+            Origin::Backup { manifest } => Ok(
+                (manifest.key_fingerprint.as_ref()).map(|text| format!("{text}\n").into_bytes())
+            ),
             Origin::Node(path) => files::read(&path.join(FINGERPRINT)),
+        }
+    }
+
+    pub(super) fn manifest(&self) -> Option<&Manifest> {
+        match self.origin {
+            Origin::Backup { manifest } => Some(manifest),
+            Origin::Node(_) => None,
         }
     }
 

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_vsr::{Config, mutated};
+use biplane_vsr::{Config, ReplicaSet, mutated};
 use biplane_wire::{Command, GroupId, Message, ReplicaFrame, ReplicaId, StateChunkHeader};
 
 use super::features::{Feature, Features};
@@ -81,10 +81,11 @@ impl Barriers {
         }
     }
 
-    /// Sends the barriers that are due, and returns what the shards have to learn.
+    /// Sends the barriers that are due, and returns what the shards have to learn. No partition is
+    /// shared with the `shunned` peers.
     pub(super) fn advance(
         &mut self,
-        peers: &Peers,
+        (peers, shunned): (&Peers, ReplicaSet),
         config: &Config,
         now: u64,
         out: &mut Vec<Output>,
@@ -97,7 +98,9 @@ impl Barriers {
                 0 => Features::of_peer(peer, Feature::Barriers),
                 _ => Support::Present,
             };
+            let is_shunned = shunned.contains(peer.id) && peer.is_linked();
             if support == Support::Present
+                && !is_shunned
                 && self.own > 0
                 && (link.sent < self.own || link.due <= now)
             {
@@ -105,7 +108,10 @@ impl Barriers {
                 link.due = now + config.timers.beat();
                 out.push(Output::SendPartition(peer.id, frame(self.own, config)));
             }
-            let shared = (support != Support::Lacking).then_some(link.sent.min(link.received));
+            let shared = match is_shunned {
+                true => Some(0),
+                false => (support != Support::Lacking).then_some(link.sent.min(link.received)),
+            };
             if self.told.insert(peer.id, shared) != Some(shared) {
                 changes.push(Input::SharedRevision(peer.id, shared));
             }

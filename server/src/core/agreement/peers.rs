@@ -6,6 +6,7 @@
 use biplane_vsr::{Config, PeerQuery, ReplicaSet};
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
+use super::origin::Origin;
 use super::report::{Condition, Report, Settings};
 use crate::core::Output;
 use crate::core::counters::Counters;
@@ -22,7 +23,7 @@ pub(super) const FRESH_BEATS: u64 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Release {
     Unknown,
-    Older,
+    Older { has_data: bool },
     Reporting,
 }
 
@@ -45,6 +46,10 @@ pub(super) struct Peer {
     due: u64,
     /// It outlives the link: settings and clock stay known.
     pub(super) report: Option<Report>,
+    /// See [`super::origin`].
+    is_stranger: bool,
+    /// Where the report of a stranger is instead.
+    set_aside: Option<Report>,
     pub(super) heard_at: u64,
     /// The report is of the present link, and recent.
     is_fresh: bool,
@@ -109,7 +114,27 @@ impl Peer {
 
     /// Whether it is connected, and sends no reports.
     pub(super) fn is_older(&self) -> bool {
-        self.is_linked && self.release == Release::Older
+        self.is_linked && !self.is_stranger && matches!(self.release, Release::Older { .. })
+    }
+
+    pub(super) fn is_stranger(&self) -> bool {
+        self.is_stranger
+    }
+
+    /// Its last report, also if it is a stranger.
+    pub(super) fn any_report(&self) -> Option<&Report> {
+        self.report.as_ref().or(self.set_aside.as_ref())
+    }
+
+    /// Whether it sends no reports, and had committed something when its link began.
+    pub(super) fn is_older_with_data(&self) -> bool {
+        self.release == Release::Older { has_data: true }
+    }
+
+    /// Whether the present link has yet to show which data is behind it.
+    pub(super) fn is_unidentified(&self) -> bool {
+        !matches!(self.release, Release::Older { .. })
+            && (self.unreported_since.is_some() || self.any_report().is_none())
     }
 }
 
@@ -132,6 +157,8 @@ impl Peers {
             unreported_since: None,
             due: 0,
             report: None,
+            is_stranger: false,
+            set_aside: None,
             heard_at: 0,
             is_fresh: false,
             round_trips: RoundTrips::default(),
@@ -215,6 +242,27 @@ impl Peers {
         }
     }
 
+    pub(super) fn set_origin(&mut self, origin: &Option<Origin>) {
+        if self.own.origin != *origin {
+            self.own.origin.clone_from(origin);
+            self.hasten();
+        }
+    }
+
+    /// Hides the reports of strangers from all that reads [`Peer::report`].
+    pub(super) fn set_strangers_aside(&mut self, is_stranger: impl Fn(&Peer) -> bool) {
+        for peer in &mut self.all {
+            peer.is_stranger = is_stranger(peer);
+            let (from, to) = match peer.is_stranger {
+                true => (&mut peer.report, &mut peer.set_aside),
+                false => (&mut peer.set_aside, &mut peer.report),
+            };
+            if from.is_some() {
+                *to = from.take();
+            }
+        }
+    }
+
     pub(super) fn settings(&self) -> &Settings {
         &self.own.settings
     }
@@ -270,7 +318,7 @@ impl Peers {
         };
         let release = match frame {
             ReplicaFrame::StateChunk(it) if Report::is_report(it) => {
-                let known = peer.report.as_ref();
+                let known = peer.any_report();
                 let is_later = |new: &Report| {
                     known.is_none_or(|old| old.boot != new.boot || old.serial < new.serial)
                 };
@@ -283,15 +331,17 @@ impl Peers {
                 }
                 peer.round_trips.hear(report.serial, report.heard, now);
                 (peer.report, peer.heard_at, peer.is_fresh) = (Some(report), now.tick, true);
-                peer.unreported_since = None;
+                (peer.unreported_since, peer.set_aside) = (None, None);
                 Release::Reporting
             }
             ReplicaFrame::StateTransferTarget(it) => match self.query.read(config, it.header()) {
                 None => return false,
                 Some(standing) if standing.takes_reports => Release::Reporting,
-                Some(_) => {
-                    (peer.report, peer.is_fresh) = (None, false);
-                    Release::Older
+                Some(standing) => {
+                    (peer.report, peer.set_aside, peer.is_fresh) = (None, None, false);
+                    Release::Older {
+                        has_data: standing.commit_max.0 > 0,
+                    }
                 }
             },
             _ => return false,
@@ -330,7 +380,7 @@ impl Peers {
         {
             peer.due = now.tick + self.beat;
             let frame = match peer.release {
-                Release::Older => continue,
+                Release::Older { .. } => continue,
                 Release::Unknown => self.query.request(config),
                 Release::Reporting => {
                     self.own.serial += 1;

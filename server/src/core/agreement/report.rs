@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
+use super::origin::Origin;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, Outlets, Waits};
@@ -115,6 +116,8 @@ pub(super) struct Report {
     /// See [`Report::build_level`].
     pub(super) knows_level: Level,
     pub(super) levels: Option<Record>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) origin: Option<Origin>,
     pub(super) counters: Counters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,

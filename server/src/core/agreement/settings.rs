@@ -10,7 +10,7 @@
 
 use biplane_vsr::{Quorums, ReplicaSet};
 
-use super::peers::Peers;
+use super::peers::{Peer, Peers};
 use super::report::{Report, Settings};
 use super::root::Root;
 use crate::core::Output;
@@ -95,7 +95,8 @@ impl Verdict {
             let differing = other_key.union(verdict.other_root);
             verdict.trusted = same.minus(differing).minus(undecided);
             // Any peer with data prevents a first boot.
-            verdict.may_conclude = with_data.is_empty() || peers.iter().any(|it| it.is_older());
+            let is_first = with_data.is_empty() && !peers.iter().any(Peer::is_stranger);
+            verdict.may_conclude = is_first || peers.iter().any(|it| it.is_older());
             verdict.is_odd = !differing.union(other_count).is_empty();
         } else {
             let shares_key =

@@ -147,7 +147,7 @@ fn of_folder(error: &FolderError) -> &'static str {
             "delete the file, and run `biplane recover force-lead` again if it is still needed"
         }
         FolderError::Unusable { path, .. } if path.ends_with(RESTORING) => {
-            "run `biplane restore` into this folder again"
+            "run `biplane restore` into this folder again; a standby is finished with --generation"
         }
         FolderError::Unusable { path, source }
             if path.ends_with(OrderKind::AcceptDamage.file())

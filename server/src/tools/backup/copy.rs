@@ -93,9 +93,10 @@ impl<'a> Copier<'a> {
             while let Some((partition, primary)) = next(uploads) {
                 match Job::new(self, uploads, partition, primary, &progress).run(snapshot) {
                     Ok(None) => {}
-                    Ok(Some(part)) => {
-                        let offsets = first[&partition].lead.offsets.clone();
-                        parts.lock().insert(partition, Part { offsets, ..part });
+                    Ok(Some(mut part)) => {
+                        let lead = &first[&partition].lead;
+                        (part.offsets, part.view) = (lead.offsets.clone(), lead.view);
+                        parts.lock().insert(partition, part);
                     }
                     Err(error) => {
                         failure.lock().get_or_insert(error);

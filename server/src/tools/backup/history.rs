@@ -184,7 +184,7 @@ fn continues_first_run(
 
 /// Whether `now` can have grown out of `then`. Metadata has no id of its cluster, but revisions
 /// and purges only rise, and a partition keeps the revision and the time at which it was created.
-pub(super) fn follows(now: &Snapshot, then: &Snapshot) -> bool {
+pub(in crate::tools) fn follows(now: &Snapshot, then: &Snapshot) -> bool {
     let (old, new) = (then.state.streams(), now.state.streams());
     let mut older = (now.state.topology()).filter(|spec| spec.created_revision <= old.revision());
     now.op >= then.op

@@ -2,15 +2,17 @@
 //! backup may have outlived the expiry of its topics.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane::GroupSpec;
-use biplane_partition_plane::batch::BatchHeader;
 use biplane_partition_plane::offline::Contents;
-use biplane_partition_plane::segments::Segment;
 
+use super::cuts::Piece;
+use super::segments::Folder;
 use crate::config::Config;
 use crate::driver::os::clock;
+use crate::tools::files::FileError;
 use crate::tools::words;
 
 /// The messages that have expired by the first pass of retention.
@@ -30,43 +32,6 @@ struct Counts {
     due: u64,
 }
 
-/// What a restore has written of one partition.
-#[derive(Default)]
-pub(super) struct Ages {
-    /// Messages with an earlier timestamp have expired.
-    cutoff: u64,
-    expired: u64,
-    segments: Vec<SegmentAge>,
-    held_from: Option<u64>,
-}
-
-struct SegmentAge {
-    next: u64,
-    messages: u64,
-    has_expired: bool,
-}
-
-impl Ages {
-    pub(super) fn note_batch(&mut self, header: &BatchHeader) {
-        if header.base_timestamp < self.cutoff {
-            self.expired += u64::from(header.count);
-        }
-    }
-
-    pub(super) fn note_segment(&mut self, segment: &Segment) {
-        self.segments.push(SegmentAge {
-            next: segment.next,
-            messages: segment.messages,
-            has_expired: segment.max_timestamp < self.cutoff,
-        });
-    }
-
-    pub(super) fn note_consumers(&mut self, contents: &Contents) {
-        let held = (contents.offsets.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
-        self.held_from = held.min();
-    }
-}
-
 impl Forecast {
     pub(super) fn new(config: &Config) -> Self {
         let cleaner = &config.data_maintenance.messages;
@@ -78,35 +43,48 @@ impl Forecast {
         }
     }
 
-    /// For a partition that is about to be written.
-    pub(super) fn ages(&self, spec: &GroupSpec) -> Ages {
+    /// Counts one partition. Of its messages it reads only those around the time of the expiry.
+    pub(super) fn add(
+        &mut self,
+        state: &MetadataState,
+        spec: &GroupSpec,
+        (folder, pieces): (&Folder, &[Piece]),
+        contents: &Contents,
+    ) -> Result<(), FileError> {
+        let streams = state.streams();
+        let stream = (spec.group.unpack()).and_then(|key| streams.by_id().get(&key.stream));
+        let Some((stream, (topic, _))) = stream.zip(streams.partition(spec.group)) else {
+            return Ok(());
+        };
         let cutoff = match spec.options.message_expiry {
             0 => 0,
             expiry => self.first_pass_at.saturating_sub(expiry),
         };
-        Ages {
-            cutoff,
-            ..Ages::default()
-        }
-    }
-
-    pub(super) fn add(&mut self, state: &MetadataState, spec: &GroupSpec, ages: &Ages) {
-        let streams = state.streams();
-        let stream = (spec.group.unpack()).and_then(|key| streams.by_id().get(&key.stream));
-        let Some((stream, (topic, _))) = stream.zip(streams.partition(spec.group)) else {
-            return;
-        };
         let names = (stream.name.to_string(), topic.name.to_string());
         let counts = self.topics.entry(names).or_default();
-        let unread_from = ages.held_from.unwrap_or(u64::MAX);
-        let mut is_due = true;
-        for (index, segment) in ages.segments.iter().enumerate() {
-            let may_go = index + 1 < ages.segments.len() || topic.options.has_prompt_retention();
-            is_due &= may_go && segment.has_expired && segment.next <= unread_from;
-            counts.all += segment.messages;
-            counts.due += if is_due { segment.messages } else { 0 };
+        let held = (contents.offsets.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
+        let unread_from = held.min().unwrap_or(u64::MAX);
+        let expired = pieces.partition_point(|piece| piece.max_timestamp < cutoff);
+        for (index, piece) in pieces.iter().enumerate() {
+            let may_go = index + 1 < pieces.len() || topic.options.has_prompt_retention();
+            let is_due = may_go && index < expired && piece.next <= unread_from;
+            counts.all += piece.messages();
+            counts.expired += if index < expired { piece.messages() } else { 0 };
+            counts.due += if is_due { piece.messages() } else { 0 };
         }
-        counts.expired += ages.expired;
+        if let Some(piece) = pieces.get(expired).filter(|_| cutoff > 0) {
+            let entry = folder.last_entry(piece, |entry| entry.timestamp < cutoff)?;
+            let mut young_from = entry.offset;
+            folder.replay(piece, entry, &mut |header, _| {
+                young_from = header.base_offset;
+                match header.base_timestamp < cutoff {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            })?;
+            counts.expired += young_from - piece.start;
+        }
+        Ok(())
     }
 
     /// Names the topics with expired messages, and how to keep those.

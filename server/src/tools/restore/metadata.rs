@@ -14,6 +14,28 @@ use biplane_wire::{
 use super::target::Target;
 use crate::tools::files::FileError;
 
+pub(super) const SUPERBLOCK: &str = "metadata/superblock.a";
+
+/// Releases that do not know the marker of an unfinished restore refuse a superblock whose snapshot
+/// is missing.
+pub(super) fn superblock_without_snapshot(node: NodeIdentity) -> Vec<u8> {
+    superblock(node, Op(1), &[])
+}
+
+fn superblock(node: NodeIdentity, op: Op, snapshot: &[u8]) -> Vec<u8> {
+    let record = SuperblockRecord {
+        commit_max: op,
+        checkpoint_op: op,
+        checkpoint_checksum: Checksum::of(snapshot),
+        ..SuperblockRecord::fresh(Identity {
+            cluster: node.cluster,
+            replica: node.replica,
+            replica_count: node.replica_count,
+        })
+    };
+    encode_superblock(&record, 1).to_vec()
+}
+
 pub(super) struct Restored {
     op: Op,
     timestamp: u64,
@@ -46,28 +68,13 @@ impl Restored {
         }
     }
 
-    /// Comes first. Releases that do not know the marker of an unfinished restore refuse a
-    /// superblock whose snapshot is missing.
-    pub(super) fn write_superblock(
-        &self,
-        target: &Target,
-        node: NodeIdentity,
-    ) -> Result<(), FileError> {
-        let record = SuperblockRecord {
-            commit_max: self.op,
-            checkpoint_op: self.op,
-            checkpoint_checksum: Checksum::of(&self.payload),
-            ..SuperblockRecord::fresh(Identity {
-                cluster: node.cluster,
-                replica: node.replica,
-                replica_count: node.replica_count,
-            })
-        };
-        target.write("metadata/superblock.a", &encode_superblock(&record, 1))
+    pub(super) fn payload(&self) -> &[u8] {
+        &self.payload
     }
 
-    /// Comes last.
-    pub(super) fn write_state(&self, target: &Target, node: NodeIdentity) -> Result<(), FileError> {
+    /// Comes when the partitions are durable.
+    pub(super) fn write(&self, target: &Target, node: NodeIdentity) -> Result<(), FileError> {
+        target.write(SUPERBLOCK, &superblock(node, self.op, &self.payload))?;
         // The cluster may have run since an earlier restore from the same source.
         if node.replica_count > 1 {
             target.write(RESTORED_MARK, b"")?;

@@ -1,115 +1,263 @@
 //! The data folder that a restore fills.
 //!
 //! A marker is durable before the first file and goes after the last. No node starts while it is
-//! there, and it proves that all else in the folder is an unfinished restore, which the next one
-//! may remove.
+//! there, and it proves that all else in the folder is an unfinished restore. Files are written
+//! without a sync of their own: one sync of the file system precedes each change of the marker.
 
-use std::fs;
-use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder};
+use std::io::Write as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-use super::RestoreError;
-use crate::core::boot::{CLEAN_STOP, RESTORING};
+use biplane_partition_plane::REGISTRY_FILE;
+use biplane_wire::GroupId;
+
+use super::metadata::{SUPERBLOCK, superblock_without_snapshot};
+use super::record::Record;
+use super::segments::Folder;
+use super::{Node, RestoreError};
+use crate::core::boot::{CLEAN_STOP, Origin, RESTORING, UNUSED};
+use crate::driver::os::platform;
 use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
 use crate::driver::storage::file_disk::LOCK;
 use crate::tools::files::{self, At as _, FileError, Lock};
 
-/// All that a restore writes.
-const WRITTEN: [&str; 5] = [CLEAN_STOP, FINGERPRINT, RESTORE_ID, "streams", "metadata"];
+/// The age of a standby, for monitors.
+pub(super) const METRICS: &str = "standby.prom";
+/// Locked by a run that waits for a follower to end.
+const HANDOVER: &str = "restore.handover";
+/// How often both sides of a handover look.
+pub(super) const HANDOVER_PERIOD: Duration = Duration::from_millis(20);
+/// What a finish writes beside `metadata` and `streams`.
+const MARKS: [&str; 4] = [CLEAN_STOP, FINGERPRINT, RESTORE_ID, Origin::FILE];
+/// Levels from `streams` down to the directory of a partition.
+const PARTITION_DEPTH: usize = 5;
+
+/// What a data folder holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Empty,
+    Unfinished,
+    /// A finished restore on which no node has started.
+    Unused,
+    /// Anything else. A restore never changes it.
+    Taken,
+}
+
+impl State {
+    pub(super) fn of(node: &Node) -> Result<Self, FileError> {
+        let names = files::list(&node.data)?;
+        let has = |name: &str| node.data.join(name).exists();
+        // Older releases leave the file of an unused folder.
+        let has_run = has(&node.config.runtime.path) || has(REGISTRY_FILE);
+        Ok(if has(RESTORING) {
+            Self::Unfinished
+        } else if has(UNUSED) && !has_run {
+            Self::Unused
+        } else if names.iter().all(|name| name == LOCK) {
+            Self::Empty
+        } else {
+            Self::Taken
+        })
+    }
+}
+
+/// The record in a folder, which need not be locked.
+pub(super) fn read_record(root: &Path) -> Result<Record, RestoreError> {
+    let marker = files::read(&root.join(RESTORING))?;
+    let bytes = marker.map_or_else(|| files::read(&root.join(UNUSED)), |bytes| Ok(Some(bytes)))?;
+    Record::decode(&bytes.unwrap_or_default())
+        .ok_or_else(|| RestoreError::UnreadableRecord(root.to_owned()))
+}
+
+/// Whether another run waits for the folder.
+pub(super) fn is_wanted(root: &Path) -> bool {
+    matches!(Lock::shared(&root.join(HANDOVER)), Ok(None))
+}
 
 pub(super) struct Target {
     root: PathBuf,
+    /// When it was locked.
+    pub(super) state: State,
     _lock: Lock,
 }
 
 impl Target {
-    /// `source` is the folder that is read, unless that is a bucket.
-    pub(super) fn begin(root: &Path, source: Option<&Path>) -> Result<Self, RestoreError> {
-        let absolute = std::path::absolute(root).at(root)?;
-        let existing = absolute.ancestors().find_map(|it| it.canonicalize().ok());
-        let source = (source.map(|path| path.canonicalize().at(path))).transpose()?;
+    /// Changes nothing that is there. `source` is the folder that is read, unless that is a bucket.
+    /// With `patience` a follower is asked to end, and gets that long.
+    pub(super) fn lock(
+        node: &Node,
+        source: Option<&Path>,
+        patience: Option<Duration>,
+    ) -> Result<Self, RestoreError> {
+        let root = &node.data;
+        let free_state = || match State::of(node)? {
+            State::Taken => Err(RestoreError::NotEmpty(root.clone())),
+            state => Ok(state),
+        };
         // Once before the lock, so that a refusal leaves no file behind.
-        check_empty(root)?;
-        if existing
-            .zip(source)
-            .is_some_and(|(existing, source)| existing.starts_with(source))
-        {
-            return Err(RestoreError::InsideSource(root.to_owned()));
+        free_state()?;
+        let absolute = std::path::absolute(root).at(root)?;
+        let existing = (absolute.ancestors()).find_map(|folder| folder.canonicalize().ok());
+        let source = source.and_then(|path| path.canonicalize().ok());
+        if (existing.zip(source)).is_some_and(|(existing, source)| existing.starts_with(source)) {
+            return Err(RestoreError::InsideSource(root.clone()));
         }
         let is_new = !root.exists();
         files::create_dirs(root)?;
         if is_new && let Ok(above) = fs::metadata(files::parent(&absolute)) {
             give(root, (above.uid(), above.gid()))?;
         }
-        let lock = Lock::exclusive(&root.join(LOCK))?;
-        let target = Self {
-            root: root.to_owned(),
-            _lock: lock.ok_or_else(|| RestoreError::InUse(root.to_owned()))?,
+        let began = Instant::now();
+        let mut request = None;
+        let lock = loop {
+            if let Some(lock) = Lock::exclusive(&root.join(LOCK))? {
+                break lock;
+            }
+            if patience.is_none_or(|patience| began.elapsed() > patience) {
+                return Err(RestoreError::InUse(root.clone()));
+            }
+            if free_state()? == State::Unfinished && request.is_none() {
+                request = Lock::exclusive(&root.join(HANDOVER))?;
+            }
+            std::thread::sleep(HANDOVER_PERIOD);
         };
-        check_empty(root)?;
-        target.write(RESTORING, b"")?;
-        target.remove_written()?;
-        Ok(target)
+        Ok(Self {
+            root: root.clone(),
+            state: free_state()?,
+            _lock: lock,
+        })
     }
 
-    pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.root.join(name)
+    pub(super) fn root(&self) -> &Path {
+        &self.root
     }
 
-    /// Writes a file durably, with its directories.
-    pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<(), FileError> {
-        let path = self.path(name);
-        files::create_dirs(files::parent(&path))?;
-        files::write(&path, bytes)?;
-        files::sync_dir(files::parent(&path))
+    pub(super) fn folder(&self, group: GroupId) -> Folder {
+        Folder::new(&self.root, group)
+    }
+
+    /// Keeps nodes out, and takes back what an earlier finish has written outside the partitions.
+    pub(super) fn begin(&self, node: &Node) -> Result<(), FileError> {
+        let marker = self.root.join(RESTORING);
+        match self.state {
+            State::Empty => files::write(&marker, b"")?,
+            State::Unused => fs::rename(self.root.join(UNUSED), &marker).at(&marker)?,
+            State::Unfinished | State::Taken => {}
+        }
+        files::sync_dir(&self.root)?;
+        let superblock = self.root.join(SUPERBLOCK);
+        let metadata = files::parent(&superblock);
+        files::create_dirs(metadata)?;
+        files::replace(&superblock, &superblock_without_snapshot(node.identity))?;
+        let stale = files::list(metadata)?.into_iter();
+        let stale = stale.map(|name| metadata.join(name));
+        (stale.chain(MARKS.map(|name| self.root.join(name))))
+            .filter(|path| *path != superblock)
+            .try_for_each(|path| remove(&path))
+    }
+
+    /// Writes a file with its directories.
+    pub(super) fn write(&self, name: impl AsRef<Path>, bytes: &[u8]) -> Result<(), FileError> {
+        let path = self.root.join(name);
+        create_dirs_unsynced(files::parent(&path))?;
+        files::create(&path)?.write_all(bytes).at(&path)
+    }
+
+    pub(super) fn sync(&self) -> Result<(), FileError> {
+        platform::sync_tree(&self.root).at(&self.root)
+    }
+
+    /// Makes all that was written durable, and then the record of it; how long that is.
+    pub(super) fn commit(&self, record: &Record) -> Result<u64, FileError> {
+        self.sync()?;
+        let bytes = record.encode();
+        files::replace(&self.root.join(RESTORING), &bytes)?;
+        Ok(bytes.len() as u64)
+    }
+
+    /// Removes all below `streams` that the committed `record` does not name.
+    pub(super) fn sweep(&self, record: &Record) -> Result<(), FileError> {
+        let groups = record.partitions.keys().copied();
+        let known = groups.map(|group| (self.folder(GroupId(group)).path().to_owned(), group));
+        let known: BTreeMap<PathBuf, u64> = known.collect();
+        self.sweep_below(
+            &self.root.join("streams"),
+            PARTITION_DEPTH,
+            (record, &known),
+        )
+    }
+
+    fn sweep_below(
+        &self,
+        path: &Path,
+        depth: usize,
+        (record, known): (&Record, &BTreeMap<PathBuf, u64>),
+    ) -> Result<(), FileError> {
+        if let Some(group) = known.get(path) {
+            return self.folder(GroupId(*group)).tidy(record.pieces(*group));
+        }
+        if depth == 0 || !path.is_dir() {
+            return remove(path);
+        }
+        for name in files::list(path)? {
+            self.sweep_below(&path.join(name), depth - 1, (record, known))?;
+        }
+        // Fails unless it is empty.
+        let _ = fs::remove_dir(path);
+        Ok(())
     }
 
     /// Lets a node start on the folder.
-    pub(super) fn finish(self) -> Result<(), FileError> {
+    pub(super) fn finish(&self) -> Result<(), FileError> {
         let id = getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()));
-        self.write(
-            RESTORE_ID,
-            format!("{:016x}\n", id.at(&self.root)?).as_bytes(),
-        )?;
+        let id = id.at(&self.root)?;
+        self.write(RESTORE_ID, format!("{id:016x}\n").as_bytes())?;
         // Otherwise the first start would report that messages may have been lost.
         self.write(CLEAN_STOP, b"")?;
+        for name in [METRICS, HANDOVER] {
+            remove(&self.root.join(name))?;
+        }
         let owner = fs::metadata(&self.root).at(&self.root)?;
         if owner.uid() != rustix::process::geteuid().as_raw() {
-            for name in WRITTEN.iter().chain([&LOCK]) {
-                give(&self.path(name), (owner.uid(), owner.gid()))?;
+            for name in MARKS
+                .iter()
+                .chain(&[LOCK, RESTORING, "streams", "metadata"])
+            {
+                give(&self.root.join(name), (owner.uid(), owner.gid()))?;
             }
         }
-        self.remove_marker()
-    }
-
-    /// Takes back what was written. If that fails, the marker stays.
-    pub(super) fn abandon(&self) {
-        let _ = self.remove_written().and_then(|()| self.remove_marker());
-    }
-
-    fn remove_written(&self) -> Result<(), FileError> {
-        for path in WRITTEN.map(|name| self.path(name)) {
-            match fs::symlink_metadata(&path) {
-                Ok(found) if found.is_dir() => fs::remove_dir_all(&path).at(&path)?,
-                Ok(_) => fs::remove_file(&path).at(&path)?,
-                Err(_) => {}
-            }
-        }
+        self.sync()?;
+        let marker = self.root.join(RESTORING);
+        fs::rename(&marker, self.root.join(UNUSED)).at(&marker)?;
         files::sync_dir(&self.root)
     }
 
-    fn remove_marker(&self) -> Result<(), FileError> {
-        let marker = self.path(RESTORING);
-        fs::remove_file(&marker).at(&marker)?;
+    /// Takes back what was written. If that fails, the marker stays.
+    pub(super) fn abandon(&self) -> Result<(), FileError> {
+        let marker = self.root.join(RESTORING);
+        files::replace(&marker, b"")?;
+        for name in MARKS.iter().chain(&["streams", "metadata"]) {
+            remove(&self.root.join(name))?;
+        }
+        files::sync_dir(&self.root)?;
+        remove(&marker)?;
         files::sync_dir(&self.root)
     }
 }
 
-fn check_empty(root: &Path) -> Result<(), RestoreError> {
-    let names = files::list(root)?;
-    match names.iter().any(|it| it == RESTORING) || names.iter().all(|it| it == LOCK) {
-        true => Ok(()),
-        false => Err(RestoreError::NotEmpty(root.to_owned())),
+pub(super) fn create_dirs_unsynced(path: &Path) -> Result<(), FileError> {
+    (DirBuilder::new().recursive(true).mode(0o700).create(path)).at(path)
+}
+
+/// Removes a file or a directory, if it is there.
+pub(super) fn remove(path: &Path) -> Result<(), FileError> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path).at(path),
+        Ok(_) => fs::remove_file(path).at(path),
+        Err(_) => Ok(()),
     }
 }
 

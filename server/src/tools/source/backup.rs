@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Sink};
@@ -22,7 +22,7 @@ pub(super) type Checked = RefCell<HashSet<(GroupId, Chunk)>>;
 
 struct Backup<'a> {
     archive: &'a Archive,
-    manifest: Manifest,
+    manifest: &'a Manifest,
     downloads: RefCell<Downloads>,
     checked: &'a Checked,
 }
@@ -50,17 +50,26 @@ pub(super) fn with<T>(
     Ok(work(Source {
         title,
         origin: Origin::Backup {
-            key_fingerprint: manifest.key_fingerprint.clone(),
+            manifest: &manifest,
         },
         metadata,
         findings: Vec::new(),
         partitions: &Backup {
             archive,
-            manifest,
+            manifest: &manifest,
             downloads,
             checked,
         },
     }))
+}
+
+impl Part {
+    /// The chunks with any of these offsets.
+    pub(in crate::tools) fn chunks_at(&self, offsets: &Range<u64>) -> &[Chunk] {
+        let ahead = |chunk: &Chunk| chunk.end <= offsets.start;
+        let rest = &self.chunks[self.chunks.partition_point(ahead)..];
+        &rest[..rest.partition_point(|chunk| chunk.first < offsets.end && !offsets.is_empty())]
+    }
 }
 
 impl Backup<'_> {
@@ -119,9 +128,19 @@ impl Partitions for Backup<'_> {
         findings
     }
 
+    fn plan(&self, reads: &mut dyn Iterator<Item = (GroupId, Range<u64>)>) {
+        let planned = reads.flat_map(|(group, offsets)| {
+            let part = self.manifest.partitions.get(&group.0);
+            let chunks = part.map_or(&[][..], |part| part.chunks_at(&offsets));
+            chunks.iter().map(move |chunk| (group, *chunk))
+        });
+        (self.downloads).replace(Downloads::new(self.archive, planned.collect()));
+    }
+
     fn read(
         &self,
         spec: &GroupSpec,
+        offsets: Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
     ) -> Result<Contents, Finding> {
@@ -129,16 +148,16 @@ impl Partitions for Backup<'_> {
             return Ok(Contents::default());
         };
         let mut flow = ControlFlow::Continue(());
-        for chunk in &part.chunks {
+        for chunk in part.chunks_at(&offsets) {
             let read = self.read_chunk(spec.group, chunk, &mut |header, bytes| {
-                if header.base_offset >= part.first {
+                if offsets.contains(&header.base_offset) {
                     flow = sink(header, bytes);
                 }
                 flow
             });
             if let Err(mut finding) = read {
-                if let Some(offsets) = &mut finding.offsets {
-                    offsets.start = offsets.start.max(part.first);
+                if let Some(lost) = &mut finding.offsets {
+                    *lost = lost.start.max(offsets.start)..lost.end.min(offsets.end);
                 }
                 if finding.severity != Severity::Data || !accept(&finding) {
                     return Err(finding);

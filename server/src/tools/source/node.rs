@@ -1,6 +1,7 @@
 //! The data folder of a stopped node, or a copy of it, as a source. Nothing in it changes.
 
 use std::fs;
+use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 use biplane_journal::{
@@ -281,9 +282,14 @@ impl Partitions for Node<'_> {
     fn read(
         &self,
         spec: &GroupSpec,
+        offsets: Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
     ) -> Result<Contents, Finding> {
+        let sink: &mut Sink<'_> = &mut |header, bytes| match offsets.contains(&header.base_offset) {
+            true => sink(header, bytes),
+            false => ControlFlow::Continue(()),
+        };
         let mut findings = self.findings(spec, &mut |_| {}).into_iter();
         let is_fatal = |finding: &Finding| match finding.severity {
             Bookkeeping => false,

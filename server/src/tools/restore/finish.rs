@@ -1,0 +1,116 @@
+//! Turns the segments of a complete round into the folder of a node. It reads next to nothing, and
+//! writes a few small files for each partition.
+
+use std::collections::BTreeMap;
+
+use biplane_partition_plane::offline::{Contents, restored_files, summary_files};
+use biplane_partition_plane::{ConsumerKey, GroupSpec};
+use biplane_wire::{GroupId, View, xxh3};
+
+use super::cuts::Piece;
+use super::expiry::Forecast;
+use super::metadata::Restored;
+use super::round::Standby;
+use super::segments::lengths;
+use super::target::{Target, create_dirs_unsynced};
+use super::{Node, RestoreError};
+use crate::core::boot::Origin;
+use crate::driver::storage::boot_folder::FINGERPRINT;
+use crate::tools::archive::Manifest;
+use crate::tools::files::FileError;
+use crate::tools::source::Source;
+
+/// `contents` are those of the round that has just copied `source`.
+pub(super) fn finish(
+    Standby { target, record, .. }: &Standby,
+    node: &Node,
+    source: &Source<'_>,
+    mut contents: BTreeMap<GroupId, Contents>,
+) -> Result<Forecast, RestoreError> {
+    let state = &source.metadata.state;
+    let manifest = source.manifest();
+    let name = manifest.map_or(source.title.clone(), |manifest| {
+        format!("generation {}", manifest.generation())
+    });
+    let metadata = Restored::new(&source.metadata);
+    let mut digest = blake3::Hasher::new();
+    digest.update(name.as_bytes()).update(metadata.payload());
+    let mut forecast = Forecast::new(&node.config);
+    // Running clients of protocol 0.12 take no route with a lower view than they have seen.
+    let view = View(manifest.map_or(0, Manifest::highest_view));
+    let is_final = manifest.is_some_and(Manifest::is_final);
+    let verified_at = manifest.map_or(source.metadata.created_at, |manifest| manifest.began_at);
+    for mut spec in source.specs() {
+        let mut contents = contents.remove(&spec.group).unwrap_or_default();
+        // A group that is younger than the metadata would pass its offset on to the next one.
+        let topic = state.streams().partition(spec.group);
+        contents.offsets.retain(|key, _| match key.owner() {
+            ConsumerKey::Consumer(_) => true,
+            ConsumerKey::Group(id) => {
+                topic.is_some_and(|(topic, _)| topic.groups().contains_key(&u64::from(id)))
+            }
+        });
+        // A partition that was never used needs no files, unless they keep its view.
+        let keeps_view = is_final && view > spec.created_view;
+        if contents.end == 0 && contents.offsets.is_empty() && !keeps_view {
+            continue;
+        }
+        spec.created_view = spec.created_view.max(view);
+        let pieces = record.pieces(spec.group.0);
+        let sum = (pieces.iter()).fold(0, |sum: u64, piece| sum.wrapping_add(piece.sum));
+        for word in [spec.group.0, contents.end, sum] {
+            digest.update(&word.to_le_bytes());
+        }
+        let folder = target.folder(spec.group);
+        forecast.add(state, &spec, (&folder, pieces), &contents)?;
+        write_partition(target, node, &spec, (pieces, &contents), verified_at)?;
+    }
+    if let Some(fingerprint) = source.key_fingerprint()? {
+        target.write(FINGERPRINT, &fingerprint)?;
+    }
+    let origin = Origin {
+        digest: xxh3(digest.finalize().as_bytes()),
+        source: name,
+    };
+    target.write(Origin::FILE, &origin.encode())?;
+    target.sync()?;
+    metadata.write(target, node.identity)?;
+    target.finish()?;
+    Ok(forecast)
+}
+
+fn write_partition(
+    target: &Target,
+    node: &Node,
+    spec: &GroupSpec,
+    (pieces, contents): (&[Piece], &Contents),
+    verified_at: u64,
+) -> Result<(), FileError> {
+    let folder = target.folder(spec.group);
+    let chain = with_gaps(pieces, contents.end);
+    let empty = chain.iter().filter(|piece| piece.size == 0);
+    let empty = empty.flat_map(lengths).map(|(name, _)| (name, Vec::new()));
+    let segments = Vec::from_iter(chain.iter().map(|piece| (piece.segment(), piece.sum)));
+    for name in ["offsets/consumers", "offsets/groups"] {
+        create_dirs_unsynced(&folder.path().join(name))?;
+    }
+    let summaries = summary_files(spec, contents, &segments, verified_at);
+    let mut files = empty
+        .chain(restored_files(node.identity, spec, contents))
+        .chain(summaries);
+    let partition = crate::tools::files::partition_folder(spec.group);
+    files.try_for_each(|(name, bytes)| target.write(format!("{partition}/{name}"), &bytes))
+}
+
+/// An empty segment begins the offsets that the source has skipped, and another says where they go
+/// on if no message does.
+fn with_gaps(pieces: &[Piece], end: u64) -> Vec<Piece> {
+    let mut chain: Vec<Piece> = Vec::new();
+    let goes_on = (pieces.last().map(|piece| piece.next) != Some(end)).then(|| Piece::empty(end));
+    for piece in pieces.iter().cloned().chain(goes_on) {
+        let next = chain.last().map(|before| before.next);
+        chain.extend(next.filter(|next| *next < piece.start).map(Piece::empty));
+        chain.push(piece);
+    }
+    chain
+}

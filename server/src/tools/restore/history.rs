@@ -1,0 +1,152 @@
+//! Whether a generation is of the history that a folder holds. Nothing here writes.
+
+use std::ops::ControlFlow;
+
+use biplane_metadata_plane::snapshot::decode_snapshot;
+use biplane_partition_plane::GroupSpec;
+
+use super::RestoreError;
+use super::record::{Holding, Record};
+use super::segments::Folder;
+use super::target::Target;
+use crate::tools::archive::{Manifest, Part};
+use crate::tools::backup::history::follows;
+use crate::tools::source::{Severity, Source};
+use crate::tools::words;
+
+/// Which generations a run takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Direction {
+    /// The one that the folder has, and later ones.
+    Forward,
+    /// Also an earlier one, because an operator has named it.
+    Either,
+}
+
+/// Compares all but the messages; whether the generation is earlier than the folder's.
+pub(super) fn check_metadata(
+    record: &Record,
+    source: &Source<'_>,
+    direction: Direction,
+) -> Result<bool, RestoreError> {
+    let Some(basis) = &record.basis else {
+        return Ok(false);
+    };
+    let other = |why: &str| Err(RestoreError::OtherHistory(why.to_owned()));
+    let Some(manifest) = source.manifest() else {
+        return other("it is the copy of a node");
+    };
+    if manifest.cluster != basis.cluster || manifest.key_fingerprint != basis.key_fingerprint {
+        return other("its cluster has another name or encryption key");
+    }
+    let (now, then) = (&manifest.restores, &basis.restores);
+    if now != then && now.is_disjoint(then) {
+        return other("a restore lies between the two");
+    }
+    let Ok(held) = decode_snapshot(&basis.snapshot) else {
+        return other("this release cannot read the metadata in the folder");
+    };
+    let is_earlier = manifest.number < basis.number && manifest.began_at < basis.began_at;
+    match (is_earlier, direction) {
+        (true, Direction::Forward) => other("its latest generation is an earlier one"),
+        (true, Direction::Either) if follows(&held, &source.metadata) => Ok(true),
+        (false, _) if follows(&source.metadata, &held) => Ok(false),
+        _ => other("its streams and topics have not grown out of the same ones"),
+    }
+}
+
+/// Compares the metadata, and the last batch of each partition that both have. Its checksum covers
+/// the time of its append, so it vouches for those before it.
+pub(super) fn check(
+    target: &Target,
+    record: &Record,
+    source: &Source<'_>,
+    direction: Direction,
+) -> Result<(), RestoreError> {
+    let is_earlier = check_metadata(record, source, direction)?;
+    let Some(manifest) = source.manifest().filter(|_| record.basis.is_some()) else {
+        return Ok(());
+    };
+    source.partitions.plan(&mut std::iter::empty());
+    for spec in source.specs() {
+        let holding = record.partitions.get(&spec.group.0);
+        let Some(holding) = holding.filter(|holding| holding.is_of(&spec)) else {
+            continue;
+        };
+        let part = part(manifest, &spec);
+        let is_shared = match part.end < holding.end {
+            true => is_earlier && holds_end_of(part, holding, &target.folder(spec.group))?,
+            false => has_end_of(holding, part, source, &spec)?,
+        };
+        if !is_shared {
+            let name = words::partition(&source.metadata.state, spec.group);
+            let why = format!("it lacks messages of {name}, or has others at their offsets");
+            return Err(RestoreError::OtherHistory(why));
+        }
+    }
+    Ok(())
+}
+
+/// A manifest leaves out the partitions that were never used.
+pub(super) fn part<'a>(manifest: &'a Manifest, spec: &GroupSpec) -> &'a Part {
+    static UNUSED: std::sync::LazyLock<Part> = std::sync::LazyLock::new(Part::default);
+    manifest.partitions.get(&spec.group.0).unwrap_or(&UNUSED)
+}
+
+impl Holding {
+    /// Whether its offsets mean the messages of this partition.
+    pub(super) fn is_of(&self, spec: &GroupSpec) -> bool {
+        self.created_revision == spec.created_revision
+            && self.purge_generation == spec.purge_generation
+    }
+}
+
+/// Whether the generation has the folder's last batch, unless retention or damage has taken it.
+fn has_end_of(
+    holding: &Holding,
+    part: &Part,
+    source: &Source<'_>,
+    spec: &GroupSpec,
+) -> Result<bool, RestoreError> {
+    let last = holding.pieces.last().map(|piece| piece.last);
+    let Some(last) = last.filter(|last| last.offset >= part.first) else {
+        return Ok(true);
+    };
+    let offsets = last.offset..last.offset + 1;
+    if let [chunk] = part.chunks_at(&offsets)
+        && chunk.last_batch.0 == last.offset
+    {
+        return Ok(chunk.last_batch.1 == last.checksum);
+    }
+    let mut is_found = false;
+    let read = (source.partitions).read(spec, offsets, &mut |_| false, &mut |header, _| {
+        is_found = header.checksum == last.checksum;
+        ControlFlow::Break(())
+    });
+    match read {
+        Ok(_) => Ok(is_found),
+        Err(finding) if finding.severity == Severity::Data => Ok(true),
+        Err(finding) => Err(RestoreError::unusable(source, &finding)),
+    }
+}
+
+/// The same the other way round.
+fn holds_end_of(part: &Part, holding: &Holding, folder: &Folder) -> Result<bool, RestoreError> {
+    let Some((offset, checksum)) = part.chunks.last().map(|chunk| chunk.last_batch) else {
+        return Ok(true);
+    };
+    let mut pieces = holding.pieces.iter();
+    let Some(piece) = pieces.find(|piece| (piece.start..piece.next).contains(&offset)) else {
+        return Ok(true);
+    };
+    let mut is_found = false;
+    let entry = folder.last_entry(piece, |entry| entry.offset <= offset)?;
+    let is_intact = folder.replay(piece, entry, &mut |header, _| {
+        is_found = header.checksum == checksum;
+        match header.base_offset < offset {
+            true => ControlFlow::Continue(()),
+            false => ControlFlow::Break(()),
+        }
+    })?;
+    Ok(is_found || !is_intact)
+}
