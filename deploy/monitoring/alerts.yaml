@@ -51,6 +51,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not become ready"
           description: "biplane_unready and `biplane status` give the reasons; --watch shows whether the lag shrinks."
+      # A move takes seconds, and 0.11 clients give up after 30 s.
+      - alert: BiplaneFrozen
+        expr: max by (job) (biplane_frozen) == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} is frozen, and refuses all applications"
+          description: "Finish the move to its successor and stop these nodes. If no successor serves, run `biplane freeze --undo`."
       - alert: BiplaneNeedsOperator
         expr: biplane_needs_operator == 1
         for: 1m

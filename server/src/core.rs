@@ -24,6 +24,7 @@ mod counters;
 pub mod disk;
 pub(crate) mod export;
 pub(crate) mod fair_share;
+pub(crate) mod freeze;
 mod io;
 mod level;
 pub(crate) mod monitor;
@@ -255,6 +256,7 @@ impl Core {
         self.recount_room();
         let is_recalling = self.is_check_wanted;
         self.with_shards(|shards, out| shards.recall(is_recalling, out), out);
+        self.review_freeze(out);
         self.with_shards(Shards::end_batch, out);
         self.shards.start_gathering();
         self.advance_stop(out);
@@ -381,6 +383,7 @@ impl Core {
                 From::Send { message, .. }
                     if self.agreement.withholds(message.command(), self.tick) => {}
                 From::Send { to, message } if self.agreement.shuns(to, message.command()) => {}
+                From::Send { to, message } if self.agreement.freezing.denies(to, &message) => {}
                 From::Send { to, message } => out.push(Output::SendMetadata(to, message)),
                 From::Disk(request) => self.submit(request, out),
                 From::Topology(change) => {
@@ -422,6 +425,8 @@ impl Core {
         let mut outputs = std::mem::take(&mut self.shard_out);
         for output in outputs.drain(..) {
             match output {
+                Plane(From::Send { to, message })
+                    if self.agreement.freezing.denies(to, &message) => {}
                 Plane(From::Send { to, message }) => out.push(Output::SendPartition(to, message)),
                 Plane(From::Disk(request)) => self.submit(request, out),
                 Plane(From::Role(change)) => {
@@ -484,6 +489,7 @@ impl Core {
             policy: &self.policy,
             room: &mut self.room,
             is_outvoted: self.agreement.is_outvoted(),
+            admission: self.agreement.freezing.admission(),
             tick: self.tick,
             wall_micros: self.wall_micros,
             started_micros: self.monitor.started_micros(),
@@ -539,6 +545,7 @@ impl Core {
         let (identity, clients) = (&self.policy.identity, self.sessions.counts());
         monitor::CoreReport {
             drained: self.agreement.is_drained(),
+            freeze: self.freeze_report(),
             feature_level: self
                 .agreement
                 .level_report(self.metadata.replica().config()),

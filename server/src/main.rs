@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use biplane_server::cli::Cli;
 use biplane_server::{
-    backup, bench, commands, config_command, config_path, deadline, dev, evict, help, inspect,
-    may_stop, recover, restore, serve, status, steer, verify,
+    backup, bench, commands, config_command, config_path, deadline, dev, evict, freeze, help,
+    inspect, may_stop, recover, restore, serve, status, steer, verify,
 };
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches};
 
@@ -42,6 +42,7 @@ fn main() -> ExitCode {
         restore::NAME => restore::run(matches),
         verify::NAME => verify::run(matches),
         evict::NAME => evict::run(matches),
+        freeze::NAME => freeze::run(matches),
         may_stop::NAME => may_stop::run(matches),
         steer::DRAIN | steer::LEAD => steer::run(name, matches),
         _ => unreachable!("the subcommand {name} is declared but not run"),
@@ -62,6 +63,7 @@ fn command_line() -> Command {
             restore::command(),
             verify::command(),
             evict::command(),
+            freeze::command(),
             may_stop::command(),
         ])
         .subcommands(steer::commands())

@@ -16,6 +16,8 @@ pub mod dev;
 pub mod evict;
 mod files;
 #[doc(hidden)]
+pub mod freeze;
+#[doc(hidden)]
 pub mod help;
 pub mod inspect;
 #[doc(hidden)]

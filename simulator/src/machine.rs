@@ -439,6 +439,12 @@ pub trait Machine {
         false
     }
 
+    /// The id of the `biplane freeze` that it knows to be complete.
+    #[doc(hidden)]
+    fn completed_freeze(&self) -> Option<String> {
+        None
+    }
+
     /// The metadata that it has applied, if it has any.
     fn metadata(&self) -> Option<&MetadataState> {
         None

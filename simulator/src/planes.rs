@@ -536,6 +536,10 @@ impl Machine for PlanesNode {
         self.is_ready
     }
 
+    fn completed_freeze(&self) -> Option<String> {
+        self.core.completed_freeze()
+    }
+
     fn metadata(&self) -> Option<&MetadataState> {
         Some(self.core.metadata().state())
     }

@@ -183,6 +183,10 @@ impl Group {
             self.pull(Pull::Cancel, cx);
             self.storage.begin_stop();
         }
+        self.sync_committed(cx);
+    }
+
+    pub(crate) fn sync_committed(&mut self, cx: &mut Context) {
         self.storage.flusher.force();
         self.storage.syncer.force();
         self.write_offsets(cx);

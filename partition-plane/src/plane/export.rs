@@ -30,6 +30,17 @@ impl PartitionPlane {
         standing.flatten()
     }
 
+    /// Writes and syncs all that is committed without the usual delays, for a node that goes on
+    /// running. [`Self::is_flushed`] says when it is done.
+    #[doc(hidden)]
+    pub fn sync_all(&mut self, out: &mut Outputs) {
+        self.act(out, |plane| {
+            for group in plane.groups().collect::<Vec<_>>() {
+                plane.visit(group, Group::sync_committed);
+            }
+        });
+    }
+
     /// Polls whole batches from offset `from` until they have `bytes_max` bytes, and changes no
     /// consumer offset. The poll is refused unless this replica leads `view` in that purge
     /// generation, so that all reads of one view show one history.

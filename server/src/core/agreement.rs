@@ -9,6 +9,7 @@ mod clock;
 mod conditions;
 mod copies;
 mod features;
+mod freezing;
 mod front;
 mod lead;
 mod orders;
@@ -37,6 +38,7 @@ use self::clock::Clock;
 use self::copies::{Consequence, Copies};
 pub(super) use self::features::Feature;
 use self::features::Features;
+use self::freezing::Freezing;
 use self::lead::{Causes, Leadership};
 use self::origin::Descent;
 pub(crate) use self::origin::Origin;
@@ -66,6 +68,7 @@ pub(super) struct Agreement {
     syncs: Syncs,
     view_floor: ViewFloor,
     features: Features,
+    pub(super) freezing: Freezing,
     copies: Copies,
     clock: Clock,
     leadership: Leadership,
@@ -97,6 +100,7 @@ impl Agreement {
             syncs: Syncs::default(),
             view_floor,
             features: Features::read(disk),
+            freezing: Freezing::read(disk),
             copies: Copies::read(disk),
             clock: Clock::default(),
             leadership: Leadership::default(),
@@ -292,7 +296,8 @@ impl Core {
             }
             _ => {}
         }
-        !self.agreement.barred.contains(from)
+        let unsealed = self.agreement.freezing.unsealed();
+        !self.agreement.barred.union(unsealed).contains(from)
     }
 
     pub(super) fn moment(&self) -> Moment {
@@ -329,6 +334,9 @@ impl Core {
         self.agreement.features.note_completion(done, self.tick);
         self.agreement.copies.note_completion(done, self.tick);
         self.agreement.descent.note_completion(done, self.tick);
+        if self.agreement.freezing.note_completion(done, self.tick) {
+            self.agree(out);
+        }
         if let Some(root) = self.agreement.root.note_completion(done, self.tick) {
             self.metadata.adopt_root(root);
             let (root, settings) = (
@@ -398,6 +406,7 @@ impl Core {
             }
             Some(Consequence::StartAgain) | None => {}
         }
+        self.judge_freeze(out);
         self.judge_disk(out);
         self.judge_links();
         self.judge_lead();

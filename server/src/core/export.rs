@@ -90,7 +90,7 @@ impl Core {
                     key_fingerprint: None,
                     restore: None,
                     first_root: Some(xxh3(metadata.first_root().password_hash.as_bytes())),
-                    freeze: None,
+                    freeze: self.completed_freeze(),
                     metadata: metadata_standing(metadata),
                     partitions: query.partitions.iter().map(standing).collect(),
                 };
@@ -124,7 +124,7 @@ pub(super) fn polled(token: u64, reply: PollReply) -> Output {
 }
 
 /// A backup holds every message and every password hash.
-fn may_back_up(metadata: &MetadataPlane, account: Account) -> Result<(), ErrorCode> {
+pub(super) fn may_back_up(metadata: &MetadataPlane, account: Account) -> Result<(), ErrorCode> {
     if metadata.is_recovering() || !metadata.is_topology_settled() {
         return Err(ErrorCode::TransientNotAccepted);
     }

@@ -71,7 +71,7 @@ pub enum Input {
     Disconnected,
     /// Sends are refused once they and the messages in memory exceed so many bytes.
     DiskRoom(u64),
-    /// An operator says who should lead.
+    /// An operator says who should lead, or whether the cluster serves.
     Steer(Steering),
     /// How the link to this peer stands; it comes before each tick.
     #[doc(hidden)]
@@ -80,7 +80,7 @@ pub enum Input {
     InodesLow(bool),
 }
 
-/// An order of `biplane drain` or `biplane lead`.
+/// An order of `biplane drain`, `biplane lead` or `biplane freeze`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Steering {
@@ -90,6 +90,10 @@ pub enum Steering {
     Undrain,
     /// The metadata primary hands over to this node, if that is fit.
     Lead(ReplicaId),
+    /// The metadata primary makes the cluster refuse all applications.
+    Freeze,
+    /// It makes the cluster serve them again.
+    Thaw,
 }
 
 /// An event of a client connection.

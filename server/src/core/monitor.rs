@@ -167,6 +167,7 @@ impl Monitor {
             warnings: [&self.warnings.lasting[..], &self.holds.lasting].concat(),
             view_changes: self.views.changes,
             drained: false,
+            freeze: Default::default(),
             feature_level: Default::default(),
             disk: DiskReport::default(),
             possible_losses: self.losses.total,

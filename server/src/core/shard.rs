@@ -59,6 +59,8 @@ pub(super) enum Input {
     /// A quorum has lost its links to this peer.
     Gone(ReplicaId),
     BeginStop(Lead),
+    /// See [`PartitionPlane::sync_all`].
+    Sync,
     /// For the first shard, rows to write; for any other, rows that were written.
     Rows(Rows),
     /// For the first shard: all shards have read their folders.
@@ -288,6 +290,7 @@ impl Shard {
             }
             Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
             Input::BeginStop(lead) => self.plane.begin_stop_toward(lead, &mut self.plane_out),
+            Input::Sync => self.plane.sync_all(&mut self.plane_out),
             Input::Rows(rows) if self.index == 0 => {
                 self.plane.write_rows(rows, &mut self.plane_out);
             }

@@ -67,6 +67,7 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
             ("may-stop", "Check that the cluster can do without a node"),
             ("evict", "End the session of a consumer"),
             ("release", "Let retention delete what a consumer keeps"),
+            ("freeze", "Refuse all applications, for a final backup"),
             ("backup", "Copy a running cluster"),
             ("verify", "Check a backup or a data folder"),
             ("restore", "Make a node's data folder from a backup"),

@@ -18,6 +18,10 @@ pub enum Mishap {
     Lead(u8),
     /// Its file system is frozen: no write completes either.
     FrozenDisk,
+    /// `biplane freeze` gives its order once.
+    Freeze,
+    /// The same with `--undo`.
+    Thaw,
 }
 
 #[derive(Default)]
@@ -33,6 +37,8 @@ impl Mishaps {
         self.orders.extend(match mishap {
             Mishap::Drain => Some(Steering::Drain),
             Mishap::Lead(node) => Some(Steering::Lead(ReplicaId(node))),
+            Mishap::Freeze => Some(Steering::Freeze),
+            Mishap::Thaw => Some(Steering::Thaw),
             _ => None,
         });
         self.present.push((mishap, until));

@@ -4,6 +4,7 @@
 mod agreement;
 mod beliefs;
 mod disks;
+mod freeze;
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,17 @@
-//! An operator's orders on who leads: `drain`, `undrain` and `lead`.
+//! An operator's orders: `drain` and `lead` on who leads, and `freeze`.
 
 use biplane_wire::ErrorCode;
 use tracing::info;
 
+use super::Feature;
+use super::freezing::hears_majority;
 use super::peers::Peer;
-use crate::core::{Account, Core, Output, Steering, user_of};
+use crate::core::export::may_back_up;
+use crate::core::freeze::FreezeReport;
+use crate::core::monitor::Planes;
+use crate::core::{Account, Core, Output, Steering, shard, user_of};
+
+const NO_PRIMARY: &str = "this node does not lead the metadata group";
 
 impl Core {
     /// Why an order of this operator has no effect now, if it has none.
@@ -13,6 +20,19 @@ impl Core {
         operator: Account,
         steering: Steering,
     ) -> Result<Option<&'static str>, ErrorCode> {
+        if matches!(steering, Steering::Freeze | Steering::Thaw) {
+            may_back_up(&self.metadata, operator)?;
+            let level = self
+                .agreement
+                .level_report(self.metadata.replica().config());
+            let is_rising = level.cluster < level.build && level.obstacles.is_empty();
+            return match self.obstacle(steering) {
+                Some(reason) if reason == NO_PRIMARY || is_rising => {
+                    Err(ErrorCode::TransientNotAccepted)
+                }
+                obstacle => Ok(obstacle),
+            };
+        }
         let permissions = user_of(&self.metadata, operator)?.permissions.as_ref();
         if !permissions.is_some_and(|granted| granted.global.manage_servers) {
             return Err(ErrorCode::Unauthorized);
@@ -27,9 +47,15 @@ impl Core {
                 Some("a single node has no peer to lead in its place")
             }
             Steering::Drain | Steering::Undrain => None,
-            Steering::Lead(_) if !replica.leads() || self.metadata.is_cut_off() => {
-                Some("this node does not lead the metadata group")
+            _ if !replica.leads() || self.metadata.is_cut_off() => Some(NO_PRIMARY),
+            Steering::Freeze | Steering::Thaw if !hears_majority(peers, replica.config()) => {
+                Some(NO_PRIMARY)
             }
+            Steering::Freeze if !self.may_change_freeze() => Some(
+                "a freeze needs feature level 2 on every node; `biplane status` says what is \
+                 missing",
+            ),
+            Steering::Freeze | Steering::Thaw => None,
             Steering::Lead(node) if node == replica.config().replica => None,
             Steering::Lead(node) => match peers.get(node).map(Peer::condition) {
                 None => Some("the roster has no such node"),
@@ -47,12 +73,71 @@ impl Core {
         if self.obstacle(steering).is_some() {
             return;
         }
-        info!(?steering, "order of an operator");
+        let may_change_freeze = self.may_change_freeze();
+        let (view, freezing) = (self.metadata.view(), &mut self.agreement.freezing);
+        // The command repeats these, and each change of the record is logged.
+        if !matches!(steering, Steering::Freeze | Steering::Thaw) {
+            info!(?steering, "order of an operator");
+        }
         match steering {
+            Steering::Freeze => freezing.freeze(view, self.wall_micros, self.tick),
+            Steering::Thaw if may_change_freeze => freezing.thaw(view, self.tick),
+            Steering::Thaw => {}
             Steering::Lead(node) if node == self.policy.identity.replica => {}
             Steering::Lead(node) => self.metadata.hand_over_to(node, &mut self.metadata_out),
             _ => self.agreement.leadership.is_drained = steering == Steering::Drain,
         }
         self.agree(out);
+    }
+
+    /// A freeze outlasts the level: an older build may join a frozen cluster.
+    fn may_change_freeze(&self) -> bool {
+        self.agreement.has(Feature::Freezes) || self.agreement.freezing.is_frozen()
+    }
+
+    pub(super) fn judge_freeze(&mut self, out: &mut Vec<Output>) {
+        let has_feature = self.agreement.has(Feature::Freezes);
+        let config = self.metadata.replica().config();
+        let super::Agreement {
+            freezing, peers, ..
+        } = &mut self.agreement;
+        freezing.update(peers, has_feature, config, self.tick, out);
+        peers.set_freeze(freezing.reported());
+        if freezing.admission().is_closed() {
+            self.clients(out).end_all_waiting_reads();
+        }
+    }
+
+    /// At the end of a batch, when no input waits for a shard that is here.
+    #[inline]
+    pub(in crate::core) fn review_freeze(&mut self, out: &mut Vec<Output>) {
+        let freezing = &mut self.agreement.freezing;
+        if freezing.is_review_due(self.tick)
+            && !self.stop.is_offline()
+            && let Some(planes) = Planes::of(&self.metadata, &self.shards)
+        {
+            if freezing.review(planes, &self.sessions, self.tick) {
+                self.queue_shard(shard::Input::Sync);
+            }
+            self.agree(out);
+            self.run(out);
+        }
+    }
+
+    pub(in crate::core) fn freeze_report(&self) -> FreezeReport {
+        let config = self.metadata.replica().config();
+        (self.agreement.freezing).report(&self.agreement.peers, config)
+    }
+
+    /// Whether the node refuses applications because of `biplane freeze`.
+    #[inline]
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.agreement.freezing.admission().is_closed()
+    }
+
+    /// The id of the freeze that this node knows to be complete.
+    #[doc(hidden)]
+    pub fn completed_freeze(&self) -> Option<String> {
+        self.agreement.freezing.completed()
     }
 }

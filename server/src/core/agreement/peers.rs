@@ -6,6 +6,7 @@
 use biplane_vsr::{Config, PeerQuery, ReplicaSet};
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
+use super::freezing::Stand;
 use super::origin::Origin;
 use super::report::{Condition, Report, Settings};
 use crate::core::Output;
@@ -238,6 +239,12 @@ impl Peers {
         if before
             .is_none_or(|before| before.level < record.level || before.identity != record.identity)
         {
+            self.hasten();
+        }
+    }
+
+    pub(super) fn set_freeze(&mut self, stand: Option<Stand>) {
+        if std::mem::replace(&mut self.own.freeze, stand) != stand {
             self.hasten();
         }
     }

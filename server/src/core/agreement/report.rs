@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
+use super::freezing::Stand;
 use super::origin::Origin;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
@@ -118,6 +119,8 @@ pub(super) struct Report {
     pub(super) levels: Option<Record>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Origin>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) freeze: Option<Stand>,
     pub(super) counters: Counters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,

@@ -11,6 +11,7 @@ use biplane_wire::{
     RoutedRequestHeader,
 };
 
+use super::frozen::Admission;
 use super::read_state::Reads;
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Protocol, Request, Sessions, Wait, transport_id};
@@ -65,6 +66,7 @@ pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) room: &'a mut Room,
     /// A majority of the nodes has another key for messages.
     pub(in crate::core) is_outvoted: bool,
+    pub(in crate::core) admission: Admission,
     pub(in crate::core) tick: u64,
     pub(in crate::core) wall_micros: u64,
     pub(in crate::core) started_micros: u64,

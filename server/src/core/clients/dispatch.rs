@@ -13,6 +13,7 @@ use biplane_wire::{
 
 use super::codec::{is_bind, is_cancel};
 use super::context::{Clients, has_metadata};
+use super::frozen::{Admission, reads_partition};
 use super::identity::user_of;
 use super::reply::{self, Position};
 use super::session::{
@@ -85,6 +86,7 @@ impl Clients<'_> {
         self.check_leases();
         self.make_room();
         self.tick_reads();
+        self.send_delayed();
     }
 
     /// Dispatches one request; false when none is due.
@@ -178,6 +180,7 @@ impl Clients<'_> {
             (_, Some(_)) if self.metadata.is_recovering() => {
                 self.refuse(&origin, ErrorCode::TransientNotAccepted);
             }
+            (_, Some(_)) if self.admission.is_closed() => self.turn_away(origin),
             (Operation::SendMessages, Some(_)) if self.is_outvoted => {
                 self.refuse(&origin, ErrorCode::TransientNotAccepted);
             }
@@ -216,6 +219,9 @@ impl Clients<'_> {
             let frame = reply::status(&origin.header, client, position, status.as_u32());
             return self.reply(&origin, frame);
         };
+        if self.admission != Admission::Open && reads_partition(&origin) {
+            return self.turn_away(origin);
+        }
         let Some(code) = code else {
             let served = match origin.header.code() {
                 _ if origin.protocol == Protocol::V11 => Err(ErrorCode::InvalidCommand),
@@ -367,6 +373,9 @@ impl Clients<'_> {
                 } => {
                     self.renew_link(origin.connection);
                     self.refuse(&origin, ErrorCode::TransientNotAccepted);
+                }
+                Partition::Reply { status: 0, .. } if self.admission == Admission::Sealed => {
+                    self.withhold_confirmation(&origin);
                 }
                 Partition::Reply {
                     message, status, ..

@@ -11,7 +11,9 @@ use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_metadata_plane::state::GroupAddress;
 use biplane_partition_plane::ConsumerKey;
 use biplane_wire::response::TransportKind;
-use biplane_wire::{ClientId, GroupId, Message, Op, ReplicaId, RequestHeader, Typed, v12};
+use biplane_wire::{
+    ClientId, GroupId, Message, Op, Operation, ReplicaId, RequestHeader, RequestNumber, Typed, v12,
+};
 
 use super::claims::Claims;
 use super::crowding_state::Crowding;
@@ -56,6 +58,8 @@ pub(super) struct Session {
     pub(super) bind_number: u64,
     /// The numbers of its last writes that were refused for good.
     pub(super) refused: VecDeque<u64>,
+    /// Its last request that a freeze has refused.
+    pub(super) turned_away: Option<(RequestNumber, Operation)>,
     pub(super) claims: Claims,
     /// The connection ends once all its requests are answered.
     pub(super) is_closing: bool,
@@ -214,6 +218,9 @@ pub(in crate::core) struct Sessions {
     due: VecDeque<Request>,
     /// With the round that each waits for and its deadline, oldest first.
     pub(super) catching_up: VecDeque<(u64, u64, CatchingUp)>,
+    /// The tick since which a freeze refuses applications, and the requests that wait for that.
+    pub(super) closed_at: Option<u64>,
+    pub(super) delayed: Vec<Origin>,
     pub(super) head_starts: HeadStarts,
     /// Round robin of balanced sends, by stream and topic.
     pub(super) balance: BTreeMap<(u32, u32), u32>,
@@ -245,6 +252,7 @@ impl Sessions {
             opened_at: tick,
             bind_number: 0,
             refused: VecDeque::new(),
+            turned_away: None,
             claims: Claims::default(),
             is_closing: false,
             unanswered: 0,
@@ -294,6 +302,17 @@ impl Sessions {
         self.sessions
             .values()
             .all(|session| session.unanswered == 0)
+    }
+
+    /// Whether a plane has yet to answer a request of an application.
+    pub(in crate::core) fn has_admitted(&self) -> bool {
+        let mut waits = self.waiting.values().map(|wait| &wait.0);
+        waits.any(|wait| {
+            matches!(
+                wait,
+                Wait::Metadata(..) | Wait::Partition(..) | Wait::Read(_)
+            )
+        })
     }
 
     /// The user as whom a connection has logged in.

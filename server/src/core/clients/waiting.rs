@@ -378,7 +378,8 @@ impl Clients<'_> {
         let reply = std::mem::take(&mut read.reply);
         // Retention, a gap or another reader has taken what the watch saw.
         let is_renewed = read.origin.protocol == Protocol::V12 && self.sessions.is_closing(id);
-        let may_wait = self.tick < read.wake_at && !is_renewed && !self.sessions.is_draining;
+        let is_ending = is_renewed || self.sessions.is_draining || self.admission.is_closed();
+        let may_wait = self.tick < read.wake_at && !is_ending;
         if may_wait && reply.is_empty() && !read.targets.has_error() {
             return self.wait(number, read);
         }
@@ -422,6 +423,11 @@ impl Clients<'_> {
     /// The node is about to disconnect: it answers what it has read, and refuses all else.
     pub(in crate::core) fn begin_drain(&mut self) {
         self.sessions.is_draining = true;
+        self.end_all_waiting_reads();
+        self.send_delayed();
+    }
+
+    pub(in crate::core) fn end_all_waiting_reads(&mut self) {
         for number in self.reads.all.keys().copied().collect::<Vec<_>>() {
             self.give_up(number);
         }

@@ -14,6 +14,7 @@ use biplane_wire::{
 };
 
 use super::context::{Clients, Gate, Work, routed};
+use super::frozen::Admission;
 use super::options;
 use super::session::{Bound, Origin, Protocol, Request, Sequel, Wait};
 use crate::core::io::{Job, JobResult};
@@ -227,6 +228,9 @@ impl Clients<'_> {
             message = Message::from_parts(echo, message.body());
         }
         if let Outcome::Committed { op, code, .. } = outcome {
+            if self.admission == Admission::Sealed {
+                return self.withhold_confirmation(origin);
+            }
             if let Some(session) = self.sessions.get_mut(origin.connection) {
                 session.watermark = session.watermark.max(op);
             }

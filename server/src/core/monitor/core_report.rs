@@ -16,6 +16,7 @@ use super::damage::DamageReport;
 use super::planes::{Planes, group_number, status_name};
 use super::readiness::Readiness;
 use crate::core::disk::DiskReport;
+use crate::core::freeze::FreezeReport;
 use crate::core::level::LevelReport;
 
 /// Partition groups that are named in a report.
@@ -41,6 +42,7 @@ pub(crate) struct CoreReport {
     pub(crate) view_changes: super::views::ViewChanges,
     /// An operator has told it to lead nothing.
     pub(crate) drained: bool,
+    pub(crate) freeze: FreezeReport,
     pub(crate) feature_level: LevelReport,
     pub(crate) disk: DiskReport,
     /// Losses, or possible losses, that the `replicated` policy permits.

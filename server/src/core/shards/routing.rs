@@ -56,6 +56,7 @@ impl Shards {
             Input::SharedRevision(peer, revision) => {
                 self.give_all(|| Input::SharedRevision(peer, revision), out)
             }
+            Input::Sync => self.give_all(|| Input::Sync, out),
             Input::Gone(peer) => self.give_all(|| Input::Gone(peer), out),
             Input::BeginStop(lead) => {
                 self.lending.is_stopping = true;

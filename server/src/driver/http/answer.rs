@@ -159,6 +159,13 @@ impl Answer {
         Self::failure(503, code.as_u32(), code.name(), reason, None)
     }
 
+    /// The refusal of an application under `biplane freeze`.
+    pub(crate) fn frozen() -> Self {
+        let code = ErrorCode::TransientNotAccepted;
+        let reason = "An operator has frozen the cluster; retry";
+        Self::failure(503, code.as_u32(), code.name(), reason, None)
+    }
+
     /// True when the request may be repeated elsewhere: 503 with error 58.
     pub(crate) fn is_not_accepted(&self) -> bool {
         self.status == 503 && error_id(&self.body) == Some(58)

@@ -53,6 +53,10 @@ impl Web {
             (Method::Get, Ok(linearizable)) => linearizable,
             _ => false,
         };
+        // Here it is neither repeated nor tried at other nodes, and `ack=none` gets no 202.
+        if self.status.is_frozen() && route.is_for_applications() {
+            return Answer::frozen();
+        }
         let get = route.method == Method::Get;
         let is_for_primary = route.place == Place::Primary && (!get || linearizable);
         let is_behind = caller.freshness == Freshness::Behind && !is_for_primary;

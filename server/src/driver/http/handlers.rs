@@ -69,6 +69,8 @@ impl Web {
             E::Drain => self.steer(caller, Steering::Drain).await,
             E::Undrain => self.steer(caller, Steering::Undrain).await,
             E::Lead => self.lead(call, caller).await,
+            E::Freeze => self.freeze(caller, Steering::Freeze).await,
+            E::Thaw => self.freeze(caller, Steering::Thaw).await,
             E::Metrics => self.metrics(caller).await,
             E::Stats => self.stats(call, caller).await,
             E::ClusterMetadata => self.cluster_metadata(call, caller).await,

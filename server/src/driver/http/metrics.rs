@@ -12,6 +12,7 @@ mod usage;
 
 use std::fmt::{Display, Write as _};
 
+use crate::core::freeze::FreezeState;
 use crate::core::monitor::core_report::GroupReport;
 use crate::driver::queries::node_report::{LimitReport, LinkReport, NodeReport, Usage};
 
@@ -181,6 +182,11 @@ fn node(page: &mut Page, report: &NodeReport) {
         "biplane_feature_level",
         "The feature level of the cluster",
         report.core.feature_level.cluster.0,
+    );
+    page.single(
+        "biplane_frozen",
+        "1 while the node refuses applications because of a freeze",
+        u8::from(report.core.freeze.state != FreezeState::Open),
     );
     page.single(
         "biplane_drained",

@@ -42,6 +42,8 @@ pub(crate) enum Endpoint {
     Drain,
     Undrain,
     Lead,
+    Freeze,
+    Thaw,
     Options,
     Snapshot,
     BackupMetadata,
@@ -118,6 +120,18 @@ pub(crate) struct Route {
     pub(crate) is_public: bool,
 }
 
+impl Route {
+    /// Whether the core refuses it under a freeze.
+    pub(crate) fn is_for_applications(self) -> bool {
+        use Endpoint::{DeferredPoll, EvictClient, Freeze, GetOffset, Lead, Logout, Poll, Thaw};
+        match self.endpoint {
+            Poll | DeferredPoll | GetOffset => true,
+            Freeze | Thaw | Lead | EvictClient | Logout => false,
+            _ => self.place != Place::Local && self.method != Method::Get,
+        }
+    }
+}
+
 const fn route(method: Method, path: &'static str, endpoint: Endpoint, place: Place) -> Route {
     Route {
         method,
@@ -172,6 +186,8 @@ const ROUTES: &[Route] = &[
     route(Post, "/cluster/nodes/*/http", E::Relay, Local),
     route(Get, "/cluster/nodes/*/tcp", E::Tunnel, Local),
     route(Put, "/cluster/primary/*", E::Lead, Primary),
+    route(Put, "/cluster/freeze", E::Freeze, Primary),
+    route(Delete, "/cluster/freeze", E::Thaw, Primary),
     route(Put, "/drain", E::Drain, Local),
     route(Delete, "/drain", E::Undrain, Local),
     route(Get, "/clients", E::Clients, Local),

@@ -151,6 +151,7 @@ impl Node {
         self.listener.limits.apply(self.core.pressure());
         let status = &self.questions.status;
         *status.cluster.lock() = self.core.cluster_identity();
+        status.set_frozen(self.core.is_frozen());
         status.update(self.core.metadata(), self.identity.replica);
         if !self.inbox.disk.is_empty() {
             self.inbox.bell.ring();

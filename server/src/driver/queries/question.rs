@@ -62,8 +62,7 @@ pub(crate) enum Question {
     Members(Account, Sender<Result<Vec<MemberRow>, ErrorCode>>),
     /// Ends a client's session. For those who may manage servers.
     Evict(Account, Evictee, Sender<Result<(), ErrorCode>>),
-    /// Says who should lead; the answer is why that has no effect, if it has none. For those who
-    /// may manage servers.
+    /// An operator's order; the answer is why that has no effect, if it has none.
     Steer(
         Account,
         Steering,
@@ -127,6 +126,7 @@ pub(crate) struct Status {
     is_primary: AtomicBool,
     has_primary: AtomicBool,
     recovered: AtomicBool,
+    is_frozen: AtomicBool,
     pub(crate) time: SharedTime,
     readiness: Mutex<Arc<Readiness>>,
     key_fingerprint: Mutex<Option<String>>,
@@ -158,6 +158,15 @@ impl Status {
     /// What was found in the log at boot is applied.
     pub(crate) fn is_recovered(&self) -> bool {
         self.recovered.load(Ordering::Relaxed)
+    }
+
+    /// The core refuses applications because of `biplane freeze`.
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.is_frozen.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_frozen(&self, is_frozen: bool) {
+        self.is_frozen.store(is_frozen, Ordering::Relaxed);
     }
 
     /// Seconds since the epoch by the time that the node goes by, which may not be its clock's.

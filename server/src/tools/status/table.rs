@@ -42,6 +42,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     for node in &status.nodes {
         line(&mut out, node);
     }
+    freeze(&mut out, status);
     feature_level(&mut out, status);
     reasons(&mut out, status);
     warnings(&mut out, status);
@@ -108,6 +109,7 @@ fn line(out: &mut String, node: &NodeStatus) {
     };
     let (metadata, groups) = (&report["metadata"], &report["partitions"]);
     let state = match node.is_ready() {
+        true if is_frozen(&report["freeze"]) => "frozen",
         true if report["drained"] == true => "drained",
         true => "ready",
         false => "not ready",
@@ -139,6 +141,31 @@ fn line(out: &mut String, node: &NodeStatus) {
         dropped(report),
         word(&report["version"]),
     );
+}
+
+/// Older builds report no freeze.
+fn is_frozen(freeze: &Value) -> bool {
+    freeze["state"]
+        .as_str()
+        .is_some_and(|state| state != "open")
+}
+
+/// As the primary tells it, or else any node that is frozen.
+fn freeze(out: &mut String, status: &ClusterStatus) {
+    let frozen = (status.nodes.iter()).filter(|node| is_frozen(node.field("/freeze")));
+    let Some(node) = frozen.max_by_key(|node| status.primary.as_ref() == Some(&node.name)) else {
+        return;
+    };
+    let freeze = node.field("/freeze");
+    let _ = writeln!(
+        out,
+        "\n{}: applications are refused since {}; `biplane freeze --undo` ends that",
+        word(&freeze["state"]),
+        words::time(number(&freeze["since"]))
+    );
+    if freeze["waits_for"].is_string() {
+        let _ = writeln!(out, "  waiting for {}", word(&freeze["waits_for"]));
+    }
 }
 
 /// The cluster's level, and what keeps it there. Older builds report none.

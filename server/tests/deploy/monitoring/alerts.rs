@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::site::{SEGMENT, TOPICS, ensure};
+use crate::agreement::command;
 use crate::backup::site::{Site, succeeds};
 use crate::deploy::deploy;
 use crate::support::deployment::{Deployment, SECRET_VARIABLE, Setup};
@@ -295,6 +296,8 @@ fn backups(fired: &mut Fired) {
         "BackupOverdue",
     );
     fired.expect(&[without, Vec::new()], &["TargetsGone"], ".*");
+    assert!(command(&site, 0, &["freeze"]).0);
+    fired.expect(&[scrapes(&mut site.cluster)], &["Frozen"], "NotReady");
 
     // These are series of kube-state-metrics, so they are made up.
     let job = r#"{cronjob="biplane-backup"}"#;

@@ -12,6 +12,7 @@ pub(in crate::core) enum Feature {
     Fingerprints,
     SegmentSums,
     ReservedOffsets,
+    Freezes,
     DeepPipelines,
     TimedRoutes,
     ClientProtocol12,
@@ -39,12 +40,13 @@ pub(super) enum Need {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
         Self::SegmentSums,
         Self::ReservedOffsets,
+        Self::Freezes,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -66,6 +68,7 @@ impl Feature {
             Self::Fingerprints     => ("request fingerprints", Need::Level(Level(2))),
             Self::SegmentSums      => ("segment sums",         Need::Level(Level(2))),
             Self::ReservedOffsets  => ("reserved offsets",     Need::Level(Level(2))),
+            Self::Freezes          => ("freezes",              Need::Level(Level(2))),
             Self::DeepPipelines    => ("deep pipelines",       Need::Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Need::Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),

@@ -137,6 +137,14 @@ impl Web {
         }
     }
 
+    /// Gives the order, and tells how far it has come.
+    pub(super) async fn freeze(&self, caller: &Caller, steering: Steering) -> Served {
+        self.steer(caller, steering).await?;
+        let account = None;
+        let report = self.ask(|answer| Question::Report { account, answer });
+        Ok(Answer::json(&report.await?.core.freeze))
+    }
+
     /// The parameter is a replica id.
     pub(super) async fn lead(&self, call: &Call, caller: &Caller) -> Served {
         let node = ReplicaId(u8::try_from(call.number(0)?).unwrap_or(u8::MAX));

@@ -71,6 +71,7 @@ fn report(groups: usize) -> NodeReport {
         reasons: crate::core::monitor::readiness::Readiness::default(),
         warnings: Vec::new(),
         drained: false,
+        freeze: Default::default(),
         feature_level: Default::default(),
         disk: Default::default(),
         view_changes: Default::default(),

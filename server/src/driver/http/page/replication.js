@@ -4,7 +4,7 @@ import { chart, seriesTone } from "./chart.js";
 import { announce, askAny, cluster } from "./cluster.js";
 import { byId, el, name, rows, show } from "./dom.js";
 import { bytes, clip, clock, exact, short, span } from "./format.js";
-import { isShortOfSpace } from "./trouble.js";
+import { isFrozen, isShortOfSpace } from "./trouble.js";
 
 const GROUPS_ON_PAGE = 25;
 const JOBS_SHOWN_MAX = 12;
@@ -25,6 +25,7 @@ function stateOf(node) {
   if (node.presence === "refuses") return ["warn", "other keys"];
   if (node.ailment === "unready") return ["warn", "not ready"];
   if (node.ailment === "catching up") return ["warn", "catching up"];
+  if (isFrozen(node)) return ["warn", "frozen"];
   return ["good", node.report?.drained ? "drained" : "serves"];
 }
 

@@ -24,6 +24,10 @@ export function isShortOfSpace(node) {
   return node.disk !== null && node.disk.free < node.disk.total * FREE_SHARE_MIN;
 }
 
+export function isFrozen(node) {
+  return (node.report?.freeze?.state ?? "open") !== "open";
+}
+
 function line(tone, ...content) {
   return { tone, content };
 }
@@ -93,6 +97,16 @@ function nodeFindings() {
   ];
 }
 
+function freezeFinding() {
+  const freeze = cluster.nodes.find(isFrozen)?.report.freeze;
+  if (!freeze) return null;
+  const since = new Date(freeze.since / 1000).toLocaleString();
+  const lines = [line("bad", `Applications are refused since ${since}. `,
+    "Move them to the successor, or run biplane freeze --undo")];
+  if (freeze.waits_for) lines.push(line("dim", `Waiting for ${freeze.waits_for}`));
+  return { tone: "bad", headline: `the cluster is ${freeze.state}`, lines };
+}
+
 function lagLine(row) {
   return line(toneOf(row), `${row.kind} `, name(row.consumer), " of ", topicLink(row), " is ",
     el("b", toneOf(row), counted(row.lag, "message")), " behind",
@@ -129,7 +143,7 @@ function rosterFinding() {
 /** The gravest first. */
 function findings() {
   if (!cluster.nodes.length) return [rosterFinding()];
-  const found = [...nodeFindings(), lagFinding()].filter(Boolean);
+  const found = [freezeFinding(), ...nodeFindings(), lagFinding()].filter(Boolean);
   found.sort((one, other) => TONES.indexOf(one.tone) - TONES.indexOf(other.tone));
   if (found.length) return found;
   const isPending = cluster.nodes.some((node) => node.presence === "unknown")

@@ -1,0 +1,287 @@
+//! Takes a [freeze](crate::core::freeze) from phase to phase, by what the nodes report of it.
+//!
+//! Any node may find that a phase is over, and the others adopt its record. So the order needs
+//! neither the command nor the primary that took it.
+
+mod rest;
+
+use biplane_journal::{DiskCompletion, DiskView, QueueId};
+use biplane_vsr::{Config, Quorums, ReplicaSet};
+use biplane_wire::{Command, Message, ReplicaId, View};
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use self::rest::Rest;
+use super::peers::{Peer, Peers, Support};
+use super::report::Report;
+use super::small_file::SmallFile;
+use crate::core::clients::{Admission, Sessions};
+use crate::core::freeze::{FreezeReport, Phase, Record};
+use crate::core::monitor::Planes;
+use crate::core::{Output, checked_json};
+
+const QUEUE: QueueId = QueueId(1 << 60 | 6);
+/// Heartbeat timeouts after which a node that has not answered all it admitted is left behind.
+const CLOSING_TIMEOUTS: u64 = 2;
+/// So many partitions delay the next review by a tick.
+const PARTITIONS_PER_TICK: u64 = 500;
+
+/// What a node reports of the freeze.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Stand {
+    record: Record,
+    is_stored: bool,
+    /// As found under this record.
+    rest: Rest,
+}
+
+#[derive(Debug)]
+pub(in crate::core) struct Freezing {
+    record: Record,
+    /// `None` while it is damaged.
+    file: SmallFile<Option<Record>>,
+    /// The tick at which the record last changed.
+    changed_at: u64,
+    rest: Rest,
+    /// The tick of the next review of the planes.
+    due: u64,
+    /// Since its start the node has heard of any freeze that is complete.
+    is_informed: bool,
+    admission: Admission,
+    /// Under a seal, the peers that may still confirm writes.
+    unsealed: ReplicaSet,
+}
+
+fn majority(config: &Config) -> usize {
+    Quorums::new(config.replica_count).view_change.into()
+}
+
+/// Whether this node hears a majority that remembers its past, or else all nodes.
+pub(super) fn hears_majority(peers: &Peers, config: &Config) -> bool {
+    let is_heard = |peer: &Peer| peer.current_report().is_some() || peer.is_older();
+    let remembers = |peer: &&Peer| {
+        let report = peer.current_report();
+        peer.is_older() || report.is_some_and(|report| report.condition.is_member)
+    };
+    peers.iter().filter(remembers).count() + 1 >= majority(config) || peers.iter().all(is_heard)
+}
+
+/// Of the peers that report now.
+fn stands(peers: &Peers) -> impl Iterator<Item = (ReplicaId, Stand)> {
+    peers.iter().filter_map(|peer| {
+        let report = peer.current_report()?;
+        let is_same_roster = report.settings.nodes == peers.settings().nodes;
+        is_same_roster.then(|| (peer.id, report.freeze.unwrap_or_default()))
+    })
+}
+
+impl Freezing {
+    pub(super) fn read(disk: &dyn DiskView) -> Self {
+        let stored = Record::read(disk);
+        let mut freezing = Self {
+            record: Record::default(),
+            file: SmallFile::new(Record::path(), QUEUE, stored),
+            changed_at: 0,
+            rest: Rest::default(),
+            due: 0,
+            is_informed: false,
+            admission: Admission::Open,
+            unsealed: ReplicaSet::EMPTY,
+        };
+        freezing.adopt(Record::or_frozen(stored), 0);
+        freezing
+    }
+
+    #[inline]
+    pub(in crate::core) fn admission(&self) -> Admission {
+        self.admission
+    }
+
+    /// Whether a frame would help a peer to confirm a write behind the seal.
+    #[inline]
+    pub(in crate::core) fn denies(&self, to: ReplicaId, frame: &Message) -> bool {
+        self.unsealed.contains(to) && frame.command() == Command::PrepareOk
+    }
+
+    /// Their frames do not count.
+    #[inline]
+    pub(super) fn unsealed(&self) -> ReplicaSet {
+        self.unsealed
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.record.is_frozen()
+    }
+
+    /// The id of the freeze, once it is complete.
+    pub(in crate::core) fn completed(&self) -> Option<String> {
+        let is_complete = self.record.phase == Phase::Complete;
+        self.record.id().filter(|_| is_complete)
+    }
+
+    pub(super) fn freeze(&mut self, view: View, now_micros: u64, now: u64) {
+        self.adopt(self.record.freeze(view, now_micros), now);
+    }
+
+    pub(super) fn thaw(&mut self, view: View, now: u64) {
+        self.adopt(self.record.thaw(view), now);
+    }
+
+    fn adopt(&mut self, record: Record, now: u64) {
+        let before = std::mem::replace(&mut self.record, record);
+        if before == record {
+            return;
+        }
+        self.changed_at = now;
+        self.rest = Rest::default();
+        self.admission = self.judge_admission();
+        let freeze = record.id();
+        match record.phase {
+            phase if phase == before.phase => {}
+            Phase::Complete => warn!(freeze, "the cluster is frozen, and refuses applications"),
+            Phase::Open => warn!(freeze, "the freeze is undone"),
+            phase => info!(freeze, ?phase, "the freeze proceeds"),
+        }
+    }
+
+    fn judge_admission(&self) -> Admission {
+        match self.record.phase {
+            Phase::Open if self.is_informed => Admission::Open,
+            Phase::Open => Admission::Uninformed,
+            Phase::Closing => Admission::Closed,
+            Phase::Sealed | Phase::Complete | Phase::Thawing => Admission::Sealed,
+        }
+    }
+
+    fn stand(&self) -> Stand {
+        Stand {
+            record: self.record,
+            is_stored: *self.file.stored() == Some(self.record),
+            rest: self.rest,
+        }
+    }
+
+    /// For the peers. A cluster that was never frozen says nothing.
+    pub(super) fn reported(&self) -> Option<Stand> {
+        (self.record != Record::default()).then(|| self.stand())
+    }
+
+    #[inline]
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
+        self.file.note_completion(done, now).is_some()
+    }
+
+    /// Without the `feature` no freeze can have been ordered.
+    pub(super) fn update(
+        &mut self,
+        peers: &Peers,
+        has_feature: bool,
+        config: &Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) {
+        self.is_informed = self.is_informed || !has_feature || hears_majority(peers, config);
+        let told = stands(peers).map(|(_, stand)| stand.record);
+        self.adopt(told.fold(self.record, Record::merge), now);
+        if let Some(phase) = self.next_phase(peers, config, now) {
+            let mut record = self.record;
+            record.phase = phase;
+            self.adopt(record, now);
+        }
+        self.admission = self.judge_admission();
+        let is_sealed =
+            |report: &Report| report.freeze.is_some_and(|stand| stand.record.is_sealed());
+        self.unsealed = peers
+            .those(|peer| self.record.is_sealed() && peer.support(is_sealed) != Support::Present);
+        let encode = |record: &Option<Record>| Some(checked_json::encode(record).into_bytes());
+        let write = self.file.store(&Some(self.record), encode, now);
+        out.extend(write.map(Output::Disk));
+    }
+
+    /// This node, and the peers that report now.
+    fn all_stands(&self, peers: &Peers, config: &Config) -> Vec<(ReplicaId, Stand)> {
+        let own = (config.replica, self.stand());
+        stands(peers).chain([own]).collect()
+    }
+
+    fn next_phase(&self, peers: &Peers, config: &Config, now: u64) -> Option<Phase> {
+        if matches!(self.record.phase, Phase::Complete | Phase::Open) {
+            return None;
+        }
+        let all = self.all_stands(peers, config);
+        let following = all.iter().map(|(_, stand)| stand);
+        let following = following.filter(|stand| stand.record == self.record);
+        let stored = following.clone().filter(|stand| stand.is_stored);
+        match self.record.phase {
+            Phase::Closing => {
+                let patience = CLOSING_TIMEOUTS * u64::from(config.timers.heartbeat);
+                let answered = (following.clone()).filter(|stand| stand.rest != Rest::Answering);
+                let is_over = answered.count() == all.len() || now >= self.changed_at + patience;
+                (is_over && following.count() >= majority(config)).then_some(Phase::Sealed)
+            }
+            // Whatever was confirmed is in the log of one node of every majority.
+            Phase::Sealed => {
+                let synced = stored.filter(|stand| matches!(stand.rest, Rest::Synced(_)));
+                let equals = |one: &Stand| synced.clone().filter(|other| **other == *one).count();
+                (synced.clone().map(equals).max() >= Some(majority(config)))
+                    .then_some(Phase::Complete)
+            }
+            _ => (stored.count() >= majority(config)).then_some(Phase::Open),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_review_due(&self, now: u64) -> bool {
+        self.record.phase <= Phase::Sealed && now >= self.due
+    }
+
+    /// Looks how far the planes have come; whether they have something new to sync.
+    pub(super) fn review(&mut self, planes: Planes<'_>, sessions: &Sessions, now: u64) -> bool {
+        self.due = now + 1 + planes.partitions.groups().count() as u64 / PARTITIONS_PER_TICK;
+        let before = self.rest;
+        self.rest = match sessions.has_admitted() {
+            true => Rest::Answering,
+            false => before.review(planes),
+        };
+        matches!(self.rest, Rest::Syncing(_)) && self.rest != before
+    }
+
+    pub(super) fn report(&self, peers: &Peers, config: &Config) -> FreezeReport {
+        FreezeReport {
+            state: self.record.phase.into(),
+            id: self.record.id(),
+            since: self.record.since,
+            waits_for: self.waits_for(peers, config),
+        }
+    }
+
+    fn waits_for(&self, peers: &Peers, config: &Config) -> Option<String> {
+        let mut all = self.all_stands(peers, config);
+        all.sort_by_key(|(node, _)| *node);
+        let has_stored = |stand: &Stand| stand.record == self.record && stand.is_stored;
+        let stored = all.iter().filter(|(_, stand)| has_stored(stand)).count();
+        if self.record == Record::default() {
+            return None;
+        } else if stored < majority(config) || self.record.phase == Phase::Thawing {
+            return Some("a majority of the nodes to store the order".to_owned());
+        } else if self.record.phase > Phase::Sealed {
+            return None;
+        }
+        let task = |(node, stand): &(ReplicaId, Stand)| {
+            let task = match stand.rest {
+                Rest::Answering => "answer what it has admitted",
+                _ if self.record.phase == Phase::Closing => return None,
+                Rest::Applying => "be ready and have all ops",
+                Rest::Syncing(_) => "sync its files",
+                Rest::Synced(_) => return None,
+            };
+            Some(format!("replica {node} to {task}"))
+        };
+        let tasks: Vec<String> = all.iter().filter_map(task).collect();
+        Some(match tasks.is_empty() {
+            true => "a majority of the nodes to have the same ops".to_owned(),
+            false => tasks.join(", "),
+        })
+    }
+}

@@ -1,0 +1,209 @@
+//! The record of `biplane freeze`, which each node stores and reports.
+//!
+//! ```text
+//!   Open ─ order ─► Closing ─► Sealed ─► Complete ─ order ─► Thawing ─► Open
+//! ```
+//!
+//! Of two records the greater holds, so they need no log. They are no part of the metadata, and so
+//! of no backup.
+
+use biplane_journal::{DiskPath, DiskView};
+use biplane_wire::View;
+use serde::{Deserialize, Serialize};
+
+use super::checked_json;
+
+const FILE: &str = "roster.freeze";
+
+/// In the order in which they follow each other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Phase {
+    /// Nodes refuse applications, and answer what they have admitted.
+    Closing,
+    /// Nodes confirm no write any more, and help no peer to commit that still might.
+    Sealed,
+    /// A majority is sealed, and has committed and synced the same ops.
+    Complete,
+    /// Nodes serve again once a majority has stored this.
+    Thawing,
+    #[default]
+    Open,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The metadata view of the primary that took the last order. So an order outranks those that
+    /// earlier primaries had no time to tell.
+    view: u32,
+    serial: u64,
+    pub(super) phase: Phase,
+    /// When the last freeze was ordered, in microseconds since the epoch. It also names that one.
+    pub(super) since: u64,
+}
+
+impl Record {
+    /// Stands in for a damaged file, and yields to the record of any order.
+    const UNREADABLE: Self = Self {
+        view: 0,
+        serial: 1,
+        phase: Phase::Closing,
+        since: 0,
+    };
+
+    pub(super) fn path() -> DiskPath {
+        DiskPath::new(FILE).expect("letters and a dot")
+    }
+
+    /// `None` for a damaged file.
+    pub(super) fn read(disk: &dyn DiskView) -> Option<Self> {
+        match disk.len(&Self::path()) {
+            Ok(None) => Some(Self::default()),
+            _ => checked_json::read(disk, &Self::path()),
+        }
+    }
+
+    /// A successor may be serving, so damage must not undo a freeze.
+    pub(super) fn or_frozen(stored: Option<Self>) -> Self {
+        stored.unwrap_or(Self::UNREADABLE)
+    }
+
+    pub(super) fn is_frozen(self) -> bool {
+        self.phase < Phase::Thawing
+    }
+
+    /// Whether a node with this record confirms no write.
+    pub(super) fn is_sealed(self) -> bool {
+        !matches!(self.phase, Phase::Closing | Phase::Open)
+    }
+
+    pub(super) fn id(self) -> Option<String> {
+        (self.is_frozen() || self.since > 0).then(|| format!("{:016x}", self.since))
+    }
+
+    pub(super) fn freeze(self, view: View, now_micros: u64) -> Self {
+        match self.is_frozen() {
+            true => self.repeat(view),
+            false => Self {
+                since: now_micros.max(self.since + 1),
+                ..self.order(view, Phase::Closing)
+            },
+        }
+    }
+
+    pub(super) fn thaw(self, view: View) -> Self {
+        match self.is_frozen() {
+            true => self.order(view, Phase::Thawing),
+            false => self.repeat(view),
+        }
+    }
+
+    fn repeat(self, view: View) -> Self {
+        match view.0 > self.view {
+            true => self.order(view, self.phase),
+            false => self,
+        }
+    }
+
+    fn order(self, view: View, phase: Phase) -> Self {
+        Self {
+            view: self.view.max(view.0),
+            serial: self.serial.saturating_add(1),
+            phase,
+            since: self.since,
+        }
+    }
+
+    /// Takes what a peer knows.
+    pub(super) fn merge(self, other: Self) -> Self {
+        let merged = self.max(other);
+        // The two orders have crossed. Applications may have been served in between.
+        let is_revived = !self.is_frozen() && merged.is_frozen() && merged.since == self.since;
+        match is_revived && self != Self::default() {
+            true => Self {
+                since: merged.since + 1,
+                ..merged.order(View(0), merged.phase.min(Phase::Sealed))
+            },
+            false => merged,
+        }
+    }
+}
+
+/// What `biplane status` and `biplane freeze` are told.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FreezeReport {
+    pub(crate) state: FreezeState,
+    /// Of the last freeze, also when that is undone.
+    pub(crate) id: Option<String>,
+    /// Microseconds since the epoch.
+    pub(crate) since: u64,
+    /// What keeps the last order from being carried out.
+    pub(crate) waits_for: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum FreezeState {
+    #[default]
+    Open,
+    Freezing,
+    Frozen,
+    Thawing,
+}
+
+impl From<Phase> for FreezeState {
+    fn from(phase: Phase) -> Self {
+        match phase {
+            Phase::Closing | Phase::Sealed => Self::Freezing,
+            Phase::Complete => Self::Frozen,
+            Phase::Thawing => Self::Thawing,
+            Phase::Open => Self::Open,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn complete() -> Record {
+        Record {
+            phase: Phase::Complete,
+            ..Record::default().freeze(View(1), 500)
+        }
+    }
+
+    #[test]
+    fn a_repetition_keeps_the_id_and_a_freeze_after_an_undo_has_another() {
+        let frozen = complete();
+        assert_eq!(frozen.freeze(View(1), 900), frozen);
+        assert_eq!(frozen.freeze(View(2), 900).id(), frozen.id());
+        let again = frozen.thaw(View(1)).freeze(View(1), 100);
+        assert!(again > frozen && again.id() != frozen.id());
+    }
+
+    #[test]
+    fn an_order_outranks_one_that_an_earlier_primary_never_told() {
+        let untold = Record::default().freeze(View(1), 500);
+        let undone = Record::default().thaw(View(2));
+        assert_eq!(untold.merge(undone), undone);
+        assert_eq!(undone.merge(untold), undone);
+
+        let untold = complete().thaw(View(1));
+        let repeated = complete().freeze(View(2), 900);
+        assert_eq!(repeated.merge(untold), repeated);
+        let revived = untold.merge(repeated);
+        assert!(revived.is_frozen() && revived.is_sealed());
+        assert!(revived > repeated && revived.id() != repeated.id());
+    }
+
+    #[test]
+    fn a_damaged_file_freezes_until_a_peer_knows_better() {
+        let damaged = Record::or_frozen(None);
+        assert!(damaged.is_frozen());
+        assert_eq!(Record::default().merge(damaged), damaged);
+        for known in [complete(), complete().thaw(View(1))] {
+            assert_eq!(damaged.merge(known), known);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! `biplane freeze`: makes the cluster refuse all applications, or serve them again.
+//!
+//! The nodes carry an order out by themselves. The command repeats it until the metadata primary
+//! says that it is done, so it outlasts a primary that fails before it has told anyone.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::{ArgMatches, Args, FromArgMatches as _};
+use serde_json::Value;
+
+use super::connect::{Access, Cluster, Error, Outcome};
+use super::deadline::{self, parse_timeout};
+use super::words;
+use crate::core::freeze::{FreezeReport, FreezeState};
+
+/// Name of the subcommand.
+pub const NAME: &str = "freeze";
+
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// How long the command waits before it says for what.
+const SILENCE: Duration = Duration::from_secs(2);
+
+const UNDO_WARNING: &str = "warning: if a successor of this cluster is serving, the two now go \
+                            apart. No generation of a backup is final any more";
+
+#[derive(Args)]
+struct FreezeArgs {
+    /// Let the cluster serve applications again
+    #[arg(long)]
+    undo: bool,
+    /// Exit with code 1 unless done within this time
+    #[arg(id = deadline::ID, long = "timeout", value_name = "TIMEOUT")]
+    #[arg(default_value = "60s", value_parser = parse_timeout)]
+    _timeout: Duration,
+    #[command(flatten)]
+    access: Access,
+}
+
+/// The subcommand, for the binary's parser.
+pub fn command() -> clap::Command {
+    FreezeArgs::augment_args(clap::Command::new(NAME))
+        .about("Make the cluster refuse all applications, so that its next backup is final")
+}
+
+/// Runs the command to its end.
+pub fn run(matches: &ArgMatches) -> ExitCode {
+    let args = FreezeArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    words::exit_code(order(&args).map(words::say))
+}
+
+fn order(args: &FreezeArgs) -> Outcome<String> {
+    let cluster = Cluster::connect(&args.access)?;
+    if args.undo {
+        words::complain(UNDO_WARNING);
+        insist(&cluster, "DELETE", FreezeState::Open)?;
+        return Ok(format!("{} serves applications.", cluster.title()));
+    }
+    let report = insist(&cluster, "PUT", FreezeState::Frozen)?;
+    Ok(format!(
+        "{} is frozen since {}. A backup that begins now is final.",
+        cluster.title(),
+        words::time(report.since)
+    ))
+}
+
+/// Repeats the order until it is carried out. Only `--timeout` ends the wait.
+fn insist(cluster: &Cluster, method: &'static str, wanted: FreezeState) -> Outcome<FreezeReport> {
+    let mut pause = PAUSE_MIN;
+    let mut said = (Instant::now(), String::new());
+    loop {
+        let trouble = match ask(cluster, method) {
+            Ok(report) if report.state == wanted && report.waits_for.is_none() => {
+                return Ok(report);
+            }
+            Ok(report) => format!("waiting for {}", report.waits_for.unwrap_or_default()),
+            Err(error) if error.is_passing() || matches!(error, Error::Uncertain(_)) => {
+                error.to_string()
+            }
+            Err(error) => return Err(error),
+        };
+        if said.0.elapsed() >= SILENCE && said.1 != trouble {
+            words::complain(&trouble);
+            said = (Instant::now(), trouble);
+        }
+        std::thread::sleep(pause);
+        pause = PAUSE_MAX.min(pause + PAUSE_MIN);
+    }
+}
+
+fn ask(cluster: &Cluster, method: &'static str) -> Outcome<FreezeReport> {
+    match cluster.ask(method, "/cluster/freeze", &Value::Null) {
+        Err(error) if error.has_status(404) || error.has_status(405) => {
+            Err("a node runs a release that knows no freeze: upgrade all nodes first".into())
+        }
+        Err(error) if error.has_status(403) => Err(
+            "the user needs the global permissions manage_servers, manage_users and manage_streams"
+                .into(),
+        ),
+        answer => {
+            serde_json::from_value(answer?).map_err(|error| Error::Protocol(error.to_string()))
+        }
+    }
+}
