@@ -6,6 +6,7 @@ mod commands;
 mod copies;
 mod costs;
 mod encryption;
+mod feeds;
 mod generations;
 mod histories;
 mod later_runs;

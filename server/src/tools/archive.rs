@@ -3,6 +3,7 @@
 //! ```text
 //!   backup.manifest              a line with format and checksum, then JSON that names all else
 //!   backup.lock                  marks the place; in a folder it is locked while in use
+//!   pulse.json                   until when `backup --every` has found the cluster unchanged
 //!   generations/NAME.manifest    the manifests of earlier runs that are kept
 //!   metadata/HASH.snapshot       a metadata snapshot without sessions
 //!   messages/S-T-P/….batches     runs of batches, as the nodes store them
@@ -14,6 +15,7 @@
 
 pub(super) mod chunk;
 pub(super) mod generations;
+mod pulse;
 pub(super) mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -88,6 +90,9 @@ pub(super) struct Manifest {
     /// The freeze of the cluster that spanned the whole run, if one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<String>,
+    /// It gives way to the next generation, and so pushes out none of those that are kept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_interim: bool,
     /// BLAKE3 of the snapshot.
     pub(super) metadata: String,
     /// By group id. A partition that never had a message is left out.
@@ -164,6 +169,7 @@ pub(super) struct Archive {
     latest: Option<Vec<u8>>,
     /// `None` unless that can be read.
     latest_name: Option<Generation>,
+    is_latest_interim: bool,
     /// The newest first.
     earlier: Vec<Generation>,
 }
@@ -174,15 +180,26 @@ impl Archive {
         access: Access,
         timeout: Duration,
     ) -> Result<Self, StoreError> {
-        let store = location.open(access, timeout)?;
+        Self::over(location, &*location.connect(timeout)?, access)
+    }
+
+    /// The same over the connections of `store`, for a command that looks again and again.
+    pub(super) fn over(
+        location: &Location,
+        store: &dyn Store,
+        access: Access,
+    ) -> Result<Self, StoreError> {
+        let store = store.open(access)?;
         let mut archive = Self {
             location: location.clone(),
             latest: store.read(MANIFEST)?,
             latest_name: None,
+            is_latest_interim: false,
             earlier: Generation::list(&*store)?,
             store,
         };
         let latest = archive.manifest(None).ok();
+        archive.is_latest_interim = latest.as_ref().is_some_and(|manifest| manifest.is_interim);
         archive.latest_name = latest.map(|manifest| manifest.generation());
         // A run that was interrupted in its commit has left the latest in both places.
         (archive.earlier).retain(|name| Some(name) != archive.latest_name.as_ref());

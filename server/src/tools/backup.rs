@@ -3,17 +3,22 @@
 //! A run takes the metadata, then the consumer offsets of all partitions, then where all partitions
 //! end, and copies up to there. So no consumer offset is newer than any partition's messages: after
 //! a restore an application may repeat work, and skips none.
+//!
+//! A run that one freeze spans is final: nothing was acknowledged after it began.
 
 mod changes;
 mod checks;
 mod client;
 mod copy;
+mod feed;
 pub(super) mod history;
 mod list;
 mod merge;
 mod primaries;
+mod report;
+mod run;
+mod stop;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -22,24 +27,19 @@ use biplane_metadata_plane::state::MetadataState;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::client::Client;
-use self::copy::Copier;
-use self::history::{Earlier, follows};
-use super::archive::{Archive, ArchiveError, Manifest, Part};
+use self::run::Plan;
+use super::archive::generations::Sweep;
+use super::archive::{Archive, ArchiveError};
 use super::connect;
 use super::deadline::parse_timeout;
 use super::store::{Access, Location, StoreError};
 use super::words;
 use crate::core::export::Incarnation;
 use crate::driver::net::tls::TlsError;
-use crate::driver::os::clock;
 
 /// Name of the subcommand.
 pub const NAME: &str = "backup";
 
-/// Times that partitions are copied. After each pass that found one deleted or purged, the metadata
-/// is taken anew. Partitions that only the last metadata has are younger than the run, and empty in
-/// the backup.
-const PASSES_MAX: usize = 3;
 /// To remove files, a run reads the manifests of all generations.
 const KEEP_MAX: i64 = 1000;
 
@@ -50,7 +50,8 @@ struct BackupArgs {
     directory: PathBuf,
     #[command(flatten)]
     access: connect::Access,
-    /// Give up when the cluster or the store allows no progress for this long
+    /// Give up when the cluster or the store allows no progress for this long, or another command
+    /// holds the backup
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
     timeout: Duration,
     /// Check only the length of files from earlier runs, and not the content of a share of them
@@ -66,8 +67,12 @@ struct BackupArgs {
     /// Keep this many generations, the new one included [default: as in the last run, at first 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=KEEP_MAX))]
     keep: Option<u16>,
+    /// Run again at this interval, such as 10s, and at once at a freeze, until a generation is
+    /// final
+    #[arg(long, value_name = "INTERVAL", value_parser = parse_timeout)]
+    every: Option<Duration>,
     /// Show the generations, the newest first, and copy nothing
-    #[arg(long, conflicts_with_all = ["keep", "quick", "check_all", "replace"])]
+    #[arg(long, conflicts_with_all = ["keep", "quick", "check_all", "replace", "every"])]
     list: bool,
 }
 
@@ -108,6 +113,10 @@ enum BackupError {
     Stalled(String),
     #[error("another cluster has taken the address during the backup")]
     Replaced,
+    #[error("cannot listen for signals: {0}")]
+    Signals(std::io::Error),
+    #[error("stopped by a signal")]
+    Stopped,
 }
 
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
@@ -131,86 +140,15 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     if args.list {
         return list::list(&location, args.timeout);
     }
-    let began_at = clock::wall_micros();
+    if let Some(interval) = args.every {
+        return feed::feed(args, &location, interval);
+    }
     let client = Client::connect(args)?;
     let archive = Archive::open(&location, Access::Write, args.timeout)?;
-    let keep = (args.keep).map_or_else(|| archive.keep(), |keep| Ok(keep.into()))?;
-    let (mut payload, mut snapshot) = client.metadata()?;
-    let earlier = Earlier::read(&archive, args, &client, &snapshot)?;
-
-    let copier = Copier::new(&client, &archive, &earlier, args)?;
-    let mut parts: BTreeMap<Incarnation, Part> = BTreeMap::new();
-    for _ in 0..PASSES_MAX {
-        let mut wanted = incarnations(&snapshot.state);
-        wanted.retain(|it| !parts.contains_key(it));
-        parts.extend(copier.copy(&snapshot, &wanted)?);
-        if wanted.iter().all(|it| parts.contains_key(it)) {
-            break;
-        }
-        let (bytes, now) = client.metadata()?;
-        if !follows(&now, &snapshot) {
-            return Err(BackupError::Replaced);
-        }
-        (payload, snapshot) = (bytes, now);
-    }
-
-    let current = incarnations(&snapshot.state);
-    let partitions = (current.iter()).filter_map(|it| Some((it.group, parts.remove(it)?)));
-    let manifest = Manifest {
-        cluster: client.cluster().to_owned(),
-        began_at,
-        number: archive.next_number(),
-        keep,
-        key_fingerprint: client.key_fingerprint().map(str::to_owned),
-        restores: &earlier.restores | &client.restores(),
-        freeze: None,
-        metadata: blake3::hash(&payload).to_string(),
-        partitions: partitions
-            .filter(|(_, part)| part.end > 0 || !part.offsets.by_key().is_empty())
-            .collect(),
-    };
-    archive.commit(&manifest, &payload)?;
-    client.announce_completion();
-    if let Err(error) = archive.remove_unused(&manifest) {
-        words::complain(format_args!("files of an earlier run remain: {error}"));
-    }
-    let changes = earlier.state.as_ref().map(|state| {
-        changes::between(
-            (state, &earlier.parts),
-            (&snapshot.state, &manifest.partitions),
-            |hash| client.is_first_root_hash(hash),
-        )
-    });
-    // A resize waits for "0 B", so a run that has found any change must not say that.
-    let copied = match (copier.copied_bytes(), changes.as_deref()) {
-        (0, Some([_, ..])) => {
-            let bytes = payload.len() + manifest.encode().len();
-            format!("{} of metadata", words::bytes(bytes as u64))
-        }
-        (bytes, _) => words::bytes(bytes),
-    };
-    words::say(format_args!(
-        "The backup of cluster {:?} in {location} is complete: {}, {}, {}. Copied in this run: \
-         {copied}.",
-        manifest.cluster,
-        words::counted(current.len() as u64, "partition"),
-        words::messages(manifest.messages()),
-        words::bytes(manifest.bytes()),
-    ));
-    match changes.as_deref() {
-        None => {}
-        Some([]) => words::say("Nothing has changed since the last run."),
-        Some(kinds) => words::say(format_args!(
-            "Changed since the last run: {}.",
-            kinds.join("; ")
-        )),
-    }
-    if keep > 1 {
-        let name = manifest.generation();
-        words::say(format_args!(
-            "It is generation {name}; the newest {keep} are kept."
-        ));
-    }
+    let plan = Plan::single(args);
+    let outcome = run::run(&client, &archive, &plan)?;
+    outcome.tidy(&archive, Sweep::InTurn);
+    report::in_full(&outcome, &location);
     Ok(())
 }
 

@@ -23,12 +23,20 @@ struct State {
     done: u64,
     total: u64,
     shown_at: Instant,
+    has_shown: bool,
 }
 
 impl Progress {
     /// `unit` puts an amount into words.
     pub(super) fn start(verb: &'static str, total: u64, unit: fn(u64) -> String) -> Self {
-        let progress = Self {
+        let progress = Self::start_quietly(verb, total, unit);
+        progress.show(&mut progress.state.lock());
+        progress
+    }
+
+    /// The same, but work that is soon done shows nothing.
+    pub(super) fn start_quietly(verb: &'static str, total: u64, unit: fn(u64) -> String) -> Self {
+        Self {
             verb,
             unit,
             is_terminal: io::stderr().is_terminal(),
@@ -36,16 +44,15 @@ impl Progress {
                 done: 0,
                 total,
                 shown_at: Instant::now(),
+                has_shown: false,
             }),
-        };
-        progress.show(&mut progress.state.lock());
-        progress
+        }
     }
 
     pub(super) fn add(&self, amount: u64) {
         let mut state = self.state.lock();
         state.done = state.done.saturating_add(amount).min(state.total);
-        let period = match self.is_terminal {
+        let period = match self.is_terminal && state.has_shown {
             true => BAR_PERIOD,
             false => LINE_PERIOD,
         };
@@ -63,6 +70,9 @@ impl Progress {
 
     pub(super) fn finish(self) {
         let mut state = self.state.lock();
+        if !state.has_shown {
+            return;
+        }
         state.done = state.total;
         self.show(&mut state);
         if self.is_terminal {
@@ -72,6 +82,7 @@ impl Progress {
 
     fn show(&self, state: &mut State) {
         state.shown_at = Instant::now();
+        state.has_shown = true;
         let share = |of: u64| {
             let share = (u128::from(state.done) * u128::from(of)).checked_div(state.total.into());
             share.map_or(of, |share| share as u64)

@@ -4,6 +4,7 @@ mod folder;
 mod s3;
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,9 @@ pub(super) enum StoreError {
     Setting(String),
     #[error("{0}: {1}")]
     Request(String, String),
+    /// A request has failed for the whole timeout, in ways that may pass.
+    #[error("{0}: {1}")]
+    Unavailable(String, String),
     #[error("{0} is in use by another `biplane backup`, `restore` or `verify`")]
     InUse(String),
     #[error("{0} holds files that are not a backup: name an empty or a new directory")]
@@ -36,6 +40,27 @@ pub(super) enum StoreError {
     NoBackup(String),
     #[error("another `biplane backup` has taken {0} over, since this one was silent for too long")]
     Overtaken(String),
+}
+
+impl StoreError {
+    /// Whether the same command may succeed later, with nothing changed on this side.
+    pub(super) fn is_passing(&self) -> bool {
+        match self {
+            Self::Unavailable(..) | Self::InUse(_) | Self::Overtaken(_) => true,
+            Self::File(error) => matches!(
+                error.source.kind(),
+                ErrorKind::StorageFull
+                    | ErrorKind::QuotaExceeded
+                    | ErrorKind::StaleNetworkFileHandle
+                    | ErrorKind::TimedOut
+            ),
+            Self::Address(..)
+            | Self::Setting(_)
+            | Self::Request(..)
+            | Self::Foreign(_)
+            | Self::NoBackup(_) => false,
+        }
+    }
 }
 
 /// What a command is going to do with a store.
@@ -57,6 +82,10 @@ pub(super) struct Entry {
 
 /// Whole files by name. Names are relative to the backup, with `/` between their parts.
 pub(super) trait Store: Send + Sync {
+    /// The same place over the same connections. It has this access until it is dropped, and waits
+    /// for the timeout while another command is in the way.
+    fn open(&self, access: Access) -> Result<Arc<dyn Store>, StoreError>;
+
     /// `None` when there is no such file.
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError>;
 
@@ -121,15 +150,12 @@ impl Location {
         }
     }
 
-    /// A request to a bucket is repeated until it has failed for `timeout`.
-    pub(super) fn open(
-        &self,
-        access: Access,
-        timeout: Duration,
-    ) -> Result<Arc<dyn Store>, StoreError> {
+    /// A store that is yet to be [opened](Store::open). A request to a bucket is repeated until it
+    /// has failed for `timeout`.
+    pub(super) fn connect(&self, timeout: Duration) -> Result<Arc<dyn Store>, StoreError> {
         Ok(match self {
-            Self::Folder(path) => Arc::new(folder::Folder::open(path, access)?),
-            Self::Bucket(address) => Arc::new(s3::Bucket::open(address, access, timeout)?),
+            Self::Folder(path) => Arc::new(folder::Folder::new(path, timeout)),
+            Self::Bucket(address) => Arc::new(s3::Bucket::new(address, timeout)?),
         })
     }
 }

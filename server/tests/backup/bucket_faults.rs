@@ -164,7 +164,7 @@ fn a_second_run_yields_to_one_that_lives() {
     let first = held_at(&s3, ("PUT", ".snapshot"), 0, first);
     s3.state().clock += 1;
     let mut second = s3.serves(site.backup(place()));
-    let second = thread::spawn(move || ends_with(1, &mut second));
+    let second = thread::spawn(move || ends_with(1, second.args(["--timeout", "3s"])));
     // The store's clock must move for a renewal to show, and too little for the lease to expire.
     let mut renewals = 0;
     wait_until("the end of the second run", LIMIT, || {

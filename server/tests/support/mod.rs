@@ -4,6 +4,7 @@
 //!
 //! Nothing here knows how the server works inside: it sees processes, sockets and files.
 
+pub(crate) mod background;
 mod basics;
 pub(crate) mod cluster;
 pub(crate) mod content;

@@ -66,8 +66,8 @@ impl Chunk {
     }
 
     /// A number that spreads chunks evenly.
-    pub(in crate::tools) fn lot(&self) -> u8 {
-        self.hash.as_bytes()[0]
+    pub(in crate::tools) fn lot(&self) -> u64 {
+        u64::from_le_bytes(*self.hash.as_bytes().first_chunk().expect("32 bytes"))
     }
 
     /// Gives `take` the batches that the store has returned for its file, until it breaks. It gets

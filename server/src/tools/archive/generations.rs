@@ -70,6 +70,15 @@ impl fmt::Display for Generation {
     }
 }
 
+/// When a run looks for the files that no generation names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::tools) enum Sweep {
+    /// By the number of the run, as [`MANIFESTS_PER_RUN`] says.
+    InTurn,
+    Now,
+    Later,
+}
+
 impl Archive {
     /// The number for this run.
     pub(in crate::tools) fn next_number(&self) -> u64 {
@@ -90,14 +99,19 @@ impl Archive {
         Ok(self.earlier.len() + 1)
     }
 
-    /// Makes this the latest generation. Its chunks must be durable.
+    /// Makes this the latest generation. Its chunks must be durable, and its snapshot too unless
+    /// that is given.
     pub(in crate::tools) fn commit(
         &self,
         manifest: &Manifest,
-        snapshot: &[u8],
+        snapshot: Option<&[u8]>,
     ) -> Result<(), StoreError> {
-        (self.store).write(&snapshot_name(&manifest.metadata), snapshot)?;
-        if let (Some(name), Some(text), 2..) = (&self.latest_name, &self.latest, manifest.keep) {
+        if let Some(snapshot) = snapshot {
+            (self.store).write(&snapshot_name(&manifest.metadata), snapshot)?;
+        }
+        if let (Some(name), Some(text), 2..) = (&self.latest_name, &self.latest, manifest.keep)
+            && !self.is_latest_interim
+        {
             self.store.write(&name.file(), text)?;
         }
         (self.store).replace(MANIFEST, self.latest.as_deref(), &manifest.encode())
@@ -105,14 +119,27 @@ impl Archive {
 
     /// Removes the generations beyond those that the committed `latest` keeps, and then the files
     /// that none names.
-    pub(in crate::tools) fn remove_unused(&self, latest: &Manifest) -> Result<(), ArchiveError> {
+    pub(in crate::tools) fn remove_unused(
+        &self,
+        latest: &Manifest,
+        sweep: Sweep,
+    ) -> Result<(), ArchiveError> {
+        let has_added = latest.keep > 1 && !self.is_latest_interim;
+        if sweep == Sweep::Later && self.earlier.len() + usize::from(has_added) < latest.keep {
+            return Ok(());
+        }
         let mut kept = Generation::list(&*self.store)?;
         let surplus = kept.split_off(kept.len().min(latest.keep - 1));
         let surplus: Vec<String> = surplus.iter().map(Generation::file).collect();
         self.store.remove(&surplus)?;
         let period = kept.len().div_ceil(MANIFESTS_PER_RUN).max(1) as u64;
         let keeps_fewer = surplus.len() > 1;
-        if !latest.number.is_multiple_of(period) && !keeps_fewer {
+        let is_due = match sweep {
+            Sweep::InTurn => latest.number.is_multiple_of(period) || keeps_fewer,
+            Sweep::Now => true,
+            Sweep::Later => false,
+        };
+        if !is_due {
             return Ok(());
         }
 

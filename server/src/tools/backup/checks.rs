@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::BackupArgs;
 use crate::tools::archive::Part;
 use crate::tools::archive::chunk::Chunk;
 
@@ -12,28 +11,82 @@ const CYCLE_MAX: u64 = 32;
 /// A share of no more files and bytes than these is not worth dividing.
 const SHARE_FILES: u64 = 16;
 const SHARE_BYTES: u64 = 1 << 20;
+/// With `--every` the cycle takes as long as with a run each night.
+const DAY_MICROS: u64 = 86_400 * 1_000_000;
 
-/// The files whose turn it is.
+/// How a run chooses its share.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Checks {
+    /// Only lengths, also of files that an interrupted run has left.
+    Lengths,
+    ByNumber,
+    /// By the time since the last generation, so that more runs do not read more.
+    ByTime,
+    All,
+}
+
+/// The files whose turn it is: those whose lot is among `length` places of a cycle.
 pub(super) struct Share {
     cycle: u64,
-    run: u64,
+    first: u64,
+    length: u64,
 }
 
 impl Share {
+    pub(super) const NONE: Self = Self {
+        cycle: 1,
+        first: 0,
+        length: 0,
+    };
+    pub(super) const ALL: Self = Self {
+        length: 1,
+        ..Self::NONE
+    };
+
     /// For the run with this number.
-    pub(super) fn new(args: &BackupArgs, run: u64, parts: &BTreeMap<u64, Part>) -> Self {
+    pub(super) fn by_number(run: u64, parts: &BTreeMap<u64, Part>) -> Self {
         let chunks = parts.values().flat_map(|part| &part.chunks);
         let files = chunks.clone().count() as u64;
         let bytes: u64 = chunks.map(|chunk| chunk.bytes).sum();
         let shares = files.div_ceil(SHARE_FILES).max(bytes.div_ceil(SHARE_BYTES));
-        let cycle = match args.check_all {
-            true => 1,
-            false => shares.min(CYCLE_MAX).next_power_of_two(),
-        };
-        Self { cycle, run }
+        let cycle = shares.min(CYCLE_MAX).next_power_of_two();
+        Self {
+            cycle,
+            first: run % cycle,
+            length: 1,
+        }
+    }
+
+    /// For the microseconds between two runs, but at most a day.
+    pub(super) fn by_time(then: u64, now: u64) -> Self {
+        let cycle = CYCLE_MAX * DAY_MICROS;
+        Self {
+            cycle,
+            first: then % cycle,
+            length: now.saturating_sub(then).min(DAY_MICROS),
+        }
     }
 
     pub(super) fn includes(&self, chunk: &Chunk) -> bool {
-        u64::from(chunk.lot()) % self.cycle == self.run % self.cycle
+        self.has_lot(chunk.lot())
+    }
+
+    fn has_lot(&self, lot: u64) -> bool {
+        (lot % self.cycle + self.cycle - self.first) % self.cycle < self.length
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_by_time_read_each_file_once_in_a_cycle() {
+        let step = DAY_MICROS / 24;
+        let starts = (0..CYCLE_MAX * 24).map(|run| 1_234_567 + run * step);
+        for lot in [0, 1_234_567, 7 * DAY_MICROS, u64::MAX] {
+            let has_lot = |then: &u64| Share::by_time(*then, then + step).has_lot(lot);
+            assert_eq!(starts.clone().filter(has_lot).count(), 1);
+        }
     }
 }

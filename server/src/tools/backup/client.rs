@@ -128,6 +128,11 @@ impl Client {
         self.restores.lock().clone()
     }
 
+    /// For the next run, at which restored nodes may have taken the addresses.
+    pub(super) fn forget_restores(&self) {
+        self.restores.lock().clear();
+    }
+
     /// Whether a node that has answered a survey was set up with this hash of root's password.
     pub(super) fn is_first_root_hash(&self, hash: &str) -> bool {
         self.first_roots.lock().contains(&xxh3(hash.as_bytes()))

@@ -9,12 +9,13 @@ use biplane_partition_plane::batch;
 use biplane_wire::GroupId;
 use parking_lot::Mutex;
 
-use super::checks::Share;
+use super::checks::{Checks, Share};
 use super::client::{Client, Failure};
 use super::history::Earlier;
 use super::merge::{self, Outcome};
 use super::primaries::{Primary, Retry};
-use super::{BackupArgs, BackupError};
+use super::run::Plan;
+use super::{BackupError, stop};
 use crate::core::export::{Incarnation, READ_BYTES_MAX, ReadQuery};
 use crate::tools::archive::chunk::{Chunk, ChunkBuilder, Flaw};
 use crate::tools::archive::transfers::Uploads;
@@ -28,11 +29,23 @@ const WORKERS: usize = 4;
 /// Times that a copy begins anew because retention has overtaken it, before it settles for less.
 const RESTARTS_MAX: u32 = 3;
 
+/// How much a run takes on trust.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effort {
+    /// It lists the store, and compares every partition with its last file.
+    Thorough,
+    /// It follows a complete run of this process. The store has what the manifest names, and a
+    /// partition that has not grown has the same messages.
+    Light,
+}
+
 pub(super) struct Copier<'a> {
     client: &'a Client,
     archive: &'a Archive,
     earlier: &'a Earlier,
-    args: &'a BackupArgs,
+    plan: &'a Plan,
+    /// Applications wait for the run, and no later one makes up for a mistake.
+    is_frozen: bool,
     /// The chunks that the run has found in the store, by folder.
     stored: BTreeMap<String, HashSet<Chunk>>,
     share: Share,
@@ -54,15 +67,25 @@ impl<'a> Copier<'a> {
         client: &'a Client,
         archive: &'a Archive,
         earlier: &'a Earlier,
-        args: &'a BackupArgs,
+        plan: &'a Plan,
+        share: Share,
+        is_frozen: bool,
     ) -> Result<Self, StoreError> {
+        let named = earlier.parts.iter().map(|(group, part)| {
+            let chunks = part.chunks.iter().copied().collect();
+            (archive::folder_name(GroupId(*group)), chunks)
+        });
         Ok(Self {
-            stored: archive.chunks()?,
-            share: Share::new(args, archive.next_number(), &earlier.parts),
+            stored: match plan.effort {
+                Effort::Thorough => archive.chunks()?,
+                Effort::Light => named.collect(),
+            },
+            share,
             client,
             archive,
             earlier,
-            args,
+            plan,
+            is_frozen,
             copied_bytes: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
         })
@@ -84,7 +107,7 @@ impl<'a> Copier<'a> {
         let second = client.primaries(snapshot, &first.keys().copied().collect::<Vec<_>>())?;
         let leads = second.values().map(|primary| &primary.lead);
         let total = leads.map(|lead| lead.count(lead.first..lead.end)).sum();
-        let progress = Progress::start("Backing up", total, words::messages);
+        let progress = (self.plan.start_progress)("Backing up", total, words::messages);
         let (queue, parts) = (Mutex::new(second.into_iter()), Mutex::new(BTreeMap::new()));
         let failure = Mutex::new(None);
         let next =
@@ -108,6 +131,7 @@ impl<'a> Copier<'a> {
         Uploads::during(self.archive, |uploads| {
             thread::scope(|scope| (0..WORKERS).for_each(|_| drop(scope.spawn(|| work(uploads)))));
         })?;
+        stop::check()?;
         if let Some(error) = failure.into_inner() {
             return Err(error);
         }
@@ -116,7 +140,7 @@ impl<'a> Copier<'a> {
     }
 
     fn has_failed(&self, uploads: &Uploads<'_>) -> bool {
-        self.has_failed.load(Ordering::Relaxed) || uploads.have_failed()
+        self.has_failed.load(Ordering::Relaxed) || uploads.have_failed() || stop::check().is_err()
     }
 }
 
@@ -168,7 +192,7 @@ impl<'a> Job<'a> {
     /// `None` when the partition is gone, or another job has failed.
     fn run(mut self, snapshot: &Snapshot) -> Result<Option<Part>, BackupError> {
         let name = words::partition(&snapshot.state, GroupId(self.partition.group));
-        let mut retry = Retry::new(self.copier.args.timeout);
+        let mut retry = Retry::new(self.copier.client.timeout);
         let at_start = self.primary.lead.first..self.goal;
         let mut restarts = 0;
         let part = loop {
@@ -304,7 +328,8 @@ impl<'a> Job<'a> {
                 others.push(*chunk);
             }
         }
-        for row in merge::rows(&listed) {
+        let rows = (!self.copier.is_frozen).then(|| merge::rows(&listed));
+        for row in rows.unwrap_or_default() {
             let end = row[row.len() - 1].end;
             let covers = |chunk: &Chunk| chunk.first == row[0].first && chunk.end == end;
             if !others.iter().any(covers) {
@@ -334,12 +359,26 @@ impl<'a> Job<'a> {
 
     fn is_on_primary(&self, chunk: &Chunk) -> Result<bool, Interruption> {
         self.check_wanted()?;
+        if self.is_trusted() && self.listed.last() == Some(chunk) {
+            return Ok(true);
+        }
         let found = (self.copier.client).has_end_of(chunk, self.partition, &self.primary);
         found.map_err(|failure| failed_at(chunk.last_batch.0, &failure))
     }
 
+    /// Whether the partition is taken for unchanged because it ends where it did.
+    fn is_trusted(&self) -> bool {
+        let earlier = self.copier.earlier;
+        let end = (earlier.parts.get(&self.partition.group)).map(|part| part.end);
+        self.copier.plan.effort == Effort::Light
+            && !self.copier.is_frozen
+            && earlier.continued.contains(&self.partition)
+            && end == Some(self.primary.lead.end)
+    }
+
     fn is_intact(&mut self, chunk: &Chunk) -> Result<bool, Interruption> {
-        if self.stored.contains(chunk) && (self.copier.args.quick || self.intact.contains(chunk)) {
+        let is_quick = self.copier.plan.checks == Checks::Lengths;
+        if self.stored.contains(chunk) && (is_quick || self.intact.contains(chunk)) {
             return Ok(true);
         }
         self.check_wanted()?;

@@ -6,11 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::snapshot::Snapshot;
-use biplane_metadata_plane::state::MetadataState;
 use biplane_wire::GroupId;
 
 use super::client::Client;
-use super::{BackupArgs, BackupError, incarnations};
+use super::{BackupError, incarnations};
 use crate::core::export::Incarnation;
 use crate::tools::archive::{self, Archive, Manifest, Part};
 use crate::tools::words;
@@ -18,7 +17,9 @@ use crate::tools::words;
 /// The last run that can be read.
 #[derive(Default)]
 pub(super) struct Earlier {
-    pub(super) state: Option<MetadataState>,
+    pub(super) began_at: u64,
+    /// With its hash.
+    pub(super) snapshot: Option<(String, Snapshot)>,
     pub(super) parts: BTreeMap<u64, Part>,
     /// The partitions whose messages the cluster must continue, if it still has them.
     pub(super) continued: BTreeSet<Incarnation>,
@@ -28,7 +29,7 @@ pub(super) struct Earlier {
 impl Earlier {
     pub(super) fn read(
         archive: &Archive,
-        args: &BackupArgs,
+        replace: bool,
         client: &Client,
         now: &Snapshot,
     ) -> Result<Self, BackupError> {
@@ -46,8 +47,9 @@ impl Earlier {
         let unreadable = flaws.len();
         let earlier = match intact {
             None => Self::default(),
-            Some((old, then)) if args.replace => Self {
-                state: Some(then.state),
+            Some((old, then)) if replace => Self {
+                began_at: old.began_at,
+                snapshot: Some((old.metadata, then)),
                 parts: old.partitions,
                 ..Self::default()
             },
@@ -60,7 +62,8 @@ impl Earlier {
                     parts: old.partitions,
                     continued: incarnations(&then.state).into_iter().collect(),
                     restores: old.restores,
-                    state: Some(then.state),
+                    began_at: old.began_at,
+                    snapshot: Some((old.metadata, then)),
                 }
             }
         };
@@ -68,7 +71,7 @@ impl Earlier {
             return Ok(earlier);
         };
         let may_have_been_complete = archive.may_have_been_complete()?;
-        let is_continued = args.replace
+        let is_continued = replace
             || match may_have_been_complete {
                 true => continues_remains(archive, unreadable, client, now)?,
                 false => continues_first_run(archive, client, now)?,

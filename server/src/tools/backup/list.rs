@@ -11,16 +11,26 @@ use crate::tools::words;
 pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupError> {
     let archive = Archive::open(location, Access::List, timeout)?;
     let mut failure = None;
+    // Of the newest generation that can be read.
+    let mut last_freeze = None;
     for generation in archive.generations() {
         match archive.manifest(generation) {
-            Ok(manifest) => words::say(format_args!(
-                "{}  {}  cluster {:?}, {}, {}",
-                manifest.generation(),
-                words::time(manifest.began_at),
-                manifest.cluster,
-                words::messages(manifest.messages()),
-                words::bytes(manifest.bytes()),
-            )),
+            Ok(manifest) => {
+                let last = last_freeze.get_or_insert_with(|| manifest.freeze.clone());
+                let mark = match (manifest.is_final(), manifest.freeze == *last) {
+                    (false, _) => "",
+                    (true, true) => ", final",
+                    (true, false) => ", its freeze was undone",
+                };
+                words::say(format_args!(
+                    "{}  {}  cluster {:?}, {}, {}{mark}",
+                    manifest.generation(),
+                    words::time(manifest.began_at),
+                    manifest.cluster,
+                    words::messages(manifest.messages()),
+                    words::bytes(manifest.bytes()),
+                ));
+            }
             Err(ArchiveError::Removed(..)) => {}
             Err(error) if error.is_damage() => {
                 if let Some(earlier) = failure.replace(error) {

@@ -12,8 +12,8 @@ use biplane_metadata_plane::snapshot::{Snapshot, decode_snapshot};
 use biplane_partition_plane::batch::BatchHeader;
 use biplane_wire::GroupId;
 
-use super::BackupError;
 use super::client::{Client, Failure};
+use super::{BackupError, stop};
 use crate::core::export::{
     Incarnation, Lead, ReadQuery, SURVEY_PARTITIONS_MAX, Standing, Survey, SurveyQuery,
 };
@@ -22,6 +22,8 @@ use crate::tools::words;
 
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// How long a majority may take to confirm a freeze that one node has named.
+const FREEZE_PATIENCE: Duration = Duration::from_secs(3);
 
 /// A node and what it has committed.
 #[derive(Debug, Clone)]
@@ -61,6 +63,7 @@ impl Retry {
 
     /// Waits before the next attempt. `trouble` says why the last one failed.
     pub(super) fn wait(&mut self, trouble: impl FnOnce() -> String) -> Result<(), BackupError> {
+        stop::check()?;
         if self.since.elapsed() >= self.timeout {
             let (timeout, trouble) = (self.timeout, trouble());
             let text = format!("no progress for {timeout:?}: {trouble}");
@@ -103,6 +106,32 @@ impl Search {
 }
 
 impl Client {
+    /// The id of the complete freeze that a majority is under. A minority may have missed an undo.
+    pub(super) fn freeze(&self) -> Option<String> {
+        let mut retry = Retry::new(FREEZE_PATIENCE);
+        loop {
+            let freezes = self.freezes();
+            if let Some(id) = of_majority(&freezes) {
+                return Some(id.clone());
+            }
+            freezes.iter().flatten().next()?;
+            retry.wait(String::new).ok()?;
+        }
+    }
+
+    /// The same question, without a wait for nodes that lag.
+    pub(super) fn is_frozen(&self) -> bool {
+        of_majority(&self.freezes()).is_some()
+    }
+
+    /// By node.
+    fn freezes(&self) -> Vec<Option<String>> {
+        let (op, partitions) = (0, Vec::new());
+        let surveys = self.survey(&SurveyQuery { op, partitions });
+        let freeze = |survey: Result<Survey, Failure>| survey.ok()?.freeze;
+        surveys.into_iter().map(freeze).collect()
+    }
+
     /// The metadata of now, as bytes and decoded.
     pub(super) fn metadata(&self) -> Result<(Vec<u8>, Snapshot), BackupError> {
         let (mut search, mut retry) = (Search::default(), Retry::new(self.timeout));
@@ -190,6 +219,11 @@ impl Client {
     }
 }
 
+fn of_majority(freezes: &[Option<String>]) -> Option<&String> {
+    let ids = || freezes.iter().flatten();
+    ids().find(|id| ids().filter(|other| other == id).count() > freezes.len() / 2)
+}
+
 fn standings<'a>(
     surveys: &'a [Result<Survey, Failure>],
     pick: impl Fn(&'a Survey) -> &'a Standing,
@@ -228,6 +262,14 @@ mod tests {
         assert_eq!(node([&old, &Unknown, &Unknown]), None);
         assert_eq!(node([&old, &Unknown, &InView(4)]), None);
         assert_eq!(node([&old, &leads(4, 12, 12), &InView(4)]), Some(1));
+    }
+
+    #[test]
+    fn a_freeze_counts_only_with_a_majority_of_the_roster() {
+        let id = |ids: [Option<&str>; 3]| of_majority(&ids.map(|id| id.map(String::from))).cloned();
+        assert_eq!(id([Some("a"), None, None]), None);
+        assert_eq!(id([Some("a"), Some("b"), None]), None);
+        assert_eq!(id([Some("a"), Some("b"), Some("b")]).as_deref(), Some("b"));
     }
 
     #[test]

@@ -2,13 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
 
 use super::{Access, Entry, MANIFEST, MARKER, Store, StoreError};
 use crate::tools::files::{self, At as _, FileError, Lock};
+use crate::tools::words;
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// A shorter wait for the lock is not worth a line.
+const TELL_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) struct Folder {
     root: PathBuf,
+    timeout: Duration,
     _lock: Option<Lock>,
 }
 
@@ -20,27 +28,33 @@ pub(super) fn holds_backup(root: &Path) -> bool {
 }
 
 impl Folder {
-    pub(super) fn open(root: &Path, access: Access) -> Result<Self, StoreError> {
-        let shown = || root.display().to_string();
-        let held = |lock: Option<Lock>| lock.ok_or_else(|| StoreError::InUse(shown()));
-        let lock = match (access, holds_backup(root)) {
-            (Access::List | Access::Read, false) => return Err(StoreError::NoBackup(shown())),
-            (Access::List, true) => None,
-            (Access::Read, true) => Some(held(Lock::shared(&root.join(MARKER))?)?),
-            (Access::Write, false) if !files::list(root)?.is_empty() => {
-                return Err(StoreError::Foreign(shown()));
-            }
-            (Access::Write, _) => {
-                files::create_dirs(root)?;
-                let lock = held(Lock::exclusive(&root.join(MARKER))?)?;
-                sync_names(root, 2)?;
-                Some(lock)
-            }
-        };
-        Ok(Self {
+    pub(super) fn new(root: &Path, timeout: Duration) -> Self {
+        Self {
             root: root.to_owned(),
-            _lock: lock,
-        })
+            timeout,
+            _lock: None,
+        }
+    }
+
+    fn wait_for(
+        &self,
+        take: fn(&Path) -> Result<Option<Lock>, FileError>,
+    ) -> Result<Lock, StoreError> {
+        let began = Instant::now();
+        let mut has_told = false;
+        loop {
+            if let Some(lock) = take(&self.root.join(MARKER))? {
+                return Ok(lock);
+            }
+            let in_use = StoreError::InUse(self.root.display().to_string());
+            if began.elapsed() >= self.timeout {
+                return Err(in_use);
+            }
+            if began.elapsed() >= TELL_AFTER && !std::mem::replace(&mut has_told, true) {
+                words::complain(format_args!("{in_use}; waiting for {:?}", self.timeout));
+            }
+            thread::sleep(LOOK_EVERY);
+        }
     }
 }
 
@@ -58,6 +72,29 @@ fn sync_names(folder: &Path, depth: usize) -> Result<(), FileError> {
 }
 
 impl Store for Folder {
+    fn open(&self, access: Access) -> Result<Arc<dyn Store>, StoreError> {
+        let root = &self.root;
+        let shown = || root.display().to_string();
+        // Before the marker, so that a run that begins now does not make the place look foreign.
+        let is_empty = access == Access::Write && files::list(root)?.is_empty();
+        let lock = match (access, holds_backup(root)) {
+            (Access::List | Access::Read, false) => return Err(StoreError::NoBackup(shown())),
+            (Access::List, true) => None,
+            (Access::Read, true) => Some(self.wait_for(Lock::shared)?),
+            (Access::Write, false) if !is_empty => return Err(StoreError::Foreign(shown())),
+            (Access::Write, _) => {
+                files::create_dirs(root)?;
+                let lock = self.wait_for(Lock::exclusive)?;
+                sync_names(root, 2)?;
+                Some(lock)
+            }
+        };
+        Ok(Arc::new(Self {
+            _lock: lock,
+            ..Self::new(root, self.timeout)
+        }))
+    }
+
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(files::read(&self.root.join(name))?)
     }

@@ -61,48 +61,61 @@ impl fmt::Display for Address {
 
 pub(super) struct Bucket {
     objects: Arc<Objects>,
+    timeout: Duration,
     /// Of a writer.
     lease: Option<Lease>,
 }
 
 impl Bucket {
-    pub(super) fn open(
-        address: &Address,
-        access: Access,
-        timeout: Duration,
-    ) -> Result<Self, StoreError> {
+    pub(super) fn new(address: &Address, timeout: Duration) -> Result<Self, StoreError> {
         let settings = Settings::read(|name| std::env::var(name).ok())?;
-        let objects = Arc::new(Objects::new(address, settings, timeout)?);
-        // Before the marker, so that a run that begins now does not make the place look foreign.
-        let is_empty = access == Access::Write && objects.is_empty()?;
-        let is_marked = objects.get(MARKER, Patience::Full)?.is_some();
-        if !is_marked && objects.find(MANIFEST)?.is_none() {
-            match access {
-                Access::Write if is_empty => {}
-                Access::Write => return Err(StoreError::Foreign(address.to_string())),
-                Access::List | Access::Read => {
-                    return Err(StoreError::NoBackup(address.to_string()));
-                }
-            }
-        }
-        let mut lease = None;
-        if access == Access::Write {
-            if !is_marked {
-                objects.put(MARKER, &[], Condition::None, Patience::Full)?;
-            }
-            lease = Some(Lease::take(&objects)?);
-        }
-        Ok(Self { objects, lease })
+        Ok(Self {
+            objects: Arc::new(Objects::new(address, settings, timeout)?),
+            timeout,
+            lease: None,
+        })
     }
 
-    /// Makes each attempt at a change depend on the lease.
+    /// Makes each attempt of a writer depend on its lease.
     fn patience(&self) -> Patience<'_> {
-        let lease = self.lease.as_ref().expect("only a writer changes a store");
-        Patience::While(lease)
+        match &self.lease {
+            Some(lease) => Patience::While(lease),
+            None => Patience::Full,
+        }
     }
 }
 
 impl Store for Bucket {
+    fn open(&self, access: Access) -> Result<Arc<dyn Store>, StoreError> {
+        let objects = Arc::clone(&self.objects);
+        let has_marker = || {
+            objects
+                .get(MARKER, Patience::Full)
+                .map(|found| found.is_some())
+        };
+        if !has_marker()? {
+            // Before the second look, so that a run that begins now does not make it foreign.
+            let is_empty = access == Access::Write && objects.is_empty()?;
+            let may_use = is_empty || has_marker()? || objects.find(MANIFEST)?.is_some();
+            match (access, may_use) {
+                (Access::Write, true) => {
+                    objects.put(MARKER, &[], Condition::None, Patience::Full)?;
+                }
+                (Access::Write, false) => return Err(StoreError::Foreign(objects.place())),
+                (Access::List | Access::Read, true) => {}
+                (Access::List | Access::Read, false) => {
+                    return Err(StoreError::NoBackup(objects.place()));
+                }
+            }
+        }
+        let lease = (access == Access::Write).then(|| Lease::take(&objects, self.timeout));
+        Ok(Arc::new(Self {
+            lease: lease.transpose()?,
+            timeout: self.timeout,
+            objects,
+        }))
+    }
+
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(self.objects.find(name)?.map(|object| object.body))
     }

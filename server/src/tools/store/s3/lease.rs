@@ -41,10 +41,11 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Waits while it is open whether another run lives.
-    pub(super) fn take(objects: &Arc<Objects>) -> Result<Self, StoreError> {
+    /// Waits for `timeout`, and longer while it is open whether another run lives.
+    pub(super) fn take(objects: &Arc<Objects>, timeout: Duration) -> Result<Self, StoreError> {
         let began = Instant::now();
         let mut seen = Signs::new();
+        let mut is_contested = false;
         let mut has_told = false;
         loop {
             let claim = Claim::new(objects)?;
@@ -55,13 +56,15 @@ impl Lease {
             drop(claim);
             let rivals = rivals.unwrap_or_default();
             let has_renewed = |(id, sign)| seen.get(id).is_some_and(|earlier| earlier < sign);
-            if rivals.iter().any(has_renewed) || began.elapsed() > 2 * EXPIRES_AFTER {
+            is_contested |= rivals.iter().any(has_renewed);
+            let waited = began.elapsed();
+            if waited >= timeout && (is_contested || waited > 2 * EXPIRES_AFTER) {
                 return Err(StoreError::InUse(objects.place()));
             }
             if !std::mem::replace(&mut has_told, true) {
                 words::complain(format_args!(
-                    "another run has a lease on {}; if it was killed, this one goes on within \
-                     {EXPIRES_AFTER:?}",
+                    "another run has a lease on {}; this one goes on when that ends, or \
+                     {EXPIRES_AFTER:?} after it was killed",
                     objects.place()
                 ));
             }
@@ -99,7 +102,7 @@ impl Permit for Lease {
         }
         let why = "the store answers too slowly to keep a lease".to_owned();
         (self.claim.is_valid().then_some(()))
-            .ok_or_else(|| StoreError::Request(self.claim.objects.place(), why))
+            .ok_or_else(|| StoreError::Unavailable(self.claim.objects.place(), why))
     }
 }
 

@@ -187,7 +187,8 @@ impl Retries {
                 Patience::Full | Patience::While(_) => has_tried && waited >= self.timeout,
             };
             if is_over {
-                return Err(failure(format!("{attempts} attempts have failed: {why}")));
+                let why = format!("{attempts} attempts have failed: {why}");
+                return Err(StoreError::Unavailable(subject.to_owned(), why));
             }
             if waited >= WARN_AFTER && !self.has_warned.swap(true, Ordering::Relaxed) {
                 words::complain(format_args!("{subject}: {why}; trying again"));

@@ -1,0 +1,50 @@
+//! Says until when a generation has lacked nothing, so that an idle cluster needs no new ones.
+//!
+//! It is written without the lease. What it says is true of the cluster, whoever writes to the
+//! backup meanwhile, and no restore depends on it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Archive, Manifest};
+use crate::tools::store::{Access, Store, StoreError};
+
+const FILE: &str = "pulse.json";
+
+#[derive(Serialize, Deserialize)]
+struct Pulse {
+    cluster: String,
+    restores: BTreeSet<String>,
+    /// Of the generation since which nothing has changed. Later ones have the same content.
+    number: u64,
+    /// In microseconds since the epoch.
+    at: u64,
+}
+
+impl Manifest {
+    /// Records that the cluster still had exactly this content `at` that time.
+    pub(in crate::tools) fn confirm(&self, store: &dyn Store, at: u64) -> Result<(), StoreError> {
+        let pulse = Pulse {
+            cluster: self.cluster.clone(),
+            restores: self.restores.clone(),
+            number: self.number,
+            at,
+        };
+        let content = serde_json::to_vec(&pulse).expect("it has no map");
+        store.open(Access::List)?.write(FILE, &content)
+    }
+}
+
+impl Archive {
+    /// The time up to which a generation has all that was acknowledged.
+    pub(in crate::tools) fn current_at(&self, manifest: &Manifest) -> Result<u64, StoreError> {
+        let content = self.store.read(FILE)?.unwrap_or_default();
+        let pulse = serde_json::from_slice::<Pulse>(&content).ok();
+        let pulse = pulse.filter(|pulse| {
+            (&pulse.cluster, &pulse.restores) == (&manifest.cluster, &manifest.restores)
+                && pulse.number <= manifest.number
+        });
+        Ok(pulse.map_or(0, |pulse| pulse.at).max(manifest.began_at))
+    }
+}

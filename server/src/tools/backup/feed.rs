@@ -1,0 +1,221 @@
+//! `biplane backup --every`: runs again and again, until a generation is final.
+//!
+//! What costs in proportion to the whole backup is done seldom: a listing of its files, and the
+//! search for unused ones. Between runs it holds no lease.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::checks::Checks;
+use super::client::{Client, Failure};
+use super::copy::Effort;
+use super::run::{self, Outcome, Plan};
+use super::{BackupArgs, BackupError, incarnations, report, stop};
+use crate::core::export::Incarnation;
+use crate::driver::os::clock;
+use crate::tools::archive::generations::Sweep;
+use crate::tools::archive::{Archive, ArchiveError, Part};
+use crate::tools::progress::Progress;
+use crate::tools::store::{Access, Location, Store, StoreError};
+use crate::tools::words;
+
+/// How often it asks for a freeze between runs.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The least pause between runs, unless the interval is shorter. Another command needs its turn.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
+/// How often a run is thorough, also if the cluster is unchanged.
+const THOROUGH_EVERY: Duration = Duration::from_secs(3600);
+/// Unused files are removed once there is one for so many that the kept manifests name.
+const FILES_PER_UNUSED: usize = 8;
+/// Fewer unused files wait for the next thorough run.
+const UNUSED_MIN: usize = 16;
+
+struct Feed<'a> {
+    args: &'a BackupArgs,
+    location: &'a Location,
+    store: Arc<dyn Store>,
+    last: Option<Outcome>,
+    /// `None` while a run may have left files that no manifest names.
+    thorough_at: Option<Instant>,
+    /// Since the last sweep.
+    files_dropped: usize,
+}
+
+pub(super) fn feed(
+    args: &BackupArgs,
+    location: &Location,
+    interval: Duration,
+) -> Result<(), BackupError> {
+    stop::listen()?;
+    match repeat(args, location, interval) {
+        Err(BackupError::Stopped) => {
+            words::say("Stopped by a signal, without a final generation.");
+            stop::end()
+        }
+        ended => ended,
+    }
+}
+
+fn repeat(args: &BackupArgs, location: &Location, interval: Duration) -> Result<(), BackupError> {
+    // A wrong address fails at once. One that has answered is waited for.
+    let mut connected = Some(Client::connect(args)?);
+    let mut feed = Feed {
+        args,
+        location,
+        store: location.connect(args.timeout)?,
+        last: None,
+        thorough_at: None,
+        files_dropped: 0,
+    };
+    let mut complained_at: Option<Instant> = None;
+    loop {
+        let began = Instant::now();
+        let client = connected.take().map_or_else(|| Client::connect(args), Ok);
+        let turn = client.and_then(|client| feed.turn(&client).map(|()| client));
+        if (feed.last.as_ref()).is_some_and(|last| last.manifest.is_final()) {
+            return Ok(());
+        }
+        let mut pause = interval.min(PAUSE_MIN);
+        match turn {
+            Ok(client) => {
+                if complained_at.take().is_some() {
+                    words::say("The backup is up to date again.");
+                }
+                pause = pause.max(interval.saturating_sub(began.elapsed()));
+                connected = Some(client);
+            }
+            Err(error) if is_passing(&error) => {
+                if complained_at.is_none_or(|at| at.elapsed() >= COMPLAIN_EVERY) {
+                    complained_at = Some(Instant::now());
+                    words::complain(format_args!("{error}; trying again"));
+                }
+                feed.thorough_at = None;
+            }
+            Err(error) => return Err(error),
+        }
+        rest(pause, connected.as_ref())?;
+    }
+}
+
+/// Ends early at a freeze.
+fn rest(pause: Duration, client: Option<&Client>) -> Result<(), BackupError> {
+    let began = Instant::now();
+    loop {
+        stop::check()?;
+        if began.elapsed() >= pause || client.is_some_and(Client::is_frozen) {
+            return Ok(());
+        }
+        thread::sleep(LOOK_EVERY.min(pause.saturating_sub(began.elapsed())));
+    }
+}
+
+impl Feed<'_> {
+    fn turn(&mut self, client: &Client) -> Result<(), BackupError> {
+        client.forget_restores();
+        let is_frozen = client.is_frozen();
+        let effort = match self.thorough_at {
+            Some(at) if is_frozen || at.elapsed() < THOROUGH_EVERY => Effort::Light,
+            _ => Effort::Thorough,
+        };
+        if effort == Effort::Light && !is_frozen && self.confirm_last(client)? {
+            return Ok(());
+        }
+        let archive = Archive::over(self.location, &*self.store, Access::Write)?;
+        let outcome = run::run(client, &archive, &self.plan(effort))?;
+        match self.last.is_none() || outcome.manifest.is_final() {
+            true => report::in_full(&outcome, self.location),
+            false => report::in_brief(&outcome),
+        }
+        outcome.tidy(&archive, self.sweep_after(&outcome, effort));
+        if effort == Effort::Thorough {
+            self.thorough_at = Some(Instant::now());
+        }
+        self.last = Some(outcome);
+        Ok(())
+    }
+
+    /// `--replace` and `--check-all` are spent by the first generation.
+    fn plan(&self, effort: Effort) -> Plan {
+        let single = Plan::single(self.args);
+        let is_first = self.last.is_none();
+        Plan {
+            replace: single.replace && is_first,
+            checks: match single.checks {
+                Checks::Lengths => Checks::Lengths,
+                Checks::All if is_first => Checks::All,
+                _ => Checks::ByTime,
+            },
+            effort,
+            start_progress: match is_first {
+                true => Progress::start,
+                false => Progress::start_quietly,
+            },
+            // Otherwise the generations of nightly runs would be gone in minutes.
+            is_interim: single.keep.is_none(),
+            ..single
+        }
+    }
+
+    fn sweep_after(&mut self, outcome: &Outcome, effort: Effort) -> Sweep {
+        let manifest = &outcome.manifest;
+        let parts = manifest.partitions.values();
+        let named = manifest.keep * parts.map(|part| part.chunks.len()).sum::<usize>();
+        self.files_dropped += outcome.files_dropped;
+        let is_worth = self.files_dropped >= UNUSED_MIN.max(named / FILES_PER_UNUSED);
+        // Applications wait for the end of a final run.
+        if manifest.is_final() || !is_worth && effort == Effort::Light {
+            return Sweep::Later;
+        }
+        self.files_dropped = 0;
+        Sweep::Now
+    }
+
+    /// Whether the last generation still has everything, which the store is then told.
+    fn confirm_last(&self, client: &Client) -> Result<bool, BackupError> {
+        let now = clock::wall_micros();
+        let (_, snapshot) = client.metadata()?;
+        let Some(last) = (self.last.as_ref()).filter(|last| last.state == snapshot.state) else {
+            return Ok(false);
+        };
+        let wanted = incarnations(&snapshot.state);
+        let primaries = client.primaries(&snapshot, &wanted)?;
+        let unused = Part::default();
+        let is_same = |partition: &Incarnation| {
+            let part = last.manifest.partitions.get(&partition.group);
+            let part = part.unwrap_or(&unused);
+            primaries.get(partition).is_some_and(|primary| {
+                let lead = &primary.lead;
+                (lead.first, lead.end, &lead.offsets) == (part.first, part.end, &part.offsets)
+            })
+        };
+        if !wanted.iter().all(is_same) || !client.restores().is_subset(&last.manifest.restores) {
+            return Ok(false);
+        }
+        match last.manifest.confirm(&*self.store, now) {
+            Err(StoreError::NoBackup(_)) => return Ok(false),
+            confirmed => confirmed?,
+        }
+        client.announce_completion();
+        Ok(true)
+    }
+}
+
+/// Whether a later run may succeed without an operator. Each begins with a new login, which finds
+/// out about credentials and about another cluster at the address.
+fn is_passing(error: &BackupError) -> bool {
+    match error {
+        // The settings were good at the start, so it is a name that does not resolve now.
+        BackupError::Stalled(_) | BackupError::Connect(_) => true,
+        BackupError::Cluster(Failure::Other(error)) => error.is_passing(),
+        BackupError::Cluster(failure) => matches!(
+            failure,
+            Failure::NoAnswer(_) | Failure::NoBatch | Failure::Unexpected(..)
+        ),
+        BackupError::Store(error) | BackupError::Archive(ArchiveError::Store(error)) => {
+            error.is_passing()
+        }
+        _ => false,
+    }
+}

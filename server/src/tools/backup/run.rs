@@ -1,0 +1,201 @@
+//! One run: from the cluster as it is now to a committed generation.
+
+use std::collections::{BTreeMap, HashSet};
+
+use biplane_metadata_plane::snapshot::Snapshot;
+use biplane_metadata_plane::state::MetadataState;
+
+use super::checks::{Checks, Share};
+use super::client::Client;
+use super::copy::{Copier, Effort};
+use super::history::{Earlier, follows};
+use super::{BackupArgs, BackupError, changes, incarnations};
+use crate::core::export::Incarnation;
+use crate::driver::os::clock;
+use crate::tools::archive::generations::Sweep;
+use crate::tools::archive::{Archive, Manifest, Part};
+use crate::tools::progress::Progress;
+use crate::tools::words;
+
+/// Times that partitions are copied. After each pass that found one deleted or purged, the metadata
+/// is taken anew. Partitions that only the last metadata has are younger than the run, and empty in
+/// the backup.
+const PASSES_MAX: usize = 3;
+
+/// What a run is asked to do.
+pub(super) struct Plan {
+    pub(super) replace: bool,
+    pub(super) keep: Option<usize>,
+    pub(super) checks: Checks,
+    pub(super) effort: Effort,
+    pub(super) start_progress: fn(&'static str, u64, fn(u64) -> String) -> Progress,
+    /// Unless it turns out final.
+    pub(super) is_interim: bool,
+}
+
+impl Plan {
+    /// Without `--every`.
+    pub(super) fn single(args: &BackupArgs) -> Self {
+        Self {
+            replace: args.replace,
+            keep: args.keep.map(usize::from),
+            checks: match (args.quick, args.check_all) {
+                (true, _) => Checks::Lengths,
+                (_, true) => Checks::All,
+                _ => Checks::ByNumber,
+            },
+            effort: Effort::Thorough,
+            start_progress: Progress::start,
+            is_interim: false,
+        }
+    }
+}
+
+/// The latest generation after a run.
+pub(super) struct Outcome {
+    pub(super) manifest: Manifest,
+    pub(super) state: MetadataState,
+    pub(super) message_bytes_copied: u64,
+    pub(super) snapshot_bytes: u64,
+    /// Since the last run, if there was one.
+    pub(super) changes: Option<Vec<&'static str>>,
+    /// Files that the last generation named, and this one does not.
+    pub(super) files_dropped: usize,
+}
+
+impl Outcome {
+    /// Removes what is no longer kept. The backup is complete without that.
+    pub(super) fn tidy(&self, archive: &Archive, sweep: Sweep) {
+        if let Err(error) = archive.remove_unused(&self.manifest, sweep) {
+            words::complain(format_args!("files of an earlier run remain: {error}"));
+        }
+    }
+}
+
+/// What the cluster held.
+struct Content {
+    payload: Vec<u8>,
+    snapshot: Snapshot,
+    parts: BTreeMap<Incarnation, Part>,
+}
+
+pub(super) fn run(client: &Client, archive: &Archive, plan: &Plan) -> Result<Outcome, BackupError> {
+    let began_at = clock::wall_micros();
+    let keep = plan.keep.map_or_else(|| archive.keep(), Ok)?;
+    let freeze = client.freeze();
+    let (payload, snapshot) = client.metadata()?;
+    let earlier = Earlier::read(archive, plan.replace, client, &snapshot)?;
+
+    let share = match plan.checks {
+        Checks::All => Share::ALL,
+        Checks::Lengths => Share::NONE,
+        // Applications wait for this run.
+        _ if freeze.is_some() => Share::NONE,
+        Checks::ByNumber => Share::by_number(archive.next_number(), &earlier.parts),
+        Checks::ByTime => Share::by_time(earlier.began_at, began_at),
+    };
+    let copier = Copier::new(client, archive, &earlier, plan, share, freeze.is_some())?;
+    let Content {
+        payload,
+        snapshot,
+        mut parts,
+    } = copy(client, &copier, payload, snapshot)?;
+
+    let current = incarnations(&snapshot.state);
+    let has_all = current.iter().all(|wanted| parts.contains_key(wanted));
+    let freeze = freeze.filter(|id| has_all && client.freeze().as_ref() == Some(id));
+    let partitions = (current.iter())
+        .filter_map(|wanted| Some((wanted.group, parts.remove(wanted)?)))
+        .filter(|(_, part)| part.end > 0 || !part.offsets.by_key().is_empty());
+    // The bytes of a snapshot tell when it was taken, so an equal one would make another file.
+    let same_snapshot = earlier.snapshot.as_ref().filter(|(_, then)| {
+        plan.effort == Effort::Light && (then.op, &then.state) == (snapshot.op, &snapshot.state)
+    });
+    let mut manifest = Manifest {
+        cluster: client.cluster().to_owned(),
+        began_at,
+        number: archive.next_number(),
+        keep,
+        key_fingerprint: client.key_fingerprint().map(str::to_owned),
+        restores: &earlier.restores | &client.restores(),
+        is_interim: plan.is_interim && freeze.is_none(),
+        freeze,
+        metadata: match same_snapshot {
+            Some((hash, _)) => hash.clone(),
+            None => blake3::hash(&payload).to_string(),
+        },
+        partitions: partitions.collect(),
+    };
+    let changes = earlier.snapshot.as_ref().map(|(_, then)| {
+        changes::between(
+            (&then.state, &earlier.parts),
+            (&snapshot.state, &manifest.partitions),
+            |hash| client.is_first_root_hash(hash),
+        )
+    });
+    let may_stay = manifest.is_final()
+        && copier.copied_bytes() == 0
+        && changes.as_ref().is_some_and(Vec::is_empty)
+        && plan.checks != Checks::All
+        && !plan.replace;
+    let standing = may_stay.then(|| standing_final(archive, &manifest));
+    match standing.flatten() {
+        Some(latest) => manifest = latest,
+        None => archive.commit(&manifest, same_snapshot.is_none().then_some(&payload[..]))?,
+    }
+    client.announce_completion();
+    Ok(Outcome {
+        files_dropped: dropped(&earlier, &manifest),
+        message_bytes_copied: copier.copied_bytes(),
+        snapshot_bytes: payload.len() as u64,
+        state: snapshot.state,
+        manifest,
+        changes,
+    })
+}
+
+fn copy(
+    client: &Client,
+    copier: &Copier<'_>,
+    mut payload: Vec<u8>,
+    mut snapshot: Snapshot,
+) -> Result<Content, BackupError> {
+    let mut parts = BTreeMap::new();
+    for _ in 0..PASSES_MAX {
+        let mut wanted = incarnations(&snapshot.state);
+        wanted.retain(|partition| !parts.contains_key(partition));
+        parts.extend(copier.copy(&snapshot, &wanted)?);
+        if wanted.iter().all(|partition| parts.contains_key(partition)) {
+            break;
+        }
+        let (bytes, now) = client.metadata()?;
+        if !follows(&now, &snapshot) {
+            return Err(BackupError::Replaced);
+        }
+        (payload, snapshot) = (bytes, now);
+    }
+    Ok(Content {
+        payload,
+        snapshot,
+        parts,
+    })
+}
+
+/// The latest generation, if it is of the same freeze. It keeps its place, since some nodes may
+/// already have been restored from it, and the others need the same.
+fn standing_final(archive: &Archive, new: &Manifest) -> Option<Manifest> {
+    let (latest, _) = archive.read(None).ok()?;
+    ((&latest.freeze, latest.keep) == (&new.freeze, new.keep)).then_some(latest)
+}
+
+fn dropped(earlier: &Earlier, new: &Manifest) -> usize {
+    let in_partition = |(group, old): (&u64, &Part)| {
+        let chunks = new.partitions.get(group).map(|part| &part.chunks);
+        let named: HashSet<_> = chunks.into_iter().flatten().collect();
+        let gone = old.chunks.iter().filter(|chunk| !named.contains(chunk));
+        gone.count()
+    };
+    let has_other_snapshot =
+        (earlier.snapshot.as_ref()).is_some_and(|(hash, _)| *hash != new.metadata);
+    earlier.parts.iter().map(in_partition).sum::<usize>() + usize::from(has_other_snapshot)
+}

@@ -1,0 +1,46 @@
+//! SIGINT and SIGTERM for `backup --every`: the run ends first, so that it leaves no lease behind.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+use std::{process, thread};
+
+use super::BackupError;
+use crate::driver::os::signals::Interruption;
+
+/// How long a run may take to end. To end it anywhere is safe, and only delays the next one.
+const GRACE: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// What a shell shows for SIGTERM.
+const TERMINATED: i32 = 143;
+
+static INTERRUPTION: OnceLock<Interruption> = OnceLock::new();
+
+pub(super) fn listen() -> Result<(), BackupError> {
+    let interruption = Interruption::defer().map_err(BackupError::Signals)?;
+    INTERRUPTION.get_or_init(|| interruption);
+    thread::spawn(|| {
+        while check().is_ok() {
+            thread::sleep(LOOK_EVERY);
+        }
+        thread::sleep(GRACE);
+        end()
+    });
+    Ok(())
+}
+
+/// Fails once a signal has come.
+pub(super) fn check() -> Result<(), BackupError> {
+    match INTERRUPTION.get().is_some_and(Interruption::has_come) {
+        true => Err(BackupError::Stopped),
+        false => Ok(()),
+    }
+}
+
+/// Ends the process by its signal, since exit code 0 promises a final generation.
+pub(super) fn end() -> ! {
+    // Process 1 of a container cannot die of a signal of its own.
+    if let Some(interruption) = INTERRUPTION.get().filter(|_| process::id() != 1) {
+        interruption.resume();
+    }
+    process::exit(TERMINATED)
+}
