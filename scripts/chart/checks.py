@@ -7,7 +7,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from control_plane import (
@@ -20,7 +21,7 @@ from control_plane import (
     spawn,
     wait,
 )
-from kubelet import Kubelet
+from kubelet import Kubelet, Pod
 from release import PASSWORD, SHARED_SECRET, Release
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -271,42 +272,105 @@ def run_backup(release: Release, name: str) -> str:
     return next(pod for pod in release.kubelet.pods if pod.startswith(name))
 
 
-def backup(release: Release) -> None:
-    """The CronJob's pods write generations to a real S3 server, also while pod 0 is down."""
-    folder = release.kubelet.folder / "minio"
+@contextmanager
+def bucket(*releases: Release) -> Iterator[str]:
+    """A real S3 server. Yields the settings by which these releases reach it."""
+    folder = releases[0].kubelet.folder / "minio"
     (folder / "store/bucket").mkdir(parents=True)
     address = f"127.0.0.1:{free_port()}"
     keys = {"AWS_ACCESS_KEY_ID": "check", "AWS_SECRET_ACCESS_KEY": os.urandom(16).hex()}
     env = {"MINIO_UPDATE": "off", "MINIO_CALLHOME_ENABLE": "off", "MINIO_BROWSER": "off"}
     env |= {"MINIO_ROOT_USER": "check", "MINIO_ROOT_PASSWORD": keys["AWS_SECRET_ACCESS_KEY"]}
-    release.make_secret("store", keys)
-    release.make_tls_secret("tls")
-    release.install(
-        "tls.existingSecret=tls,backup.enabled=true,backup.destination=s3://bucket/prod",
-        f"backup.keep=2,backup.existingSecret=store,backup.env.AWS_ENDPOINT_URL=http://{address}",
-        # Never, so that only the jobs below run.
-        "backup.schedule=0 0 30 2 *",
-    )
+    for release in releases:
+        release.make_secret("store", keys)
     store = spawn(["minio", "server", "store", "--address", address], folder / "minio.log", env)
     try:
+        health = f"http://{address}/minio/health/cluster"
+        wait("the store", lambda: releases[0].kubelet.http.ask(health)[0] == 200)
+        yield f"backup.existingSecret=store,backup.env.AWS_ENDPOINT_URL=http://{address}"
+    finally:
+        kill(store)
+
+
+def backup(release: Release) -> None:
+    """The CronJob's pods write generations to a real S3 server, also while pod 0 is down."""
+    release.make_tls_secret("tls")
+    with bucket(release) as access:
+        release.install(
+            "tls.existingSecret=tls,backup.enabled=true,backup.destination=s3://bucket/prod",
+            f"backup.keep=2,{access}",
+            # Never, so that only the jobs below run.
+            "backup.schedule=0 0 30 2 *",
+        )
         release.roll_out()
         release.send_message()
-        health = f"http://{address}/minio/health/cluster"
-        wait("the store", lambda: release.kubelet.http.ask(health)[0] == 200)
         run_backup(release, "as-root")
         make_token(release)
         release.upgrade("backup.tokenSecret=token")
         kill(release.pod(0).process)
         pod = release.kubelet.pods[run_backup(release, "with-token")]
 
-        expect(pod.run(["biplane", "verify", "s3://bucket/prod"], "verify").wait() == 0, "damaged")
-        pod.run(["biplane", "backup", "s3://bucket/prod", "--list"], "list").wait()
-        listed = (pod.root / "list.log").read_text()
+        output_of(pod, "biplane verify s3://bucket/prod")
+        listed = output_of(pod, "biplane backup s3://bucket/prod --list")
         expect(listed.count("1 message") == 2, f"these are not two generations: {listed}")
         selector = release.get("services/biplane")["spec"]["selector"]
         expect(not selects(selector, pod.manifest), "the Service leads clients to the job")
-    finally:
-        kill(store)
+
+
+def output_of(pod: Pod, line: str) -> str:
+    """As `kubectl exec`. The command must succeed."""
+    log = pod.root / "exec.log"
+    log.unlink(missing_ok=True)
+    code = pod.run(line.split(), "exec").wait()
+    expect(code == 0, f"{line} fails: {log.read_text()}")
+    return log.read_text()
+
+
+def has_said(pod: Pod, words: str) -> bool:
+    return words in (pod.root / "container.log").read_text()
+
+
+def resize(old: Release) -> None:
+    """One pod becomes three in another release, by the steps of docs/kubernetes.md."""
+    binary = (old.kubelet.folder / "bin/biplane").resolve()
+    kubelet = Kubelet(old.plane, "resized", old.kubelet.folder / "next", binary)
+    kubelet.runs_init_containers = True
+    new = Release(old.plane, kubelet, old.chart, old.released_chart)
+    place = "s3://bucket/prod"
+    with closing(kubelet), bucket(old, new) as access:
+        old.install(ENCRYPTED, "replicas=1")
+        old.roll_out()
+        old.upgrade(access, f"backup.every=1s,backup.destination={place}")
+        old.run_until("the feed", lambda: len(old.kubelet.pods) == 2)
+        feed = next(pod for name, pod in old.kubelet.pods.items() if "feed" in name)
+        wait("a generation", lambda: has_said(feed, "It is generation"))
+        new.install(ENCRYPTED, access, f"maintenance.bucketAccess=true,maintenance.follow={place}")
+        new.run_until("the standbys", lambda: len(kubelet.pods) == 3)
+        pods = kubelet.pods.values()
+        new.run_until("their age", lambda: all(has_said(pod, "The standby has") for pod in pods))
+        old.send_message()
+
+        address = old.pod(0).url("")
+        output_of(feed, f"biplane freeze --address {address}")
+        told = output_of(feed, f"biplane backup {place} --address {address}")
+        expect("It is final" in told, f"the generation is not final: {told}")
+        name = told.split("It is generation ")[1].split(";")[0]
+        job = "jobs/biplane-feed-2"
+        old.run_until("the feed's end", lambda: old.get(job, "batch")["status"].get("succeeded"))
+        for index in range(3):
+            finish = f"biplane restore {place} --generation {name} --replica-id {index}"
+            output_of(new.pod(index), finish)
+        new.roll_out()
+        new.expect_message()
+
+        # A folder that has served is not followed again.
+        new.delete("pods/biplane-1")
+        new.run_until("the end of pod 1", lambda: "biplane-1" not in kubelet.pods)
+        new.roll_out()
+        revision = new.get("statefulsets/biplane", "apps")["metadata"]["generation"]
+        new.upgrade("maintenance.follow=")
+        now = new.get("statefulsets/biplane", "apps")["metadata"]["generation"]
+        expect(now == revision, "clearing maintenance.follow restarts the pods")
 
 
 CHECKS = [
@@ -319,11 +383,12 @@ CHECKS = [
     ipv6,
     service_monitor,
     backup,
+    resize,
 ]
 
 
 def show_logs(folder: Path) -> None:
-    for log in sorted(folder.glob("*/*.log")):
+    for log in sorted([*folder.glob("*/*.log"), *folder.glob("next/*/*.log")]):
         lines = log.read_text(errors="replace").splitlines()
         print(f"-- {log.relative_to(folder)}", *lines[-5:], sep="\n")
 

@@ -1,14 +1,18 @@
 """A stand-in for the scheduler, the kubelet and DNS, which runs pods as plain processes.
 
 Each pod gets a loopback address, which replaces its host name and the wildcard address, and a
-folder, in which its mounts lie. Init containers, liveness probes, limits and grace periods are left
-out, and a container that has ended stays down until a check restarts it.
+folder, in which its mounts lie. Liveness probes, limits and grace periods are left out, and so is the
+init container unless a check asks for it. A container that has ended stays down until a check
+restarts it.
 """
 
 import base64
+import os
 import re
 import secrets
 import shutil
+import signal
+from contextlib import suppress
 from pathlib import Path
 
 from control_plane import ControlPlane, Http, Json, Process, expect, kill, spawn
@@ -25,6 +29,7 @@ class Kubelet:
         self.folder = folder
         self.network = f"127.{20 + secrets.randbelow(200)}.{secrets.randbelow(250)}"
         self.keeps_wildcards = False
+        self.runs_init_containers = False
         self.pods: dict[str, Pod] = {}
         self.http = Http()
         # For each node that was stopped, how many others were ready at that moment.
@@ -68,7 +73,9 @@ class Pod:
         self.kubelet = kubelet
         self.manifest = manifest
         self.name: str = manifest["metadata"]["name"]
-        self.container: Json = manifest["spec"]["containers"][0]
+        spec = manifest["spec"]
+        first = spec.get("initContainers") if kubelet.runs_init_containers else None
+        self.container: Json = (first or spec["containers"])[0]
         index = manifest["metadata"]["labels"].get("apps.kubernetes.io/pod-index", "")
         self.address = kubelet.address(index)
         self.root = kubelet.folder / self.name
@@ -119,8 +126,15 @@ class Pod:
         if self.is_deleted and not self.is_running:
             self._remove()
             return
+        main = manifest["spec"]["containers"][0]
         if self.is_deleted:
             self._terminate()
+        elif self.container["name"] != main["name"] and self.process and self.process.poll() == 0:
+            # What a container has started ends with it.
+            with suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+            self.container = main
+            self.restart()
         self._report()
 
     def _terminate(self) -> None:
@@ -145,7 +159,7 @@ class Pod:
 
     def _report(self) -> None:
         phase = "Running"
-        is_job = self.manifest["spec"]["restartPolicy"] == "Never"
+        is_job = self.manifest["spec"]["restartPolicy"] != "Always"
         if is_job and self.process and not self.is_running:
             phase = "Failed" if self.process.returncode else "Succeeded"
         condition = {"type": "Ready", "status": str(self.is_ready())}

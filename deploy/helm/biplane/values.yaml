@@ -117,6 +117,11 @@ maintenance:
   # For a restore from a bucket: gives that container the variables, Secret and volumes of `backup`,
   # and the pods its service account, also while backup.enabled is false. A change restarts the pods.
   bucketAccess: false
+  # Makes a new release the standby of this backup: s3://BUCKET/PREFIX, or /backup with backupClaim.
+  # Each pod follows it in that container, and starts its node once `biplane restore --generation`
+  # has finished the folder. Clear it then, or a pod with a new volume follows instead of refilling.
+  # Clearing it restarts no pod.
+  follow: ""
 
 # A CronJob that runs `biplane backup`; docs/backup.md explains its flags and variables. It
 # reaches the pods as clients do, so advertisedAddresses must work inside the cluster too.
@@ -127,6 +132,9 @@ backup:
   schedule: "0 3 * * *"
   # How many generations stay.
   keep: 14
+  # Such as 10s: adds a Job that feeds a standby at this interval, with or without the CronJob. It
+  # ends after a final generation, and each upgrade starts it anew.
+  every: ""
   # More flags, such as [--quick].
   args: []
   # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.

@@ -74,11 +74,13 @@ fn an_abstract_socket_is_told_too() {
 #[test]
 fn the_manual_restores_into_the_folder_that_the_unit_serves() {
     let folder = |line: &str| Some(line.split_once(" --data ")?.1.replace("%i", "0"));
-    let served = deploy("biplane@.service").lines().find_map(folder);
+    let of_unit = |unit| deploy(unit).lines().find_map(folder).expect("--data");
+    let [served, followed] = ["biplane@.service", "biplane-standby@.service"].map(of_unit);
     let manual = deploy("../docs/backup.md");
     let mut restored: Vec<String> = manual.lines().filter_map(folder).collect();
     restored.dedup();
-    assert_eq!(restored, [served.expect("--data")]);
+    assert!(manual.contains(&format!("numbered {followed} {served}\n")));
+    assert_eq!(restored, [served, followed]);
 }
 
 #[test]

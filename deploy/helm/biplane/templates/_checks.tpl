@@ -7,7 +7,7 @@
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $roster := dig "metadata" "annotations" "biplane/replicas" "" $installed }}
 {{- if and $roster (ne (int $roster) (int .Values.replicas)) }}
-{{- fail (printf "the volumes belong to a cluster of %s: change its size by backup and restore" $roster) }}
+{{- fail (printf "the volumes belong to a cluster of %s: docs/kubernetes.md says how to resize it" $roster) }}
 {{- end }}
 {{- $size := dig "metadata" "annotations" "biplane/volume-size" .Values.persistence.size $installed }}
 {{- if ne $size .Values.persistence.size }}
@@ -25,6 +25,7 @@
 {{- end }}
 {{- with .Values }}
 {{- $ports := list (int .ports.tcp) (int .ports.http) (int .ports.replica) (int .ports.websocket) }}
+{{- $follow := .maintenance.follow | default "" }}
 {{- $rules := dict
   "ports.tcp, http, websocket and replica must differ" (ne (len (uniq $ports)) 4)
   "auth.existingSecret excludes auth.rootPassword and the shared secrets" (and .auth.existingSecret (or .auth.rootPassword .auth.sharedSecret .auth.previousSharedSecret))
@@ -34,6 +35,9 @@
   "front.enabled needs 3 or 5 replicas" (and .front.enabled (eq (int .replicas) 1))
   "front.host needs front.enabled" (and .front.host (not .front.enabled))
   "backup.enabled needs backup.destination" (and (.backup).enabled (not (.backup).destination))
+  "backup.every needs backup.destination" (and (.backup).every (not (.backup).destination))
+  "maintenance.follow needs maintenance.bucketAccess for a bucket" (and (hasPrefix "s3:" $follow) (not .maintenance.bucketAccess))
+  "maintenance.follow needs maintenance.backupClaim for a directory" (and (hasPrefix "/" $follow) (not .maintenance.backupClaim))
   "serviceMonitor.enabled needs serviceMonitor.tokenSecret" (and (.serviceMonitor).enabled (not (.serviceMonitor).tokenSecret))
   "podAnnotations must leave the chart's own alone" (pick .podAnnotations "biplane/config" "biplane/shared-secrets")
   "podLabels must leave the selector's labels alone" (pick .podLabels "app.kubernetes.io/name" "app.kubernetes.io/instance")

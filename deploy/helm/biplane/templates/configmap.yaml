@@ -5,6 +5,9 @@ metadata:
   labels: {{- include "biplane.labels" . | nindent 4 }}
 data:
   maintenance: {{ join " " .Values.maintenance.pods | quote }}
+  follow: {{ .Values.maintenance.follow | default "" | quote }}
+  standby: |
+    {{- .Files.Get "files/standby" | trim | nindent 4 }}
   {{- if include "biplane.isClustered" . }}
   mixed-majority: |
     {{- .Files.Get "files/mixed-majority" | trim | nindent 4 }}

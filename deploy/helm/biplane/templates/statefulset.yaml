@@ -84,6 +84,7 @@ spec:
             - sh
             - -c
             - trap 'exit 1' TERM; while grep -qw "$POD_INDEX" /etc/biplane/maintenance; do sleep 1; done
+              {{- if or $bucket .Values.maintenance.backupClaim }}; . /etc/biplane/standby{{ end }}
       containers:
         - name: biplane
           {{- include "biplane.container" (list . dict) | nindent 10 }}
