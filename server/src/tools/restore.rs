@@ -27,6 +27,7 @@ use self::history::Direction;
 use self::record::Record;
 use self::round::{AtDamage, Standby};
 use self::target::{State, Target};
+use super::archive::Manifest;
 use super::files::FileError;
 use super::progress::Progress;
 use super::source::{Choice, Finding, Origin, Severity, Source, SourceError};
@@ -276,8 +277,11 @@ fn complete(
             let forecast = finish::finish(&standby, node, source, outcome.contents)?;
             Ok((outcome.copied_bytes, forecast))
         });
-    if finished.is_err() && !is_kept {
-        let _ = standby.target.abandon();
+    if finished.is_err() {
+        let _ = match is_kept {
+            true => standby.target.give_back(),
+            false => standby.target.abandon(),
+        };
     }
     let (copied_bytes, forecast) = finished?;
     let partitions = words::counted(standby.record.partitions.len() as u64, "partition");
@@ -305,8 +309,18 @@ fn complete(
 fn tell_next_steps(node: &Node, source: &Source<'_>) {
     const RESTART: &str = "Its offsets are given out again, so restart every consumer that has \
                            read beyond it, before producers send.";
+    let later = match &source.origin {
+        Origin::Backup { later, .. } => later.as_ref(),
+        Origin::Node(_) => None,
+    };
+    if let Some((name, _)) = later {
+        words::say(format_args!("The backup has a later generation, {name}."));
+    }
+    // Under one freeze nothing changes, so any other run has followed its end.
+    let is_undone =
+        |manifest: &Manifest| later.is_some_and(|(_, freeze)| *freeze != manifest.freeze);
     words::say(match source.manifest() {
-        Some(manifest) if manifest.is_final() => format!(
+        Some(manifest) if manifest.is_final() && !is_undone(manifest) => format!(
             "The generation is final: unless its freeze was undone, {} has all that the old \
              cluster has acknowledged, and running clients carry on.",
             manifest.generation()

@@ -139,7 +139,11 @@ pub(super) trait Partitions {
 
 /// The kind of a source.
 pub(super) enum Origin<'a> {
-    Backup { manifest: &'a Manifest },
+    Backup {
+        manifest: &'a Manifest,
+        /// Name and freeze of the latest generation, if that is another one.
+        later: Option<(Generation, Option<String>)>,
+    },
     Node(&'a Path),
 }
 
@@ -215,7 +219,7 @@ impl Source<'_> {
     /// The file by which a restored node refuses another key than the source's, or none.
     pub(super) fn key_fingerprint(&self) -> Result<Option<Vec<u8>>, FileError> {
         match &self.origin {
-            Origin::Backup { manifest } => Ok(
+            Origin::Backup { manifest, .. } => Ok(
                 (manifest.key_fingerprint.as_ref()).map(|text| format!("{text}\n").into_bytes())
             ),
             Origin::Node(path) => files::read(&path.join(FINGERPRINT)),
@@ -224,7 +228,7 @@ impl Source<'_> {
 
     pub(super) fn manifest(&self) -> Option<&Manifest> {
         match self.origin {
-            Origin::Backup { manifest } => Some(manifest),
+            Origin::Backup { manifest, .. } => Some(manifest),
             Origin::Node(_) => None,
         }
     }

@@ -97,11 +97,13 @@ impl Descent {
         out.extend(self.file.store(&self.wanted, encode, now).map(Output::Disk));
         let own = self.file.stored();
         peers.set_origin(own);
-        // Older builds may have joined since the restore, on an empty folder or below their level.
+        // Older builds may have joined since the restore: on an empty folder, or below level 2.
         let has_run = metadata.is_member() || metadata.view().0 > 0 || is_empty;
+        let is_held = (peers.settings().level_max).is_some_and(|level| level < FIRST_LEVEL);
+        let is_mixed = has_run && record.level < FIRST_LEVEL && (is_held || !record.is_complete());
         let may_be_older = |peer: &Peer| {
             let mut older = record.builds().filter(|(_, build)| *build < FIRST_LEVEL);
-            has_run && record.level < FIRST_LEVEL || older.any(|(node, _)| node == peer.id)
+            is_mixed || older.any(|(node, _)| node == peer.id)
         };
         peers.set_strangers_aside(|peer| match peer.any_report() {
             Some(report) if !report.condition.has_data => false,

@@ -121,6 +121,7 @@ impl Target {
             }
             if free_state()? == State::Unfinished && request.is_none() {
                 request = Lock::exclusive(&root.join(HANDOVER))?;
+                give_to_owner(root, &[HANDOVER])?;
             }
             std::thread::sleep(HANDOVER_PERIOD);
         };
@@ -210,6 +211,12 @@ impl Target {
         Ok(())
     }
 
+    /// A restore may run as root, and the node or a follower as the owner of the folder.
+    pub(super) fn give_back(&self) -> Result<(), FileError> {
+        give_to_owner(&self.root, &MARKS)?;
+        give_to_owner(&self.root, &[LOCK, RESTORING, "streams", "metadata"])
+    }
+
     /// Lets a node start on the folder.
     pub(super) fn finish(&self) -> Result<(), FileError> {
         let id = getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()));
@@ -220,15 +227,7 @@ impl Target {
         for name in [METRICS, HANDOVER] {
             remove(&self.root.join(name))?;
         }
-        let owner = fs::metadata(&self.root).at(&self.root)?;
-        if owner.uid() != rustix::process::geteuid().as_raw() {
-            for name in MARKS
-                .iter()
-                .chain(&[LOCK, RESTORING, "streams", "metadata"])
-            {
-                give(&self.root.join(name), (owner.uid(), owner.gid()))?;
-            }
-        }
+        self.give_back()?;
         self.sync()?;
         let marker = self.root.join(RESTORING);
         fs::rename(&marker, self.root.join(UNUSED)).at(&marker)?;
@@ -261,7 +260,14 @@ pub(super) fn remove(path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// A restore may run as root, and the node as the owner of the folder.
+fn give_to_owner(root: &Path, names: &[&str]) -> Result<(), FileError> {
+    let owner = fs::metadata(root).at(root)?;
+    if owner.uid() == rustix::process::geteuid().as_raw() {
+        return Ok(());
+    }
+    (names.iter()).try_for_each(|name| give(&root.join(name), (owner.uid(), owner.gid())))
+}
+
 fn give(path: &Path, (user, group): (u32, u32)) -> Result<(), FileError> {
     let Ok(found) = fs::symlink_metadata(path) else {
         return Ok(());

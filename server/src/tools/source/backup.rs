@@ -34,6 +34,9 @@ pub(super) fn with<T>(
     checked: &Checked,
     work: impl FnOnce(Source<'_>) -> T,
 ) -> Result<T, SourceError> {
+    let latest = generation.and_then(|_| archive.manifest(None).ok());
+    let later = latest.map(|latest| (latest.generation(), latest.freeze));
+    let later = later.filter(|(name, _)| Some(name) != generation);
     let (manifest, metadata) = archive.read(generation)?;
     let (cluster, time) = (&manifest.cluster, words::time(manifest.began_at));
     let id = manifest.metadata.get(..12).unwrap_or_default();
@@ -51,6 +54,7 @@ pub(super) fn with<T>(
         title,
         origin: Origin::Backup {
             manifest: &manifest,
+            later,
         },
         metadata,
         findings: Vec::new(),
