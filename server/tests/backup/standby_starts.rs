@@ -1,14 +1,15 @@
-//! The first start of restored nodes: what it reads, what retention finds, and whom it refuses.
+//! The first start of restored nodes: what it reads, what it goes on from, and whom it refuses.
 
 use std::fs;
 
+use biplane_journal::decode_superblock;
 use serde_json::json;
 
-use super::site::{STREAM, Site, TOPICS, assert_says, files, messages, succeeds};
+use super::site::{STREAM, Site, TOPICS, assert_says, files, listed, messages, succeeds};
 use super::standby::{back_up, finish};
 use crate::agreement::wait_reason;
 use crate::support::deployment::LIMIT;
-use crate::support::wait_until;
+use crate::support::{PASSWORD, USER, server, wait_until};
 
 #[cfg(target_os = "linux")]
 #[test]
@@ -138,4 +139,45 @@ fn old_nodes_and_those_of_other_generations_are_refused_under_the_same_name_and_
     site.cluster.stop(&[2]);
     assert!(segments(&site) == old_segments, "the way back has changed");
     site.send_to_all(1, 40);
+}
+
+#[test]
+fn a_final_generation_serves_unfrozen_in_no_lower_view_until_a_later_one_overtakes_it() {
+    let mut site = Site::with_topics(3);
+    let backup = site.path("backup");
+    site.send_to_all(2, 10);
+    site.cluster.stop_all();
+    site.start();
+    let freeze = |site: &Site, flags: &[&str]| {
+        let mut command = server::program();
+        let address = site.cluster.ports(0).http.address.to_string();
+        command.args(["freeze", "--address", &address]).args(flags);
+        command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
+        succeeds(command.env_remove("BIPLANE_TOKEN"));
+    };
+    freeze(&site, &[]);
+    succeeds(site.backup(&backup).args(["--keep", "2"]));
+    let last = listed(&mut site.backup(&backup)).remove(0);
+    let mut single = Site::new(1);
+    let told = succeeds(&mut finish(&single, 0, &backup, &last));
+    assert_says(&told, "The generation is final");
+    assert!(!told.contains("restart every consumer"), "{told}");
+    // The last partition is empty, and has had the election of the restart too.
+    for partition in 0..3 {
+        let file = format!("streams/0/topics/1/partitions/{partition}/superblock.a");
+        let bytes = fs::read(single.cluster.data(0).join(file)).unwrap();
+        assert!(decode_superblock(&bytes).unwrap().1.view.0 > 0);
+    }
+    single.start();
+    (0..3).for_each(|partition| single.send((TOPICS[1], partition), 1, 10));
+    let content = single.content(0);
+    assert_eq!(messages(&content, 1, 0)[2]["header"]["offset"], 2);
+    assert_eq!(messages(&content, 1, 2)[0]["header"]["offset"], 0);
+
+    freeze(&site, &["--undo"]);
+    site.send_to_all(1, 10);
+    succeeds(&mut site.backup(&backup));
+    let told = succeeds(&mut finish(&Site::new(1), 0, &backup, &last));
+    assert_says(&told, "a later generation");
+    assert_says(&told, "restart every consumer");
 }

@@ -39,6 +39,7 @@ pub(super) fn follow(
     {
         return Err(RestoreError::NotBackup(path.to_owned(), "--follow"));
     }
+    let store = location.connect(timeout)?;
     let target = Target::lock(node, location.folder(), None)?;
     if target.state == State::Unused {
         let path = node.data.display();
@@ -66,7 +67,7 @@ pub(super) fn follow(
     let mut has_been_there = false;
     loop {
         let looked_at = Instant::now();
-        let archive = Archive::open(location, Access::List, timeout);
+        let archive = Archive::over(location, &*store, Access::List);
         let mut pause = (looked_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         has_been_there |= archive.is_ok();
         let archive = archive.map_err(RestoreError::from);
@@ -106,7 +107,7 @@ fn end_on_request(root: PathBuf, interruption: Interruption) {
 /// Whether the backup may only be starting at the same time.
 fn is_absence(error: &RestoreError) -> bool {
     matches!(error, RestoreError::Store(error)
-        if matches!(error, StoreError::NoBackup(_)))
+        if error.is_passing() || matches!(error, StoreError::NoBackup(_)))
 }
 
 struct Follower<'a> {
@@ -129,7 +130,7 @@ impl Follower<'_> {
     fn look(&mut self, archive: &Archive) -> Result<(), RestoreError> {
         let manifest = archive.manifest(None).map_err(SourceError::from)?;
         let generation = (manifest.generation().to_string(), manifest.metadata.clone());
-        let current_at = manifest.began_at;
+        let current_at = archive.current_at(&manifest)?;
         drop(manifest);
         let mut copied = None;
         if self.generation.as_ref() != Some(&generation) {
@@ -141,7 +142,7 @@ impl Follower<'_> {
                     &source,
                     Direction::Forward,
                 )?;
-                let progress = |total| Progress::start("Copying", total, words::bytes);
+                let progress = |total| Progress::start_quietly("Copying", total, words::bytes);
                 standby.round(node, &source, AtDamage::GoOn, progress)
             })??;
             copied = Some(outcome.copied_bytes);
