@@ -32,7 +32,7 @@ use super::{Core, OpenFailure, Output, Setup, checked_json};
 pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
 /// Exists while `biplane restore` fills the folder, and says how far it has come.
 pub(crate) const RESTORING: &str = "restore.unfinished";
-/// The same file from the end of the restore until the first start. By it a restore may be repeated.
+/// The same file from the end of the restore until the first start, so that it can be repeated.
 pub(crate) const UNUSED: &str = "restore.unused";
 
 impl Core {

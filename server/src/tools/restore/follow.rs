@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use std::{fs, process, thread};
+use std::{process, thread};
 
 use super::history::{self, Direction};
 use super::record::Reached;
@@ -256,9 +256,6 @@ impl Follower<'_> {
             let name = format!("biplane_standby_{name}");
             format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}\n")
         });
-        let mut temporary = self.metrics.clone().into_os_string();
-        temporary.push(".tmp");
-        let written = fs::write(&temporary, text.concat());
-        (written.and_then(|()| fs::rename(&temporary, &self.metrics))).at(&self.metrics)
+        target::replace_unsynced(&self.metrics, text.concat().as_bytes())
     }
 }

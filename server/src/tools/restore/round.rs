@@ -1,4 +1,4 @@
-//! One round: makes the segments of the folder those of a generation, at the cost of the difference.
+//! One round: makes the folder's segments those of a generation, at the cost of the difference.
 //!
 //! It first gives up what the generation no longer has, which needs no download, and then copies
 //! the offsets that the folder lacks. A plain restore is one round on an empty folder.
@@ -317,7 +317,7 @@ impl Holding {
         Some(self.pieces.first()?.start..self.pieces.last()?.next)
     }
 
-    /// Gives up the batches that begin outside these offsets. A damaged segment is left to the copy.
+    /// Gives up the batches that begin outside these offsets. The copy mends a damaged segment.
     fn keep_only(&mut self, offsets: &Range<u64>, folder: &Folder) -> Result<(), FileError> {
         (self.pieces).retain(|piece| offsets.start < piece.next && piece.start < offsets.end);
         self.first = self.first.max(offsets.start);

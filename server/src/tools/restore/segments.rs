@@ -13,7 +13,7 @@ use biplane_partition_plane::segments::{IndexEntry, index_name, log_name};
 use biplane_wire::GroupId;
 
 use super::cuts::{Cuts, Piece};
-use super::target::{create_dirs_unsynced, remove};
+use super::target::{create_dirs_unsynced, remove, shorten};
 use crate::tools::files::{self, At as _, FileError};
 
 const WRITE_BYTES: usize = 1 << 20;
@@ -48,10 +48,7 @@ impl Folder {
             let path = self.0.join(&name);
             match wanted.get(&name) {
                 None => remove(&path)?,
-                Some(len) if fs::metadata(&path).at(&path)?.len() > *len => {
-                    open_at(&path, 0)?.set_len(*len).at(&path)?;
-                }
-                Some(_) => {}
+                Some(len) => shorten(&path, *len)?,
             }
         }
         Ok(())

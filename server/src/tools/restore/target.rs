@@ -251,6 +251,22 @@ pub(super) fn create_dirs_unsynced(path: &Path) -> Result<(), FileError> {
     (DirBuilder::new().recursive(true).mode(0o700).create(path)).at(path)
 }
 
+/// A reader never sees half of the file, and other users may read it.
+pub(super) fn replace_unsynced(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".tmp");
+    (fs::write(&temporary, bytes).and_then(|()| fs::rename(&temporary, path))).at(path)
+}
+
+/// Cuts a file that is longer than this.
+pub(super) fn shorten(path: &Path, len: u64) -> Result<(), FileError> {
+    if fs::metadata(path).at(path)?.len() <= len {
+        return Ok(());
+    }
+    let file = fs::File::options().write(true).open(path);
+    file.and_then(|file| file.set_len(len)).at(path)
+}
+
 /// Removes a file or a directory, if it is there.
 pub(super) fn remove(path: &Path) -> Result<(), FileError> {
     match fs::symlink_metadata(path) {
