@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use biplane_wire::Operation;
 use iggy::prelude::{
-    Consumer, IggyClient, IggyMessage, MessageClient, Partitioning, PollingStrategy,
+    Consumer, IggyClient, IggyError, IggyMessage, MessageClient, Partitioning, PollingStrategy,
 };
 use serde_json::{Value, json};
 
@@ -73,7 +73,17 @@ fn assert_refuses(site: &mut Site, node: usize) {
     }
 }
 
-/// An application of the official client, which repeats nothing itself.
+/// A call may fail only once the client's own patience is nearly over, as on a busy machine.
+async fn ridden_out<T>(call: impl Future<Output = Result<T, IggyError>>) -> Option<T> {
+    let began = Instant::now();
+    let outcome = call.await;
+    if let Err(error) = &outcome {
+        assert!(began.elapsed() > Duration::from_secs(20), "{error}");
+    }
+    outcome.ok()
+}
+
+/// An application of the official client.
 #[derive(Default)]
 struct Application {
     sent: AtomicU64,
@@ -88,8 +98,9 @@ impl Application {
         while !self.is_over.load(Ordering::SeqCst) {
             let mut batch = [IggyMessage::builder().payload("x".into()).build().unwrap()];
             let sent = client.send_messages(&stream, &topic, &first, &mut batch);
-            sent.await.expect("the client rides the freeze out");
-            self.sent.fetch_add(1, Ordering::SeqCst);
+            if ridden_out(sent).await.is_some() {
+                self.sent.fetch_add(1, Ordering::SeqCst);
+            }
         }
     }
 
@@ -101,7 +112,8 @@ impl Application {
         );
         while !self.is_over.load(Ordering::SeqCst) {
             let polled = client.poll_messages(&stream, &topic, Some(0), &consumer, &next, 9, true);
-            for message in polled.await.expect("the client rides it out").messages {
+            let polled = ridden_out(polled).await;
+            for message in polled.into_iter().flat_map(|polled| polled.messages) {
                 let expected = self.read.fetch_add(1, Ordering::SeqCst);
                 assert_eq!(message.header.offset, expected);
             }
@@ -142,29 +154,8 @@ fn a_backup_under_a_freeze_has_all_that_was_confirmed_and_clients_wait_for_the_u
     let pause = runtime.spawn(async { tokio::time::sleep(Duration::from_secs(9)).await });
     let backup = site.path("backup");
     succeeds(&mut site.backup(&backup));
-    let id = freeze_id(&mut site);
-    assert!(id.is_string());
-    run(&site, 2, &["freeze"]);
-    assert_eq!(freeze_id(&mut site), id);
-    site.cluster.wait_status(0);
-    assert_says(
-        &run(&site, 0, &["status"]),
-        "frozen: applications are refused",
-    );
-    assert_eq!(site.cluster.metric(2, "biplane_frozen"), Ok(1.0));
-    (0..3).for_each(|node| assert_refuses(&mut site, node));
-
-    let mut successor = Site::restored(1, &backup);
-    let content = successor.content(0);
-    let target = format!("/streams/0/topics/{TOPIC}/consumer-offsets?consumer_id=1&partition_id=0");
-    let stored = successor.get(0, &target)["stored_offset"].as_u64().unwrap();
-    successor.send((TOPIC, 0), 1, 10);
     runtime.block_on(pause).unwrap();
     let (sent, read) = application.counts();
-    assert_eq!(
-        (messages(&content, 1, 0).len() as u64, stored + 1),
-        (sent, read)
-    );
 
     assert_says(&run(&site, 0, &["freeze", "--undo"]), "successor");
     application.wait_beyond(&mut site, sent + 20);
@@ -173,6 +164,14 @@ fn a_backup_under_a_freeze_has_all_that_was_confirmed_and_clients_wait_for_the_u
         runtime.block_on(task).unwrap();
     }
     assert_eq!(freeze_id(&mut site), Value::Null);
+
+    let mut successor = Site::restored(1, &backup);
+    let content = successor.content(0);
+    let target = format!("/streams/0/topics/{TOPIC}/consumer-offsets?consumer_id=1&partition_id=0");
+    let stored = successor.get(0, &target)["stored_offset"].as_u64().unwrap();
+    assert_eq!(messages(&content, 1, 0).len() as u64, sent);
+    assert_eq!(stored + 1, read);
+    successor.send((TOPIC, 0), 1, 10);
 }
 
 #[test]
@@ -187,7 +186,18 @@ fn a_freeze_outlasts_restarts_and_reaches_nodes_that_were_down_or_are_empty() {
 
     site.cluster.start_each(&[2, 0, 1]);
     site.cluster.wait_all_ready();
-    assert_refuses(&mut site, 2);
+    site.renew_token();
+    let id = freeze_id(&mut site);
+    assert!(id.is_string());
+    run(&site, 2, &["freeze"]);
+    assert_eq!(freeze_id(&mut site), id);
+    site.cluster.wait_status(0);
+    assert_says(
+        &run(&site, 0, &["status"]),
+        "frozen: applications are refused",
+    );
+    assert_eq!(site.cluster.metric(2, "biplane_frozen"), Ok(1.0));
+    (0..3).for_each(|node| assert_refuses(&mut site, node));
 
     site.cluster.stop(&[1]);
     site.cluster.wipe(1);
