@@ -206,7 +206,7 @@ fn a_freeze_outlasts_restarts_and_reaches_nodes_that_were_down_or_are_empty() {
     assert_refuses(&mut site, 1);
 
     // The order is taken, or not, and cannot be carried out.
-    site.cluster.kill(&[1, 2]);
+    site.cluster.stop(&[1, 2]);
     let (is_done, told) = command(&site, 0, &["freeze", "--undo", "--timeout", "500ms"]);
     assert!(!is_done, "{told}");
     site.cluster.start(1);
