@@ -489,6 +489,7 @@ impl Core {
             policy: &self.policy,
             room: &mut self.room,
             is_outvoted: self.agreement.is_outvoted(),
+            is_restored: self.agreement.is_restored(),
             admission: self.agreement.freezing.admission(),
             tick: self.tick,
             wall_micros: self.wall_micros,

@@ -216,6 +216,10 @@ impl Agreement {
         self.verdict.is_outvoted
     }
 
+    pub(super) fn is_restored(&self) -> bool {
+        self.descent.is_restored()
+    }
+
     /// The setting, or the old copy, for which this node cannot be relied on.
     pub(super) fn odd_setting(&self) -> Option<Notice> {
         let differing = self.verdict.reason(&self.peers);

@@ -115,10 +115,14 @@ impl Descent {
         self.is_stopped = others + 1 < quorum || !metadata.is_member();
     }
 
+    pub(super) fn is_restored(&self) -> bool {
+        self.file.stored().is_some()
+    }
+
     /// The peers with which only queries and reports are exchanged. A restored node suspects each
     /// new link until it has heard from the other end, since an older build there would not.
     pub(super) fn shunned(&self, peers: &Peers) -> ReplicaSet {
-        let is_restored = self.file.stored().is_some();
+        let is_restored = self.is_restored();
         peers.those(|peer| peer.is_stranger() || is_restored && peer.is_unidentified())
     }
 

@@ -66,6 +66,8 @@ pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) room: &'a mut Room,
     /// A majority of the nodes has another key for messages.
     pub(in crate::core) is_outvoted: bool,
+    /// Clients may still have the roster of the cluster that this one was restored from.
+    pub(in crate::core) is_restored: bool,
     pub(in crate::core) admission: Admission,
     pub(in crate::core) tick: u64,
     pub(in crate::core) wall_micros: u64,

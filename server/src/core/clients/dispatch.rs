@@ -238,6 +238,11 @@ impl Clients<'_> {
         {
             return self.refuse(&origin, code);
         }
+        if code == ClientCode::GetClusterMetadata
+            && let Some(session) = self.sessions.get_mut(origin.connection)
+        {
+            session.has_read_roster = true;
+        }
         let served = match code {
             ClientCode::PollMessages | ClientCode::PollMessagesOnPrimary if self.is_outvoted => {
                 Err(ErrorCode::TransientNotAccepted)

@@ -16,6 +16,7 @@ use super::reply;
 use super::resolve::{Ownership, incarnation};
 use super::route_views::RouteViews;
 use super::session::{Bound, Origin, Request};
+use crate::core::monitor::metadata_leader;
 use crate::core::shard::{Answer, Question};
 
 /// Ticks for which a read waits for its partition to open. "No messages" would be a wrong answer.
@@ -191,6 +192,10 @@ impl Clients<'_> {
         match request.answer {
             Some(Answer::Route(of, route)) if of == asked => {
                 let (view, primary) = route.ok_or(ErrorCode::TransientNotAccepted)?;
+                let own = self.policy.identity.replica;
+                if primary != own && self.must_read_roster(&request.origin) {
+                    return Err(ErrorCode::TopicIdNotFound);
+                }
                 // The client keeps no route below an op that it has seen, also in another history.
                 let seen = request
                     .origin
@@ -208,6 +213,16 @@ impl Clients<'_> {
             _ => self.ask_shard(request, Question::Route(asked)),
         }
         Ok(())
+    }
+
+    /// A client that has outlived a resize would wait for ever for a link to a node that its roster
+    /// lacks. Only "not found" makes it read the roster, to see whether this node is the metadata
+    /// primary. From any other node it does not believe that answer, and asks on.
+    fn must_read_roster(&self, origin: &Origin) -> bool {
+        let session = self.sessions.get(origin.connection);
+        self.is_restored
+            && metadata_leader(self.metadata) != Some(self.policy.identity.replica)
+            && session.is_some_and(|session| !session.has_read_roster)
     }
 
     /// AttachConsumerSession: this connection acts for a session that is bound elsewhere.

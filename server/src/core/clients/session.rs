@@ -61,6 +61,7 @@ pub(super) struct Session {
     /// Its last request that a freeze has refused.
     pub(super) turned_away: Option<(RequestNumber, Operation)>,
     pub(super) claims: Claims,
+    pub(super) has_read_roster: bool,
     /// The connection ends once all its requests are answered.
     pub(super) is_closing: bool,
     unanswered: usize,
@@ -254,6 +255,7 @@ impl Sessions {
             refused: VecDeque::new(),
             turned_away: None,
             claims: Claims::default(),
+            has_read_roster: false,
             is_closing: false,
             unanswered: 0,
             woken: VecDeque::new(),
