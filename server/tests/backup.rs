@@ -7,6 +7,7 @@ mod copies;
 mod costs;
 mod encryption;
 mod feeds;
+mod finals;
 mod generations;
 mod histories;
 mod later_runs;

@@ -1,6 +1,7 @@
 //! `biplane backup --every`: what it costs, what it outlasts, and who may work beside it.
 
 use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
 use std::process::Command;
 
 use rustix::process::Signal;
@@ -11,13 +12,24 @@ use super::mock_s3::{Fault, MockS3};
 use super::site::{Site, TOPICS, assert_says, ends_with, listed, program, succeeds};
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
-use crate::support::wait_until;
+use crate::support::{Credential, wait_until};
 
 /// Returns after the first generation.
 fn feed(mut backup: Command, flags: &[&str]) -> Background {
     let mut feed = Background::start(backup.args(["--every", "50ms"]).args(flags));
     feed.wait_for("It is generation", 1);
     feed
+}
+
+/// With a token, since a busy machine may take longer than this for the hash of a password.
+fn impatient(site: &mut Site, place: &Path) -> Command {
+    site.cluster.issue_access_token(0);
+    let Credential::Token(token) = &site.cluster.credential else {
+        panic!("a token was issued");
+    };
+    let mut backup = site.backup(place);
+    backup.args(["--timeout", "2s", "--token", token]);
+    backup
 }
 
 fn count(s3: &MockS3, method: &str, ending: &str) -> usize {
@@ -86,7 +98,8 @@ fn a_run_costs_what_has_changed() {
 fn it_outlasts_what_passes_and_leaves_no_lease_at_a_signal() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
-    let mut feed = feed(s3.serves(site.backup(place())), &["--timeout", "1s"]);
+    let backup = impatient(&mut site, place());
+    let mut feed = feed(s3.serves(backup), &[]);
     s3.fail(
         ("PUT", ".batches"),
         usize::MAX,
@@ -131,7 +144,7 @@ fn it_stops_at_what_does_not_pass() {
 
     // The flag was for the backup that it found, and not for its own.
     let backup = site.path("backup");
-    let replacing = feed(site.backup(&backup), &["--replace", "--timeout", "1s"]);
+    let replacing = feed(site.backup(&backup), &["--replace", "--timeout", "5s"]);
     let content = site.content(0);
     site.cluster.kill_all();
     let told = ends_with(1, site.backup(&backup).args(["--every", "1s"]));

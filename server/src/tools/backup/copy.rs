@@ -75,10 +75,12 @@ impl<'a> Copier<'a> {
             let chunks = part.chunks.iter().copied().collect();
             (archive::folder_name(GroupId(*group)), chunks)
         });
+        // A listing would make the pause of the applications grow with the backup.
+        let is_hurried = is_frozen && earlier.snapshot.is_some() && plan.checks != Checks::All;
         Ok(Self {
-            stored: match plan.effort {
-                Effort::Thorough => archive.chunks()?,
-                Effort::Light => named.collect(),
+            stored: match plan.effort == Effort::Light || is_hurried {
+                true => named.collect(),
+                false => archive.chunks()?,
             },
             share,
             client,

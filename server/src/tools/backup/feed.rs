@@ -164,8 +164,7 @@ impl Feed<'_> {
         let named = manifest.keep * parts.map(|part| part.chunks.len()).sum::<usize>();
         self.files_dropped += outcome.files_dropped;
         let is_worth = self.files_dropped >= UNUSED_MIN.max(named / FILES_PER_UNUSED);
-        // Applications wait for the end of a final run.
-        if manifest.is_final() || !is_worth && effort == Effort::Light {
+        if !is_worth && effort == Effort::Light {
             return Sweep::Later;
         }
         self.files_dropped = 0;

@@ -66,6 +66,11 @@ pub(super) struct Outcome {
 impl Outcome {
     /// Removes what is no longer kept. The backup is complete without that.
     pub(super) fn tidy(&self, archive: &Archive, sweep: Sweep) {
+        // Applications wait for the end of a final run.
+        let sweep = match self.manifest.is_final() {
+            true => Sweep::Later,
+            false => sweep,
+        };
         if let Err(error) = archive.remove_unused(&self.manifest, sweep) {
             words::complain(format_args!("files of an earlier run remain: {error}"));
         }

@@ -29,7 +29,8 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 const VALID_FOR: Duration = Duration::from_secs(15);
 /// The silence after which a lease may be taken away.
 const EXPIRES_AFTER: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Renewals in a row that may be too slow to be of use.
 const RENEWALS_MAX: usize = 3;
 
@@ -47,6 +48,7 @@ impl Lease {
         let mut seen = Signs::new();
         let mut is_contested = false;
         let mut has_told = false;
+        let mut pause = PAUSE_MIN;
         loop {
             let claim = Claim::new(objects)?;
             let rivals = claim.rivals()?;
@@ -61,7 +63,7 @@ impl Lease {
             if waited >= timeout && (is_contested || waited > 2 * EXPIRES_AFTER) {
                 return Err(StoreError::InUse(objects.place()));
             }
-            if !std::mem::replace(&mut has_told, true) {
+            if pause == PAUSE_MAX && !std::mem::replace(&mut has_told, true) {
                 words::complain(format_args!(
                     "another run has a lease on {}; this one goes on when that ends, or \
                      {EXPIRES_AFTER:?} after it was killed",
@@ -69,7 +71,8 @@ impl Lease {
                 ));
             }
             seen = rivals;
-            thread::sleep(scattered(LOOK_EVERY));
+            thread::sleep(scattered(pause));
+            pause = PAUSE_MAX.min(pause + PAUSE_MIN);
         }
     }
 
