@@ -24,6 +24,7 @@ mod older_peer;
 mod operations;
 mod recover_command;
 mod references;
+mod resize;
 mod scale;
 mod secrets;
 mod settings;

@@ -10,6 +10,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -34,7 +35,7 @@ const PROBE_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Node {
-    ports: Ports,
+    ports: Arc<Ports>,
     program: PathBuf,
     /// Variables of its next start.
     environment: Vec<(String, String)>,
@@ -69,7 +70,7 @@ impl Deployment {
     /// Claims ports and writes the configuration; no node runs yet.
     pub(crate) fn new(setup: Setup) -> Self {
         let node = |_| Node {
-            ports: Ports::claim(),
+            ports: Arc::new(Ports::claim()),
             program: setup.program.clone(),
             environment: Vec::new(),
             process: None,
@@ -109,6 +110,14 @@ impl Deployment {
             deployment.set_all(SECRET_VARIABLE, SECRET);
         }
         deployment
+    }
+
+    /// Gives up to `count` nodes the ports of those of `other`, as on hosts that stay.
+    pub(crate) fn share_ports(&mut self, other: &Self, count: usize) {
+        for (node, earlier) in self.nodes.iter_mut().zip(&other.nodes).take(count) {
+            node.ports = Arc::clone(&earlier.ports);
+        }
+        self.all().for_each(|node| self.configure_with(node, ""));
     }
 
     /// Writes the file of `node` anew, with `sections` on top of those of the setup.
