@@ -9,6 +9,9 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use iggy::prelude::*;
 
+/// With a round trip for each message, it could not keep up with two producers.
+const COMMIT_EVERY: u64 = 8;
+
 async fn connect(address: &str) -> Result<IggyClient, IggyError> {
     let client = IggyClient::from_connection_string(&format!("iggy+tcp://iggy:iggy@{address}"))?;
     client.connect().await?;
@@ -46,7 +49,9 @@ async fn consume(client: IggyClient) -> Result<(), Box<dyn Error>> {
                 let offset = received.message.header.offset;
                 println!("read {number} {} {offset}", received.partition_id);
                 // A commit that fails only repeats messages.
-                let _ = consumer.commit(received.checkpoint()).await;
+                if offset.is_multiple_of(COMMIT_EVERY) {
+                    let _ = consumer.commit(received.checkpoint()).await;
+                }
             }
             Err(error) => eprintln!("0.12, read: {error}"),
         }
