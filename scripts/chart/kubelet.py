@@ -1,8 +1,8 @@
 """A stand-in for the scheduler, the kubelet and DNS, which runs pods as plain processes.
 
 Each pod gets a loopback address, which replaces its host name and the wildcard address, and a
-folder, in which its mounts lie. Liveness probes, limits and grace periods are left out, and so is the
-init container unless a check asks for it. A container that has ended stays down until a check
+folder, in which its mounts lie. Liveness probes, limits and grace periods are left out, and so is
+the init container unless a check asks for it. A container that has ended stays down until a check
 restarts it.
 """
 
