@@ -8,9 +8,12 @@ use std::time::{Duration, Instant};
 use biplane_wire::checksum::xxh3;
 use biplane_wire::{ErrorCode, FRAME_SIZE_MAX_LIMIT};
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use super::primaries::are_enough;
 use super::{BackupArgs, BackupError};
 use crate::core::export::{READ_BYTES_MAX, ReadQuery, Survey, SurveyQuery};
 use crate::driver::os::runtime;
@@ -72,6 +75,8 @@ pub(super) struct Client {
     list: Arc<NodeList>,
     /// By node.
     silent_until: Mutex<Vec<Option<Instant>>>,
+    /// By node, in the last survey.
+    have_answered: Mutex<Vec<bool>>,
     cluster: String,
     key_fingerprint: Option<String>,
     restores: Mutex<BTreeSet<String>>,
@@ -105,6 +110,7 @@ impl Client {
         Ok(Self {
             connection,
             silent_until: Mutex::new(vec![None; list.nodes.len()]),
+            have_answered: Mutex::default(),
             list,
             cluster: own.cluster,
             key_fingerprint: own.key_fingerprint,
@@ -138,13 +144,22 @@ impl Client {
         self.first_roots.lock().contains(&xxh3(hash.as_bytes()))
     }
 
-    /// Asks all nodes at once.
+    /// Asks all nodes at once. Applications wait under a freeze, so a node that is not needed is
+    /// then not waited for.
     pub(super) fn survey(&self, query: &SurveyQuery) -> Vec<Result<Survey, Failure>> {
         let (query, count) = (body(query), query.partitions.len());
-        let surveys = 0..self.list.nodes.len();
-        runtime::block_on(join_all(
-            surveys.map(|it| self.survey_of(it, &query, count)),
-        ))
+        let nodes = &self.list.nodes;
+        let silence = |node: &Node| Err(Failure::NoAnswer(node.name.clone()));
+        let mut surveys: Vec<_> = nodes.iter().map(silence).collect();
+        let ask = |index| (self.survey_of(index, &query, count)).map(move |found| (index, found));
+        let mut answers: FuturesUnordered<_> = (0..nodes.len()).map(ask).collect();
+        while !are_enough(&surveys, count)
+            && let Some((index, survey)) = runtime::block_on(answers.next())
+        {
+            surveys[index] = survey;
+        }
+        *self.have_answered.lock() = surveys.iter().map(Result::is_ok).collect();
+        surveys
     }
 
     async fn survey_of(&self, index: usize, query: &[u8], count: usize) -> Result<Survey, Failure> {
@@ -183,7 +198,13 @@ impl Client {
     /// Tells the nodes, for their metrics. One that hears it is enough, and the backup needs none.
     pub(super) fn announce_completion(&self) {
         let limit = SURVEY_LIMIT.min(self.timeout / 2);
-        let calls = (self.list.nodes.iter())
+        let nodes = self
+            .list
+            .nodes
+            .iter()
+            .zip(self.have_answered.lock().clone());
+        let calls = nodes
+            .filter_map(|(node, has_answered)| has_answered.then_some(node))
             .map(|node| runtime::timeout(limit, self.ask(node, "/backup/completion", b"{}")));
         runtime::block_on(join_all(calls));
     }

@@ -219,6 +219,16 @@ impl Client {
     }
 }
 
+/// Whether these answers show a freeze, and the primaries of the metadata and of all `partitions`.
+pub(super) fn are_enough(surveys: &[Result<Survey, Failure>], partitions: usize) -> bool {
+    let freeze = |survey: &Result<Survey, Failure>| survey.as_ref().ok()?.freeze.clone();
+    let freezes: Vec<_> = surveys.iter().map(freeze).collect();
+    let has_primary = |group: Vec<&Standing>| Search::default().judge(&group).is_some();
+    of_majority(&freezes).is_some()
+        && has_primary(standings(surveys, |survey| &survey.metadata))
+        && (0..partitions).all(|at| has_primary(standings(surveys, |node| &node.partitions[at])))
+}
+
 fn of_majority(freezes: &[Option<String>]) -> Option<&String> {
     let ids = || freezes.iter().flatten();
     ids().find(|id| ids().filter(|other| other == id).count() > freezes.len() / 2)
@@ -270,6 +280,31 @@ mod tests {
         assert_eq!(id([Some("a"), None, None]), None);
         assert_eq!(id([Some("a"), Some("b"), None]), None);
         assert_eq!(id([Some("a"), Some("b"), Some("b")]).as_deref(), Some("b"));
+    }
+
+    #[test]
+    fn a_silent_node_is_waited_for_unless_a_frozen_majority_has_all_primaries() {
+        let answer = |freeze: Option<&str>, metadata, partition| {
+            Ok(Survey {
+                cluster: String::new(),
+                node: String::new(),
+                key_fingerprint: None,
+                restore: None,
+                first_root: None,
+                freeze: freeze.map(String::from),
+                metadata,
+                partitions: vec![partition],
+            })
+        };
+        let suffice = |freeze, metadata, partition| {
+            let first = answer(freeze, metadata, partition);
+            let second = answer(freeze, InView(1), InView(1));
+            are_enough(&[first, second, Err(Failure::NoAnswer(String::new()))], 1)
+        };
+        assert!(suffice(Some("a"), leads(1, 4, 4), leads(1, 9, 9)));
+        assert!(!suffice(None, leads(1, 4, 4), leads(1, 9, 9)));
+        assert!(!suffice(Some("a"), InView(1), leads(1, 9, 9)));
+        assert!(!suffice(Some("a"), leads(1, 4, 4), InView(1)));
     }
 
     #[test]
