@@ -173,7 +173,8 @@ pub struct GroupCommit {
     change_failed: bool,
     /// Answers to be handed on.
     answers: VecDeque<DiskCompletion>,
-    /// What is under way of each queue.
+    /// What is under way of each queue. An idle one stays until the next tick, since it will
+    /// probably be used again.
     under_way: BTreeMap<QueueId, UnderWay>,
     token: u64,
     now: u64,
@@ -185,6 +186,12 @@ pub struct GroupCommit {
 struct UnderWay {
     gathered: usize,
     direct: usize,
+}
+
+impl UnderWay {
+    fn is_nothing(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl GroupCommit {

@@ -109,7 +109,20 @@ pub struct Core {
 
 impl Core {
     /// Takes one input at this time (microseconds since the epoch) and appends what follows.
+    #[inline]
     pub fn step(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
+        // Every turn of the driver repeats these, and nothing follows from them at once.
+        match input {
+            Input::DiskRoom(bytes) => self.room.set_free(bytes),
+            Input::Threads(threads) => self.shards.set_threads(threads),
+            Input::Unwritten(bytes) if !self.shards.has_waiting_polls() => {
+                self.shards.set_unwritten(bytes);
+            }
+            input => self.dispatch(wall_micros, input, out),
+        }
+    }
+
+    fn dispatch(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
         (self.own_micros, self.wall_micros) = (wall_micros, self.agreement.time(wall_micros));
         self.metadata.set_wall_clock(self.wall_micros);
         self.shards.set_wall_clock(self.wall_micros);
@@ -156,9 +169,7 @@ impl Core {
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
             Input::InodesLow(are_low) => self.lacks_inodes = are_low,
             Input::DiskRoom(bytes) => self.room.set_free(bytes),
-            Input::Unwritten(bytes) => {
-                (self.shards.polls.iter_mut()).for_each(|polls| polls.unwritten = bytes);
-            }
+            Input::Unwritten(bytes) => self.shards.set_unwritten(bytes),
             Input::Threads(threads) => self.shards.set_threads(threads),
             Input::ShardDone(done) => self.with_shards(|it, out| it.take_back(done, out), out),
             Input::Recovered(recovered) => self.queue_shard(shard::Input::Recovered(recovered)),

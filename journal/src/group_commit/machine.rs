@@ -95,7 +95,7 @@ impl GroupCommit {
             && self.writing.is_none()
             && self.flushing.is_empty()
             && self.lines.is_empty()
-            && self.under_way.is_empty()
+            && self.under_way.values().all(super::UnderWay::is_nothing)
             && self.answers.is_empty()
     }
 
@@ -125,7 +125,6 @@ impl GroupCommit {
     /// Rows that wait for a write fail with it: they would name records that are not there.
     fn answer(&mut self, completion: DiskCompletion) {
         let (queue, has_failed) = (completion.queue, completion.result.is_err());
-        self.forget_idle(queue);
         self.answers.push_back(completion);
         if has_failed
             && let Some(line) = self.lines.get_mut(&queue)
@@ -133,12 +132,6 @@ impl GroupCommit {
             && let Some(rows) = line.pop_front()
         {
             self.refuse(rows);
-        }
-    }
-
-    fn forget_idle(&mut self, queue: QueueId) {
-        if self.under_way.get(&queue) == Some(&super::UnderWay::default()) {
-            self.under_way.remove(&queue);
         }
     }
 
@@ -168,7 +161,6 @@ impl GroupCommit {
         let DiskRequest { queue, token, op } = request;
         let (verb, path) = (op.verb(), op.path().clone());
         let kind = DiskErrorKind::Io(None);
-        self.forget_idle(queue);
         self.answers.push_back(DiskCompletion {
             queue,
             token,
@@ -455,6 +447,7 @@ impl GroupCommit {
     /// Ten milliseconds passed: what failed is tried again. [`Self::flush`] follows.
     pub fn tick(&mut self, out: &mut Vec<DiskRequest>) {
         self.now += 1;
+        self.under_way.retain(|_, requests| !requests.is_nothing());
         self.allowance = (self.allowance + ALLOWANCE_BYTES_PER_TICK).min(self.config.file_bytes);
         if self.now < self.retry_at {
             return;

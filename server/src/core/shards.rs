@@ -217,6 +217,14 @@ impl Shards {
         None
     }
 
+    /// Bytes of replies that clients have yet to read.
+    #[inline]
+    pub(super) fn set_unwritten(&mut self, bytes: usize) {
+        if let Some(polls) = &mut self.polls {
+            polls.unwritten = bytes;
+        }
+    }
+
     #[inline]
     pub(super) fn has_waiting_polls(&self) -> bool {
         self.polls.as_ref().is_some_and(Polls::is_waiting)
