@@ -53,6 +53,12 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 fn order(args: &FreezeArgs) -> Outcome<String> {
     let cluster = Cluster::connect(&args.access)?;
     if args.undo {
+        // Only an order that is refused for good needs no warning.
+        if let Err(error) = ask(&cluster, "DELETE")
+            && !may_pass(&error)
+        {
+            return Err(error);
+        }
         words::complain(UNDO_WARNING);
         insist(&cluster, "DELETE", FreezeState::Open)?;
         return Ok(format!("{} serves applications.", cluster.title()));
@@ -75,9 +81,7 @@ fn insist(cluster: &Cluster, method: &'static str, wanted: FreezeState) -> Outco
                 return Ok(report);
             }
             Ok(report) => format!("waiting for {}", report.waits_for.unwrap_or_default()),
-            Err(error) if error.is_passing() || matches!(error, Error::Uncertain(_)) => {
-                error.to_string()
-            }
+            Err(error) if may_pass(&error) => error.to_string(),
             Err(error) => return Err(error),
         };
         if said.0.elapsed() >= SILENCE && said.1 != trouble {
@@ -87,6 +91,10 @@ fn insist(cluster: &Cluster, method: &'static str, wanted: FreezeState) -> Outco
         std::thread::sleep(pause);
         pause = PAUSE_MAX.min(pause + PAUSE_MIN);
     }
+}
+
+fn may_pass(error: &Error) -> bool {
+    error.is_passing() || matches!(error, Error::Uncertain(_))
 }
 
 fn ask(cluster: &Cluster, method: &'static str) -> Outcome<FreezeReport> {
