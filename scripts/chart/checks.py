@@ -323,7 +323,7 @@ def output_of(pod: Pod, line: str) -> str:
     log.unlink(missing_ok=True)
     code = pod.run(line.split(), "exec").wait()
     expect(code == 0, f"{line} fails: {log.read_text()}")
-    return log.read_text()
+    return str(log.read_text())
 
 
 def has_said(pod: Pod, words: str) -> bool:
