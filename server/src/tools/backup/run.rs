@@ -22,13 +22,16 @@ use crate::tools::words;
 /// the backup.
 const PASSES_MAX: usize = 3;
 
+/// [`Progress::start`], or its quiet form.
+type StartProgress = fn(&'static str, u64, fn(u64) -> String) -> Progress;
+
 /// What a run is asked to do.
 pub(super) struct Plan {
     pub(super) replace: bool,
     pub(super) keep: Option<usize>,
     pub(super) checks: Checks,
     pub(super) effort: Effort,
-    pub(super) start_progress: fn(&'static str, u64, fn(u64) -> String) -> Progress,
+    pub(super) start_progress: StartProgress,
     /// Unless it turns out final.
     pub(super) is_interim: bool,
 }
