@@ -6,6 +6,7 @@ use crate::support::wait_until;
 fn restart_and_await_pass(scene: &mut Scene) {
     scene.cluster.nodes.stop_all();
     scene.start();
+    scene.cluster.nodes.renew_token(0);
     wait_until("a pass of the scrub", LIMIT, || {
         let passes = scene
             .cluster
