@@ -1,7 +1,7 @@
 //! `biplane restore`: builds the data folder of one node from a backup, or from the copy of a
 //! stopped node.
 //!
-//! A restore is a [round](round) and a [finish](finish), and a standby is a folder on which rounds
+//! A restore is a `round` and then a `finish`, and a standby is a folder on which rounds
 //! have run before. The result depends only on the source and on the node's identity. So nodes that
 //! are restored from one source start like a cluster that was stopped with nothing in flight.
 
