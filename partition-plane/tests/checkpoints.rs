@@ -186,6 +186,17 @@ fn file_of_checkpoints_stays_short_and_keeps_the_offsets() {
 }
 
 #[test]
+fn file_of_checkpoints_has_about_one_block_after_any_number_of_flushes() {
+    let mut world = filled(1);
+    for offset in 1..60 {
+        send(&mut world, offset..offset + 1);
+        world.tick(600);
+        let len = (world.nodes[0].disk.get(&file(CHECKPOINTS_FILE))).map(|bytes| bytes.len());
+        assert!(len.unwrap() < 5_000, "{len:?} after {offset}");
+    }
+}
+
+#[test]
 fn quorum_that_may_have_forgotten_waits_for_the_third_replica() {
     let mut world = filled(3);
     world.cut = vec![(0, 2), (1, 2)];

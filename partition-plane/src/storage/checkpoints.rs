@@ -22,8 +22,9 @@ use crate::log::state::OffsetChange;
 use crate::node::context::{Context, while_busy};
 use crate::node::queues;
 
-/// Length beyond that of a full entry from which on a sync round replaces the file.
-const SURPLUS_BYTES: u64 = 32 << 10;
+/// Length beyond that of a full entry from which on a sync round replaces the file. A start reads
+/// the file of every partition whole, and one block costs it no more than one entry.
+const SURPLUS_BYTES: u64 = 4 << 10;
 /// Bytes of one consumer offset in an entry.
 const OFFSET_BYTES: u64 = 16;
 
