@@ -142,6 +142,11 @@ impl PartitionPlane {
         self.scrub.pass.is_some()
     }
 
+    /// Whether the scrub has done what was due, and waits for its next pass.
+    pub fn is_scrub_resting(&self) -> bool {
+        self.scrub.due.is_some() && !self.is_scrubbing()
+    }
+
     pub(super) fn tick_scrub(&mut self) {
         let rate = (self.cx.options.scrub_bytes_per_second).div_ceil(self.scrub.others + 1);
         self.scrub.debt = self.scrub.debt.saturating_sub(rate);

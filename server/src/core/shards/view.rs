@@ -14,7 +14,8 @@ pub(crate) struct Partitions<'a>(&'a Shards);
 #[derive(Default)]
 pub(super) struct Passes {
     pub(super) is_scrubbing: bool,
-    has_groups: bool,
+    /// It has no groups, or the last process had verified them all.
+    is_excused: bool,
     done: u64,
     /// Those of them that a pass of the node has counted.
     counted: u64,
@@ -23,8 +24,8 @@ pub(super) struct Passes {
 impl Passes {
     pub(super) fn note(&mut self, plane: &PartitionPlane) {
         self.is_scrubbing = plane.is_scrubbing();
-        self.has_groups = plane.has_groups();
         self.done = plane.scrub_totals().passes;
+        self.is_excused = !plane.has_groups() || self.done == 0 && plane.is_scrub_resting();
     }
 }
 
@@ -35,7 +36,7 @@ impl Shards {
         is_whole.then_some(Partitions(self))
     }
 
-    /// The node has made a pass when every shard with groups has. Returns how many scrub now.
+    /// The node has made a pass when every shard has that needed one. Returns how many scrub now.
     pub(super) fn count_passes(&mut self) -> u64 {
         for slot in &mut self.slots {
             if let Some(shard) = &slot.shard {
@@ -43,9 +44,9 @@ impl Shards {
             }
         }
         let all = || self.slots.iter().map(|slot| &slot.passes);
-        let scrubbing = all().filter(|it| it.is_scrubbing).count();
-        let is_ahead = |it: &Passes| it.done > it.counted;
-        if all().any(is_ahead) && all().all(|it| is_ahead(it) || !it.has_groups) {
+        let scrubbing = all().filter(|shard| shard.is_scrubbing).count();
+        let is_ahead = |shard: &Passes| shard.done > shard.counted;
+        if all().any(is_ahead) && all().all(|shard| is_ahead(shard) || shard.is_excused) {
             self.passes += 1;
             for slot in &mut self.slots {
                 slot.passes.counted = slot.passes.done;
