@@ -48,8 +48,8 @@ pub(super) enum ArchiveError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(
-        "the backup in {0} is incomplete: it has no {MANIFEST}, so `biplane backup` was \
-         interrupted or the directory was not copied whole"
+        "the backup in {0} is incomplete: it has no {MANIFEST}, so the first `biplane backup` \
+         has not ended or was interrupted, or the directory was not copied whole"
     )]
     Incomplete(String),
     #[error("the backup is damaged: {0}: {1}")]

@@ -121,11 +121,15 @@ impl Cluster {
             .identity
             .get()
             .map(|identity| format!(" ({identity})"));
+        let address = match &self.settings.addresses[..] {
+            [only] => only.to_string(),
+            // The first may be one that does not answer.
+            _ => self.entry().to_string(),
+        };
         format!(
-            "Cluster {:?}{} at {}",
+            "Cluster {:?}{} at {address}",
             self.list().cluster,
             identity.unwrap_or_default(),
-            self.settings.addresses[0]
         )
     }
 
