@@ -14,6 +14,7 @@ mod later_runs;
 mod losses;
 mod mock_s3;
 mod offsets;
+mod owners;
 mod refusals;
 mod restores;
 mod retention;

@@ -3,7 +3,7 @@
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use biplane_wire::GroupId;
@@ -30,17 +30,61 @@ impl<T> At<T> for io::Result<T> {
     }
 }
 
+/// Whose new files are. An operator may run a command as root on the files of a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Owner {
+    Process,
+    Other { user: u32, group: u32 },
+}
+
+impl Owner {
+    pub(super) fn of(path: &Path) -> Result<Self, FileError> {
+        let found = fs::metadata(path).at(path)?;
+        Ok(match found.uid() == rustix::process::geteuid().as_raw() {
+            true => Self::Process,
+            false => Self::Other {
+                user: found.uid(),
+                group: found.gid(),
+            },
+        })
+    }
+
+    pub(super) fn take(self, path: &Path) {
+        if let Self::Other { user, group } = self {
+            // Only root can change the owner.
+            let _ = lchown(path, Some(user), Some(group));
+        }
+    }
+
+    /// Creates a directory and its missing parents, durably.
+    pub(super) fn create_dirs(self, path: &Path) -> Result<(), FileError> {
+        if path.is_dir() {
+            return Ok(());
+        }
+        self.create_dirs(parent(path))?;
+        match DirBuilder::new().mode(0o700).create(path) {
+            Err(_) if path.is_dir() => {}
+            created => created.at(path)?,
+        }
+        self.take(path);
+        sync_dir(parent(path))
+    }
+
+    /// Creates or replaces a file atomically and durably.
+    pub(super) fn replace(self, path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+        let temporary = path.with_extension("tmp");
+        // A killed run of another user may have left it.
+        let _ = fs::remove_file(&temporary);
+        write(&temporary, bytes)?;
+        self.take(&temporary);
+        fs::rename(&temporary, path).at(path)?;
+        sync_dir(parent(path))
+    }
+}
+
 /// Creates a directory and its missing parents, durably.
 pub(super) fn create_dirs(path: &Path) -> Result<(), FileError> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    create_dirs(parent(path))?;
-    match DirBuilder::new().mode(0o700).create(path) {
-        Err(_) if path.is_dir() => {}
-        created => created.at(path)?,
-    }
-    sync_dir(parent(path))
+    Owner::Process.create_dirs(path)
 }
 
 /// Creates or empties a file.
@@ -68,10 +112,7 @@ pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
 
 /// Creates or replaces a file atomically and durably.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
-    let temporary = path.with_extension("tmp");
-    write(&temporary, bytes)?;
-    fs::rename(&temporary, path).at(path)?;
-    sync_dir(parent(path))
+    Owner::Process.replace(path, bytes)
 }
 
 pub(super) fn sync_dir(path: &Path) -> Result<(), FileError> {

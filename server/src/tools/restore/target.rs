@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ use crate::core::boot::{CLEAN_STOP, Origin, RESTORING, UNUSED};
 use crate::driver::os::platform;
 use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
 use crate::driver::storage::file_disk::LOCK;
-use crate::tools::files::{self, At as _, FileError, Lock};
+use crate::tools::files::{self, At as _, FileError, Lock, Owner};
 
 /// The age of a standby, for monitors.
 pub(super) const METRICS: &str = "standby.prom";
@@ -107,8 +107,8 @@ impl Target {
         }
         let is_new = !root.exists();
         files::create_dirs(root)?;
-        if is_new && let Ok(above) = fs::metadata(files::parent(&absolute)) {
-            give(root, (above.uid(), above.gid()))?;
+        if is_new && let Ok(above) = Owner::of(files::parent(&absolute)) {
+            give(root, above)?;
         }
         let began = Instant::now();
         let mut request = None;
@@ -277,23 +277,21 @@ pub(super) fn remove(path: &Path) -> Result<(), FileError> {
 }
 
 fn give_to_owner(root: &Path, names: &[&str]) -> Result<(), FileError> {
-    let owner = fs::metadata(root).at(root)?;
-    if owner.uid() == rustix::process::geteuid().as_raw() {
-        return Ok(());
+    match Owner::of(root)? {
+        Owner::Process => Ok(()),
+        owner => (names.iter()).try_for_each(|name| give(&root.join(name), owner)),
     }
-    (names.iter()).try_for_each(|name| give(&root.join(name), (owner.uid(), owner.gid())))
 }
 
-fn give(path: &Path, (user, group): (u32, u32)) -> Result<(), FileError> {
+fn give(path: &Path, owner: Owner) -> Result<(), FileError> {
     let Ok(found) = fs::symlink_metadata(path) else {
         return Ok(());
     };
     if found.is_dir() {
         for name in files::list(path)? {
-            give(&path.join(name), (user, group))?;
+            give(&path.join(name), owner)?;
         }
     }
-    // Other users cannot change the owner.
-    let _ = lchown(path, Some(user), Some(group));
+    owner.take(path);
     Ok(())
 }

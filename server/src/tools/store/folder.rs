@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use super::{Access, Entry, MANIFEST, MARKER, Store, StoreError};
-use crate::tools::files::{self, At as _, FileError, Lock};
+use crate::tools::files::{self, At as _, FileError, Lock, Owner};
 use crate::tools::words;
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -101,8 +101,10 @@ impl Store for Folder {
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         let path = self.root.join(name);
-        files::create_dirs(files::parent(&path))?;
-        Ok(files::replace(&path, bytes)?)
+        // The user who began the backup: the owner of the folder may have no right to its content.
+        let owner = Owner::of(&self.root.join(MARKER)).unwrap_or(Owner::Process);
+        owner.create_dirs(files::parent(&path))?;
+        Ok(owner.replace(&path, bytes)?)
     }
 
     /// The lock leaves no other writer.
