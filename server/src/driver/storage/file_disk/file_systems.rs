@@ -6,6 +6,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
+use std::panic::RefUnwindSafe;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -28,6 +29,9 @@ pub(super) struct FileSystems {
     /// Held during a sync. Of two at once, only one would be told of a failure.
     turn: Mutex<()>,
 }
+
+// Its lock guards no data. The public `DataFolder` and `Settings` promise this trait.
+impl RefUnwindSafe for FileSystems {}
 
 impl FileSystems {
     pub(super) fn of(root: &Path) -> Self {
