@@ -7,8 +7,8 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::load::Load;
-use super::nodes::{SECRET, auth, primary_named_by, serving};
-use crate::support::deployment::Deployment;
+use super::nodes::{SECRET, auth, primary_named_by, serving, setup, started};
+use crate::support::deployment::{Deployment, Listener, Setup};
 use crate::support::{Random, seed, wait_until};
 
 /// Well above what an election takes with the timers of a test, on a busy machine.
@@ -23,11 +23,29 @@ fn pair(a: usize, b: usize) -> (usize, usize) {
     (a.min(b), a.max(b))
 }
 
+/// The node that leads every group. A former primary is no backup node while it leads partitions.
+fn sole_primary(nodes: &mut Deployment) -> usize {
+    nodes.renew_token(0);
+    nodes.wait_all_ready();
+    nodes.wait("one primary of all groups", |nodes| {
+        let elsewhere = nodes.metric(0, "biplane_partition_groups_led_elsewhere")?;
+        (elsewhere == 0.0)
+            .then_some(())
+            .ok_or(elsewhere.to_string())
+    });
+    nodes.primary()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
     let seed = seed("links_come_back_from_everything");
     let mut random = Random::new(seed);
-    let mut nodes = serving(&auth(SECRET), true, "info");
+    let mut nodes = Deployment::new(Setup {
+        listeners: &[Listener::Http],
+        ..setup(3, true)
+    });
+    nodes.set_all("RUST_LOG", "info");
+    let mut nodes = started(nodes, &auth(SECRET));
     let load = Load::start(&nodes.addresses(), seed, Duration::from_millis(5)).await;
 
     // Reset in the middle of a frame, on every link.
@@ -70,7 +88,8 @@ async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
 
     // A node that stands still, first a backup, then the primary.
     for role in ["backup", "primary"] {
-        let primary = primary_named_by(&mut nodes, 0);
+        let primary = sole_primary(&mut nodes);
+        load.wait_served("the clients' move to the primary").await;
         let frozen = match role {
             "primary" => primary,
             _ => others(primary)[random.between(0, 1) as usize],

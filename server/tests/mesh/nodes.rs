@@ -18,8 +18,14 @@ pub(crate) fn auth(secret: &str) -> String {
 
 /// `count` nodes, of which none runs yet.
 pub(crate) fn prepared(count: usize, proxies: bool, log_level: &str) -> Deployment {
+    let mut nodes = Deployment::new(setup(count, proxies));
+    nodes.set_all("RUST_LOG", log_level);
+    nodes
+}
+
+pub(crate) fn setup(count: usize, proxies: bool) -> Setup {
     let links = if count > 1 { LINKS } else { "" };
-    let mut nodes = Deployment::new(Setup {
+    Setup {
         name: "mesh",
         listeners: &[],
         sections: format!("{LOG_FILES}{links}"),
@@ -27,14 +33,15 @@ pub(crate) fn prepared(count: usize, proxies: bool, log_level: &str) -> Deployme
         proxies,
         patience: SERVING_LIMIT,
         ..Setup::new(count)
-    });
-    nodes.set_all("RUST_LOG", log_level);
-    nodes
+    }
 }
 
 /// Three nodes with the same `sections`, once they serve.
 pub(crate) fn serving(sections: &str, proxies: bool, log_level: &str) -> Deployment {
-    let mut nodes = prepared(3, proxies, log_level);
+    started(prepared(3, proxies, log_level), sections)
+}
+
+pub(crate) fn started(mut nodes: Deployment, sections: &str) -> Deployment {
     for node in nodes.all() {
         nodes.configure_with(node, sections);
     }
