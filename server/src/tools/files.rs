@@ -30,7 +30,7 @@ impl<T> At<T> for io::Result<T> {
     }
 }
 
-/// Whose new files are. An operator may run a command as root on the files of a service.
+/// The user who gets new files. An operator may run a command as root on those of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     Process,
