@@ -144,8 +144,11 @@ impl Storage {
         }
     }
 
-    /// Starts a flush, behind its checkpoint.
+    /// Starts a flush behind its checkpoint, unless that has to wait.
     pub(crate) fn start_flush(&mut self, part: &mut Partition, cx: &mut Context) {
+        if self.checkpoints.holds_flush() {
+            return;
+        }
         if part.state.is_in_memory()
             && let Some(end) = flush::next_end(part, &cx.limits)
         {

@@ -478,7 +478,7 @@ fn a_refill_of_many_partitions_waits_for_its_disk() {
     let waiting = world.nodes[BACKUP].cost.pulled;
     assert!((30 << 20..50 << 20).contains(&waiting), "{waiting} bytes");
 
-    world.release_staging(BACKUP);
+    world.release(BACKUP);
     let is_refilled = |world: &World, group| {
         let status = plane(world, BACKUP).status(group);
         status.is_some_and(|status| status.flushed_next == BATCHES)

@@ -23,6 +23,7 @@ mod recovery_jobs;
 mod regressions;
 mod replies;
 mod single;
+mod slow_syncs;
 mod stragglers;
 mod support;
 mod transfer_faults;

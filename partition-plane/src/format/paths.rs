@@ -8,6 +8,7 @@ use biplane_journal::{
 };
 use biplane_wire::PartitionKey;
 
+use super::checkpoint::CHECKPOINTS_FILE;
 use super::consumer_offsets::{self, ConsumerKey};
 use super::{ledger, purge_record, segments};
 
@@ -32,6 +33,8 @@ pub(crate) struct Paths {
     dir: DiskPath,
     /// A single node writes it for every send.
     end: OnceLock<DiskPath>,
+    /// A node of a cluster writes it for every flush.
+    checkpoints: OnceLock<DiskPath>,
 }
 
 impl Paths {
@@ -46,6 +49,7 @@ impl Paths {
         Self {
             dir: DiskPath::new(&dir).expect("decimal parts make a path"),
             end: OnceLock::new(),
+            checkpoints: OnceLock::new(),
         }
     }
 
@@ -90,6 +94,11 @@ impl Paths {
     /// The file that tells where the segments end.
     pub(crate) fn end(&self) -> DiskPath {
         self.end.get_or_init(|| self.file(ledger::END_NAME)).clone()
+    }
+
+    pub(crate) fn checkpoints(&self) -> DiskPath {
+        let spell = || self.file(CHECKPOINTS_FILE);
+        self.checkpoints.get_or_init(spell).clone()
     }
 
     /// Log file of the segment that starts at `start`.

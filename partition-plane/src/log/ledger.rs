@@ -18,8 +18,10 @@ impl Partition {
     /// The next write of the end file. They all go through the files' queue.
     pub(crate) fn write_end(&mut self, sync: bool, cx: &Context) -> DiskOp {
         let ledger = &mut self.ledger;
-        ledger.sequence += 1;
+        // The same slot again, so that a power cut cannot tear both.
+        ledger.sequence += if ledger.is_end_unsynced { 2 } else { 1 };
         ledger.written = ledger.written.max(self.segments.next_offset());
+        ledger.is_end_unsynced = cx.is_replicated() && !sync;
         let end = End {
             sequence: ledger.sequence,
             page_cache_id: cx.options.page_cache_id,

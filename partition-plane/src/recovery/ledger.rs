@@ -21,6 +21,8 @@ pub(crate) struct Ledger {
     pub(crate) scrubbed: ScrubPlace,
     /// Of the last write of the end file.
     pub(crate) sequence: u64,
+    /// In a cluster: that write has no sync of its own, and its round has not synced it yet.
+    pub(crate) is_end_unsynced: bool,
     /// Offset after the last message that was handed to the disk.
     pub(crate) written: u64,
     /// Fingerprint of the table on disk.
@@ -44,6 +46,7 @@ impl Ledger {
             synced_sum: None,
             scrubbed: ScrubPlace::default(),
             sequence: 0,
+            is_end_unsynced: false,
             written: 0,
             table: 0,
             named: None,

@@ -6,21 +6,23 @@
 //! before it records the end of the segments, and replaces a file that is long or whose write
 //! failed.
 
-use std::collections::{BTreeSet, VecDeque};
+mod file;
+
+use std::collections::BTreeSet;
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
 use biplane_wire::{Op, PrepareHeader};
 
-use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
+use self::file::{Condition, File};
+use crate::format::checkpoint::Checkpoint;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::marker::Marker;
-use crate::format::paths::{self, INSTALL_MARK};
+use crate::format::paths::INSTALL_MARK;
 use crate::format::removal;
 use crate::log::partition::Partition;
 use crate::log::resident::Resident;
 use crate::log::state::OffsetChange;
 use crate::node::context::{Context, while_busy};
-use crate::node::queues;
 
 /// Length beyond that of a full entry from which on a sync round replaces the file. A start reads
 /// the file of every partition whole, and one block costs it no more than one entry.
@@ -35,49 +37,32 @@ pub(crate) struct Checkpoints {
     state: Option<Box<Checkpoint>>,
     /// If the file lacks the state: the consumer offsets that changed since its last entry.
     unwritten: Option<BTreeSet<ConsumerKey>>,
-    /// The op of the entry that went ahead of a flush, while it is the last of the file.
-    announced: Option<Op>,
+    /// The entry that went ahead of a flush, until the state has reached its op.
+    announced: Option<(Op, Chunk)>,
     file: File,
-    len: u64,
-    is_unsynced: bool,
     /// The state has a new position, which makes an install that was cut short final.
     ends_install: bool,
     /// The node stops, and the log is not saved yet.
     owes_stop: bool,
-    requests: Vec<u64>,
-    /// The appends among them, each with the tick at which it began.
-    appends: VecDeque<(u64, u64)>,
-}
-
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum File {
-    #[default]
-    Intact,
-    /// The folder is of an older release, which wrote none.
-    Absent,
-    /// No entry can follow the last one.
-    Broken,
-    Replacing,
 }
 
 impl Checkpoints {
     /// Of a file that ends with `state`; `len` is `None` if there is no file.
     pub(crate) fn new(state: Option<Checkpoint>, len: Option<u64>, is_unsynced: bool) -> Self {
+        let condition = match (&state, len) {
+            (None, None) => Condition::Absent,
+            _ => Condition::Intact,
+        };
         Self {
-            file: match (&state, len) {
-                (None, None) => File::Absent,
-                _ => File::Intact,
-            },
             state: state.map(Box::new),
-            len: len.unwrap_or(0),
-            is_unsynced,
+            file: File::new(condition, len.unwrap_or(0), is_unsynced),
             ..Self::default()
         }
     }
 
     /// Whether the replica lacks a position because an older release wrote its folder.
     pub(crate) fn is_absent(&self) -> bool {
-        self.file == File::Absent
+        self.file.is(Condition::Absent)
     }
 
     pub(super) fn wake(&self, part: &Partition) -> u64 {
@@ -87,12 +72,17 @@ impl Checkpoints {
 
     /// Whether no request is under way.
     pub(super) fn is_idle(&self) -> bool {
-        self.requests.is_empty()
+        self.file.is_idle()
+    }
+
+    /// Whether a flush would have to go without its entry.
+    pub(super) fn holds_flush(&self) -> bool {
+        self.file.is(Condition::Replacing)
     }
 
     /// Whether only a sync round can bring the file up to date.
     pub(super) fn is_broken(&self) -> bool {
-        self.file == File::Broken
+        self.file.is(Condition::Broken)
     }
 
     /// Whether a write of the file has failed, and a start would not find the entries since.
@@ -102,12 +92,12 @@ impl Checkpoints {
 
     /// The tick at which the oldest append began that is under way.
     pub(super) fn writing_since(&self) -> Option<u64> {
-        self.appends.front().map(|(_, tick)| *tick)
+        self.file.writing_since()
     }
 
     /// Whether the state is not durable yet.
     pub(crate) fn needs_sync(&self) -> bool {
-        self.is_unsynced || self.unwritten.is_some()
+        self.file.is_unsynced() || self.unwritten.is_some()
     }
 
     pub(super) fn owes_stop(&self) -> bool {
@@ -139,9 +129,11 @@ impl Checkpoints {
                 fold(&change, state, keys);
             }
         }
-        let is_announced = self.state.as_ref().map(|it| it.op) == self.announced;
-        self.unwritten
-            .take_if(|_| is_announced && self.file == File::Intact);
+        let reached = self.state.as_ref().map(|state| state.op);
+        let is_in_file = |(op, _): &mut (Op, Chunk)| Some(*op) == reached;
+        if self.file.is(Condition::Intact) && self.announced.take_if(is_in_file).is_some() {
+            self.unwritten = None;
+        }
         self.append(part, cx)
     }
 
@@ -149,7 +141,11 @@ impl Checkpoints {
     /// segments reach that far.
     pub(super) fn announce(&mut self, end: u64, part: &mut Partition, cx: &mut Context) {
         self.follow(part, cx);
-        let Some(state) = self.state.as_ref().filter(|_| self.file == File::Intact) else {
+        let Some(state) = self
+            .state
+            .as_ref()
+            .filter(|_| self.file.is(Condition::Intact))
+        else {
             return;
         };
         let resident = &part.state.resident;
@@ -167,12 +163,9 @@ impl Checkpoints {
         changes
             .take_while(|it| it.op <= last.op)
             .for_each(|it| fold(it, &mut next, &mut keys));
-        self.write(
-            next.encode_changes(keys.iter(), part.spec.created_revision),
-            part,
-            cx,
-        );
-        self.announced = Some(next.op);
+        let entry = Chunk::from(next.encode_changes(keys.iter(), part.spec.created_revision));
+        self.file.append(entry.clone(), part, cx);
+        self.announced = Some((next.op, entry));
     }
 
     /// Saves the log above the checkpoint, once all that was applied is written.
@@ -186,33 +179,25 @@ impl Checkpoints {
             (log.prepares, log.is_member) = (Vec::new(), false);
         }
         // Thousands of idle partitions stop where they started, and need no write.
-        let is_same = state.is_member && log.is_member && self.len > 0;
+        let is_same = state.is_member && log.is_member && self.file.len() > 0;
         if !is_same || !state.prepares.is_empty() || !log.prepares.is_empty() {
             (state.view, state.log_view) = (log.view, log.log_view);
             (state.prepares, state.is_member) = (log.prepares, log.is_member);
             self.unwritten.get_or_insert_default();
+            self.announced = None;
             self.append(part, cx);
         }
     }
 
     fn append(&mut self, part: &Partition, cx: &mut Context) -> bool {
-        let keys = self.unwritten.take_if(|_| self.file == File::Intact);
+        let keys = self.unwritten.take_if(|_| self.file.is(Condition::Intact));
         let (Some(state), Some(keys)) = (&self.state, keys) else {
             return false;
         };
         let entry = state.encode_changes(keys.iter(), part.spec.created_revision);
-        self.write(entry, part, cx);
-        true
-    }
-
-    fn write(&mut self, entry: Vec<u8>, part: &Partition, cx: &mut Context) {
         self.announced = None;
-        let (path, offset) = (part.paths.file(CHECKPOINTS_FILE), self.len);
-        (self.len, self.is_unsynced) = (offset + entry.len() as u64, true);
-        let write = paths::write(path, offset, vec![Chunk::from(entry)], false);
-        let token = cx.submit(part.queues.files(), write);
-        self.requests.push(token);
-        self.appends.push_back((token, cx.now));
+        self.file.append(Chunk::from(entry), part, cx);
+        true
     }
 
     /// The state in memory, after a purge or an install, is that of `op`. The step that records it
@@ -225,14 +210,14 @@ impl Checkpoints {
         part: &mut Partition,
     ) -> DiskOp {
         let entry = self.take_state(op, prepare, generation, part);
-        (self.file, self.len, self.is_unsynced) = (File::Intact, entry.len() as u64, false);
-        paths::replace(part.paths.file(CHECKPOINTS_FILE), entry)
+        self.file.restart_with(entry, part)
     }
 
     /// The state, which is all written, has become that of the applied op without any change.
     pub(crate) fn rebase(&mut self, generation: u64, part: &mut Partition) {
         self.take_state(part.replica.commit_min(), None, generation, part);
-        (self.file, self.ends_install) = (File::Broken, true);
+        self.file.give_up();
+        self.ends_install = true;
     }
 
     /// Takes the state in memory for that of `op`; its full entry.
@@ -266,39 +251,40 @@ impl Checkpoints {
     /// make valid for good.
     pub(super) fn base(&self, part: &Partition) -> Option<Vec<u8>> {
         let state = self.state.as_ref()?;
-        let is_long = self.len > SURPLUS_BYTES + 4 * OFFSET_BYTES * state.offsets.len() as u64;
+        let is_long =
+            self.file.len() > SURPLUS_BYTES + 4 * OFFSET_BYTES * state.offsets.len() as u64;
         (is_long || self.is_broken()).then(|| state.encode_full(part.spec.created_revision))
     }
 
-    /// Makes the entries durable, after the round's messages are; the request to wait for.
-    pub(super) fn sync(
+    /// Begins to make the entries durable, after the round's messages are. The round waits for the
+    /// returned requests, and then for those of [`Self::continue_sync`] until there are none.
+    pub(super) fn begin_sync(
         &mut self,
         base: Option<Vec<u8>>,
         part: &Partition,
         cx: &mut Context,
-    ) -> Option<u64> {
+    ) -> Vec<u64> {
         self.append(part, cx);
-        let path = part.paths.file(CHECKPOINTS_FILE);
-        let step = match (&self.state, base) {
-            (Some(state), Some(mut bytes)) => {
-                let newest = state.encode_full(part.spec.created_revision);
-                if newest != bytes {
-                    bytes.extend(newest);
-                }
-                if self.is_unsynced {
-                    // A full disk refuses the new file, and the old entries must last all the same.
-                    cx.submit(part.queues.files(), DiskOp::Sync { path: path.clone() });
-                }
-                (self.file, self.len, self.unwritten) = (File::Replacing, bytes.len() as u64, None);
-                self.announced = None;
-                paths::replace(path, bytes)
+        match (&self.state, base) {
+            (None, _) => Vec::new(),
+            (Some(_), None) => self.file.sync(part, cx),
+            (Some(state), Some(mut entries)) if self.is_broken() => {
+                entries.extend(entry_beyond(&entries, state, part).unwrap_or_default());
+                (self.unwritten, self.announced) = (None, None);
+                self.file.replace(entries, part, cx)
             }
-            (Some(_), None) if self.is_unsynced => DiskOp::Sync { path },
-            _ => return None,
+            (Some(_), Some(base)) => self.file.draft(base, part, cx),
+        }
+    }
+
+    pub(super) fn continue_sync(&mut self, part: &Partition, cx: &mut Context) -> Vec<u64> {
+        let beyond = |base: &[u8]| {
+            let state = self.state.as_ref();
+            let newest = state.and_then(|state| entry_beyond(base, state, part));
+            let ahead = self.announced.iter().map(|(_, entry)| entry.clone());
+            newest.map(Chunk::from).into_iter().chain(ahead).collect()
         };
-        self.is_unsynced = false;
-        self.requests.push(cx.submit(part.queues.files(), step));
-        self.requests.last().copied()
+        self.file.continue_sync(beyond, part, cx)
     }
 
     /// The last steps of a sync round whose checkpoint is durable.
@@ -312,22 +298,19 @@ impl Checkpoints {
 
     /// Those steps are done.
     pub(super) fn on_round_closed(&mut self) {
-        self.ends_install &= self.file != File::Intact;
+        self.ends_install &= !self.file.is(Condition::Intact);
     }
 
     /// A completion that may be of this file.
     pub(crate) fn complete(&mut self, done: &DiskCompletion, part: &Partition) {
-        if !queues::take_token(&mut self.requests, done.token) {
-            return;
-        }
-        self.appends.retain(|(token, _)| *token != done.token);
-        if let Err(error) = &done.result {
-            tracing::debug!(group = %part.id(), %error, "a checkpoint was not written");
-            self.file = File::Broken;
-        } else if self.file == File::Replacing && self.requests.is_empty() {
-            self.file = File::Intact;
-        }
+        self.file.complete(done, part);
     }
+}
+
+/// The full entry of `state`, unless that is `base`.
+fn entry_beyond(base: &[u8], state: &Checkpoint, part: &Partition) -> Option<Vec<u8>> {
+    let entry = state.encode_full(part.spec.created_revision);
+    (entry != base).then_some(entry)
 }
 
 fn fold(change: &OffsetChange, state: &mut Checkpoint, keys: &mut BTreeSet<ConsumerKey>) {

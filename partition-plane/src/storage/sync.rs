@@ -1,7 +1,8 @@
 //! Syncing in the background what was written, and recording it in the ledger.
 //!
 //! No reply waits for it. It bounds what a loss of power on all nodes can take from a `replicated`
-//! topic, and what the next start has to read.
+//! topic, and what the next start has to read. Its syncs run in the background queue: flushes
+//! behind them would be late, and a late flush stops the acknowledgements of the whole node.
 
 use std::collections::BTreeSet;
 
@@ -91,6 +92,8 @@ enum Stage {
     Syncing,
     Checkpointing,
     Recording,
+    /// The end file is synced.
+    Closing,
 }
 
 impl Syncer {
@@ -248,6 +251,7 @@ impl Syncer {
             return false;
         }
         match &done.result {
+            Err(_) if round.stage == Stage::Checkpointing && !checkpoints.is_broken() => {}
             // A file that is gone was purged, replaced or deleted meanwhile.
             Err(error) if error.kind != DiskErrorKind::NotFound => {
                 if self.backoff.failures().saturating_add(1).is_power_of_two() {
@@ -270,6 +274,12 @@ impl Syncer {
 
     fn advance(&mut self, checkpoints: &mut Checkpoints, part: &mut Partition, cx: &mut Context) {
         while let Some(mut round) = self.round.take_if(|round| round.waiting.is_empty()) {
+            if round.stage == Stage::Checkpointing {
+                round.waiting = checkpoints.continue_sync(part, cx);
+                if !round.waiting.is_empty() {
+                    return self.round = Some(round);
+                }
+            }
             // The sync of a flush may have been given the error in place of this round's.
             let is_void = round.epoch != part.ledger.epoch || part.ledger.needs_rewrite;
             let lacks_checkpoint = round.stage == Stage::Checkpointing && checkpoints.is_broken();
@@ -280,12 +290,12 @@ impl Syncer {
                 Stage::Rewriting(start, position) => round.rewrite(start, position, part, cx),
                 Stage::Syncing => {
                     round.stage = Stage::Checkpointing;
-                    round
-                        .waiting
-                        .extend(checkpoints.sync(round.checkpoint.take(), part, cx));
+                    round.waiting = checkpoints.begin_sync(round.checkpoint.take(), part, cx);
                 }
                 Stage::Checkpointing => round.record(checkpoints.closing_steps(part), part, cx),
-                Stage::Recording => {
+                Stage::Recording => round.close(part, cx),
+                Stage::Closing => {
+                    part.ledger.is_end_unsynced = false;
                     checkpoints.on_round_closed();
                     self.closed = self.begun;
                     part.ledger.table = round.table.map_or(part.ledger.table, |table| table.1);
@@ -394,10 +404,19 @@ impl Round {
             ledger.synced = end;
             ledger.synced_sum = self.end_sum;
         }
-        // A cluster cuts at a defect behind the durable record, and loses the good batches after
-        // it. Where flushes sync one slot, an unsynced write in the other would leave no witness.
-        let write = part.write_end(cx.is_replicated() || part.witnesses_flushes(cx), cx);
+        // Where flushes sync one slot, an unsynced write in the other would leave no witness.
+        let write = part.write_end(part.witnesses_flushes(cx), cx);
         self.waiting.push(cx.submit(part.queues.files(), write));
+    }
+
+    /// A cluster cuts at a defect behind the durable record, and loses the good batches after it.
+    fn close(&mut self, part: &Partition, cx: &mut Context) {
+        self.stage = Stage::Closing;
+        if part.ledger.is_end_unsynced {
+            let path = part.paths.end();
+            self.waiting
+                .push(cx.submit(part.queues.spool(), DiskOp::Sync { path }));
+        }
     }
 }
 

@@ -27,6 +27,8 @@ pub struct Node {
     boots: u64,
 }
 
+type Choice = fn(&DiskOp) -> bool;
+
 pub struct World {
     pub nodes: Vec<Node>,
     pub spec: GroupSpec,
@@ -42,8 +44,8 @@ pub struct World {
     pub stalled: Vec<usize>,
     /// Nodes whose prepare log gets nothing done any more, while their other files do.
     pub stuck_logs: Vec<usize>,
-    /// Nodes at which the queue of a staged write waits, and the requests that wait there.
-    slow_staging: BTreeMap<usize, Vec<DiskRequest>>,
+    /// By node: which requests wait, and those that do, with all behind them in their queues.
+    held: BTreeMap<usize, (Choice, Vec<DiskRequest>)>,
     /// Links that carry nothing.
     pub cut: Vec<(usize, usize)>,
     /// Frames of logs that never arrive.
@@ -101,7 +103,7 @@ impl World {
             loss: 0,
             stalled: Vec::new(),
             stuck_logs: Vec::new(),
-            slow_staging: BTreeMap::new(),
+            held: BTreeMap::new(),
             cut: Vec::new(),
             lost: Vec::new(),
             read: BTreeMap::new(),
@@ -226,10 +228,9 @@ impl World {
                         _ => {}
                     }
                     let is_log = request.op.path().as_str().contains("prepares");
-                    let is_staged = matches!(&request.op, DiskOp::Write { path, .. }
-                        if path.name().ends_with(".log.staging"));
-                    if let Some(held) = self.slow_staging.get_mut(&at)
-                        && (is_staged || held.iter().any(|earlier| earlier.queue == request.queue))
+                    if let Some((is_chosen, held)) = self.held.get_mut(&at)
+                        && (is_chosen(&request.op)
+                            || held.iter().any(|earlier| earlier.queue == request.queue))
                     {
                         held.push(request);
                     } else if !(is_log && self.stuck_logs.contains(&at)) {
@@ -384,11 +385,18 @@ impl World {
 
     /// Writes of pulled segments wait from now on.
     pub fn hold_staging(&mut self, at: usize) {
-        self.slow_staging.insert(at, Vec::new());
+        self.hold(
+            at,
+            |op| matches!(op, DiskOp::Write { path, .. } if path.name().ends_with(".log.staging")),
+        );
     }
 
-    pub fn release_staging(&mut self, at: usize) {
-        for request in self.slow_staging.remove(&at).unwrap() {
+    pub fn hold(&mut self, at: usize, is_chosen: Choice) {
+        self.held.insert(at, (is_chosen, Vec::new()));
+    }
+
+    pub fn release(&mut self, at: usize) {
+        for request in self.held.remove(&at).unwrap().1 {
             self.nodes[at].disk.submit(request);
         }
     }
