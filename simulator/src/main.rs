@@ -12,6 +12,10 @@ use biplane_simulator::mutations::{Expectation, measure};
 use biplane_simulator::plan::{Fit, Plan};
 use biplane_simulator::{World, report, shrink};
 
+/// The C library's allocator maps and clears the memory of every large buffer anew.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Exit code of a check that looked at nothing.
 const EXIT_VACUOUS: u8 = 4;
 /// Events of each node that a failed run prints.

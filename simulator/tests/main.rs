@@ -14,3 +14,7 @@ mod sweep;
 mod transfer_steps;
 mod transfers;
 mod upkeep;
+
+/// The C library's allocator maps and clears the memory of every large buffer anew.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
