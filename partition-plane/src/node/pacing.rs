@@ -77,8 +77,13 @@ impl Rate {
         }
     }
 
-    fn bytes_per_tick(&self) -> u64 {
+    fn bytes_per_tick(&self, now: &Arrears) -> u64 {
         match self.bytes < MEASURED_BYTES_MIN {
+            // A disk that is any faster would have ended the syncs that are under way.
+            true if self.open_ticks > 0 => {
+                let most = (self.bytes + now.syncing_bytes) / (self.ticks + self.open_ticks);
+                most.min(ASSUMED_RATE)
+            }
             true => ASSUMED_RATE,
             false => self.bytes / self.ticks,
         }
@@ -97,7 +102,7 @@ impl Pacing {
     /// `sync_bound` is the age in ticks at which the node stops acknowledging.
     pub(super) fn on_tick(&mut self, before: &Arrears, now: &Arrears, sync_bound: u64) {
         self.rate.on_tick(before, now);
-        let rate = self.rate.bytes_per_tick();
+        let rate = self.rate.bytes_per_tick(now);
         let target_ticks = (sync_bound / 4 + now.groups / GROUPS_PER_TICK).min(sync_bound / 5 * 3);
         let free = (rate.saturating_mul(target_ticks) / 2).max(FREE_BYTES_MIN);
         let backlog = now.backlog();
@@ -194,6 +199,21 @@ mod tests {
                 "{megabytes_per_second} MB/s: {outcome:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_first_sync_that_lasts_lowers_the_assumed_rate() {
+        let arrears = Arrears {
+            unsynced_bytes: 4_000_000,
+            syncing_bytes: 4_000_000,
+            ..Arrears::default()
+        };
+        let mut rate = Rate::default();
+        let after_ticks = [10, 90].map(|ticks| {
+            (0..ticks).for_each(|_| rate.on_tick(&arrears, &arrears));
+            rate.bytes_per_tick(&arrears)
+        });
+        assert_eq!(after_ticks, [ASSUMED_RATE, 40_000]);
     }
 
     #[test]

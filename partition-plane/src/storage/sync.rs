@@ -150,7 +150,9 @@ impl Syncer {
     }
 
     pub(super) fn unsynced(&self) -> Unsynced {
-        let running = self.round.as_ref().map(|round| round.owed);
+        // A power cut takes nothing for want of the end file.
+        let owes = |round: &&Round| round.stage != Stage::Closing;
+        let running = self.round.as_deref().filter(owes).map(|round| round.owed);
         self.owed.plus(running.unwrap_or_default())
     }
 
@@ -290,6 +292,9 @@ impl Syncer {
                 Stage::Rewriting(start, position) => round.rewrite(start, position, part, cx),
                 Stage::Syncing => {
                     round.stage = Stage::Checkpointing;
+                    // The disk has taken them. Counted until the round closes, they would make
+                    // it seem slower than it is. Their age still counts.
+                    round.owed.bytes = 0;
                     round.waiting = checkpoints.begin_sync(round.checkpoint.take(), part, cx);
                 }
                 Stage::Checkpointing => round.record(checkpoints.closing_steps(part), part, cx),
