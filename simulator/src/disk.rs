@@ -384,13 +384,20 @@ impl VirtualDisk {
         hit
     }
 
-    /// Takes all damage back, makes room and clears error rates.
+    /// Whether a request is under way that takes at least `time`.
+    pub(crate) fn hangs_for(&self, time: Nanos) -> bool {
+        let mut running = self.queues.values().filter_map(VecDeque::front);
+        running.any(|request| request.due - request.start >= time)
+    }
+
+    /// Takes all damage back, makes room, and clears the rates of errors and of slow requests.
     pub fn heal(&mut self) {
         self.full = false;
         self.tree.for_each_file(|_, file| file.heal());
         self.options.write_error_parts = 0;
         self.options.sync_error_parts = 0;
         self.options.read_error_parts = 0;
+        self.options.slow_parts = 0;
     }
 
     /// Files with their lengths and damaged sectors.

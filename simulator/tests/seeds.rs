@@ -118,8 +118,14 @@ fn every_oracle_compares_something_in_runs_of_the_planes() {
     let mut silent: Option<BTreeSet<&str>> = None;
     let crashes = (1..=6).map(|seed| (seed, Profile::Crash));
     let transfers = (1..=20).map(|seed| (seed, Profile::Transfer));
-    for (seed, profile) in crashes.chain(transfers) {
-        let options = three_replicas(seed, profile);
+    // Few drawn runs have a request without its right.
+    let mut of_users = three_replicas(1, Profile::Calm);
+    for setting in ["users=true", "clients=6", "requests=1500"] {
+        overrides::apply(&mut of_users, setting).expect("a setting");
+    }
+    let seeds = crashes.chain(transfers);
+    let drawn = seeds.map(|(seed, profile)| three_replicas(seed, profile));
+    for options in std::iter::once(of_users).chain(drawn) {
         assert_eq!(options.machine, MachineKind::Planes);
         let outcome = run(options);
         let zero = outcome.comparisons.iter().filter(|(_, count)| **count == 0);

@@ -10,7 +10,7 @@ use crate::options::MachineKind;
 use crate::oracle::{GroupKey, Violation, show_group};
 use crate::planes::Mishap;
 use crate::prng::{Prng, Streams};
-use crate::time::{MICROSECOND, Nanos, SECOND, WALL_START};
+use crate::time::{MICROSECOND, Nanos, SECOND, TICK, WALL_START};
 
 /// How far a timestamp may lead true time, in microseconds.
 const LEAD_MAX: u64 = 4_000_000;
@@ -83,6 +83,12 @@ impl World {
             .any(|node| node.planes().is_some_and(|it| it.has_mishap()))
     }
 
+    /// A request from before the healing can last so long that its node rightly hands over.
+    fn has_hanging_disk(&self) -> bool {
+        let timeout = u64::from(self.options.timers.heartbeat) * TICK;
+        self.nodes.iter().any(|node| node.disk.hangs_for(timeout))
+    }
+
     /// O25, while a majority of the clocks has never been ahead.
     pub(super) fn judge_timestamps(&mut self) {
         let has_majority = 2 * self.agreement.were_ahead.len() < self.options.replicas.into();
@@ -118,7 +124,7 @@ impl World {
             return None;
         }
         let is_whole = !self.core.contains(&false);
-        if is_whole && self.has_mishap() {
+        if is_whole && (self.has_mishap() || self.has_hanging_disk()) {
             return Some("a mishap has not ended".to_owned());
         }
         let primary = self.fit_primary()?;
