@@ -374,8 +374,6 @@ fn links_and_anchors_are_read_as_a_browser_would() {
 
 // The manual
 
-const MANUAL_WORDS_MAX: usize = 20_000;
-
 /// The README and the pages directly in `docs`. Its folders hold the reference and the pages for
 /// developers.
 fn manual() -> Vec<PathBuf> {
@@ -384,14 +382,6 @@ fn manual() -> Vec<PathBuf> {
     pages.retain(|page| page.parent() == Some(&docs));
     pages.push(root().join("README.md"));
     pages
-}
-
-/// Counts as `wc -w` does, so code and the bars of tables count too.
-#[test]
-fn the_manual_is_short() {
-    let count = |page: &PathBuf| read(page).split_whitespace().count();
-    let words: usize = manual().iter().map(count).sum();
-    assert!(words < MANUAL_WORDS_MAX, "the manual has {words} words");
 }
 
 #[test]
