@@ -3,6 +3,7 @@
 
 use std::time::Instant;
 
+use super::super::MeshConfig;
 use super::support::*;
 
 const NONCE: [u8; 32] = [7; 32];
@@ -74,29 +75,37 @@ fn every_handshake_has_a_nonce_of_its_own() {
 
 #[test]
 fn a_client_of_tls_is_turned_away_at_once() {
-    let (running, mut raw) = acceptor();
-    let start = Instant::now();
+    let addresses = addresses();
+    let running = Running::start(MeshConfig {
+        keys: keys(S1),
+        handshake_grace: NEVER,
+        ..config(2, &addresses)
+    });
+    let mut raw = Raw::connect(addresses[2]);
     // A hello of TLS that is shorter than a frame.
     raw.say(&[0x16, 3, 1, 0, 100, 1, 0, 0, 96, 3, 3]);
     assert_eq!(raw.rest(), b"");
-    assert!(
-        start.elapsed() < std::time::Duration::from_millis(1_900),
-        "not after the budget"
-    );
     running.wait_count(|counters| &counters.handshakes_failed, 1);
 }
 
 #[test]
 fn silence_ends_with_the_budget() {
-    let (running, mut raw) = acceptor();
-    raw.say(&hello(Some(NONCE))[..255]);
+    let addresses = addresses();
+    let running = Running::start(MeshConfig {
+        keys: keys(S1),
+        handshakes_max: 1,
+        ..config(2, &addresses)
+    });
     let start = Instant::now();
+    let mut raw = Raw::connect(addresses[2]);
+    raw.say(&hello(Some(NONCE))[..255]);
     assert_eq!(raw.rest(), b"");
-    assert!(
-        start.elapsed() >= std::time::Duration::from_millis(1_900),
-        "the budget is 2 s"
-    );
+    assert!(start.elapsed() >= BUDGET);
     running.wait_count(|counters| &counters.handshakes_failed, 1);
+
+    // The only slot is free again.
+    let _member = Running::secured(0, &addresses, keys(S1), None);
+    running.wait_up(0);
 }
 
 /// A pair of meshes, replicas 0 and 2, and who of them registers the other.

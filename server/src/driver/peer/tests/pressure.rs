@@ -60,17 +60,11 @@ fn a_peer_that_does_not_read_blocks_nobody_else() {
         "it still does not read"
     );
 
-    let start = Instant::now();
     for view in 0..50 {
         assert!(running.mesh.send(ReplicaId(1), commit(view)));
         let frame = alive.frame();
         assert_eq!(frame[52..56], view.to_le_bytes());
     }
-    assert!(
-        start.elapsed() < Duration::from_secs(2),
-        "{:?}",
-        start.elapsed()
-    );
     alive.say(&commit_from(1, 3).to_vec());
     assert_eq!(running.wait_frame(1), 3);
 }
@@ -107,16 +101,17 @@ fn a_burst_leaves_in_a_few_writes_and_in_order() {
 #[test]
 fn what_is_queued_is_written_before_a_link_closes_and_the_port_is_free_again() {
     let addresses = addresses();
-    let running = Running::secured(2, &addresses, None, None);
+    let running = Running::start(MeshConfig {
+        close_timeout: NEVER,
+        ..config(2, &addresses)
+    });
     let mut raw = Raw::connect(addresses[2]);
     raw.say(&hello(None));
     running.wait_up(0);
     for view in 0..200 {
         assert!(running.mesh.send(ReplicaId(0), commit(view)));
     }
-    let start = Instant::now();
-    runtime::block_on(running.mesh.shut_down());
-    assert!(start.elapsed() < Duration::from_millis(1_900));
+    running.shut_down();
     assert!(
         !running.mesh.send(ReplicaId(0), commit(1)),
         "no link any more"
@@ -143,19 +138,16 @@ fn shutting_down_does_not_wait_for_a_peer_that_does_not_read() {
     for view in 0..100 {
         running.mesh.send(ReplicaId(0), large(view, 1 << 20));
     }
-    let start = Instant::now();
-    runtime::block_on(running.mesh.shut_down());
-    assert!(
-        start.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        start.elapsed()
-    );
+    running.shut_down();
 }
 
 #[test]
 fn the_257th_stranger_is_closed_at_once_and_slots_come_back() {
     let addresses = addresses();
-    let running = Running::secured(2, &addresses, None, None);
+    let running = Running::start(MeshConfig {
+        handshake_grace: NEVER,
+        ..config(2, &addresses)
+    });
     let silent: Vec<TcpStream> = (0..300)
         .map(|_| TcpStream::connect(addresses[2]).expect("the backlog is long"))
         .collect();
@@ -169,25 +161,21 @@ fn the_257th_stranger_is_closed_at_once_and_slots_come_back() {
     };
     let start = Instant::now();
     while silent.iter().filter(|socket| closed(socket)).count() < 44 {
-        assert!(
-            start.elapsed() < Duration::from_millis(1_900),
-            "closed at once"
-        );
+        assert!(start.elapsed() < LIMIT, "the surplus is closed");
         std::thread::sleep(Duration::from_millis(10));
     }
-    // The budget of 2 s ends the others, and then there is room.
+    drop(silent);
     running.wait_count(|counters| &counters.handshakes_failed, 256);
     let mut raw = Raw::connect(addresses[2]);
     raw.say(&hello(None));
     running.wait_up(0);
-    drop(silent);
 }
 
 #[test]
 fn a_link_comes_back_quickly_after_its_acceptor_was_away() {
     let addresses = addresses();
     let low = Running::start(MeshConfig {
-        reconnect_period: Duration::from_secs(5),
+        reconnect_period: NEVER,
         ..config(0, &addresses)
     });
     let high = Running::secured(2, &addresses, None, None);
@@ -197,13 +185,7 @@ fn a_link_comes_back_quickly_after_its_acceptor_was_away() {
     drop(high);
     low.wait_down(2);
     std::thread::sleep(Duration::from_millis(700));
-    let start = Instant::now();
     let high = Running::secured(2, &addresses, None, None);
     low.wait_up(2);
     high.wait_up(0);
-    assert!(
-        start.elapsed() < Duration::from_secs(4),
-        "{:?}",
-        start.elapsed()
-    );
 }

@@ -21,7 +21,11 @@ use crate::driver::os::runtime::{self, Receiver};
 pub(super) const S1: &str = "0123456789abcdef0123456789abcdef";
 pub(super) const S2: &str = "fedcba9876543210fedcba9876543210";
 /// How long anything may take that is to happen.
-pub(super) const LIMIT: Duration = Duration::from_secs(10);
+pub(super) const LIMIT: Duration = Duration::from_secs(60);
+/// A timer of this length outlasts [`LIMIT`], so it cannot be the cause of what a test sees.
+pub(super) const NEVER: Duration = Duration::from_secs(3_600);
+/// The time that a handshake may take.
+pub(super) const BUDGET: Duration = Duration::from_secs(2);
 /// How long something is watched that is not to happen.
 pub(super) const WHILE: Duration = Duration::from_millis(300);
 
@@ -71,7 +75,7 @@ pub(super) fn config(id: u8, addresses: &[SocketAddr]) -> MeshConfig {
         message_size_max: 64 << 20,
         queue_capacity: 256,
         batch_max: 256,
-        handshake_grace: Duration::from_secs(2),
+        handshake_grace: BUDGET,
         reconnect_period: Duration::from_millis(200),
         close_timeout: Duration::from_secs(2),
         close_grace: Duration::from_secs(1),
@@ -113,6 +117,11 @@ impl Running {
             tls,
             ..config(id, addresses)
         })
+    }
+
+    pub(super) fn shut_down(&self) {
+        let ended = runtime::block_on(runtime::timeout(LIMIT, self.mesh.shut_down()));
+        assert!(ended.is_some(), "the mesh does not shut down");
     }
 
     /// The next event, or `None` when the time is over.

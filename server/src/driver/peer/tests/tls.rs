@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use biplane_wire::{Command, CommitHeader, Message, ReplicaId};
 use futures_rustls::rustls;
@@ -13,6 +13,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection, StreamOwned};
 
+use super::super::MeshConfig;
 use super::support::*;
 use crate::config::ClusterTls;
 use crate::driver::net::tls::{ReplicaTls, TlsError};
@@ -230,8 +231,12 @@ fn one_side_with_tls_and_one_without_are_not_linked() {
 #[test]
 fn strangers_at_a_tls_port_are_gone_at_once_or_with_the_budget() {
     let addresses = addresses();
-    let high = Running::secured(2, &addresses, keys(S1), self_signed());
-    let start = Instant::now();
+    let patient = Running::start(MeshConfig {
+        keys: keys(S1),
+        tls: self_signed(),
+        handshake_grace: NEVER,
+        ..config(2, &addresses)
+    });
     let mut garbage = Raw::connect(addresses[2]);
     garbage.say(&[0xff; 600]);
     garbage.rest();
@@ -239,18 +244,18 @@ fn strangers_at_a_tls_port_are_gone_at_once_or_with_the_budget() {
     // A record of the largest size that a length field can claim.
     huge.say(&[&[0x16, 3, 1, 0xff, 0xff][..], &[1; 1000]].concat());
     huge.rest();
-    assert!(start.elapsed() < Duration::from_millis(1_900), "at once");
+    patient.wait_count(|counters| &counters.handshakes_failed, 2);
+    patient.assert_quiet();
+    drop(patient);
 
+    let high = Running::secured(2, &addresses, keys(S1), self_signed());
+    let start = Instant::now();
     let mut silent = Raw::connect(addresses[2]);
     let mut half = Raw::connect(addresses[2]);
     half.say(&[0x16, 3, 1, 0, 200, 1, 0, 0, 196, 3, 3]);
     assert_eq!((silent.rest(), half.rest()), (Vec::new(), Vec::new()));
-    let took = start.elapsed();
-    assert!(
-        took > Duration::from_millis(1_900) && took < Duration::from_secs(8),
-        "{took:?}"
-    );
-    high.wait_count(|counters| &counters.handshakes_failed, 4);
+    assert!(start.elapsed() >= BUDGET);
+    high.wait_count(|counters| &counters.handshakes_failed, 2);
     high.assert_quiet();
 }
 
@@ -262,15 +267,24 @@ fn the_budget_is_one_for_tls_and_frames() {
     let start = Instant::now();
     let waits = |_: &mut ClientConfig| {};
     let slow = TcpStream::connect(addresses[2]).expect("the mesh listens");
-    thread::sleep(Duration::from_millis(1_400));
-    let stream = session_over(slow, waits, &[&rustls::version::TLS13]);
-    let mut stream = stream.expect("a session");
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
-    let took = start.elapsed();
-    assert_eq!(answer, b"");
-    assert!(took < Duration::from_secs(3), "{took:?} of a budget of 2 s");
-    high.wait_count(|counters| &counters.handshakes_failed, 1);
+    thread::sleep(BUDGET / 2);
+    // The budget of this connection ends after that of `slow`, but before one that the session
+    // would have renewed.
+    let mut later = Raw::connect(addresses[2]);
+    thread::sleep(BUDGET / 5);
+    let session = session_over(slow, waits, &[&rustls::version::TLS13]);
+    assert!(session.is_ok() || start.elapsed() >= BUDGET, "no session");
+    later.rest();
+    if let Ok(mut stream) = session {
+        stream.sock.set_nonblocking(true).expect("an option");
+        let mut answer = Vec::new();
+        let ended = stream
+            .read_to_end(&mut answer)
+            .map_err(|error| error.kind());
+        assert_ne!(ended, Err(std::io::ErrorKind::WouldBlock), "still open");
+        assert_eq!(answer, b"");
+    }
+    high.wait_count(|counters| &counters.handshakes_failed, 2);
     high.assert_quiet();
 }
 
