@@ -1,4 +1,5 @@
-//! Group append and scan. Prints a digest of each result, so that the work stays honest.
+//! Group append and scan. Prints a digest of each result, so that the work stays honest. The
+//! digests go to standard error, because test runners read the list of tests from standard output.
 //!
 //! The disk is in memory: what is measured is this crate, not a device.
 
@@ -76,7 +77,7 @@ fn bench_append(criterion: &mut Criterion) {
     group.throughput(Throughput::Elements(OPS));
     for size in [1, 8, 64] {
         let digest = append_all(&mut empty_log(), &prepares, size);
-        println!(
+        eprintln!(
             "append in groups of {size}: {} writes, {} durable",
             digest.0, digest.1
         );
@@ -96,7 +97,7 @@ fn bench_scan(criterion: &mut Criterion) {
     let bytes: Vec<u8> = chain().iter().flat_map(Message::to_vec).collect();
     disk.put(&config().path, &bytes);
     let recovered = recover(&config(), &disk, Op(0)).expect("the log opens");
-    println!(
+    eprintln!(
         "scan: {} entries, head {}",
         recovered.entries.len(),
         recovered.head()
@@ -113,7 +114,7 @@ fn bench_scan(criterion: &mut Criterion) {
     // A header in the middle is gone: the scan has to search for the next one.
     disk.flip(&config().path, bytes.len() as u64 / 2 / 1280 * 1280, 1);
     let recovered = recover(&config(), &disk, Op(0)).expect("the log opens");
-    println!(
+    eprintln!(
         "damaged scan: {} entries, {:?}",
         recovered.entries.len(),
         recovered.damage

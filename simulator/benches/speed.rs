@@ -97,9 +97,18 @@ impl Scene {
 }
 
 fn main() {
+    let has_flag = |flag: &str| std::env::args().any(|argument| argument == flag);
+    // A test runner asks for the list of tests first, and then for the ignored ones.
+    if has_flag("--ignored") {
+        return;
+    }
+    if has_flag("--list") {
+        println!("scenes: test");
+        return;
+    }
     report::quiet_panics();
     // Cargo says so when it is asked to measure.
-    let measures = std::env::args().any(|argument| argument == "--bench");
+    let measures = has_flag("--bench");
     println!(
         "{:<24} {:>5} {:>6} {:>14} {:>9} {:>11} {:>8} {:>8}  digest",
         "scene",
