@@ -332,6 +332,7 @@ fn check_coverage(answers: &Answers) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn random_operations_agree_with_the_model() {
     let first = seed(20_260_101);
     let runs = std::env::var("BIPLANE_MODEL_RUNS").map_or(RUNS, |text| {
@@ -345,4 +346,12 @@ fn random_operations_agree_with_the_model() {
         check_coverage(&answers);
     }
     println!("{runs} sequences of 400 operations");
+}
+
+#[test]
+fn a_few_random_sequences_agree_with_the_model() {
+    let first = seed(1);
+    for round in 0..5 {
+        run(first + round, 400, &mut Answers::new());
+    }
 }

@@ -120,6 +120,7 @@ fn acknowledged_op_that_reads_as_zeros_waits_for_its_other_holder() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn snapshots_heal_from_the_one_good_copy() {
     let changes: [fn(&mut Vec<u8>); 4] = [
         |bytes| bytes[100] ^= 1,
@@ -145,6 +146,7 @@ fn snapshots_heal_from_the_one_good_copy() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn healing_may_be_interrupted_after_every_disk_step() {
     for file in [SNAPSHOT, "superblock.a", "superblock.b"] {
         let (mut cluster, _) = filled(3, 200);
@@ -196,6 +198,7 @@ fn without(disk: &MemoryDisk, prefix: &str) -> MemoryDisk {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn missing_files_are_damage() {
     for prefix in ["superblock", "superblock.a", SNAPSHOT, LOG] {
         let (mut cluster, _) = filled(3, 200);

@@ -185,6 +185,7 @@ fn check(cluster: &mut Cluster, workers: &[Worker]) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn acknowledged_requests_survive_crashes_partitions_and_loss() {
     let first = seed(41);
     let done: u64 = (0..3).map(|round| run(first + round, 2_000)).sum();

@@ -43,6 +43,7 @@ fn node_with_streams(count: u32) -> (Cluster, Client) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn checkpoint_may_be_interrupted_after_every_disk_step() {
     // A checkpoint comes with op 192: 256 slots, 64 of them free.
     for halt_after in 0..40 {
@@ -80,6 +81,7 @@ fn checkpoint_may_be_interrupted_after_every_disk_step() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn install_may_be_interrupted_after_every_disk_step() {
     for halt_after in 0..24 {
         let mut cluster = Cluster::new(3);
@@ -108,6 +110,7 @@ fn install_may_be_interrupted_after_every_disk_step() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_uncommitted_record_at_the_op_of_an_installed_snapshot_never_counts() {
     /// What is applied when op 192 leaves 64 of 256 slots free, and a checkpoint begins.
     const FLOOR: Op = Op(191);

@@ -134,6 +134,7 @@ fn wiped_primary_does_not_lead_again_beside_older_nodes_that_hold_one_login() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_disk_is_replaced_in_turn_and_nothing_is_lost() {
     // Within the log, and beyond it.
     for (count, each) in [(3, 5), (5, 5), (3, 300)] {

@@ -132,6 +132,7 @@ fn assert_cheap_catch_up(world: &mut World) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_catch_up_after_restarts_reads_what_was_missed() {
     for (policy, size) in POLICIES
         .into_iter()
@@ -359,6 +360,7 @@ fn an_interrupted_refill_keeps_what_it_has() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_power_cut_at_any_step_of_a_catch_up_leaves_what_the_next_one_completes() {
     for policy in POLICIES {
         let mut world = filled(policy, 12 * BATCH, 100);
@@ -444,6 +446,7 @@ fn a_start_has_the_scrub_rebuild_a_missing_index() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_refill_of_many_partitions_waits_for_its_disk() {
     const PARTITIONS: u32 = 40;
     const BATCHES: u64 = 4;

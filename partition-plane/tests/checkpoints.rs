@@ -186,6 +186,7 @@ fn file_of_checkpoints_stays_short_and_keeps_the_offsets() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn file_of_checkpoints_has_about_one_block_after_any_number_of_flushes() {
     let mut world = filled(1);
     for offset in 1..60 {

@@ -296,6 +296,7 @@ fn restart_of_all_goes_on_whatever_each_replica_lost() {
 /// After a restart of all, the primary of each partition takes the longest chain there is, however
 /// many partitions look around at once: a node pulls four at a time and serves two.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn restart_of_all_keeps_what_any_replica_wrote_in_every_partition() {
     const GROUPS: u32 = 24;
     let groups: Vec<GroupId> = (10..10 + GROUPS)
@@ -382,6 +383,7 @@ fn restart_of_all_keeps_what_the_next_primary_has_alone_or_with_others() {
 /// primary yet when a position is stored. That the log has begun says nothing about messages
 /// below it: should this backup lead later, it would mint where they are.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_position_stored_after_a_restart_of_all_does_not_end_the_look_for_messages() {
     for delay in (0..60).step_by(2) {
         for loser in 0..3 {

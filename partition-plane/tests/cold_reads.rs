@@ -48,6 +48,7 @@ fn begin_poll(world: &mut World) -> biplane_journal::DiskRequest {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_poll_reads_only_between_the_index_entries_around_its_messages() {
     let mut world = with_history(1 << 30);
     for count in [1, 20, 150] {
@@ -205,6 +206,7 @@ fn the_scrub_refines_the_index_of_an_older_build_once() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn polls_that_a_damaged_index_entry_leads_astray_have_it_rebuilt() {
     let index =
         DiskPath::new("streams/1/topics/2/partitions/3/00000000000000000000.index").unwrap();

@@ -214,6 +214,7 @@ impl Crowd {
 const FRAMES_OF_RESTART: u64 = 3 * 2 + 3 * 2 + 3 * 2 + 2;
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_restart_of_all_nodes_elects_each_group_once() {
     let mut crowd = Crowd::new();
     crowd.settle(10);
@@ -246,6 +247,7 @@ fn a_restart_of_all_nodes_elects_each_group_once() {
 
 /// With one node away nobody hears from all others, and the questions have to run out first.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_restart_without_one_node_comes_to_an_end() {
     let mut crowd = Crowd::new();
     crowd.settle(10);
@@ -272,6 +274,7 @@ fn a_restart_without_one_node_comes_to_an_end() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_groups_of_a_node_that_dies_elect_each_once() {
     let mut crowd = Crowd::new();
     crowd.settle(10);
@@ -294,6 +297,7 @@ fn the_groups_of_a_node_that_dies_elect_each_once() {
 /// that not all of them can be transferred at once: whoever leads after a restart of all nodes
 /// has none of them, looks at its peers first, and finds them.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn what_one_node_kept_is_found_however_many_groups_look_for_it() {
     const WRITTEN: u32 = 60;
     let mut crowd = Crowd::new();

@@ -365,6 +365,7 @@ fn a_poll_or_a_transfer_finds_damage_without_the_scrub() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_other_file_may_be_damaged_cut_or_missing() {
     let names = [
         "00000000000000000010.index",
@@ -462,6 +463,7 @@ fn a_single_node_reuses_no_offset_and_skips_none_after_a_kill() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_power_cut_needs_no_operator_whatever_reached_the_disk() {
     let mut random = Random::new(seed("power cuts", 1));
     for (count, policy) in [1, 3].into_iter().flat_map(|n| POLICIES.map(|it| (n, it))) {

@@ -68,6 +68,7 @@ fn a_partition_that_nobody_writes_to_leaves_a_line() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn what_was_promised_without_files_is_known_after_any_crash() {
     for seed in 1..=40 {
         let mut world = world(seed);

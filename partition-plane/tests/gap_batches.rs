@@ -263,6 +263,7 @@ fn fillers_are_shed_while_messages_arrive() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_crash_at_any_step_of_shedding_loses_nothing() {
     let cases = [
         (APART, END),

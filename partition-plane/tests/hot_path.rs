@@ -266,6 +266,7 @@ fn per_batch(count: u32, payload: usize, batches: u64) -> [[f64; 4]; REPLICAS as
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_batch_is_hashed_once_and_never_copied_on_its_way_through_a_replica() {
     for (count, payload, batches, flushing_max) in [(1000, 1000, 200, 16.0), (1, 100, 5000, 0.1)] {
         for (at, [allocations, flushing, copied, hashed]) in

@@ -383,6 +383,7 @@ fn check_index(bytes: &[u8], batches: &[FoundBatch]) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_partition_does_what_a_naive_log_does() {
     let first = seed("SEED", 1);
     for seed in first..first + 40 {

@@ -124,6 +124,7 @@ fn a_backup_with_a_slow_disk_and_a_full_log_catches_up_later() {
 /// Where a log holds little more than what is under way, repair may bring what is missing below
 /// what came meanwhile, when there is no room left for it.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_log_too_small_for_a_repair_beside_the_load_stops_nobody() {
     for seed in 1..=40 {
         let limits = Limits {
@@ -299,6 +300,7 @@ fn replaced_record_does_not_name_the_op_of_a_purge() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn replaced_record_does_not_name_the_op_of_a_checkpoint() {
     // Peers keep enough for repair to do it all.
     let limits = Limits {

@@ -296,15 +296,27 @@ fn explore(name: &str, options: &TopicOptions, first: u64, runs: u64, total: boo
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn replicated_messages_are_kept_while_one_replica_at_a_time_fails() {
     let options = TopicOptions {
         segment_size: 4000,
         ..TopicOptions::default()
     };
-    explore("replicated", &options, 1, 30, false);
+    explore("replicated", &options, 3, 28, false);
+}
+
+/// The first seeds of the test above, for the quick tier.
+#[test]
+fn replicated_messages_are_kept_in_two_runs() {
+    let options = TopicOptions {
+        segment_size: 4000,
+        ..TopicOptions::default()
+    };
+    explore("replicated", &options, 1, 2, false);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn persisted_messages_are_kept_while_one_replica_at_a_time_fails() {
     let options = TopicOptions {
         segment_size: 4000,
@@ -316,6 +328,7 @@ fn persisted_messages_are_kept_while_one_replica_at_a_time_fails() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn written_messages_are_kept_when_all_replicas_fail_at_once() {
     let options = TopicOptions {
         segment_size: 4000,
@@ -325,6 +338,7 @@ fn written_messages_are_kept_when_all_replicas_fail_at_once() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn persisted_messages_are_kept_when_all_replicas_fail_at_once() {
     let options = TopicOptions {
         segment_size: 4000,

@@ -165,6 +165,7 @@ fn replica_is_refilled_with_messages_that_no_log_tells_of() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn replica_that_is_behind_takes_no_message_however_long_its_transfer_takes() {
     let mut world = filled(3, DurabilityPolicy::Replicated, 10);
     let old = world.primary().unwrap();

@@ -101,6 +101,7 @@ fn at_no_step_of_a_round_a_kill_takes_a_flush_or_a_power_cut_what_was_synced() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_replacement_that_fails_at_any_step_loses_no_entry_and_is_repeated() {
     let failures = [
         (DiskVerb::Remove, 0),

@@ -65,6 +65,7 @@ fn segments_are_hashed_while_a_peer_is_away() {
 /// A write fails while a segment is staged. What was complete by then is not trusted any more,
 /// and has to be pulled again.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_transfer_goes_on_after_a_write_that_failed() {
     for verb in [DiskVerb::Write, DiskVerb::Sync] {
         for after in (0..40).step_by(2) {
@@ -140,6 +141,7 @@ fn a_segment_that_was_to_be_kept_and_is_gone_is_pulled() {
 /// Power fails at any step of an install, at a replica of a topic that persists. Where the
 /// messages have their names already and the stored positions do not, the positions are not lost.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_install_that_was_cut_short_is_done_again_with_its_positions() {
     let options = TopicOptions {
         segment_size: 1500,

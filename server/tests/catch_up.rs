@@ -3,6 +3,7 @@
 //!
 //! `BIPLANE_CATCH_UP_MB` makes the figures of `catch_up_figures` larger.
 
+mod absent;
 mod figures;
 mod interrupted;
 mod scene;

@@ -204,6 +204,7 @@ fn cut(path: &Path, by: usize) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_keeps_what_is_behind_damage_and_skips_it_once_it_is_accepted() {
     let mut scene = Scene::new(1);
     scene.cluster.nodes.stop_all();
@@ -263,6 +264,7 @@ fn a_single_node_keeps_what_is_behind_damage_and_skips_it_once_it_is_accepted() 
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_reuses_no_offset_and_needs_no_operator_after_a_power_cut() {
     // A power cut takes only what is not synced. Cutting a synced batch would be damage.
     let mut scene = Scene::with(1, "sync_delay = \"1h\"\n");
@@ -303,6 +305,7 @@ fn a_single_node_reuses_no_offset_and_needs_no_operator_after_a_power_cut() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn three_nodes_that_are_each_damaged_in_another_place_heal_each_other() {
     let mut scene = Scene::new(3);
     scene.cluster.nodes.stop_all();

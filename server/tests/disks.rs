@@ -44,6 +44,7 @@ fn send_until_held(client: &mut RawClient) -> RawError {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_whose_flushes_fail_stop_acknowledging_and_name_the_file() {
     let mut site = Site::with_topics(3);
     site.send(PLACE, 1, 10);
@@ -82,6 +83,7 @@ fn nodes_whose_flushes_fail_stop_acknowledging_and_name_the_file() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_answers_the_send_that_finds_its_disk_full_and_confirms_it_once_written() {
     for (id, topic) in TOPICS.into_iter().enumerate() {
         let mut site = Site::with_topics(1);
@@ -113,6 +115,7 @@ fn a_single_node_answers_the_send_that_finds_its_disk_full_and_confirms_it_once_
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn a_node_whose_syncs_hang_stops_acknowledging_and_exports_the_age() {
     let mut site = Site::new(1);
     let shim = Shim::new();
@@ -141,6 +144,7 @@ fn a_node_whose_syncs_hang_stops_acknowledging_and_exports_the_age() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_stop_that_makes_progress_outlasts_its_timeout_and_saves_everything() {
     let mut site = Site::new(1);
     let shim = Shim::new();

@@ -62,6 +62,7 @@ fn with_gaps() -> (Site, Content) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn counts_transfers_and_backups_know_a_gap_and_it_takes_no_space() {
     let (mut site, content) = with_gaps();
     let count = offsets(&content).len();
@@ -136,6 +137,7 @@ fn assert_no_reuse(mut site: Site, restart: impl FnOnce(&mut Site)) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_order_to_lead_after_a_kill_of_all_nodes_reuses_no_offset() {
     assert_no_reuse(forgetful(3), |site| {
         // Whichever node wins has the order.
@@ -147,6 +149,7 @@ fn an_order_to_lead_after_a_kill_of_all_nodes_reuses_no_offset() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_cluster_whose_third_node_has_never_started_reuses_no_offset() {
     let mut site = Site::new(3);
     write_only_at_stops(&mut site);
@@ -169,6 +172,7 @@ async fn consume(client: IggyClient, lengths: Arc<Mutex<Vec<usize>>>) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_running_consumer_of_0_11_gets_what_is_sent_after_a_kill_or_a_restore_of_all_nodes() {
     ways::side_by_side(&[1, 3], async |nodes| {
         let mut site = forgetful(*nodes);

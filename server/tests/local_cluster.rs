@@ -12,6 +12,7 @@ use crate::support::wait_until;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[tokio::test]
+#[ignore = "slow: scripts/test-thorough"]
 async fn it_serves_the_official_client_and_starts_again_on_its_folder() {
     let root = [
         ("IGGY_ROOT_USERNAME", "admin"),

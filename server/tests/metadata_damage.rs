@@ -121,6 +121,7 @@ fn fenced(folder: &Path) -> usize {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_node_is_damaged_in_other_old_records() {
     let mut cluster = cluster_with(13);
     cluster.stop_all();
@@ -178,16 +179,19 @@ fn last_record_outlasts(how: Harm, is_on_primary: bool) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn last_record_that_reads_as_zeros_on_a_backup_is_not_denied() {
     last_record_outlasts(Harm::Zeros, false);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn last_record_that_is_cut_off_on_the_primary_is_not_denied() {
     last_record_outlasts(Harm::Cut, true);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn snapshots_and_superblocks_heal_while_every_node_is_damaged() {
     let mut cluster = cluster_with(200);
     cluster.stop_all();
@@ -241,6 +245,7 @@ fn prepare_log(data: &Path) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn prepare_logs_and_redo_files_of_a_persisted_topic_heal() {
     let mut cluster = cluster_with(1);
     let primary = cluster.primary();

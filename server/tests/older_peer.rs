@@ -84,11 +84,13 @@ fn asks_for_the_state_after_missing(batches: usize, bytes: usize, budget: &str) 
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_peer_that_has_missed_large_batches_gets_all_that_is_retained_and_asks_for_the_state() {
     asks_for_the_state_after_missing(40, 1 << 20, "2 GiB");
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn so_does_one_that_has_missed_more_batches_than_a_chunk_or_a_queue_holds() {
     // What is retained then also exceeds the share of repair in the queue to a peer.
     asks_for_the_state_after_missing(800, 48 << 10, "256 MiB");
@@ -143,11 +145,13 @@ fn commits_after_a_failover(nodes: usize, killed: &[usize], start_view_delay: Du
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_first_ops_of_a_view_follow_its_start_and_commit_on_both_planes() {
     commits_after_a_failover(3, &[0], Duration::ZERO);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn they_also_commit_where_the_ring_is_faster_than_the_start_of_the_view() {
     commits_after_a_failover(5, &[0, 3], Duration::from_millis(500));
 }

@@ -25,8 +25,9 @@ mod workload;
 use variation::Varies;
 
 macro_rules! cases {
-    ($($module:ident::$case:ident: $varies:ident,)*) => {$(
+    ($($(#[$tier:meta])? $module:ident::$case:ident: $varies:ident,)*) => {$(
         #[test]
+        $(#[$tier])?
         fn $case() {
             runner::run(stringify!($case), Varies::$varies, $module::$case);
         }
@@ -34,48 +35,84 @@ macro_rules! cases {
 }
 
 cases! {
+    #[ignore = "slow: scripts/test-thorough"]
     crashes::a_clean_stop_of_all_loses_nothing: ButForTarget,
+    #[ignore = "slow: scripts/test-thorough"]
     crashes::the_active_segment_is_synced: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     crashes::topics_resume_after_a_majority_is_killed: Fully,
     crashes::topics_resume_after_all_are_killed: ButForTarget,
+    #[ignore = "slow: scripts/test-thorough"]
     crashes::topics_resume_when_known_commits_are_lost: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     crashes::topics_resume_while_a_node_stays_down: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     first_boot::a_longer_conflicting_history_is_kept: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     first_boot::a_majority_forms_a_cluster: InSize,
+    #[ignore = "slow: scripts/test-thorough"]
     first_boot::a_shorter_conflicting_history_is_kept: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     first_boot::the_setting_prevents_a_second_cluster: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     forgetting::a_fresh_node_does_not_lead: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     forgetting::a_restored_node_does_not_vote: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     forgetting::an_empty_node_does_not_lead: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     forgetting::an_empty_node_does_not_vote: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     forgetting::missing_partition_directories_are_refilled: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     handover::a_primary_that_cannot_receive_is_replaced: ButForTarget,
+    #[ignore = "slow: scripts/test-thorough"]
     handover::a_stopping_primary_hands_over: ButForTarget,
     manual::accept_a_missing_directory_on_a_single_node: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::back_up_and_restore_one_node: UnderLoad,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::free_a_full_disk: UnderLoad,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::recover_from_losing_most_disks: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::replace_every_disk: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::restart_and_upgrade: UnderLoad,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::restore_a_cluster: UnderLoad,
     manual::restore_a_single_node: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::rotate_the_secret: UnderLoad,
     manual::run_the_readme_cluster: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::set_up: InSize,
+    #[ignore = "slow: scripts/test-thorough"]
     readiness::not_when_all_disks_are_low: InSize,
+    #[ignore = "slow: scripts/test-thorough"]
     readiness::not_when_empty_and_alone: InSize,
+    #[ignore = "slow: scripts/test-thorough"]
     readiness::not_when_no_disk_takes_writes: InSize,
+    #[ignore = "slow: scripts/test-thorough"]
     readiness::not_while_refilling: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     readiness::not_without_a_quorum: Fully,
+    #[ignore = "slow: scripts/test-thorough"]
     ring::metadata_reaches_the_last_of_five_nodes: Never,
     upgrade::a_cluster_of_4cede9d_opens: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     upgrade::a_cluster_of_cd12588_opens: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     upgrade::a_cluster_of_bd87ee8_opens: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     upgrade::a_cluster_of_19b5dbe_opens: Never,
     upgrade::a_single_node_of_19b5dbe_opens: Never,
     upgrade::a_single_node_of_cd12588_opens: Never,
     upgrade::a_single_node_of_bd87ee8_opens: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     upgrade::an_old_topic_keeps_its_rule_until_its_retention_is_set: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     upgrade::a_backup_of_an_earlier_release_is_continued: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     upgrade::backups_of_earlier_releases_restore: Never,
 }

@@ -72,6 +72,7 @@ fn by_the_book(resize: &mut Resize, applications: &Applications) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_node_becomes_three_under_running_applications() {
     let tour = Tour {
         sizes: &[3],

@@ -38,6 +38,7 @@ fn token(nodes: &Deployment, node: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn in_the_second_round_of_a_rotation_every_token_is_good_at_every_node() {
     let auth = [(OLD, NEW), (NEW, OLD), (NEW, OLD)].map(|(shared, previous)| {
         format!(
@@ -58,6 +59,7 @@ fn in_the_second_round_of_a_rotation_every_token_is_good_at_every_node() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn status_logs_in_at_each_node_that_has_a_key_of_its_own() {
     let nodes = start(Default::default());
     let body = json!({ "name": "s" });

@@ -419,6 +419,32 @@ fn every_test_file_is_part_of_its_binary() {
     report(&problems);
 }
 
+/// The scripts choose integration tests by the command in their attribute, so a test with another
+/// command, or in another place, would never run.
+#[test]
+fn every_ignored_test_names_the_command_that_runs_it() {
+    let long = read(&root().join("scripts/test-long"));
+    let is_known = |command: &str| match command.strip_prefix("test-long ") {
+        Some(part) => long.contains(&format!("run_{part}()")),
+        None => ["test-thorough", "resize", "rolling-upgrade"].contains(&command),
+    };
+    let mut problems = Vec::new();
+    for (name, ..) in CRATES {
+        for folder in ["src", "examples", "tests"] {
+            for file in files(&root().join(name).join(folder), &[".rs"]) {
+                for line in read(&file).lines().map(str::trim) {
+                    let parts = line.trim_end_matches("\"]").split_once(": scripts/");
+                    let is_run = parts.is_some_and(|(_, command)| is_known(command));
+                    if line.starts_with("#[ignore") && !(is_run && folder == "tests") {
+                        problems.push(format!("{}: {line}", file.display()));
+                    }
+                }
+            }
+        }
+    }
+    report(&problems);
+}
+
 #[test]
 fn every_crate_has_a_front_page() {
     let mut problems = Vec::new();

@@ -31,16 +31,19 @@ fn purge_during_an_election(durability: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn purge_during_an_election_takes_the_replicated_messages_before_it_and_no_others() {
     purge_during_an_election("replicated");
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn purge_during_an_election_takes_the_persisted_messages_before_it_and_no_others() {
     purge_during_an_election("persisted");
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_that_are_stopped_in_turn_lose_nothing_when_the_last_starts_late() {
     perform(3, &[], |stage| {
         stage.create_topic("replicated");
@@ -65,6 +68,7 @@ fn nodes_that_are_stopped_in_turn_lose_nothing_when_the_last_starts_late() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn consumer_offset_that_a_stopped_node_missed_does_not_go_back() {
     perform(3, &[], |stage| {
         stage.create_topic("replicated");
@@ -93,6 +97,7 @@ fn consumer_offset_that_a_stopped_node_missed_does_not_go_back() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_crash_and_two_link_cuts_keep_what_two_nodes_have_written() {
     perform(3, &["tiny=true"], |stage| {
         stage.create_topic("replicated");
@@ -126,6 +131,7 @@ fn one_crash_and_two_link_cuts_keep_what_two_nodes_have_written() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn idle_primary_that_is_wiped_becomes_ready_without_a_write() {
     for durability in ["persisted", "replicated"] {
         perform(3, &["tiny=true", "knobs=ranges"], |stage| {
@@ -167,11 +173,13 @@ fn start_from_copies(meanwhile: impl Fn(&mut Stage)) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_that_start_together_from_copies_of_different_ages_go_on_from_the_newest() {
     start_from_copies(|_| {});
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn old_copies_wait_for_the_newest_although_its_answers_take_several_probe_intervals() {
     start_from_copies(|stage| {
         for delay in [300 * MILLISECOND, 0] {
@@ -184,6 +192,7 @@ fn old_copies_wait_for_the_newest_although_its_answers_take_several_probe_interv
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_on_an_old_copy_elects_nobody_beside_a_lagging_one_and_refills_by_itself() {
     for durability in ["replicated", "persisted"] {
         perform(3, &[], |stage| {
@@ -210,6 +219,7 @@ fn a_node_on_an_old_copy_elects_nobody_beside_a_lagging_one_and_refills_by_itsel
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn stop_on_full_disks_saves_every_message_or_fails() {
     perform(3, &[], |stage| {
         stage.create_topic("replicated");
@@ -305,6 +315,7 @@ fn expect_reported_loss(stage: &mut Stage) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn wiped_replica_that_finds_all_others_empty_hides_no_loss() {
     perform(3, &[], |stage| {
         lose_first_message_on_one_holder(stage);
@@ -314,6 +325,7 @@ fn wiped_replica_that_finds_all_others_empty_hides_no_loss() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn stop_before_a_partition_is_known_again_hides_no_loss() {
     perform(3, &[], |stage| {
         lose_first_message_on_one_holder(stage);

@@ -8,6 +8,7 @@ use biplane_vsr::Replica;
 use biplane_wire::GroupId;
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_cluster_forms_although_its_first_primary_crashed_before_any_backup_joined() {
     for (seed, replicas) in [(1, 3), (2, 3), (3, 3), (4, 5)] {
         let mut play = Play::new(seed, replicas, MachineKind::Planes);

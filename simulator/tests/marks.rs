@@ -300,6 +300,7 @@ fn inputs_of_the_core() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_input_of_the_core_occurs_and_every_mark_reaches_its_floor() {
     let times = std::env::var("SIMULATOR_MARKS")
         .map_or(1, |text| text.parse().expect("SIMULATOR_MARKS is a number"));

@@ -31,6 +31,7 @@ fn known(name: &str) -> &'static Expectation {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn each_mutation_is_found_by_its_oracle() {
     assert_found(expectations());
     assert_found(BUGS.iter());
@@ -69,6 +70,7 @@ fn assert_found<M: 'static>(table: impl Iterator<Item = &'static Expectation<M>>
 /// An oracle that no bug needs is redundant or untested: for each there is a bug that survives
 /// when nobody listens to it, for as many seeds as it takes to find it otherwise.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn each_oracle_is_needed_by_a_mutation() {
     let all = is_all();
     let mut missed = Vec::new();

@@ -32,11 +32,13 @@ fn fill(nodes: u8, shape: Shape, producers: u32, batch: usize, total: u64) -> f6
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn producers_fill_a_link_and_no_byte_crosses_it_twice() {
     assert!(fill(3, link(100, 2_000), 16, 1_000_000, 32 * MB) >= 0.95);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_same_holds_on_slow_fast_near_and_far_links() {
     for nodes in [3, 5] {
         for (megabits, round_trip) in [(10, 100), (10, 100_000), (10_000, 100), (10_000, 100_000)] {
@@ -46,6 +48,7 @@ fn the_same_holds_on_slow_fast_near_and_far_links() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_frame_that_outlasts_the_heartbeat_timeout_deposes_nobody() {
     for nodes in [3, 5] {
         fill(nodes, link(10, 2_000), 2, 8_000_000, 16 * MB);
@@ -53,6 +56,7 @@ fn a_frame_that_outlasts_the_heartbeat_timeout_deposes_nobody() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_first_batches_of_a_new_topic_are_not_repaired() {
     let mut site = Site::new(3, 4, link(100, 2_000));
     let admin = site.log_in();
@@ -72,6 +76,7 @@ fn the_first_batches_of_a_new_topic_are_not_repaired() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_small_send_waits_for_few_of_the_batches_that_fill_the_link() {
     /// Milliseconds of a megabyte at 100 Mbit/s.
     const BATCH: u64 = 80;
@@ -88,6 +93,7 @@ fn a_small_send_waits_for_few_of_the_batches_that_fill_the_link() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_new_topic_behind_a_backlog_causes_no_election() {
     let mut site = Site::new(3, 12, link(10, 2_000));
     site.make_files(12);
@@ -104,6 +110,7 @@ fn a_new_topic_behind_a_backlog_causes_no_election() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_backlog_of_a_deleted_topic_does_not_reach_the_one_that_takes_its_ids() {
     let mut site = Site::new(3, 12, link(10, 2_000));
     site.make_files(12);
@@ -123,6 +130,7 @@ fn the_backlog_of_a_deleted_topic_does_not_reach_the_one_that_takes_its_ids() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn small_sends_pass_a_successor_that_is_far_away() {
     let mut site = Site::new(3, 1, link(1_000, 2_000));
     for peer in [0, 2] {
@@ -138,6 +146,7 @@ fn small_sends_pass_a_successor_that_is_far_away() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn many_producers_of_one_partition_wait_for_one_round_trip() {
     let mut site = Site::new(3, 1, link(1_000, 20_000));
     // The simulator's table of sessions has 64 rows.
@@ -205,16 +214,19 @@ fn catch_up(absence: Absence, shape: Shape, partitions: u32, megabytes: u64) -> 
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn repair_fills_the_link() {
     assert!(catch_up(Absence::Killed, link(100, 2_000), 12, 8) >= 0.85);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn state_transfer_fills_a_long_link() {
     assert!(catch_up(Absence::Wiped, link(100, 20_000), 1, 100) >= 0.8);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_refill_converges_under_retention_while_writes_take_two_fifths_of_the_link() {
     let settings = [("segment_size", 1 << 20), ("max_topic_size", 24 << 20)];
     let mut site = Site::with_topic(3, 1, link(10, 20_000), &settings);

@@ -41,6 +41,7 @@ fn progresses(play: &mut Play) -> bool {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn backup_that_hears_nobody_does_not_stop_the_others() {
     play(|play| {
         let (primary, backup) = (play.primary(METADATA), play.backup(METADATA));
@@ -86,6 +87,7 @@ fn primary_that_is_cut_off_is_replaced_and_steps_down_when_it_returns() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn primary_that_cannot_send_is_replaced() {
     play(|play| {
         let old = play.primary(METADATA);
@@ -112,6 +114,7 @@ fn primary_that_cannot_hear_recovers_with_the_network() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn bridge_between_two_halves_keeps_one_log() {
     on(5, MachineKind::Bare, &mut |play: &mut Play| {
         for (left, right) in [(0, 3), (0, 4), (1, 3), (1, 4)] {
@@ -125,6 +128,7 @@ fn bridge_between_two_halves_keeps_one_log() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn two_that_take_turns_in_cutting_each_other_off_settle_in_the_end() {
     play(|play| {
         for _ in 0..6 {
@@ -139,6 +143,7 @@ fn two_that_take_turns_in_cutting_each_other_off_settle_in_the_end() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn new_primary_with_a_dirty_log_gives_up_what_was_never_acknowledged() {
     play(|play| {
         // Alone, the primary prepares what nobody hears; then it is back and may lead again.
@@ -159,6 +164,7 @@ fn new_primary_with_a_dirty_log_gives_up_what_was_never_acknowledged() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn replica_restarted_in_the_middle_of_a_view_change_catches_up() {
     play(|play| {
         let primary = play.primary(METADATA);
@@ -189,6 +195,7 @@ fn all_nodes_restarted_at_once_elect_and_keep_what_is_durable() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn node_that_is_away_for_long_returns_and_another_may_leave() {
     on(3, MachineKind::Planes, &mut |play: &mut Play| {
         let backup = play.backup(METADATA);
@@ -202,6 +209,7 @@ fn node_that_is_away_for_long_returns_and_another_may_leave() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn partition_created_while_a_node_lags_is_served_there_later() {
     on(3, MachineKind::Planes, &mut |play: &mut Play| {
         let backup = play.backup(METADATA);
@@ -214,6 +222,7 @@ fn partition_created_while_a_node_lags_is_served_there_later() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn requests_are_answered_across_view_changes_of_the_planes() {
     on(3, MachineKind::Planes, &mut |play: &mut Play| {
         for _ in 0..3 {
@@ -228,6 +237,7 @@ fn requests_are_answered_across_view_changes_of_the_planes() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn memory_only_group_goes_on_when_a_holder_forgets_and_the_other_is_cut_off_for_long() {
     let mut played = 0;
     on(3, MachineKind::Planes, &mut |play: &mut Play| {
@@ -270,6 +280,7 @@ fn memory_only_group_goes_on_when_a_holder_forgets_and_the_other_is_cut_off_for_
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn primary_whose_connections_are_half_open_is_replaced_or_finds_out() {
     for sees in [true, false] {
         play(|play| {
@@ -302,6 +313,7 @@ fn backup_that_is_slow_at_everything_holds_nobody_up_and_catches_up() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn primary_that_is_hopelessly_slow_is_replaced() {
     play(|play| {
         let (old, view) = (play.primary(METADATA), play.view(METADATA));
@@ -314,6 +326,7 @@ fn primary_that_is_hopelessly_slow_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn node_whose_disk_was_full_goes_on_when_there_is_room() {
     for machine in [MachineKind::Bare, MachineKind::Planes] {
         on(3, machine, &mut |play: &mut Play| {

@@ -33,21 +33,25 @@ fn sweep(profile: Profile, seeds: RangeInclusive<u64>) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn bare_groups_survive_loss_reordering_and_crashes() {
     sweep(Profile::Lite, 1..=10);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn planes_survive_a_bad_network() {
     sweep(Profile::Net, 1..=4);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn planes_survive_crashes_and_restarts() {
     sweep(Profile::Crash, 1..=4);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn planes_without_faults_pass_quickly() {
     sweep(Profile::Calm, 1..=2);
 }
@@ -62,6 +66,7 @@ fn three_replicas_survive_many_more_seeds() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_with_several_shards_survive_crashes_and_changes_of_their_number() {
     let mut sweep = Sweep::default();
     let mut jobs = 0;
@@ -88,6 +93,7 @@ fn seeds_that_draw_everything_pass_under_every_profile() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn two_runs_of_a_seed_are_the_same_run() {
     for (seed, profile) in [
         (1, Profile::Lite),
@@ -104,6 +110,7 @@ fn two_runs_of_a_seed_are_the_same_run() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn keeping_a_log_changes_nothing() {
     let mut options = Options::drawn(5, Profile::Crash);
     overrides::apply(&mut options, "v12=1").expect("a setting");
@@ -114,6 +121,7 @@ fn keeping_a_log_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_oracle_compares_something_in_runs_of_the_planes() {
     let mut silent: Option<BTreeSet<&str>> = None;
     let crashes = (1..=6).map(|seed| (seed, Profile::Crash));

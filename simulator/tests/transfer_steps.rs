@@ -206,26 +206,31 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn joiner_that_was_away_survives_a_crash_at_any_step() {
     Scene::new(5, 3, Loss::Away, Victim::Joiner).play();
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn joiner_with_an_empty_disk_survives_a_crash_at_any_step() {
     Scene::new(5, 3, Loss::Wiped, Victim::Joiner).play();
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn server_of_one_that_was_away_may_crash_at_any_step() {
     Scene::new(5, 3, Loss::Away, Victim::Server).play();
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn server_of_an_empty_one_may_crash_at_any_step() {
     Scene::new(5, 3, Loss::Wiped, Victim::Server).play();
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn joiner_among_five_survives_a_crash_at_any_step() {
     Scene::new(6, 5, Loss::Away, Victim::Joiner).play();
 }

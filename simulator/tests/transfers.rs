@@ -54,6 +54,7 @@ fn table(profiles: &[Profile], seeds: u64, settings: &[&str], counted: [&str; 3]
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn transfers_are_finished_and_followed_by_repair() {
     transfer_messages(&[Profile::Transfer]);
 }
@@ -85,6 +86,7 @@ fn transfer_messages(profiles: &[Profile]) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn metadata_is_transferred() {
     transfer_metadata(&[Profile::Calm]);
 }

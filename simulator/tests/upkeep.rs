@@ -28,6 +28,7 @@ fn seeds() -> u64 {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn upkeep_goes_on() {
     table(&[Profile::Upkeep]);
 }

@@ -34,6 +34,7 @@ fn views(site: &mut Site, node: usize) -> [Value; 2] {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_that_start_one_by_one_end_with_one_leader_and_keep_it() {
     let mut site = Site::with_topics(3);
     site.send_to_all(1, 10);
@@ -66,6 +67,7 @@ fn nodes_that_start_one_by_one_end_with_one_leader_and_keep_it() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_primary_whose_syncs_hang_is_replaced_and_says_why() {
     let (mut site, shim) = with_shim(3, 0, &[]);
     site.send_to_all(1, 10);
@@ -86,6 +88,7 @@ fn a_primary_whose_syncs_hang_is_replaced_and_says_why() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_stopping_primary_passes_over_a_frozen_node() {
     let mut site = without_timeout(5);
     let primary = one_leader_among(&mut site, &[0, 1, 2, 3, 4]);
@@ -98,6 +101,7 @@ fn a_stopping_primary_passes_over_a_frozen_node() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_operator_drains_a_node_and_chooses_the_leader() {
     let mut site = without_timeout(3);
     let first = one_leader_among(&mut site, &[0, 1, 2]);
@@ -136,6 +140,7 @@ fn an_operator_drains_a_node_and_chooses_the_leader() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_whose_disk_is_full_passes_on_all_groups() {
     let mut site = without_timeout(3);
     let full = one_leader_among(&mut site, &[0, 1, 2]);

@@ -30,6 +30,7 @@ fn wait_shares(site: &mut Site, shares: &[(usize, u64)]) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_node_leads_its_share_of_a_spread_topic_until_it_is_drained_or_stopped() {
     // With six partitions that stay with the metadata primary.
     let mut site = Site::with_topics(3);
@@ -72,6 +73,7 @@ fn every_node_leads_its_share_of_a_spread_topic_until_it_is_drained_or_stopped()
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn behind_a_front_address_a_spread_topic_gathers_with_a_warning() {
     let mut site = Site::new(3);
     site.cluster.set_all("IGGY_CLUSTER_FRONT_HOST", "127.0.0.1");
@@ -108,6 +110,7 @@ fn assert_views_rest(site: &Site) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn with_one_link_down_spread_partitions_keep_their_primaries() {
     let mut site = Site::new(3);
     site.cluster = Deployment::new(Setup {
@@ -148,6 +151,7 @@ fn frames_sent(metrics: &str) -> [u64; 2] {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn many_idle_partitions_send_few_heartbeats_and_still_replace_a_frozen_primary() {
     let mut site = Site::with_topics(3);
     site.call(

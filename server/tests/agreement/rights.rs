@@ -38,6 +38,7 @@ fn assert_guest_gets(site: &mut Site, status: u16, target: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_right_ends_with_its_stream_or_topic_and_one_that_came_first_holds() {
     let mut site = Site::with_topics(3);
     site.create_user("guest", |_| false);
@@ -72,6 +73,7 @@ fn a_right_ends_with_its_stream_or_topic_and_one_that_came_first_holds() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_deactivated_user_loses_her_connections_and_tokens() {
     let mut site = Site::with_topics(3);
     site.create_user("alice", |_| true);
@@ -131,6 +133,7 @@ fn the_last_user_who_may_manage_users_stays() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_deleted_access_token_sends_no_more_over_its_open_session() {
     let mut site = Site::with_topics(3);
     let created = site.call(

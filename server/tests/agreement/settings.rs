@@ -22,6 +22,7 @@ fn set_root(site: &mut Site, node: usize, name: &str, password: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_refilled_node_takes_the_root_user_of_its_cluster() {
     let mut site = Site::with_topics(3);
     for (name, password) in [(USER, "stray"), ("stranger", PASSWORD)] {
@@ -48,6 +49,7 @@ fn a_refilled_node_takes_the_root_user_of_its_cluster() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_default_credentials_open_no_cluster_that_has_others() {
     let mut site = Site::new(3);
     site.cluster.set_all("IGGY_ROOT_PASSWORD", "proper");
@@ -63,6 +65,7 @@ fn the_default_credentials_open_no_cluster_that_has_others() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn at_a_first_boot_the_majority_chooses_the_root_user() {
     let mut site = Site::new(3);
     set_root(&mut site, 0, USER, "stray");
@@ -75,6 +78,7 @@ fn at_a_first_boot_the_majority_chooses_the_root_user() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn members_that_differ_go_on_and_say_how_to_mend_it() {
     let mut site = Site::with_topics(3);
     site.cluster.stop(&[2]);
@@ -109,6 +113,7 @@ fn members_that_differ_go_on_and_say_how_to_mend_it() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_empty_node_with_an_old_roster_of_three_stays_out_of_five() {
     let mut site = Site::with_topics(5);
     site.send_to_all(1, 10);
@@ -135,6 +140,7 @@ fn an_empty_node_with_an_old_roster_of_three_stays_out_of_five() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_empty_node_without_the_key_stays_out_and_is_told_why() {
     let mut site = Site::new(3);
     site.cluster.set_all("IGGY_ENCRYPTION_ENABLED", "true");
@@ -160,6 +166,7 @@ fn an_empty_node_without_the_key_stays_out_and_is_told_why() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_member_without_the_key_of_the_majority_leads_nothing_and_serves_no_message() {
     let mut site = Site::with_topics(3);
     site.cluster.stop_all();

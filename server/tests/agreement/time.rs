@@ -35,6 +35,7 @@ fn first_offset(site: &mut Site, node: usize) -> Value {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_clock_that_is_ahead_deletes_no_message() {
     let (mut site, shim) = with_shim(3, 1, &EAGER);
     fill_expiring(&mut site, 3_600);
@@ -57,6 +58,7 @@ fn one_clock_that_is_ahead_deletes_no_message() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_primary_whose_clock_is_ahead_stamps_by_its_peers() {
     let (mut site, shim) = with_shim(3, 0, &[]);
     if one_leader_among(&mut site, &[0, 1, 2]) != 0 {
@@ -84,6 +86,7 @@ fn a_primary_whose_clock_is_ahead_stamps_by_its_peers() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn lifetimes_end_on_time_while_the_log_is_ahead() {
     let (mut site, shim) = with_shim(1, 0, &EAGER);
     site.send((TOPICS[0], 1), 3, 10);

@@ -18,6 +18,7 @@ fn succeeds(command: &mut std::process::Command) -> String {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_load_of_the_new_protocol_finds_the_primary_and_its_consumers_wait() {
     let (mut cluster, _) = ready(Setup::new(3), &[]);
     let words = "bench latency --protocol 0.12 --batch 1 --size 100 --rate 0.001 --seconds 3 \
@@ -38,6 +39,7 @@ fn a_load_of_the_new_protocol_finds_the_primary_and_its_consumers_wait() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_comparison_of_protocols_gives_each_ratio_and_leaves_nothing() {
     let folder = TestFolder::new();
     let shape = [0, 100, 200, 300, 1_000].map(|it| [it, it + 1, it + 2]);

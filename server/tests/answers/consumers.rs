@@ -96,6 +96,7 @@ async fn consuming(nodes: usize, variables: &[(&str, &str)]) -> (Deployment, See
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_group_goes_on_after_a_single_node_restarts() {
     let (mut cluster, seen) = consuming(1, &NO_TIMEOUT).await;
     for (round, signal) in [("killed", Signal::KILL), ("stopped", Signal::TERM)] {
@@ -108,6 +109,7 @@ async fn a_group_goes_on_after_a_single_node_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_group_goes_on_after_its_node_is_killed_and_after_a_rolling_restart() {
     let (mut cluster, seen) = consuming(3, &NO_TIMEOUT).await;
     cluster.kill(&[0]);
@@ -123,6 +125,7 @@ async fn a_group_goes_on_after_its_node_is_killed_and_after_a_rolling_restart() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_group_goes_on_while_its_node_stays_down() {
     let (mut cluster, seen) = consuming(3, &[("IGGY_HEARTBEAT_INTERVAL", "3s")]).await;
     cluster.kill(&[0]);
@@ -179,6 +182,7 @@ fn wait_for_shares(cluster: &mut Deployment, expected: &[usize]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn members_that_join_while_partitions_are_in_work_get_even_shares_and_no_duplicate() {
     let patient = [
         ("IGGY_CONSUMER_GROUP_REBALANCING_TIMEOUT", "1h"),
@@ -261,6 +265,7 @@ fn evict(cluster: &Deployment, node: usize, words: &[&str]) -> Output {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn an_operator_evicts_a_member_at_any_node() {
     let (cluster, root) = ready(Setup::new(3), &NO_TIMEOUT);
     let clients = [

@@ -12,6 +12,7 @@ use crate::support::raw_client::send_body;
 use crate::support::sdk::{connect, create_topic};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn links_that_reset_and_return_depose_nobody() {
     let (mut cluster, _) = ready(
         Setup {

@@ -89,6 +89,7 @@ async fn timestamps_do_not_precede_their_requests() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_caller_at_a_backup_sees_its_own_writes() {
     let (mut cluster, root) = ready(rare_heartbeats(), &[]);
     let primary = cluster.primary();
@@ -122,6 +123,7 @@ fn a_caller_at_a_backup_sees_its_own_writes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: scripts/test-thorough"]
 async fn counters_and_polls_follow_sends_and_purges_at_once() {
     let (cluster, _) = ready(rare_heartbeats(), &[("IGGY_PARTITION_FLUSH_DELAY", "1s")]);
     let client = with_topic(&cluster).await;
@@ -137,6 +139,7 @@ async fn counters_and_polls_follow_sends_and_purges_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn deleted_segments_stay_deleted_on_a_backup_that_restarts() {
     let (mut cluster, _) = ready(Setup::new(3), &[]);
     let client = with_topic(&cluster).await;

@@ -13,6 +13,7 @@ use crate::support::deployment::{Deployment, Setup};
 use crate::support::wait_until;
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_name_forges_no_line_in_logs_or_status() {
     let name = ("IGGY_CLUSTER_NAME", "orders\nERROR forged \u{1b}[2J");
     let (mut cluster, _) = ready(

@@ -10,6 +10,7 @@ use crate::backup::site::{STREAM, Site, TOPICS};
 use crate::support::raw_client::RawClient;
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_member_that_logs_in_again_at_a_backup_stays_until_that_node_is_gone() {
     let mut site = Site::new(3);
     site.cluster.set_all("IGGY_HEARTBEAT_INTERVAL", "3s");

@@ -129,21 +129,25 @@ fn new_writes_are_stored_and_retries_are_not(mut site: Site) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_new_login_counts_anew_after_a_failover_and_a_restart() {
     new_writes_are_stored_and_retries_are_not(Site::start(&[]));
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_new_login_counts_anew_while_the_level_is_held() {
     new_writes_are_stored_and_retries_are_not(Site::start(&[HELD]));
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_new_login_counts_anew_where_messages_are_encrypted() {
     new_writes_are_stored_and_retries_are_not(Site::start(&[ENCRYPTS, KEY]));
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_replica_that_has_seen_only_ciphertext_confirms_nothing() {
     let mut site = Site::start(&[HELD, ENCRYPTS, KEY]);
     site.send(1..=5, 100, 0);
@@ -154,6 +158,7 @@ fn a_replica_that_has_seen_only_ciphertext_confirms_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_replica_confirms_nothing_that_came_by_state_transfer() {
     let mut site = Site::start(&[("IGGY_PARTITION_EVICTED_RING_CAPACITY", "4")]);
     site.send(1..=20, 100, 0);
@@ -172,6 +177,7 @@ fn a_replica_confirms_nothing_that_came_by_state_transfer() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_metadata_request_does_not_get_the_reply_of_another() {
     let mut site = Site::start(&[]);
     let creation = |name| {

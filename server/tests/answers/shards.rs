@@ -153,6 +153,7 @@ fn expect_messages(cluster: &mut Deployment, node: usize, count: u64) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn persisted_messages_outlive_kills_with_another_number_of_shards() {
     let (mut cluster, token) = ready(Setup::new(3), &[(ALLOCATION, "2"), (PIN, "false")]);
     done(&cluster, 0, &token, "POST /streams", json!({"name": "s"}));
@@ -192,6 +193,7 @@ fn persisted_messages_outlive_kills_with_another_number_of_shards() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn busy_tls_connections_and_their_partitions_use_the_second_thread() {
     let mut cluster = Deployment::new(Setup::new(1));
     Certificate::new(cluster.folder(), "tcp");

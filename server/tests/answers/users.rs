@@ -30,6 +30,7 @@ fn token(answer: &WebAnswer) -> String {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn connections_and_tokens_end_with_their_user() {
     let (cluster, root) = ready(rare_heartbeats(), &[]);
     let id = create(&cluster, 0, &root, "alice");
@@ -75,6 +76,7 @@ fn connections_and_tokens_end_with_their_user() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_backup_knows_a_changed_login_at_once() {
     let (mut cluster, root) = ready(rare_heartbeats(), &[]);
     let primary = cluster.primary();
@@ -117,6 +119,7 @@ fn a_backup_knows_a_changed_login_at_once() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_old_password_opens_only_the_diagnosis_of_a_node_that_missed_its_change() {
     let (mut cluster, root) = ready(Setup::new(3), &[]);
     let [primary, other, missed] = cluster.all_from(0)[..] else {

@@ -14,6 +14,7 @@ pub(crate) fn place() -> &'static Path {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_bucket_takes_a_backup_and_gives_it_back() {
     let (mut site, s3, work) = (Site::with_topics(1), MockS3::start(), TestFolder::new());
     let prefix = "a b/größe+&<%41?#/";
@@ -62,6 +63,7 @@ fn a_bucket_takes_a_backup_and_gives_it_back() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn the_chunks_of_one_partition_travel_at_once() {
     let (mut site, s3) = (Site::with_topics(1), MockS3::start());
     site.send((TOPICS[1], 0), 20, 900_000);
@@ -111,6 +113,7 @@ fn no_url_is_taken_for_a_folder() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn wrong_settings_are_named_at_once() {
     let (site, s3) = (Site::with_topics(1), MockS3::start());
     // Nothing is repeated for this long.
@@ -176,6 +179,7 @@ fn https_trusts_the_named_authority_only() {
 
 /// `openssl req -x509` marks such a certificate as an authority.
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn a_self_signed_store_is_trusted_under_its_name_until_it_expires() {
     let site = Site::with_topics(1);
     let other = Certificate::new(site.cluster.folder(), "other");
@@ -205,6 +209,7 @@ fn a_self_signed_store_is_trusted_under_its_name_until_it_expires() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn a_web_identity_is_exchanged_again_when_its_keys_expire() {
     let (mut site, s3) = (Site::with_topics(1), MockS3::start());
     site.send_to_all(1, 10);

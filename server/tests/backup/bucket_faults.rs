@@ -53,6 +53,7 @@ fn held_at(
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_run_that_is_killed_after_any_change_leaves_every_generation_whole() {
     let (site, start) = two_generations();
     let before = whole(&start);
@@ -92,6 +93,7 @@ fn a_run_that_is_killed_after_any_change_leaves_every_generation_whole() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn busy_answers_and_cut_connections_are_outlasted() {
     let mut random = Random::new(seed("busy_answers_and_cut_connections_are_outlasted"));
     let (mut site, s3) = two_generations();
@@ -117,6 +119,7 @@ fn busy_answers_and_cut_connections_are_outlasted() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_store_that_stays_down_ends_a_command_and_is_not_called_damaged() {
     let (site, s3) = two_generations();
     let before = whole(&s3);
@@ -157,6 +160,7 @@ fn a_store_that_stays_down_ends_a_command_and_is_not_called_damaged() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_second_run_yields_to_one_that_lives() {
     let (site, s3) = two_generations();
     let mut first = site.backup(place());
@@ -184,6 +188,7 @@ fn a_second_run_yields_to_one_that_lives() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn runs_that_begin_together_take_turns() {
     let (site, s3) = two_generations();
     s3.state().lacks_conditions = true;
@@ -196,6 +201,7 @@ fn runs_that_begin_together_take_turns() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_run_that_was_taken_for_dead_commits_nothing() {
     for ending in [".snapshot", "backup.manifest"] {
         let (mut site, s3) = two_generations();

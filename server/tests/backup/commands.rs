@@ -64,6 +64,7 @@ fn a_timeout_ends_the_wait_for_a_silent_node() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_may_stop_only_while_a_majority_is_ready_without_it() {
     let mut site = Site::with_topics(3);
     let (config, variables) = (site.path("node-2.toml"), site.path("none.env"));
@@ -93,6 +94,7 @@ fn a_node_may_stop_only_while_a_majority_is_ready_without_it() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_may_stop_while_a_rolling_restart_moves_the_http_ports() {
     let mut site = Site::with_topics(3);
     let moved = [(); 3].map(|()| ClaimedPort::any());

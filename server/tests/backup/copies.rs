@@ -57,6 +57,7 @@ fn a_damaged_end_in_a_copy_of_4cede9d_is_listed_and_dropped_only_on_request() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_copy_of_any_node_of_4cede9d_restores_a_cluster() {
     let old = unpacked();
     let before = files(old.path());
@@ -86,6 +87,7 @@ fn the_copy_of_any_node_of_4cede9d_restores_a_cluster() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_copy_of_a_killed_node_gives_what_only_its_prepare_log_has() {
     let mut site = Site::new(3);
     site.cluster.set_all("IGGY_PARTITION_FLUSH_DELAY", "10m");
@@ -196,6 +198,7 @@ fn verify_lists_the_damage_of_a_stopped_node_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn accepted_damage_and_skipped_offsets_survive_a_restore() {
     let mut site = Site::with_topics(1);
     // Batches of 1,000 bytes.

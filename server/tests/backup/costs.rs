@@ -14,6 +14,7 @@ fn served(s3: &MockS3, method: &str, ending: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn runs_check_the_files_in_turns() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
@@ -43,6 +44,7 @@ fn runs_check_the_files_in_turns() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn small_files_are_merged_and_every_generation_stays_whole() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();

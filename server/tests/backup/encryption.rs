@@ -134,6 +134,7 @@ fn restart(site: &mut Site, node: usize, key: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn no_file_holds_a_plain_message_after_repair_transfer_backup_and_restore() {
     let mut site = with_key(3, KEY);
     let plain = Base64::encode_string(PLAIN);
@@ -205,6 +206,7 @@ fn no_file_holds_a_plain_message_after_repair_transfer_backup_and_restore() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_member_with_another_key_stops_at_the_first_message_of_its_cluster() {
     let mut site = with_key(3, KEY);
     site.cluster.stop(&[2]);

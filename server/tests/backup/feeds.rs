@@ -55,6 +55,7 @@ fn pulse(s3: &MockS3) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_run_costs_what_has_changed() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
@@ -95,6 +96,7 @@ fn a_run_costs_what_has_changed() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn it_outlasts_what_passes_and_leaves_no_lease_at_a_signal() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
@@ -134,6 +136,7 @@ fn it_outlasts_what_passes_and_leaves_no_lease_at_a_signal() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn it_stops_at_what_does_not_pass() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();

@@ -25,6 +25,7 @@ fn list(backup: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_feed_ends_at_a_freeze_with_all_that_was_acknowledged() {
     let mut site = Site::with_topics(3);
     let backup = site.path("backup");
@@ -62,6 +63,7 @@ fn a_feed_ends_at_a_freeze_with_all_that_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_run_is_final_only_if_one_freeze_spans_all_of_it() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
@@ -90,6 +92,7 @@ fn a_run_is_final_only_if_one_freeze_spans_all_of_it() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_final_generation_keeps_the_next_offset_of_an_empty_partition_and_behind_a_gap() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

@@ -16,6 +16,7 @@ fn names(backup: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn what_a_purge_erased_is_restored_from_an_earlier_generation() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

@@ -25,6 +25,7 @@ fn assert_refused(site: &mut Site, backup: &Path) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_restored_cluster_does_not_erase_a_later_backup() {
     let mut site = Site::with_topics(1);
     let (backup, monday) = (site.path("backup"), site.path("monday"));
@@ -66,6 +67,7 @@ fn nor_does_a_node_on_an_old_copy_of_its_folder() {
 
 /// The steps of "Resize a cluster" in docs/backup.md.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_resize_loses_nothing() {
     let mut site = Site::with_topics(3);
     let backup = site.path("backup");
@@ -124,6 +126,7 @@ fn another_salt_of_the_first_root_password_is_no_change() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_check_of_a_resize_sees_every_kind_of_write() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

@@ -28,6 +28,7 @@ fn assert_mirrors(site: &mut Site, backup: &Path, flags: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_second_run_copies_only_what_is_new_or_damaged() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");
@@ -53,6 +54,7 @@ fn a_second_run_copies_only_what_is_new_or_damaged() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_second_run_follows_retention_purges_and_new_topics_with_old_ids() {
     let mut site = Site::with_topics(1);
     let (backup, topics) = (site.path("backup"), format!("/streams/{STREAM}/topics"));
@@ -93,6 +95,7 @@ fn a_second_run_follows_retention_purges_and_new_topics_with_old_ids() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn another_history_replaces_a_backup_only_on_request_and_shares_no_message_with_it() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");
@@ -119,6 +122,7 @@ fn another_history_replaces_a_backup_only_on_request_and_shares_no_message_with_
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_interrupted_run_leaves_the_earlier_backup_or_none() {
     let mut site = Site::with_topics(1);
     let (backup, unfinished) = (site.path("backup"), site.path("unfinished"));

@@ -13,6 +13,7 @@ fn come_back_empty(site: &mut Site) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn no_answer_of_a_gateway_lets_an_empty_cluster_erase_the_backup() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
@@ -44,6 +45,7 @@ fn no_answer_of_a_gateway_lets_an_empty_cluster_erase_the_backup() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_damaged_backup_is_replaced_only_by_the_cluster_that_its_remains_show() {
     let mut site = Site::with_topics(1);
     let intact = MockS3::start();
@@ -84,6 +86,7 @@ fn a_damaged_backup_is_replaced_only_by_the_cluster_that_its_remains_show() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_rest_of_a_backup_is_restored_on_request_and_its_gaps_are_named() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

@@ -94,6 +94,7 @@ fn store_both(site: &mut Site) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn they_survive_restarts_transfers_and_backups_and_go_with_their_group() {
     let mut site = with_groups(3);
     let backup = site.path("backup");

@@ -68,6 +68,7 @@ fn back_up_under_load(site: &mut Site) -> [u64; 2] {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_backup_under_load_restores_into_one_three_and_five_nodes() {
     const EARLIER: u64 = 5;
     let mut site = Site::new(3);

@@ -110,6 +110,7 @@ fn wait_for_removal(site: &mut Site, topic: &str, offset: u64) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn however_a_standby_got_there_it_equals_a_plain_restore() {
     let mut site = Site::new(1);
     site.cluster.set_all(INTERVAL, "100ms");
@@ -174,6 +175,7 @@ fn however_a_standby_got_there_it_equals_a_plain_restore() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_standby_of_a_bucket_fetches_each_message_once_and_rides_out_failures() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
@@ -227,6 +229,7 @@ fn a_standby_of_a_bucket_fetches_each_message_once_and_rides_out_failures() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_standby_stops_at_another_history_or_an_unreadable_manifest_and_deletes_nothing() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

@@ -13,6 +13,7 @@ use crate::support::{PASSWORD, USER, server, wait_until};
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_first_start_reads_next_to_nothing_and_transfers_nothing() {
     const HELD: u64 = 4 * 16 * 250_000;
     let mut site = Site::with_topics(1);
@@ -46,6 +47,7 @@ fn the_first_start_reads_next_to_nothing_and_transfers_nothing() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn expired_messages_go_although_young_ones_follow_them() {
     const INTERVAL: &str = "IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL";
     let mut site = Site::new(1);
@@ -79,6 +81,7 @@ fn expired_messages_go_although_young_ones_follow_them() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn old_nodes_and_those_of_other_generations_are_refused_under_the_same_name_and_ports() {
     let mut site = Site::with_topics(3);
     let backup = site.path("backup");
@@ -142,6 +145,7 @@ fn old_nodes_and_those_of_other_generations_are_refused_under_the_same_name_and_
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_final_generation_serves_unfrozen_in_no_lower_view_until_a_later_one_overtakes_it() {
     let mut site = Site::with_topics(3);
     let backup = site.path("backup");

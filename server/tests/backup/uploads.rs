@@ -5,6 +5,7 @@ use super::mock_s3::{Checksums, Fault, MockS3};
 use super::site::{Site, TOPICS, assert_says, ends_with, program, succeeds};
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_upload_that_is_changed_or_dropped_is_repeated() {
     let mut site = Site::with_topics(1);
     site.send((TOPICS[0], 0), 2, 10);

@@ -10,6 +10,7 @@ use crate::agreement::wait_reason;
 use crate::backup::site::{Site, TOPICS, succeeds};
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_deleted_topic_does_not_take_over_its_successor() {
     let mut site = with_links(&[("IGGY_METADATA_JOURNAL_SLOTS", "256")]);
     let shim = restart_with_shim(&mut site, 2);
@@ -46,6 +47,7 @@ fn a_deleted_topic_does_not_take_over_its_successor() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_behind_one_broken_link_is_not_given_up() {
     /// More than the twelve view change timeouts for which an absent node is awaited.
     const LONG: Duration = Duration::from_secs(26);
@@ -79,6 +81,7 @@ fn backed_up() -> (Site, std::path::PathBuf) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_that_is_restored_again_does_not_vote() {
     let (_source, backup) = backed_up();
     let mut site = Site::restored(3, &backup);
@@ -101,6 +104,7 @@ fn a_node_that_is_restored_again_does_not_vote() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_operator_can_start_a_restored_cluster_without_one_node() {
     let (_source, backup) = backed_up();
     let mut site = Site::new(3);

@@ -74,6 +74,7 @@ fn start_unprivileged(site: &mut Site, flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_partition_that_no_node_may_read_stays_closed_until_one_may() {
     let mut site = filled(3);
     let closed = [
@@ -96,6 +97,7 @@ fn a_partition_that_no_node_may_read_stays_closed_until_one_may() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_partition_that_no_node_may_write_stays_closed_until_one_may() {
     let mut site = filled(3);
     let closed = "streams/0/topics/1/partitions/0/00000000000000000000.log";
@@ -111,6 +113,7 @@ fn a_partition_that_no_node_may_write_stays_closed_until_one_may() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_shared_file_that_no_node_may_read_is_not_replaced() {
     let mut site = filled(3);
     set_mode(&site, "partitions.known", 0);

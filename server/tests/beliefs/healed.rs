@@ -36,16 +36,19 @@ fn assert_votes_for_a_later_topic(mut site: Site) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_whose_registry_was_damaged_votes_for_a_later_topic() {
     assert_votes_for_a_later_topic(healed("partitions.known"));
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_whose_views_were_damaged_votes_for_a_later_topic() {
     assert_votes_for_a_later_topic(healed("streams/views.superblocks"));
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_whose_dormant_rows_were_damaged_votes_for_a_later_topic() {
     assert_votes_for_a_later_topic(healed("streams/dormant.superblocks"));
 }

@@ -31,6 +31,7 @@ fn mount(site: &Site, nodes: &[usize], folder: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn partitions_that_are_missing_on_all_nodes_wait_for_their_disks() {
     let mut site = filled(3);
     unmount(&site, &[0, 1, 2], "streams");
@@ -48,6 +49,7 @@ fn partitions_that_are_missing_on_all_nodes_wait_for_their_disks() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_stop_without_the_disk_does_not_hide_the_crash_before_it() {
     let mut site = filled(3);
     site.start();
@@ -67,6 +69,7 @@ fn a_stop_without_the_disk_does_not_hide_the_crash_before_it() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_operator_can_give_up_partitions_that_are_missing_on_all_nodes() {
     let mut site = filled(3);
     unmount(&site, &[0, 1, 2], "streams");
@@ -79,6 +82,7 @@ fn an_operator_can_give_up_partitions_that_are_missing_on_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_node_refills_its_partitions_and_does_not_trust_the_disk_that_returns() {
     let mut site = filled(3);
     let partition = (TOPICS[0], 0);
@@ -99,6 +103,7 @@ fn one_node_refills_its_partitions_and_does_not_trust_the_disk_that_returns() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn metadata_that_is_missing_on_all_nodes_is_no_first_boot() {
     let mut site = filled(3);
     unmount(&site, &[0, 1, 2], "metadata");

@@ -29,6 +29,7 @@ fn purge_of(topic: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_deletion_of_segments_behind_a_purge_spares_later_messages() {
     let mut site = with_links(&[]);
     for topic in TOPICS {
@@ -63,6 +64,7 @@ fn a_deletion_of_segments_behind_a_purge_spares_later_messages() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_send_that_follows_an_answered_purge_stays() {
     let mut site = with_links(&[]);
     let shim = restart_with_shim(&mut site, 2);
@@ -100,6 +102,7 @@ fn a_send_that_follows_an_answered_purge_stays() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_that_is_cut_off_does_not_go_by_an_expiry_that_was_raised() {
     const EXPIRY: Duration = Duration::from_secs(12);
     let mut site = with_links(&[("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "200ms")]);

@@ -72,6 +72,7 @@ fn send(site: &mut Site, count: u64, size: usize) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn messages_expire_in_an_idle_partition_and_its_offsets_go_on() {
     let mut site = limited(Duration::from_secs(2), 0);
     send(&mut site, 3, 1);
@@ -87,6 +88,7 @@ fn messages_expire_in_an_idle_partition_and_its_offsets_go_on() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn messages_expire_while_a_producer_goes_on() {
     let mut site = limited(Duration::from_secs(2), 0);
     for topic in TOPICS {
@@ -101,6 +103,7 @@ fn messages_expire_while_a_producer_goes_on() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_topic_stays_near_its_size_limit_unless_an_offset_holds_it() {
     const SHARE: u64 = 2 * MIB;
     const BATCH: u64 = MIB / 4;
@@ -118,6 +121,7 @@ fn a_topic_stays_near_its_size_limit_unless_an_offset_holds_it() {
 
 /// `scripts/rolling-upgrade` begins it with an earlier release.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn retention_goes_on_through_a_rolling_upgrade_and_takes_nothing_unread() {
     /// Two of these fill a segment.
     const LARGE: usize = 600 << 10;

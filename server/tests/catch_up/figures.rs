@@ -149,6 +149,7 @@ async fn writes_during(client: &Arc<IggyClient>, seed: u64, meanwhile: impl FnOn
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn catch_up_figures() {
     // More than a primary keeps in memory for a peer that is behind, or repair does it all.
     let megabytes: u64 = std::env::var("BIPLANE_CATCH_UP_MB").map_or(160, |text| {

@@ -70,6 +70,7 @@ async fn filled(name: &str) -> Scene {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn under_constant_load() {
     let mut scene = filled("under_constant_load").await;
     let load = Load::start(&scene, "load");
@@ -86,6 +87,7 @@ async fn under_constant_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn the_serving_primary_is_killed_half_way() {
     let mut scene = filled("the_serving_primary_is_killed_half_way").await;
     let mut random = Random::new(scene.seed);
@@ -110,6 +112,7 @@ async fn the_serving_primary_is_killed_half_way() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn the_joining_node_is_killed_at_twenty_moments() {
     const KILLS: usize = 20;
     let mut scene = filled("the_joining_node_is_killed_at_twenty_moments").await;

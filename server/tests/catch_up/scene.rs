@@ -42,8 +42,13 @@ pub(crate) fn batch(seed: u64, first: u64, count: u64, size: usize) -> Vec<IggyM
 
 impl Scene {
     pub(crate) async fn start(seed: u64) -> Self {
+        Self::start_with(seed, "").await
+    }
+
+    /// Starts the nodes with more `sections` in their files.
+    pub(crate) async fn start_with(seed: u64, sections: &str) -> Self {
         let scene = Self {
-            cluster: Cluster::serving(),
+            cluster: Cluster::serving_with(sections),
             seed,
             ends: BTreeMap::new(),
         };

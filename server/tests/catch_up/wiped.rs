@@ -9,6 +9,7 @@ use crate::support::sdk::{create_topic, named};
 use crate::support::seed;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn small_history() {
     let mut scene = Scene::start(seed("small_history")).await;
     scene.topic("memory", 2, Durability::Replicated).await;
@@ -29,6 +30,7 @@ async fn small_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn metadata_beyond_the_journal() {
     // The journal has 1,024 slots.
     const CHANGES: u32 = 1_300;
@@ -60,6 +62,7 @@ async fn metadata_beyond_the_journal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_partition_ten_times_beyond_the_retained_window() {
     // A partition keeps 4,096 batches or 16 MiB in memory for repair.
     const BATCHES: u64 = 164;
@@ -85,6 +88,7 @@ async fn a_partition_ten_times_beyond_the_retained_window() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn two_hundred_partitions() {
     const PARTITIONS: u32 = 100;
     let mut scene = Scene::start(seed("two_hundred_partitions")).await;

@@ -123,6 +123,7 @@ fn one_command_gives_the_least_rights() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn messages_travel_over_tls_whichever_port_has_it() {
     let mut site = Site::start(1);
     let own = Certificate::new(site.cluster.folder(), "own");

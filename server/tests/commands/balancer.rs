@@ -22,6 +22,7 @@ fn assert_sees_all(site: &Site, flags: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_balancer_is_enough_where_no_node_can_be_reached() {
     let mut site = Site::start(3);
     site.address = forward_only(

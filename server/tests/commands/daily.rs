@@ -75,6 +75,7 @@ fn a_yes_deletes_no_stream_that_has_gained_a_topic() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_tcp_port_is_soon_called_a_wrong_address() {
     let site = Site::start(1);
     let login = "--username iggy --password iggy --timeout 30s";

@@ -61,6 +61,7 @@ fn survive_a_kill(count: u64, batch: u32) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn no_line_is_lost_doubled_or_reordered() {
     survive_a_kill(10_000, 20);
 }

@@ -58,6 +58,7 @@ async fn resumes_at(site: &Site) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn consumers_resume_where_a_seek_put_them() {
     let mut site = Site::start(3);
     let backup = (site.cluster.primary() + 1) % 3;

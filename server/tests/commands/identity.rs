@@ -44,6 +44,7 @@ fn agreed_identity(cluster: &mut Deployment) -> Value {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_forwarded_port_is_not_mixed_up_with_a_local_cluster() {
     let [mut remote, local] = [3, 3].map(Site::start);
     remote.run("topic create shop invoices");
@@ -99,6 +100,7 @@ fn an_address_that_leads_to_another_cluster_changes_nothing_there() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_identity_outlives_restarts_and_a_lost_disk_but_no_restore() {
     let mut site = Site::start(3);
     let first = agreed_identity(&mut site.cluster);
@@ -124,6 +126,7 @@ fn the_identity_outlives_restarts_and_a_lost_disk_but_no_restore() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_primary_refuses_a_change_of_another_incarnation() {
     let mut site = Site::start(3);
     let backup = (site.cluster.primary() + 1) % 3;

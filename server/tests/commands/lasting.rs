@@ -38,6 +38,7 @@ fn wait_for(site: &Site, words: &str, part: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_member_outlasts_a_reader_that_is_slower_than_its_heartbeat() {
     let cluster = Deployment::new(Setup::new(1));
     let config = std::fs::read_to_string(cluster.folder().join("node-0.toml")).unwrap();
@@ -51,6 +52,7 @@ fn a_member_outlasts_a_reader_that_is_slower_than_its_heartbeat() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn a_member_leaves_at_its_timeout_and_the_next_goes_on() {
     let site = Site::start(1);
     let lines = fill(&site);
@@ -76,6 +78,7 @@ fn an_interrupted_producer_names_its_last_line() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_silent_node_does_not_keep_an_interrupted_producer() {
     let site = Site::start(1);
     let mut producer = spawn(&site, "produce s t --create");

@@ -32,6 +32,7 @@ impl Drop for Dev {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn three_commands_lead_from_nothing_to_a_message() {
     let (readme, folder) = (read(&root().join("README.md")), TestFolder::new());
     let [start, send, receive] = commands(readme.split("\n## ").next().unwrap())[..] else {

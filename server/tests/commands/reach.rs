@@ -80,6 +80,7 @@ pub(super) fn use_everything(site: &mut Site, topic: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_reachable_node_is_enough() {
     // As in a container of the compose file, what the nodes advertise is wrong for the caller.
     let cluster = Deployment::new(Setup::new(3));
@@ -112,6 +113,7 @@ fn one_reachable_node_is_enough() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_that_refuse_a_carried_login_are_not_called_unwell() {
     let mut cluster = Deployment::new(Setup {
         shared_secret: false,
@@ -147,6 +149,7 @@ fn nodes_that_refuse_a_carried_login_are_not_called_unwell() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_that_is_cut_off_gives_no_lag() {
     let mut site = Site::of(Deployment::new(Setup {
         proxies: true,

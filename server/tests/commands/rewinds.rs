@@ -54,6 +54,7 @@ fn store_external(site: &Site, token: &str, offset: u64) -> WebAnswer {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_group_at_the_start_holds_all_messages_until_it_has_read_them() {
     let mut site = start(Deployment::new(Setup::new(3)));
     site.run("topic alter s t --retention 1s --yes");
@@ -107,6 +108,7 @@ fn an_external_offset_does_not_hide_the_only_message() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn no_seek_gives_up_messages_in_a_cluster_of_a_lower_level() {
     let mut cluster = Deployment::new(Setup::new(1));
     cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "1");
@@ -131,6 +133,7 @@ fn no_seek_gives_up_messages_in_a_cluster_of_a_lower_level() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_backup_node_hands_an_offset_on_past_a_frozen_node() {
     let mut site = start(Deployment::new(Setup::new(3)));
     site.cluster.signal(0, Signal::STOP);

@@ -38,6 +38,7 @@ fn limit_files(cluster: &Cluster, bytes: Option<u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
     let seed = seed("a_full_disk_loses_nothing_and_service_returns_with_the_room");
     let payload_max = 4_000;

@@ -58,6 +58,7 @@ struct Figures {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn nothing_acknowledged_is_lost_when_processes_die() {
     let seed = seed("nothing_acknowledged_is_lost_when_processes_die");
     let rounds = std::env::var("BIPLANE_CRASH_ROUNDS").map_or(ROUNDS, |text| {

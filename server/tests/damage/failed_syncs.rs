@@ -187,6 +187,7 @@ impl Faulty {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_writes_segments_and_offsets_again() {
     let mut it = Faulty::new(1);
     for topic in 0..2 {
@@ -217,6 +218,7 @@ fn a_single_node_writes_segments_and_offsets_again() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_ends_without_an_answer_when_its_metadata_log_fails() {
     let mut it = Faulty::new(1);
     let mut kept = Vec::new();
@@ -273,6 +275,7 @@ fn a_single_node_ends_without_an_answer_when_its_metadata_log_fails() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_replica_ends_when_its_logs_fail_and_writes_all_other_files_again() {
     let mut it = Faulty::new(3);
     assert!(it.store(0, 8) && it.store(1, 8));

@@ -36,6 +36,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn retention_takes_no_messages_for_gap_batches_and_the_node_sheds_them() {
     let cleaner = "[data_maintenance.messages]\ncleaner_enabled = true\ninterval = \"1s\"\n";
     let mut scene = Scene {
@@ -106,6 +107,7 @@ fn retention_takes_no_messages_for_gap_batches_and_the_node_sheds_them() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_segment_that_no_peer_has_under_its_name_is_healed() {
     let mut scene = Scene::new(3);
     scene.cluster.nodes.stop_all();

@@ -13,6 +13,7 @@ fn start_and_await_pass(scene: &mut Scene) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_pass_counts_although_one_shard_had_nothing_left_to_verify() {
     let mut scene = Scene::new(1);
     scene.cluster.nodes.stop_all();

@@ -84,6 +84,7 @@ fn dashboard_queries(value: &Value, queries: &mut Vec<String>) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn rules_and_dashboard_name_only_what_a_node_exports() {
     let mut cluster = Deployment::new(Setup::new(3));
     cluster.open_shop();

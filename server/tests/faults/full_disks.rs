@@ -123,6 +123,7 @@ fn sends_are_refused_while_all_that_is_acknowledged_still_fits() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_stop_that_cannot_save_a_message_fails() {
     let drain = [("IGGY_SHARDING_SHUTDOWN_DRAIN_TIMEOUT", "5s")];
     let mut it = Site::start(Setup::new(3), &drain);

@@ -48,6 +48,7 @@ struct Mix {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn faults_at_random_lose_nothing() {
     let seed = support::seed("faults_at_random_lose_nothing");
     let rounds = std::env::var("BIPLANE_FAULT_ROUNDS");

@@ -15,6 +15,7 @@ use crate::support::raw_client::{RawClient, RawError};
 use crate::support::server;
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_confirms_a_duplicate_only_once_the_message_is_written() {
     const ROOM: u64 = 256 << 10;
     let mut it = Site::start(Setup::new(1), &[]);
@@ -56,6 +57,7 @@ fn a_single_node_confirms_a_duplicate_only_once_the_message_is_written() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn a_refused_poll_with_auto_commit_skips_no_message() {
     let setup = Setup {
         timers: "heartbeat_timeout = \"60s\"\n",

@@ -24,6 +24,7 @@ fn default_timers() -> Setup {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_purge_during_an_election_takes_no_later_message() {
     let mut it = Site::bare(default_timers(), &[], 1);
     it.cluster.stop(&[1]);
@@ -43,6 +44,7 @@ fn a_purge_during_an_election_takes_no_later_message() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_that_stop_in_turn_under_load_lose_nothing() {
     let mut it = Site::bare(Setup::new(3), &[], 4);
     it.create_topics();
@@ -62,6 +64,7 @@ fn nodes_that_stop_in_turn_under_load_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_consumer_offset_reaches_the_node_that_was_stopped() {
     let mut it = Site::start(Setup::new(3), &[]);
     it.write(100);
@@ -76,6 +79,7 @@ fn a_consumer_offset_reaches_the_node_that_was_stopped() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_crash_and_two_cuts_keep_what_two_nodes_have_written() {
     let setup = Setup {
         proxies: true,
@@ -108,6 +112,7 @@ fn one_crash_and_two_cuts_keep_what_two_nodes_have_written() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_wiped_primary_of_an_idle_partition_is_refilled() {
     let mut it = Site::start(Setup::new(3), &[(RING, "4")]);
     it.write(30);
@@ -146,11 +151,13 @@ fn restore_snapshots(order: [usize; 3]) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn of_snapshots_the_newest_wins_if_the_next_primary_has_the_oldest() {
     restore_snapshots([1, 2, 0]);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn of_snapshots_the_newest_wins_if_the_last_node_has_it() {
     restore_snapshots([0, 1, 2]);
 }

@@ -168,6 +168,7 @@ fn every_route_on_one_node() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_route_on_three_nodes() {
     run(3);
 }

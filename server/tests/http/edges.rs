@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use crate::support::deployment::LIMIT;
 use crate::support::wait_until;
 use crate::support::web::{WebRequest, raw, send};
 use crate::support::web_cluster::WebCluster;
@@ -60,7 +61,7 @@ fn messages_come_back_as_json_says_they_were_sent() {
     let unheard = cluster.json(0, "POST", &unheard, Some(&root), &message(0));
     assert_eq!((unheard.status, unheard.body.len()), (202, 0));
     assert_eq!(unheard.header("iggy-durability"), Some("none"));
-    let polled = wait_until("six messages", Duration::from_secs(5), || {
+    let polled = wait_until("six messages", LIMIT, || {
         let answer = cluster.get(0, &format!("{target}?count=100"), Some(&root))?;
         let text = answer.text();
         let six = text.contains(r#""count":6"#);
@@ -214,9 +215,7 @@ fn a_page_of_another_origin_is_told_what_it_may() {
 fn one_connection_serves_many_requests() {
     let cluster = WebCluster::start(1, "");
     let mut socket = TcpStream::connect(cluster.address(0)).unwrap();
-    socket
-        .set_read_timeout(Some(Duration::from_secs(10)))
-        .unwrap();
+    socket.set_read_timeout(Some(LIMIT)).unwrap();
     for _ in 0..3 {
         socket
             .write_all(b"GET /ping HTTP/1.1\r\nhost: x\r\n\r\n")
@@ -232,6 +231,7 @@ fn one_connection_serves_many_requests() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_follower_hands_on_what_is_not_its_own() {
     let (mut cluster, root) = with_topic(3, "");
     let primary = cluster.primary(0, &root).expect("a primary");
@@ -329,7 +329,7 @@ fn groups_are_listed_by_page_with_who_leads_them() {
             _ => Err(answer.text()),
         }
     };
-    let agreed = wait_until("one primary of each group", Duration::from_secs(15), || {
+    let agreed = wait_until("one primary of each group", LIMIT, || {
         let pages = [list(0, "")?, list(1, "")?, list(2, "")?];
         let leaders = |page: &serde_json::Value| -> Option<Vec<u64>> {
             let groups = page["groups"].as_array()?.iter();
@@ -369,6 +369,7 @@ fn groups_are_listed_by_page_with_who_leads_them() {
 /// A page of a node with many partitions comes at once, and is no larger for them. How many
 /// thousands is `BIPLANE_SCRAPE_TOPICS`.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_scrape_of_many_partitions_is_quick_and_small() {
     let topics = std::env::var("BIPLANE_SCRAPE_TOPICS");
     let topics: usize = topics.map_or(1, |text| text.parse().expect("a number of topics"));

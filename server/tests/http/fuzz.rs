@@ -204,6 +204,7 @@ fn body(random: &mut Random) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn no_request_is_answered_with_500_or_ends_a_node() {
     let mut random = Random::new(seed("no_request_is_answered_with_500_or_ends_a_node"));
     let mut cluster = WebCluster::start(1, "");

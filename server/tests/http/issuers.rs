@@ -156,6 +156,7 @@ fn wait_for(cluster: &WebCluster, token: &str, accepted: bool) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_token_of_a_new_user_is_accepted_while_the_log_is_ahead() {
     let (mock, signer, shim) = (Mock::start(), Signer::new(), shim::Shim::new());
     signer.publish(&mock, "/a");
@@ -260,6 +261,7 @@ fn only_a_genuine_and_valid_token_is_accepted() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_node_takes_writes_and_issuers_share_no_session() {
     let (mock, a, b) = (Mock::start(), Signer::new(), Signer::new());
     a.publish(&mock, "/a");
@@ -318,6 +320,7 @@ fn a_missing_inactive_or_replaced_user_gets_no_login() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn withdrawn_keys_and_those_of_an_issuer_that_is_down_expire() {
     let (mock, signer) = (Mock::start(), Signer::new());
     signer.publish(&mock, "/a");
@@ -335,6 +338,7 @@ fn withdrawn_keys_and_those_of_an_issuer_that_is_down_expire() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn fetches_are_bounded() {
     let (mock, signer) = (Mock::start(), Signer::new());
     signer.publish(&mock, "/keys");

@@ -293,6 +293,7 @@ async fn every_call_works_on_one_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn every_call_works_on_every_node_of_three() {
     let cluster = WebCluster::start(3, "");
     for node in 0..cluster.len() {

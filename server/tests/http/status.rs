@@ -125,6 +125,7 @@ fn reason(cluster: &WebCluster, node: usize, route: &str, scope: &str) -> Value 
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_without_a_quorum_is_unready_everywhere_and_says_why() {
     let mut cluster = WebCluster::start(3, "");
     let token = cluster.root();

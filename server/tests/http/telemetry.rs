@@ -34,6 +34,7 @@ fn wait_for(mock: &Mock, path: &str, part: &str, times: usize) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_cluster_exports_its_logs_and_traces() {
     const TRACE_ID: &str = "sixteen bytes id";
     let mock = Mock::start();
@@ -141,6 +142,7 @@ fn a_generated_root_password_is_not_exported() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn each_collector_is_reached_through_the_proxy_of_its_scheme() {
     let (plain, secure) = (Mock::start(), Mock::start());
     // Only the proxies see these names, and they connect to nothing.

@@ -35,6 +35,7 @@ fn assert_healthy(node: &Node) {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn idle_connections_on_every_port_take_nothing_that_the_node_or_a_login_needs() {
     let nodes = Start {
         ulimit: Some("-n 1024"),
@@ -154,6 +155,7 @@ fn a_shortage_of_descriptors_is_waited_out() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn a_shortage_closes_idle_connections_and_no_new_one() {
     const PAUSE: Duration = Duration::from_millis(50);
     let nodes = Start::default().ready();

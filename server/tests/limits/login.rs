@@ -10,6 +10,7 @@ use super::nodes::{MIB, Start, WAIT};
 use crate::support::wait_until;
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn before_a_login_frames_are_small_and_silence_ends_the_connection() {
     on_every_transport("[node]\nlogin_timeout = \"3s\"", |door| {
         let node = door.node;
@@ -44,6 +45,7 @@ fn before_a_login_frames_are_small_and_silence_ends_the_connection() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn the_password_of_a_client_that_has_gone_is_not_hashed() {
     const LOGINS: u64 = 100;
     let nodes = Start::default().ready();

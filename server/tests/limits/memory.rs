@@ -23,6 +23,7 @@ fn filled(door: Door<'_>) -> super::link::Link {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn clients_that_do_not_read_their_polls_starve_no_other() {
     on_every_transport(BUDGET, |door| {
         let (node, mut client) = (door.node, filled(door));
@@ -51,6 +52,7 @@ fn clients_that_do_not_read_their_polls_starve_no_other() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn clients_that_stop_within_a_frame_starve_no_other() {
     on_every_transport(BUDGET, |door| {
         let (node, mut client) = (door.node, filled(door));
@@ -76,6 +78,7 @@ fn clients_that_stop_within_a_frame_starve_no_other() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn http_bodies_and_answers_count_against_the_same_budget() {
     let nodes = Start {
         sections: BUDGET,
@@ -115,6 +118,7 @@ fn http_bodies_and_answers_count_against_the_same_budget() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn last_batches_and_prepare_logs_stay_within_the_cache() {
     let nodes = Start {
         count: 3,
@@ -144,6 +148,7 @@ fn last_batches_and_prepare_logs_stay_within_the_cache() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_whose_disks_stand_still_take_no_more_than_their_share() {
     const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
     // With the default delay, acknowledgements would stop before the memory is full.
@@ -190,6 +195,7 @@ fn nodes_whose_disks_stand_still_take_no_more_than_their_share() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_cluster_under_all_loads_keeps_its_budget_and_every_message() {
     let outcome = Load {
         program: Start::default().program,
@@ -227,6 +233,7 @@ fn the_default_budget_follows_the_host_and_the_manual_lists_every_limit() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn batches_that_fit_no_share_take_no_more_than_the_log_warns_of() {
     const BATCH: usize = 16 * MEGABYTE;
     let sections = "[node]\nmemory_budget = \"64 MiB\"";

@@ -45,6 +45,7 @@ fn send(node: &Node) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn waiting_polls_at_a_backup_leave_room_to_forward_a_send() {
     let nodes = Start {
         count: 3,
@@ -106,6 +107,7 @@ fn the_kernel_probes_a_silent_client_within_a_minute() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_user_with_all_connections_leaves_a_place_for_another() {
     let nodes = Start {
         sections: "[node]\nconnections_max = 16",

@@ -38,6 +38,7 @@ fn logging_node(lines: usize) -> (Nodes, std::io::PipeReader) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_whose_log_is_not_read_serves_counts_what_it_drops_and_stops() {
     let (mut nodes, _unread) = logging_node(40_000);
     let node = &nodes.all[0];

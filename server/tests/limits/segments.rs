@@ -29,6 +29,7 @@ fn segments(node: &Node, topic: &str) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn retention_removes_all_that_has_expired_while_producers_keep_the_disk_busy() {
     /// More than three passes remove.
     const FULL: u64 = 50;
@@ -68,6 +69,7 @@ fn retention_removes_all_that_has_expired_while_producers_keep_the_disk_busy() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_new_partition_has_one_segment_and_the_next_one_as_soon_as_that_is_full() {
     let sections = "[partition]\nflush_delay = \"10 m\"";
     let nodes = Start {

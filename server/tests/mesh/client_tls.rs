@@ -53,6 +53,7 @@ async fn connected(address: SocketAddr, ca: Option<&Files>) -> IggyClient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn the_official_client_works_over_tls_and_refuses_a_foreign_certificate() {
     let files = Files::new();
     let from_files = format!(

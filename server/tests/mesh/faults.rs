@@ -37,6 +37,7 @@ fn sole_primary(nodes: &mut Deployment) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
     let seed = seed("links_come_back_from_everything");
     let mut random = Random::new(seed);
@@ -126,6 +127,7 @@ async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_that_all_stop_and_start_at_once_are_linked_in_their_first_second() {
     let mut nodes = serving(&auth(SECRET), false, "info");
     let linked =

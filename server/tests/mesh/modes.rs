@@ -18,6 +18,7 @@ struct Row {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nodes_that_do_not_fit_together_both_say_why() {
     let files = Files::new();
     let other_files = Files::new();

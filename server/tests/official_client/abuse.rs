@@ -333,6 +333,7 @@ fn mutilate(valid: &Valid, random: &mut Random) -> (Operation, u32, Vec<u8>) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn mutilated_requests_of_every_command_hurt_nobody() {
     ways::each(ways::ALL, mutilated_requests);
 }
@@ -406,6 +407,7 @@ async fn mutilated_requests(mut cluster: Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn frames_that_are_no_requests_hurt_nobody() {
     let seed = seed("frames_that_are_no_requests_hurt_nobody");
     let mut random = Random::new(seed);

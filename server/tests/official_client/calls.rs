@@ -32,6 +32,7 @@ fn code<T: std::fmt::Debug>(result: Result<T, IggyError>) -> u32 {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_call_works_on_a_cluster() {
     ways::each(ways::REPLICATED, on_cluster);
 }

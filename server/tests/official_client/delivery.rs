@@ -92,6 +92,7 @@ fn check_partition(plan: Plan, partition: u32, numbers: &[u64], messages: &[Iggy
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn ten_thousand_messages_come_back_as_they_were_sent() {
     ways::each(ways::ALL, ten_thousand);
 }
@@ -145,6 +146,7 @@ async fn ten_thousand(cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn keyed_and_balanced_sends_reach_the_confirmed_partition() {
     ways::each(ways::ALL, keyed_and_balanced);
 }
@@ -260,6 +262,7 @@ async fn produce(entry: Entry, plan: Plan) -> Vec<Confirmed> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn two_clients_at_once_share_a_topic() {
     ways::each(ways::ALL, two_clients);
 }
@@ -325,6 +328,7 @@ async fn two_clients(cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_consumer_goes_on_after_the_offset_it_stored() {
     ways::each(ways::ALL, stored_offsets);
 }

@@ -76,6 +76,7 @@ async fn send_messages(plan: Plan, port: u16, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_dev_cluster_stops_cleanly_and_finds_its_messages_again() {
     let seed = seed("a_dev_cluster_stops_cleanly_and_finds_its_messages_again");
     let plan = Plan {

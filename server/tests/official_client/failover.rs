@@ -155,6 +155,7 @@ fn wait_caught_up(cluster: &mut Cluster, node: usize, ledger: &Ledger) -> Vec<Ve
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn acknowledged_messages_survive_ten_kills_of_the_primary() {
     ways::each(ways::REPLICATED, kill_primaries);
 }

@@ -76,6 +76,7 @@ fn a_stopping_node_refuses_the_client_that_it_has_disconnected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn binary_clients_are_told_the_front_and_http_clients_each_node() {
     let mut site = Site::start(TIMERS, true);
     let (front, primary) = (site.front, site.cluster.primary());

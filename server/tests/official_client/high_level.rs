@@ -60,6 +60,7 @@ async fn total(client: &IggyClient, stream: &str, topic: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn producers_and_single_consumers() {
     ways::each(ways::ALL, produce_and_consume);
 }
@@ -309,6 +310,7 @@ async fn wait_for(client: &IggyClient, seen: &Seen, wanted: &BTreeSet<String>, l
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_group_shares_a_topic_and_survives_members_and_the_primary() {
     ways::each(ways::ALL, share_a_topic);
 }
@@ -435,6 +437,7 @@ async fn send_some(client: &IggyClient, sent: &mut u32, limit: Duration) -> Stri
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_partition_in_work_changes_hands_once_its_owner_has_committed() {
     ways::each(ways::ALL, change_hands);
 }

@@ -26,6 +26,7 @@ fn tool(name: &str) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn everything_works_with_names_in_the_roster() {
     let cluster = WebCluster::start_edited(3, |text| {
         let tls = "\n[cluster.tls]\nenabled = true\nself_signed = true\n";

@@ -133,6 +133,7 @@ fn a_stream_without_a_request_ends_alone_and_a_stop_is_announced() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn the_limits_before_a_login_are_those_of_tcp() {
     let site = Site::start("[node]\nconnections_max = 3\nlogin_timeout = \"3s\"");
     let large = site.connect();
@@ -161,6 +162,7 @@ fn the_limits_before_a_login_are_those_of_tcp() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn large_requests_on_many_streams_are_all_answered_with_any_windows() {
     for keys in [
         "",
@@ -178,6 +180,7 @@ fn large_requests_on_many_streams_are_all_answered_with_any_windows() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn a_silent_connection_lives_by_keep_alives_alone() {
     let idle = "max_idle_timeout = \"1s\"\nkeep_alive_interval";
     let site = Site::start(&format!("{idle} = \"100ms\""));
@@ -237,6 +240,7 @@ async fn frames_larger_than_every_window_pass_within_the_smallest_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_restarted_node_resets_the_connections_that_it_had() {
     // Only a reset can end the raw connections in time.
     let keys = "[quic]\nmax_idle_timeout = \"0\"\n";

@@ -83,6 +83,7 @@ async fn check(client: &IggyClient, stream: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_cluster_serves_websocket_clients_and_leads_them_to_its_primary() {
     let mut cluster = Cluster::serving_with("[websocket]\nmax_frame_size = \"2 MiB\"\n");
     let primary = cluster.primary();
@@ -119,6 +120,7 @@ async fn a_cluster_serves_websocket_clients_and_leads_them_to_its_primary() {
 
 /// This is also the test of `biplane dev --tls`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn one_node_and_three_serve_websocket_clients_over_tls() {
     for (nodes, distances) in [
         (1, &[0, 100, 1_000][..]),
@@ -237,6 +239,7 @@ fn reply_to(socket: &mut WebSocket<TcpStream>) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_large_reply_comes_in_frames_that_the_client_accepts() {
     let cluster = Cluster::serving();
     let client = connect(cluster.websocket(0), false).await;

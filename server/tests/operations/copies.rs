@@ -52,6 +52,7 @@ fn content(site: &mut Site) -> Content {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_reverted_node_outvotes_nothing_and_refills_by_itself() {
     let mut site = Site::with_topics(3);
     back_up(&mut site, 1);
@@ -74,6 +75,7 @@ fn a_reverted_node_outvotes_nothing_and_refills_by_itself() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn when_all_are_reverted_they_wait_for_the_newest_and_report_a_loss() {
     let mut site = Site::with_topics(3);
     back_up(&mut site, 0);
@@ -96,6 +98,7 @@ fn when_all_are_reverted_they_wait_for_the_newest_and_report_a_loss() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_old_copy_beside_a_lost_disk_goes_on_from_the_third_node() {
     let mut site = Site::with_topics(3);
     back_up(&mut site, 1);
@@ -109,6 +112,7 @@ fn an_old_copy_beside_a_lost_disk_goes_on_from_the_third_node() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn kills_a_wipe_and_a_damaged_counter_make_no_old_copy() {
     let mut site = Site::with_topics(3);
     back_up(&mut site, 1);

@@ -45,6 +45,7 @@ fn assert_forms(mut cluster: Deployment) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_login_before_the_backups_have_joined_does_not_keep_a_cluster_from_forming() {
     let mut cluster = Deployment::new(Setup {
         proxies: true,

@@ -136,6 +136,7 @@ impl Application {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_backup_under_a_freeze_has_all_that_was_confirmed_and_clients_wait_for_the_undo() {
     let mut site = Site::with_topics(3);
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -175,6 +176,7 @@ fn a_backup_under_a_freeze_has_all_that_was_confirmed_and_clients_wait_for_the_u
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_freeze_outlasts_restarts_and_reaches_nodes_that_were_down_or_are_empty() {
     let mut site = Site::with_topics(3);
     site.send_to_all(2, 10);

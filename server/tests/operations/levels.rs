@@ -45,6 +45,7 @@ fn restart_holding(cluster: &mut Deployment, node: usize, level: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
     let mut cluster = Deployment::new(Setup::new(3));
     unpack("cluster-19b5dbe.tar.gz", &cluster);
@@ -77,6 +78,7 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_new_cluster_rises_without_a_node_that_never_joined() {
     let mut cluster = Deployment::new(Setup::new(3));
     cluster.set(1, HOLD, "1");
@@ -89,6 +91,7 @@ fn a_new_cluster_rises_without_a_node_that_never_joined() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_key_of_a_node_holds_the_level_while_that_node_is_down() {
     let mut cluster = Deployment::new(Setup::new(3));
     cluster.set_all(super::first_boot::WAITS_FOR_ALL, "true");

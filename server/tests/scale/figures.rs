@@ -110,6 +110,7 @@ fn write_and_read(cluster: &mut Cluster, streams: u32, expected: u64) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn thousands_of_partitions_cost_little() {
     let streams = streams();
     let groups = streams * TOPICS * PARTITIONS;

@@ -15,7 +15,7 @@ use super::web_tls::Certificate;
 /// Nodes of a test cluster.
 pub(crate) const NODES: usize = 3;
 /// How long a boot or an election may take before a test gives up.
-const SERVING_LIMIT: Duration = Duration::from_secs(30);
+const SERVING_LIMIT: Duration = Duration::from_secs(120);
 
 /// A running cluster.
 #[derive(Debug)]

@@ -39,6 +39,9 @@ pub(crate) fn seed(test: &str) -> u64 {
     let seed = asked.map_or(1, |text| {
         text.parse().expect("BIPLANE_TEST_SEED is a number")
     });
-    println!("seed {seed}; again with: BIPLANE_TEST_SEED={seed} cargo test --test server {test}");
+    println!(
+        "seed {seed}; again with: BIPLANE_TEST_SEED={seed} cargo test --workspace --test server \
+         -- --include-ignored {test}"
+    );
     seed
 }

@@ -9,7 +9,7 @@ use super::web::{WebAnswer, WebRequest, bytes, send};
 use super::web_tls::Certificate;
 use super::{PASSWORD, USER, wait_until};
 
-const SERVING_LIMIT: Duration = Duration::from_secs(40);
+const SERVING_LIMIT: Duration = Duration::from_secs(120);
 
 /// One or three nodes that accept each other's tokens.
 pub(crate) struct WebCluster {

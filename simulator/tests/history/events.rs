@@ -212,6 +212,7 @@ fn compare(topic: Topic) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn no_event_pays_for_the_history_in_one_segment() {
     compare(Topic::PLAIN);
 }

@@ -17,6 +17,7 @@ fn longest_send(archive: &Archive) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_poll_reads_little_more_than_its_message() {
     const MESSAGE: u64 = 10 * KB;
     let mut archive = Archive::new(Topic::PLAIN, &[]);
@@ -37,6 +38,7 @@ fn a_poll_reads_little_more_than_its_message() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_index_that_a_power_cut_has_torn_costs_one_reading_of_its_segment() {
     const MESSAGE: u64 = 10 * KB;
     const HISTORY: u64 = 400 * MESSAGE;
@@ -54,6 +56,7 @@ fn an_index_that_a_power_cut_has_torn_costs_one_reading_of_its_segment() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_poll_that_outlasts_its_deadline_is_no_empty_success() {
     let mut archive = Archive::new(Topic::PLAIN, &[]);
     archive.fill(24 * LARGE, LARGE);
@@ -70,6 +73,7 @@ fn a_poll_that_outlasts_its_deadline_is_no_empty_success() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_sustained_load_of_persisted_batches_is_written_little_more_than_twice() {
     const BATCH: u64 = 50 * KB;
     let topic = Topic {
@@ -90,6 +94,7 @@ fn a_sustained_load_of_persisted_batches_is_written_little_more_than_twice() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn consumers_that_replay_get_what_producers_leave_of_the_disk() {
     const DISK: u64 = 2_500 * KB;
     const SECONDS: u64 = 15;
@@ -141,6 +146,7 @@ fn consumers_that_replay_get_what_producers_leave_of_the_disk() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn producers_at_twice_the_rate_of_the_disk_are_slowed_evenly() {
     const DISK: u64 = 4 * MB;
     const SECONDS: u64 = 12;

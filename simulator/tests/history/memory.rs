@@ -21,6 +21,7 @@ fn idle_after(topic: Topic, bytes: u64) -> Archive {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_last_batches_of_many_partitions_fit_the_budget() {
     let topic = Topic {
         partitions: 40,
@@ -30,6 +31,7 @@ fn the_last_batches_of_many_partitions_fit_the_budget() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_idle_prepare_log_gives_back_its_memory_and_its_file() {
     let topic = Topic {
         durability: "persisted",

@@ -61,6 +61,7 @@ fn expect_elections(mut site: Site) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_failover_ends_although_its_votes_take_longer_than_any_timeout() {
     let mut site = crowded(&[0, 1]);
     site.play.crash(0, CrashMode::KeepAll);
@@ -68,6 +69,7 @@ fn a_failover_ends_although_its_votes_take_longer_than_any_timeout() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn so_do_the_elections_after_a_kill_of_all_nodes() {
     let mut site = crowded(&[0, 1]);
     (0..3).for_each(|node| site.play.crash(node, CrashMode::KeepAll));
@@ -76,6 +78,7 @@ fn so_do_the_elections_after_a_kill_of_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_backup_that_restarts_behind_such_links_deposes_nobody_and_becomes_ready() {
     let mut site = crowded(&[2]);
     site.produce(0, 100);
@@ -95,6 +98,7 @@ fn a_backup_that_restarts_behind_such_links_deposes_nobody_and_becomes_ready() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn short_timers_elect_on_the_narrowest_link_of_a_run() {
     let mut sweep = Sweep::default();
     let settings = ["replicas=3", "crash=1500", "stop=2000", "depth=1"];

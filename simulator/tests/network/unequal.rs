@@ -43,11 +43,13 @@ fn pause_beside(slow: u8, seconds: u64, frozen: u8) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn three_healthy_nodes_of_five_pause_for_at_most_a_second() {
     assert!(pause_beside(4, 30, 1) <= 1_000);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_places_of_the_slow_and_the_frozen_node_do_not_matter() {
     let places = [(3, 1), (4, 2), (2, 3), (1, 2)];
     let pauses = places.map(|(slow, frozen)| pause_beside(slow, 5, frozen));
@@ -68,11 +70,13 @@ fn rate_kept(mut site: Site, node: u8, peers: &[u8], seconds: u64) -> f64 {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn sends_keep_their_rate_when_the_link_to_the_successor_is_slow() {
     assert!(rate_kept(loaded(3, 4, 250_000, 4 * MB), 1, &[0], 10) >= 0.9);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_same_holds_for_a_slow_node_and_for_a_later_hop() {
     let shares = [
         rate_kept(loaded(3, 4, 1_000_000, 4 * MB), 1, &[0, 2], 5),
@@ -82,6 +86,7 @@ fn the_same_holds_for_a_slow_node_and_for_a_later_hop() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn round_trips_show_within_seconds_a_queue_that_only_the_kernel_has() {
     let mut site = loaded(3, 1, 100_000, 4 * MB);
     narrow(&mut site, 1, [0], 10);
@@ -90,6 +95,7 @@ fn round_trips_show_within_seconds_a_queue_that_only_the_kernel_has() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn each_byte_crosses_once_again_when_the_link_has_recovered() {
     let mut site = loaded(3, 4, 250_000, 2 * MB);
     narrow(&mut site, 1, [0], 10);

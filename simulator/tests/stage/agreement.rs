@@ -36,6 +36,7 @@ pub(super) fn with_messages(stage: &mut Stage) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_empty_node_with_another_roster_or_key_stays_out_and_stops_nobody() {
     for slip in [Slip::Roster(3), Slip::Key] {
         perform(5, &[], |stage| {
@@ -57,6 +58,7 @@ fn an_empty_node_with_another_roster_or_key_stays_out_and_stops_nobody() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn two_empty_nodes_with_a_short_roster_form_no_cluster_of_their_own() {
     perform(5, &[], |stage| {
         with_messages(stage);
@@ -87,6 +89,7 @@ fn two_empty_nodes_with_a_short_roster_form_no_cluster_of_their_own() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_primary_with_another_key_than_the_majority_hands_over_and_serves_no_message() {
     perform(3, &[], |stage| {
         with_messages(stage);
@@ -114,6 +117,7 @@ fn a_primary_with_another_key_than_the_majority_hands_over_and_serves_no_message
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_hung_disk_stops_metadata_writes_for_two_heartbeat_timeouts_at_most() {
     perform(3, &[], |stage| {
         with_messages(stage);
@@ -129,6 +133,7 @@ fn a_hung_disk_stops_metadata_writes_for_two_heartbeat_timeouts_at_most() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_stopping_primary_passes_over_a_frozen_node() {
     perform(5, &[], |stage| {
         with_messages(stage);
@@ -146,6 +151,7 @@ fn a_stopping_primary_passes_over_a_frozen_node() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn all_groups_follow_a_drain_and_an_order_to_lead_also_with_two_of_three() {
     perform(3, &[], |stage| {
         with_messages(stage);
@@ -163,6 +169,7 @@ fn all_groups_follow_a_drain_and_an_order_to_lead_also_with_two_of_three() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn free_space_that_comes_and_goes_moves_the_groups_once() {
     perform(3, &[], |stage| {
         with_messages(stage);

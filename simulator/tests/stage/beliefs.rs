@@ -55,6 +55,7 @@ fn set_expiry(stage: &mut Stage, seconds: u64) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_deleted_topic_does_not_take_over_its_successor() {
     assert_caught(Bug::IncarnationByView, "Violation", |stage| {
         stage.create_topic("replicated");
@@ -87,6 +88,7 @@ fn a_deleted_topic_does_not_take_over_its_successor() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn healed_damage_does_not_count_for_a_later_topic() {
     assert_caught(Bug::HealedDamageCounts, "O32", |stage| {
         stage.create_topic("replicated");
@@ -112,6 +114,7 @@ fn healed_damage_does_not_count_for_a_later_topic() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_order_to_lead_after_a_crash_of_all_nodes_reuses_no_offset() {
     assert_caught(Bug::JumpIsOmitted, "O6", |stage| {
         stage.create_topic("replicated");
@@ -127,6 +130,7 @@ fn an_order_to_lead_after_a_crash_of_all_nodes_reuses_no_offset() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_deletion_of_segments_behind_a_purge_spares_later_messages() {
     assert_caught(Bug::DeletionPassesPurge, "O31", |stage| {
         stage.create_topic_with(&[SMALL_SEGMENTS]);
@@ -155,6 +159,7 @@ fn a_deletion_of_segments_behind_a_purge_spares_later_messages() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_send_that_follows_an_answered_purge_stays() {
     assert_caught(Bug::PurgeAnsweredEarly, "serves", |stage| {
         // The partition returns to node 0, and the metadata group stays with another node.
@@ -174,6 +179,7 @@ fn a_send_that_follows_an_answered_purge_stays() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_that_is_cut_off_does_not_go_by_an_expiry_that_was_raised() {
     assert_caught(Bug::RetentionUnconfirmed, "O31", |stage| {
         stage.create_topic_with(&[SMALL_SEGMENTS]);
@@ -203,6 +209,7 @@ fn slip_on_all_nodes(stage: &mut Stage, slip: FolderSlip) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_wrong_owner_on_all_nodes_loses_nothing() {
     assert_caught(Bug::UnavailableIsDamaged, "O31", |stage| {
         slip_on_all_nodes(stage, FolderSlip::WrongOwner)
@@ -210,6 +217,7 @@ fn a_wrong_owner_on_all_nodes_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_disk_that_is_mounted_on_no_node_loses_nothing() {
     assert_caught(Bug::MissingStartsEmpty, "Violation", |stage| {
         slip_on_all_nodes(stage, FolderSlip::NotMounted)
@@ -217,6 +225,7 @@ fn a_disk_that_is_mounted_on_no_node_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_behind_one_broken_link_is_not_given_up() {
     assert_caught(Bug::UnlinkedIsAbsent, "O21", |stage| {
         stage.create_topic("replicated");
@@ -239,6 +248,7 @@ fn a_node_behind_one_broken_link_is_not_given_up() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_replica_drops_what_has_expired_although_it_was_down_or_its_disk_is_full() {
     for durability in ["replicated", "persisted"] {
         perform_seeds(&[1, 2], 3, TINY, |stage| {

@@ -48,6 +48,7 @@ fn strike(stage: &mut Stage, nodes: &[u8], mishap: Mishap, milliseconds: u64) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn when_all_disks_hang_sends_wait_at_the_bound_and_no_view_changes() {
     for (mishap, bound) in [(Mishap::FrozenDisk, 250), (Mishap::HungDisk, 5_250)] {
         perform(3, &[], |stage| {
@@ -74,6 +75,7 @@ fn when_all_disks_hang_sends_wait_at_the_bound_and_no_view_changes() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_crash_of_all_nodes_on_hung_disks_takes_no_more_than_the_bound() {
     let cases = [
         (Mishap::FrozenDisk, 250, CrashMode::KeepAll),
@@ -94,6 +96,7 @@ fn a_crash_of_all_nodes_on_hung_disks_takes_no_more_than_the_bound() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_primary_whose_file_system_freezes_is_replaced() {
     perform(3, &[], |stage| {
         strike(stage, &[0], Mishap::FrozenDisk, 20 * TIMEOUT);
@@ -113,6 +116,7 @@ fn a_primary_whose_file_system_freezes_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_frozen_backup_holds_up_no_send() {
     for backup in [1, 2] {
         perform(3, &["synctime=5"], |stage| {

@@ -179,6 +179,7 @@ fn freeze_among_faults(stage: &mut Stage) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_complete_freeze_holds_through_partitions_and_power_cuts() {
     perform_seeds(&[1, 2], 3, &[], freeze_among_faults);
     perform_seeds(&[3], 5, &[], freeze_among_faults);

@@ -12,6 +12,7 @@ const WARNING: &str = "cluster.tls.ca_file does not trust the certificate";
 const LASTING: &str = "biplane_warnings{warning=\"reload_failed";
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_certificate_that_peers_would_refuse_is_warned_of_and_replaces_no_good_one() {
     let cluster = &mut Deployment::new(Setup::new(3));
     let folder = cluster.folder().to_owned();

@@ -30,6 +30,7 @@ fn json_of(cluster: &Deployment, node: usize, words: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_operator_sees_the_consumers_and_releases_what_they_keep() {
     let cluster = &mut Deployment::new(Setup {
         timers: "",

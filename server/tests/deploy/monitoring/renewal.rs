@@ -96,6 +96,7 @@ impl Deployment {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_listener_takes_a_new_certificate_and_keeps_it_over_a_bad_one() {
     let node = &mut Deployment::new(Setup::new(1));
     let folder = node.folder().to_owned();
@@ -208,6 +209,7 @@ fn every_listener_takes_a_new_certificate_and_keeps_it_over_a_bad_one() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_cluster_changes_its_certificates_one_node_at_a_time() {
     let timers = "heartbeat_timeout = \"60s\"";
     let cluster = &mut Deployment::new(Setup {
