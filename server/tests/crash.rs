@@ -9,5 +9,4 @@
 //! `BIPLANE_CRASH_ROUNDS=200` runs that many rounds instead of a few.
 
 pub(crate) mod limits;
-mod load;
 mod rounds;

@@ -8,7 +8,6 @@ mod client_tls;
 mod crossed;
 mod faults;
 pub(crate) mod hostile;
-mod load;
 mod modes;
 mod nodes;
 mod tls;

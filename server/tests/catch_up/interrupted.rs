@@ -2,57 +2,35 @@
 //! node that joins.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use iggy::prelude::{Client, Durability};
 use tokio::time::sleep;
 
-use super::scene::{STREAM, Scene, batch};
-use crate::support::sdk::Application;
+use super::scene::{STREAM, Scene};
+use crate::support::deployment::LIMIT;
+use crate::support::ledger::Ledger;
+use crate::support::messages::Plan;
+use crate::support::producers::{Pace, Producers};
 use crate::support::{Random, seed};
 
 /// Batches of 1 MB that take several chunks and some time to transfer.
 const LARGE: u64 = 60;
 
-/// A producer of its own topic that goes on until told to stop, through any error.
-struct Load {
-    stop: Arc<AtomicBool>,
-    sent: Arc<AtomicU64>,
-    task: tokio::task::JoinHandle<()>,
-}
-
-impl Load {
-    fn start(scene: &Scene, topic: &'static str) -> Self {
-        let (stop, sent) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::new(AtomicU64::new(0)),
-        );
-        let (stopped, counted) = (Arc::clone(&stop), Arc::clone(&sent));
-        let mut application = Application::new(scene.cluster.addresses(), 0);
-        let seed = scene.seed;
-        let task = tokio::spawn(async move {
-            while !stopped.load(Ordering::Relaxed) {
-                let mut messages = batch(seed, counted.load(Ordering::Relaxed), 20, 500);
-                match application.send(STREAM, topic, 0, &mut messages).await {
-                    Ok(_) => _ = counted.fetch_add(20, Ordering::Relaxed),
-                    Err(_) => sleep(Duration::from_millis(50)).await,
-                }
-                sleep(Duration::from_millis(2)).await;
-            }
-            application.close().await;
-        });
-        Self { stop, sent, task }
-    }
-
-    fn sent(&self) -> u64 {
-        self.sent.load(Ordering::Relaxed)
-    }
-
-    async fn finish(self) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.task.await.expect("the producer does not panic");
-    }
+/// One producer of batches of about 10 kB.
+fn produce(scene: &Scene, topic: &str) -> Producers {
+    let plan = Plan {
+        seed: scene.seed,
+        payload_max: 4_000,
+    };
+    let pace = Pace {
+        batch: 20..=20,
+        pause: 2..=2,
+        patience: LIMIT,
+        served: 1,
+    };
+    let ledger = Arc::new(Ledger::new(plan, 1));
+    Producers::start(ledger, &scene.cluster.addresses(), (STREAM, topic), pace)
 }
 
 async fn filled(name: &str) -> Scene {
@@ -72,15 +50,15 @@ async fn filled(name: &str) -> Scene {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn under_constant_load() {
     let mut scene = filled("under_constant_load").await;
-    let load = Load::start(&scene, "load");
+    let mut load = produce(&scene, "load");
     sleep(Duration::from_secs(1)).await;
     scene.wipe(2);
-    let before = load.sent();
+    let before = load.batches();
     scene.cluster.start(2);
     println!("node 2 is back after {:?}", scene.wait_joined(2));
     sleep(Duration::from_secs(1)).await;
-    assert!(load.sent() > before, "messages were taken meanwhile");
-    load.finish().await;
+    assert!(load.batches() > before, "messages were taken meanwhile");
+    load.finish_and_check(&mut *scene.cluster).await;
     scene.survive_with(2).await;
     scene.compare_stopped();
 }

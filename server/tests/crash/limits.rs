@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use iggy::prelude::{Client, Durability, StreamClient};
+use iggy::prelude::Durability;
 use tokio::time::sleep;
 
-use super::load::{Load, STREAM};
-use super::rounds::topic;
+use super::rounds::{STREAM, produce, topic};
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
-use crate::support::sdk::{Application, connect};
+use crate::support::sdk::prepare_load;
 use crate::support::seed;
 
 /// No file of a node may be longer while its disk is full.
@@ -18,17 +17,6 @@ const FULL_BYTES: u64 = 192 << 10;
 /// Files a node may have open in the test of few, and the partitions it serves with them.
 const FILES_MAX: u32 = 160;
 const PARTITIONS: u32 = 300;
-
-async fn begin(cluster: &Cluster) {
-    let setup = connect(cluster.address(0))
-        .await
-        .expect("the client connects");
-    setup
-        .create_stream(STREAM)
-        .await
-        .expect("the stream is created");
-    setup.shutdown().await.expect("the client closes");
-}
 
 /// Lets no file of any node grow beyond `bytes`, or beyond what the test itself may write.
 fn limit_files(cluster: &Cluster, bytes: Option<u64>) {
@@ -43,10 +31,10 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
     let payload_max = 4_000;
     let plan = Plan { seed, payload_max };
     let mut cluster = Cluster::serving();
-    begin(&cluster).await;
+    cluster.credential = prepare_load(cluster.entry(0), STREAM, &[]).await;
     topic(&mut cluster, "persisted", Durability::Persisted, 2).await;
     topic(&mut cluster, "replicated", Durability::Replicated, 2).await;
-    let start = |name| Load::start(name, Ledger::new(plan, 2), &cluster.addresses());
+    let start = |name| produce(&cluster, name, Ledger::new(plan, 2));
     let mut loads = [start("persisted"), start("replicated")];
     for load in &loads {
         load.wait_served("service before the disk is full").await;
@@ -62,11 +50,7 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
         load.wait_served("service once there is room").await;
     }
     for load in &mut loads {
-        load.finish().await;
-        for node in 0..NODES {
-            load.check_at(&mut cluster, node, true);
-        }
-        load.check_whole();
+        load.finish_and_check(&mut *cluster).await;
     }
     // What was written around the full disk is there after a crash of all, too.
     cluster.kill_all();
@@ -74,9 +58,7 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
         cluster.start(node);
     }
     let [persisted, _] = &mut loads;
-    for node in 0..NODES {
-        persisted.check_at(&mut cluster, node, true);
-    }
+    persisted.readback.check_all(&mut *cluster);
     println!(
         "{} batches acknowledged around a full disk",
         persisted.batches()
@@ -90,9 +72,9 @@ pub(crate) async fn many_partitions_are_served_with_few_open_files() {
     let payload_max = 200;
     let plan = Plan { seed, payload_max };
     let mut cluster = Cluster::serving_with_files(FILES_MAX);
-    begin(&cluster).await;
+    cluster.credential = prepare_load(cluster.entry(0), STREAM, &[]).await;
     topic(&mut cluster, "many", Durability::Persisted, PARTITIONS).await;
-    let mut application = Application::new(cluster.addresses(), 0);
+    let mut application = cluster.application(0);
     for partition in 0..PARTITIONS {
         let mut message = plan.batch(u64::from(partition) + 1, 1);
         let mut attempts = 0;

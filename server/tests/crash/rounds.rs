@@ -1,17 +1,21 @@
 //! The rounds: who dies when, and what is checked before the next.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use iggy::prelude::{Client, Durability, StreamClient, TopicClient, TopicCreateOptions};
+use iggy::prelude::{Client, Durability, TopicClient, TopicCreateOptions};
 use tokio::time::sleep;
 
-use super::load::{Load, STREAM};
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
-use crate::support::sdk::{connect, named};
+use crate::support::producers::{Pace, Producers};
+use crate::support::readback::Extent;
+use crate::support::sdk::{connect, named, prepare_load};
 use crate::support::{Random, seed};
 
+/// The stream of every topic.
+pub(crate) const STREAM: &str = "crash";
 /// Rounds unless `BIPLANE_CRASH_ROUNDS` names another number.
 const ROUNDS: u64 = 4;
 const PARTITIONS: u32 = 2;
@@ -41,9 +45,22 @@ pub(crate) async fn topic(
     client.shutdown().await.expect("the client closes");
 }
 
-async fn replicated_load(cluster: &mut Cluster, name: &str, plan: Plan) -> Load {
+/// Starts a producer for each partition of the ledger.
+pub(crate) fn produce(cluster: &Cluster, topic: &str, ledger: Ledger) -> Producers {
+    let pace = Pace {
+        batch: 1..=10,
+        pause: 0..=8,
+        patience: Duration::from_secs(60),
+        served: 3,
+    };
+    let root = &cluster.credential;
+    let ledger = Arc::new(ledger);
+    Producers::start_with(root, ledger, &cluster.addresses(), (STREAM, topic), pace)
+}
+
+async fn replicated_load(cluster: &mut Cluster, name: &str, plan: Plan) -> Producers {
     topic(cluster, name, Durability::Replicated, PARTITIONS).await;
-    let load = Load::start(name, Ledger::new(plan, PARTITIONS), &cluster.addresses());
+    let load = produce(cluster, name, Ledger::new(plan, PARTITIONS));
     load.wait_served("service of a new topic").await;
     load
 }
@@ -67,17 +84,10 @@ async fn nothing_acknowledged_is_lost_when_processes_die() {
     let plan = Plan { seed, payload_max };
     let mut random = Random::new(seed);
     let mut cluster = Cluster::serving();
-    let setup = connect(cluster.address(0))
-        .await
-        .expect("the client connects");
-    setup
-        .create_stream(STREAM)
-        .await
-        .expect("the stream is created");
-    setup.shutdown().await.expect("the client closes");
+    cluster.credential = prepare_load(cluster.entry(0), STREAM, &[]).await;
     topic(&mut cluster, "persisted", Durability::Persisted, PARTITIONS).await;
     let ledger = Ledger::new(plan, PARTITIONS);
-    let mut persisted = Load::start("persisted", ledger, &cluster.addresses());
+    let mut persisted = produce(&cluster, "persisted", ledger);
     persisted
         .wait_served("service before the first crash")
         .await;
@@ -85,7 +95,10 @@ async fn nothing_acknowledged_is_lost_when_processes_die() {
     let mut figures = Figures::default();
     for round in 1..=rounds {
         sleep(Duration::from_millis(random.between(0, 1_500))).await;
-        let again = round % READ_AGAIN_ROUNDS == 0 || round == rounds;
+        let extent = match round % READ_AGAIN_ROUNDS == 0 || round == rounds {
+            true => Extent::Acknowledged,
+            false => Extent::New,
+        };
         // The second round takes all, so that the shortest run has both kinds.
         let all = round == 2 || random.one_in(3);
         let start = Instant::now();
@@ -113,9 +126,9 @@ async fn nothing_acknowledged_is_lost_when_processes_die() {
             format!("node {node} of primary {primary}")
         };
         for node in 0..NODES {
-            persisted.check_at(&mut cluster, node, again);
+            persisted.readback.check_at(&mut *cluster, node, extent);
             if !all {
-                replicated.check_at(&mut cluster, node, again);
+                replicated.readback.check_at(&mut *cluster, node, extent);
             }
         }
         persisted.wait_served("service after the round").await;
@@ -133,11 +146,7 @@ async fn nothing_acknowledged_is_lost_when_processes_die() {
         );
     }
     for load in [&mut persisted, &mut replicated] {
-        load.finish().await;
-        for node in 0..NODES {
-            load.check_at(&mut cluster, node, true);
-        }
-        load.check_whole();
+        load.finish_and_check(&mut *cluster).await;
     }
     figures.replicated_batches += replicated.batches();
     println!(

@@ -1,5 +1,8 @@
 //! Clients that run beside the faults: for each partition one that sends, stores consumer offsets
 //! and polls with auto-commit, and for each node one that reads all that the node serves.
+//!
+//! They are raw clients, unlike `support::producers`: the record needs every refusal and the node
+//! of every reply, and the official client hides both.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

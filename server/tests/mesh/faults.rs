@@ -1,18 +1,24 @@
 //! Links and nodes that fail under load, one after the other on the same cluster. Service comes
 //! back each time, and in the end every node holds everything that was acknowledged.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::load::Load;
 use super::nodes::{SECRET, auth, primary_named_by, serving, setup, started};
 use crate::support::deployment::{Deployment, Listener, Setup};
+use crate::support::messages::Plan;
+use crate::support::producers::Producers;
+use crate::support::sdk::{Application, prepare_load};
+use crate::support::ways::{Entry, Transport};
 use crate::support::{Random, seed, wait_until};
 
 /// Well above what an election takes with the timers of a test, on a busy machine.
 const BACK_LIMIT: Duration = Duration::from_secs(30);
+/// A stream and its topic for writes outside the ledger, which knows one producer a partition.
+const SPARE: &str = "spare";
+const SPARE_PARTITIONS: u32 = 2;
 
 /// The two other nodes.
 fn others(node: usize) -> [usize; 2] {
@@ -36,6 +42,22 @@ fn sole_primary(nodes: &mut Deployment) -> usize {
     nodes.primary()
 }
 
+/// Waits until an application that starts at `node` has written to every spare partition.
+async fn wait_newcomer_served(nodes: &Deployment, node: usize, plan: Plan) -> Duration {
+    let start = Instant::now();
+    let mut application = Application::new(vec![nodes.address(node)], 0);
+    for partition in 0..SPARE_PARTITIONS {
+        while let Err(reason) = application
+            .send(SPARE, SPARE, partition, &mut plan.batch(0, 5))
+            .await
+        {
+            assert!(start.elapsed() < BACK_LIMIT, "a newcomer: {reason}");
+        }
+    }
+    application.close().await;
+    start.elapsed()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
     let seed = seed("links_come_back_from_everything");
@@ -46,7 +68,9 @@ async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
     });
     nodes.set_all("RUST_LOG", "info");
     let mut nodes = started(nodes, &auth(SECRET));
-    let load = Load::start(&nodes.addresses(), seed, Duration::from_millis(5)).await;
+    let entry = Entry(Transport::Tcp, nodes.address(0));
+    nodes.credential = prepare_load(entry, SPARE, &[(SPARE, SPARE_PARTITIONS)]).await;
+    let mut load = Producers::steady(&nodes.addresses(), seed, 5).await;
 
     // Reset in the middle of a frame, on every link.
     for (low, high) in [(0, 1), (0, 2), (1, 2)] {
@@ -98,10 +122,7 @@ async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
         sleep(Duration::from_millis(3_000)).await;
         let during = match role {
             // The client of protocol 0.11 stays with a frozen node. It must go on after the thaw.
-            "primary" => {
-                load.wait_newcomer_served(nodes.address(others(frozen)[0]))
-                    .await
-            }
+            "primary" => wait_newcomer_served(&nodes, others(frozen)[0], load.ledger.plan).await,
             _ => load.wait_served("a frozen node").await,
         };
         nodes.signal(frozen, Signal::CONT);
@@ -121,8 +142,7 @@ async fn links_come_back_from_everything_and_nothing_acknowledged_is_lost() {
     assert!(during < BACK_LIMIT && back < BACK_LIMIT);
 
     nodes.supervise();
-    let addresses = nodes.addresses();
-    load.finish(&addresses, || nodes.supervise()).await;
+    load.finish_and_check(&mut nodes).await;
 }
 
 #[test]
@@ -142,7 +162,7 @@ fn nodes_that_all_stop_and_start_at_once_are_linked_in_their_first_second() {
         for node in 0..3 {
             nodes.start(node);
         }
-        let start = std::time::Instant::now();
+        let start = Instant::now();
         wait_until("two links at each node", Duration::from_secs(10), || {
             let more = |node: usize| linked(&nodes, node) - before[node];
             if (0..3).all(|node| more(node) >= 2) {

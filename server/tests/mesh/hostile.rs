@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use biplane_wire::{Command, HandshakeHeader, Header as _, ReplicaId};
 use tokio::time::sleep;
 
-use super::load::Load;
 use super::nodes::{SECRET, auth, serving};
+use crate::support::producers::Producers;
 use crate::support::{Random, machine, seed};
 
 const CONNECTIONS: usize = 1_000;
@@ -203,10 +203,10 @@ impl Stalls {
 }
 
 /// Batches acknowledged in a window, per second.
-async fn rate(load: &Load, window: Duration) -> f64 {
-    let (before, start) = (load.acknowledged(), Instant::now());
+async fn rate(load: &Producers, window: Duration) -> f64 {
+    let (before, start) = (load.batches(), Instant::now());
     sleep(window).await;
-    (load.acknowledged() - before) as f64 / start.elapsed().as_secs_f64()
+    (load.batches() - before) as f64 / start.elapsed().as_secs_f64()
 }
 
 pub(crate) async fn a_thousand_hostile_connections_change_neither_service_nor_memory() {
@@ -216,9 +216,9 @@ pub(crate) async fn a_thousand_hostile_connections_change_neither_service_nor_me
         .ok()
         .map(|text| text.parse().expect("a number of seconds"));
     let window = Duration::from_secs(long.unwrap_or(3));
-    let pause = Duration::from_millis(if long.is_some() { 0 } else { 25 });
+    let pause = if long.is_some() { 0 } else { 25 };
     let mut nodes = serving(&auth(SECRET), false, "info");
-    let load = Load::start(&nodes.addresses(), seed, pause).await;
+    let mut load = Producers::steady(&nodes.addresses(), seed, pause).await;
     let targets: Vec<SocketAddr> = (0..3)
         .map(|node| nodes.ports(node).replica.address)
         .collect();
@@ -264,8 +264,7 @@ pub(crate) async fn a_thousand_hostile_connections_change_neither_service_nor_me
         let limit = MEMORY_GROWTH_MAX >> 20;
         assert!(growth.iter().all(|mib| *mib < limit), "memory grows");
     }
-    let addresses = nodes.addresses();
-    load.finish(&addresses, || nodes.supervise()).await;
+    load.finish_and_check(&mut nodes).await;
     // Nobody of them was taken for a replica: each node has the two links it began with.
     for node in 0..3 {
         let connected = nodes.log(node).matches("replica connected").count();

@@ -6,8 +6,8 @@ use std::time::Duration;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
-use super::load::Load;
 use super::nodes::{SECRET, auth, serving, wait_logged};
+use crate::support::producers::Producers;
 use crate::support::seed;
 
 /// A certificate authority, and one certificate of it for 127.0.0.1.
@@ -69,7 +69,7 @@ async fn a_cluster_with_tls_works_refuses_a_foreign_certificate_and_logs_no_secr
         |files: &Files, trusted: &Files| format!("{}{}", auth(SECRET), files.section(trusted));
     // Everything that can be logged is logged.
     let mut nodes = serving(&sections(&files, &files), false, "trace");
-    let load = Load::start(&nodes.addresses(), seed, Duration::from_millis(20)).await;
+    let mut load = Producers::steady(&nodes.addresses(), seed, 20).await;
     nodes.kill(&[2]);
     load.wait_served("two nodes").await;
 
@@ -85,8 +85,7 @@ async fn a_cluster_with_tls_works_refuses_a_foreign_certificate_and_logs_no_secr
     nodes.configure_with(2, &sections(&files, &files));
     nodes.start(2);
     load.wait_served("three nodes again").await;
-    let addresses = nodes.addresses();
-    load.finish(&addresses, || nodes.supervise()).await;
+    load.finish_and_check(&mut nodes).await;
 
     // The secret, the key derived from it (a published vector) as hex and as numbers, and the
     // private keys of the certificates.

@@ -12,12 +12,34 @@ use std::io::{BufRead as _, Write as _};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-#[allow(dead_code, reason = "shared with the tests of the mesh")]
-#[path = "../mesh/load.rs"]
-mod load;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
 #[path = "../support/mod.rs"]
 mod support;
+
+use self::support::producers::Producers;
+use self::support::raw_client::RawClient;
+use self::support::readback::Nodes;
+use self::support::wait_until;
+
+const LOGIN_LIMIT: Duration = Duration::from_secs(40);
+
+/// The client addresses of the nodes that `run.py` has started.
+struct Hosts(Vec<SocketAddr>);
+
+impl Nodes for Hosts {
+    fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    fn connect(&mut self, node: usize) -> RawClient {
+        wait_until(&format!("a login at node {node}"), LOGIN_LIMIT, || {
+            RawClient::login(self.0[node]).map_err(|error| error.to_string())
+        })
+    }
+
+    /// The processes belong to `run.py`. A node that has exited fails its login here.
+    fn assert_alive(&mut self) {}
+}
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 async fn main() {
@@ -35,7 +57,7 @@ async fn main() {
         .iter()
         .map(|address| address.parse().expect("IP:PORT"))
         .collect();
-    let load = load::Load::start(&addresses, seed, Duration::from_millis(20)).await;
+    let mut load = Producers::steady(&addresses, seed, 20).await;
     say("started");
     let mut lines = std::io::stdin().lock().lines();
     loop {
@@ -45,7 +67,7 @@ async fn main() {
                 say(&waited.as_millis().to_string());
             }
             Some("finish") => {
-                load.finish(&addresses, || {}).await;
+                load.finish_and_check(&mut Hosts(addresses)).await;
                 say("intact");
                 return;
             }

@@ -8,17 +8,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use iggy::prelude::{IggyClient, IggyExpiry, PersonalAccessTokenClient, StreamClient};
+use iggy::prelude::IggyClient;
 use tokio::time::sleep;
 
-use crate::support::cluster::{Cluster, NODES};
+use crate::support::cluster::Cluster;
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
-use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{self, Application, create_topic, poll_all};
+use crate::support::readback::Extent;
+use crate::support::sdk::{Application, poll_all, prepare_load};
 use crate::support::ways::{self, Transport};
-use crate::support::{Credential, Random, seed, wait_until};
+use crate::support::{Random, seed};
 
 const STREAM: &str = "orders";
 const TOPIC: &str = "events";
@@ -28,11 +28,8 @@ const ROUNDS: usize = 10;
 const QUIC_ROUNDS: usize = 2;
 /// Batches per partition that must be acknowledged after a kill before it counts as survived.
 const BATCHES_AFTER_KILL: usize = 5;
-/// How long a producer may be without service around one kill.
+/// How long a producer may be without service around one kill, and a restarted node may lag.
 const SERVICE_LIMIT: Duration = Duration::from_secs(40);
-/// How long a restarted node may take to hold what was acknowledged without it.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(40);
-const POLL_COUNT: u32 = 1_000;
 
 /// Creates a topic and sends a message to it: the metadata group and a partition group that did
 /// not exist before the kill both serve.
@@ -60,100 +57,6 @@ async fn use_a_new_topic(application: &mut Application, plan: Plan, topic: &str)
     }
 }
 
-/// The content of one partition on one node, read from that node itself.
-struct Reading {
-    partition: u32,
-    content: Vec<u64>,
-    /// As the last empty reply said.
-    current_offset: u64,
-}
-
-impl Reading {
-    /// Reads on until at least `end` messages are there, each compared with its plan. An error is
-    /// worth another try later.
-    fn advance(&mut self, raw: &mut RawClient, plan: Plan, end: u64) -> Result<(), RawError> {
-        let partition = self.partition;
-        while (self.content.len() as u64) < end {
-            let next = self.content.len() as u64;
-            let polled = match raw.poll(STREAM, TOPIC, partition, next, POLL_COUNT) {
-                Err(RawError::Broken(reason)) => panic!("{reason}"),
-                other => other?,
-            };
-            assert_eq!(polled.partition, partition, "the reply names the partition");
-            if polled.messages.is_empty() {
-                self.current_offset = polled.current_offset;
-                return Ok(());
-            }
-            for (offset, message) in (next..).zip(polled.messages) {
-                assert_eq!(
-                    message.offset, offset,
-                    "partition {partition}: offsets without gap"
-                );
-                let number = plan.number(message.id).unwrap_or_else(|| {
-                    panic!(
-                        "partition {partition}, offset {offset}: foreign id {:032x}",
-                        message.id
-                    )
-                });
-                let planned = plan.message(number);
-                assert_eq!(
-                    message.payload, planned.payload,
-                    "payload at {partition}/{offset}"
-                );
-                assert_eq!(
-                    message.headers.is_empty(),
-                    planned.headers.is_none(),
-                    "headers"
-                );
-                self.content.push(number);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Waits until `node` itself holds everything acknowledged by now, and checks all of it.
-fn wait_caught_up(cluster: &mut Cluster, node: usize, ledger: &Ledger) -> Vec<Vec<u64>> {
-    let start = Instant::now();
-    let mut raw = cluster.raw(node);
-    let mut contents = Vec::new();
-    for partition in 0..ledger.partition_count() {
-        let end = ledger.end(partition);
-        let mut reading = Reading {
-            partition,
-            content: Vec::new(),
-            current_offset: 0,
-        };
-        let limit = CATCH_UP_LIMIT.saturating_sub(start.elapsed());
-        wait_until(
-            &format!("node {node} caught up in {partition}"),
-            limit,
-            || {
-                cluster.supervise();
-                if let Err(error) = reading.advance(&mut raw, ledger.plan, end) {
-                    raw = RawClient::login(cluster.address(node))
-                        .map_err(|error| error.to_string())?;
-                    return Err(error.to_string());
-                }
-                let held = reading.content.len() as u64;
-                if held < end {
-                    Err(format!(
-                        "it serves {held} of {end} messages, current offset {}",
-                        reading.current_offset
-                    ))
-                } else {
-                    Ok(())
-                }
-            },
-        );
-        if let Err(reason) = ledger.check(partition, &reading.content) {
-            panic!("node {node}, partition {partition}: {reason}");
-        }
-        contents.push(reading.content);
-    }
-    contents
-}
-
 #[test]
 fn acknowledged_messages_survive_ten_kills_of_the_primary() {
     ways::each(ways::REPLICATED, kill_primaries);
@@ -166,21 +69,7 @@ async fn kill_primaries(mut cluster: Cluster) {
         payload_max: 2_000,
     };
     let mut random = Random::new(seed);
-    let setup = cluster
-        .entry(0)
-        .connect()
-        .await
-        .expect("the client connects");
-    setup
-        .create_stream(STREAM)
-        .await
-        .expect("the stream is created");
-    create_topic(&setup, STREAM, TOPIC, PARTITIONS)
-        .await
-        .expect("the topic is created");
-    let token = setup.create_personal_access_token("failover", IggyExpiry::NeverExpire);
-    let token = token.await.expect("a token").token;
-    sdk::end(&setup).await;
+    cluster.credential = prepare_load(cluster.entry(0), STREAM, &[(TOPIC, PARTITIONS)]).await;
 
     let ledger = Arc::new(Ledger::new(plan, PARTITIONS));
     let pace = Pace {
@@ -189,7 +78,8 @@ async fn kill_primaries(mut cluster: Cluster) {
         patience: SERVICE_LIMIT,
         served: BATCHES_AFTER_KILL,
     };
-    let (entries, root) = (cluster.entries(), Credential::Token(token));
+    let entries = cluster.entries();
+    let root = cluster.credential.clone();
     let mut load =
         Producers::start_with_defaults(&root, Arc::clone(&ledger), &entries, (STREAM, TOPIC), pace);
     let mut application = Application::with_defaults(root, entries[0]);
@@ -214,7 +104,8 @@ async fn kill_primaries(mut cluster: Cluster) {
             cluster.start(primary);
         }
         let start = Instant::now();
-        wait_caught_up(&mut cluster, primary, &ledger);
+        load.readback
+            .check_at(&mut *cluster, primary, Extent::Acknowledged);
         println!(
             "round {round}: killed node {primary}, all partitions served after {served:?}, back \
              and caught up in {:?}; {:?} batches acknowledged",
@@ -222,31 +113,22 @@ async fn kill_primaries(mut cluster: Cluster) {
             ledger.acknowledged()
         );
     }
-    load.finish().await;
     application.close().await;
-    println!("failed attempts: {}", ledger.failures());
+    load.finish_and_check(&mut *cluster).await;
 
-    let contents: Vec<_> = (0..NODES)
-        .map(|node| wait_caught_up(&mut cluster, node, &ledger))
-        .collect();
     let primary = cluster.primary();
     let reader = cluster
         .entry(primary)
         .connect()
         .await
         .expect("the client connects");
-    check_everything(&reader, &ledger, &contents, rounds).await;
+    check_everything(&reader, &mut load, rounds).await;
 }
 
 /// Reads all partitions through the client and compares them with the ledger and with what each
 /// node held; then the topics that were made between kills.
-async fn check_everything(
-    reader: &IggyClient,
-    ledger: &Ledger,
-    contents: &[Vec<Vec<u64>>],
-    rounds: usize,
-) {
-    let plan = ledger.plan;
+async fn check_everything(reader: &IggyClient, load: &mut Producers, rounds: usize) {
+    let plan = load.ledger.plan;
     for partition in 0..PARTITIONS {
         let messages = poll_all(reader, STREAM, TOPIC, partition).await;
         let mut content = Vec::new();
@@ -257,16 +139,11 @@ async fn check_everything(
                 .unwrap_or_else(|reason| panic!("{reason}"));
             content.push(number);
         }
-        if let Err(reason) = ledger.check_whole(partition, &content) {
+        if let Err(reason) = load.ledger.check_whole(partition, &content) {
             panic!("partition {partition}: {reason}");
         }
-        for (node, held) in contents.iter().enumerate() {
-            let held = &held[partition as usize];
-            let common = held.len().min(content.len());
-            assert!(
-                held[..common] == content[..common],
-                "node {node} differs in {partition}"
-            );
+        if let Err(reason) = load.readback.compare(partition, content) {
+            panic!("partition {partition}: {reason}");
         }
     }
     for round in 1..=rounds {

@@ -128,9 +128,7 @@ impl Partition {
                     Durability::Persisted => message.offset == offset,
                     _ => self.ledger.outages.position(message.offset) == Ok(offset),
                 };
-                let number = plan.number(message.id).filter(|number| {
-                    is_in_place && message.payload == plan.message(*number).payload
-                });
+                let number = plan.recognise(message).ok().filter(|_| is_in_place);
                 let wrong = || RawError::Broken(format!("{self}, offset {offset}: {message:?}"));
                 let number = number.ok_or_else(wrong)?;
                 let judged = self.ledger.served(self.id, message.offset, number);

@@ -1,4 +1,7 @@
 //! What the applications were told, and whether it all fits together.
+//!
+//! `support::ledger` needs one producer for each partition, and all messages from offset 0. Here
+//! two producers share the partitions, retention runs, and consumer groups must read every message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};

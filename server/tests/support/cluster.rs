@@ -166,7 +166,8 @@ impl Cluster {
 
     fn primary_named_by(&self, node: usize) -> Result<usize, String> {
         let says = |what: String| format!("node {node}: {what}");
-        let mut raw = RawClient::login(self.address(node))
+        let mut raw = self
+            .login(node)
             .map_err(|error| says(format!("login: {error}")))?;
         let roster = raw
             .cluster_metadata()

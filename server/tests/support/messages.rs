@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use iggy::prelude::{HeaderKey, HeaderValue, IggyMessage};
 
 use super::Random;
+use super::polled::RawMessage;
 
 /// A producer's plan: its seed, the largest payload, and whether messages carry headers.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +33,23 @@ impl Plan {
     pub(crate) fn number(&self, id: u128) -> Option<u64> {
         let number = id as u64;
         (self.id(number) == id).then_some(number)
+    }
+
+    /// The number of a polled message.
+    ///
+    /// # Errors
+    /// The message is not as planned.
+    pub(crate) fn recognise(&self, message: &RawMessage) -> Result<u64, String> {
+        let foreign = || format!("the id {:032x} was never sent", message.id);
+        let number = self.number(message.id).ok_or_else(foreign)?;
+        let planned = self.message(number);
+        if message.payload != planned.payload {
+            return Err(format!("message {number} has another payload"));
+        }
+        if message.headers.is_empty() != planned.headers.is_none() {
+            return Err(format!("message {number} has lost or gained headers"));
+        }
+        Ok(number)
     }
 
     /// Message `number`: sizes spread evenly over the magnitudes from 1 byte to `payload_max`,

@@ -22,6 +22,7 @@ pub(crate) mod proxy;
 mod random;
 pub(crate) mod raw_client;
 pub(crate) mod raw_quic;
+pub(crate) mod readback;
 pub(crate) mod sdk;
 pub(crate) mod server;
 pub(crate) mod shim;

@@ -1,5 +1,5 @@
-//! Producers of one topic, one per partition, that send until told to stop and go on through
-//! whatever is done to the cluster meanwhile.
+//! The tests' load generator: official clients, one for each partition of a topic, that send until
+//! told to stop and go on through whatever is done to the cluster meanwhile.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -11,8 +11,10 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::ledger::Ledger;
-use super::sdk::Application;
-use super::ways::Entry;
+use super::messages::Plan;
+use super::readback::{Nodes, Readback};
+use super::sdk::{Application, prepare_load};
+use super::ways::{Entry, Transport};
 use super::{Credential, Random};
 
 /// Pause after an attempt that failed.
@@ -27,7 +29,7 @@ pub(crate) struct Pace {
     pub(crate) batch: RangeInclusive<u64>,
     /// Milliseconds between two batches.
     pub(crate) pause: RangeInclusive<u64>,
-    /// How long one batch may take, and how long all may be without service.
+    /// How long one batch may take, all may be without service, and a node may lag at a check.
     pub(crate) patience: Duration,
     /// Batches more that each partition must acknowledge before the producers count as served.
     pub(crate) served: usize,
@@ -36,12 +38,34 @@ pub(crate) struct Pace {
 /// The producers, and what they were promised.
 pub(crate) struct Producers {
     pub(crate) ledger: Arc<Ledger>,
+    pub(crate) readback: Readback,
     pace: Pace,
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<Result<(), String>>>,
 }
 
 impl Producers {
+    /// Creates a topic, and sends it small batches with `pause` milliseconds between them. Returns
+    /// once the producers are served.
+    pub(crate) async fn steady(addresses: &[SocketAddr], seed: u64, pause: u64) -> Self {
+        const STREAM: &str = "steady";
+        const TOPIC: &str = "load";
+        const PARTITIONS: u32 = 2;
+        let entry = Entry(Transport::Tcp, addresses[0]);
+        let token = prepare_load(entry, STREAM, &[(TOPIC, PARTITIONS)]).await;
+        let payload_max = 500;
+        let ledger = Arc::new(Ledger::new(Plan { seed, payload_max }, PARTITIONS));
+        let pace = Pace {
+            batch: 5..=5,
+            pause: pause..=pause,
+            patience: Duration::from_secs(40),
+            served: 3,
+        };
+        let producers = Self::start_with(&token, ledger, addresses, (STREAM, TOPIC), pace);
+        producers.wait_served("service at the start").await;
+        producers
+    }
+
     pub(crate) fn start(
         ledger: Arc<Ledger>,
         addresses: &[SocketAddr],
@@ -96,6 +120,7 @@ impl Producers {
             })
             .collect();
         Self {
+            readback: Readback::new(Arc::clone(&ledger), (stream, topic), pace.patience),
             ledger,
             pace,
             stop,
@@ -106,6 +131,7 @@ impl Producers {
     /// Waits until every partition has acknowledged some batches more than now.
     pub(crate) async fn wait_served(&self, what: &str) -> Duration {
         let start = Instant::now();
+        let what = format!("{}: {what}", self.readback.topic);
         let before = self.ledger.acknowledged();
         loop {
             let now = self.ledger.acknowledged();
@@ -159,6 +185,17 @@ impl Producers {
                 .expect("the producer does not panic")
                 .expect("every batch is answered");
         }
+    }
+
+    /// Finishes, and checks that every node serves each acknowledged message at its offset.
+    pub(crate) async fn finish_and_check(&mut self, nodes: &mut impl Nodes) {
+        self.finish().await;
+        println!(
+            "{:?} batches acknowledged; failed attempts: {}",
+            self.ledger.acknowledged(),
+            self.ledger.failures()
+        );
+        self.readback.check_all(nodes);
     }
 
     /// Batches acknowledged so far.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use iggy::prelude::{
     AutoLogin, Client, ClientWrapper, Consumer, Credentials, Identifier, IggyClient,
-    IggyClientBuilder, IggyDuration, IggyError, IggyMessage, MessageClient, NonZeroIggyDuration,
-    Partitioning, PollingStrategy, QuicClient, QuicClientConfigBuilder, SendMessagesResponse,
-    StreamClient, TopicClient, TopicCreateOptions,
+    IggyClientBuilder, IggyDuration, IggyError, IggyExpiry, IggyMessage, MessageClient,
+    NonZeroIggyDuration, Partitioning, PersonalAccessTokenClient, PollingStrategy, QuicClient,
+    QuicClientConfigBuilder, SendMessagesResponse, StreamClient, TopicClient, TopicCreateOptions,
 };
 use tokio::time::timeout;
 
@@ -124,6 +124,21 @@ pub(crate) async fn create_topic(
         .create_topic(&named(stream), topic, &options)
         .await
         .map(|_| ())
+}
+
+/// Creates a stream with these topics and partition counts. Returns an access token, so that the
+/// logins of a load cost the nodes no password hash.
+pub(crate) async fn prepare_load(entry: Entry, stream: &str, topics: &[(&str, u32)]) -> Credential {
+    let client = entry.connect().await.expect("the client connects");
+    let token = client.create_personal_access_token(stream, IggyExpiry::NeverExpire);
+    let token = token.await.expect("a token").token;
+    client.create_stream(stream).await.expect("a stream");
+    for (topic, partitions) in topics {
+        let created = create_topic(&client, stream, topic, *partitions).await;
+        created.expect("a topic");
+    }
+    end(&client).await;
+    Credential::Token(token)
 }
 
 /// All messages of a partition, in polls of a few hundred; their offsets are without a gap.
