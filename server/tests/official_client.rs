@@ -15,7 +15,6 @@ mod failover;
 mod front;
 mod high_level;
 mod host_names;
-mod pauses;
 mod procedures;
 mod quic;
 mod site;

@@ -1,7 +1,6 @@
 //! "Resize a cluster" of docs/backup.md, under official clients that are never replaced.
 
 mod applications;
-mod figures;
 mod kills;
 mod ledger;
 mod slips;

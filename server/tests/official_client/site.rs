@@ -24,6 +24,7 @@ const NODES: usize = 3;
 /// What happens to the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
+    #[allow(dead_code, reason = "for the benchmark of pauses")]
     Sigterm,
     Kill,
     Freeze,
@@ -148,18 +149,6 @@ impl Site {
             Fault::Sigterm => self.cluster.signal(node, Signal::TERM),
             Fault::Kill => self.cluster.kill(&[node]),
             Fault::Freeze => self.cluster.signal(node, Signal::STOP),
-        }
-    }
-
-    /// Brings back the node that `fault` has hit.
-    pub(crate) fn mend(&mut self, node: usize, fault: Fault) {
-        match fault {
-            Fault::Kill => self.cluster.start(node),
-            Fault::Sigterm => {
-                self.cluster.wait_exit(node);
-                self.cluster.start(node);
-            }
-            Fault::Freeze => self.cluster.signal(node, Signal::CONT),
         }
     }
 }

@@ -100,6 +100,7 @@ impl Applications {
     }
 
     /// Also sends to all partitions of the other topics, with no record.
+    #[allow(dead_code, reason = "for the benchmark of a resize")]
     pub(super) fn keep_all_topics_busy(&self, address: SocketAddr) {
         self.runtime.block_on(async {
             let client = connect(address).await;

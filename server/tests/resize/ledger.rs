@@ -95,6 +95,7 @@ impl Ledger {
 
     /// For each protocol, the longest time since then without an acknowledgement, and without a
     /// new message for the consumer.
+    #[allow(dead_code, reason = "for the benchmark of a resize")]
     pub(super) fn pauses(&self, then: Instant) -> Vec<(Protocol, Duration, Duration)> {
         let longest = |times: &[Instant]| {
             let pairs = times.windows(2).filter(|pair| pair[1] > then);

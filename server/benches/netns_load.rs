@@ -1,5 +1,5 @@
-//! Producers for `run.py`, which breaks the network under them: addresses as arguments, commands on
-//! standard input, one line of answer for each.
+//! Producers for `tests/netns/run.py`, which breaks the network under them: addresses as arguments,
+//! commands on standard input, one line of answer for each.
 //!
 //! ```text
 //! served     waits until every partition has acknowledged some batches more; milliseconds
@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 #[allow(dead_code, reason = "shared with the tests of the official client")]
-#[path = "../support/mod.rs"]
+#[path = "../tests/support/mod.rs"]
 mod support;
 
 use self::support::producers::Producers;

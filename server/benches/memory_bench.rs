@@ -2,11 +2,13 @@
 //! together. It fails above 384 MiB, when an acknowledged message is lost, or when a node stays at
 //! 128 MiB or more afterwards. It needs about 8 GB in the temporary directory.
 
+#[path = "../tests/limits/load.rs"]
 mod load;
 #[allow(dead_code, reason = "shared with the tests of limits")]
+#[path = "../tests/limits/nodes.rs"]
 mod nodes;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
-#[path = "../support/mod.rs"]
+#[path = "../tests/support/mod.rs"]
 mod support;
 
 use std::path::PathBuf;

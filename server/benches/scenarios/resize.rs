@@ -9,11 +9,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use jiff::Timestamp;
 
-use super::Tour;
-use super::applications::{Applications, Commits, Protocol, held_by};
-use super::ledger::Repeats;
-use super::steps::{FOLLOWED, Resize, cluster};
+use crate::applications::{Applications, Commits, Protocol, held_by};
 use crate::backup::site::{listed, succeeds};
+use crate::ledger::Repeats;
+use crate::steps::{FOLLOWED, Resize, cluster};
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, LIMIT, Setup, memory_of, success};
 use crate::support::ports::ClaimedPort;
@@ -27,6 +26,13 @@ const MEGABYTES_MAX: f64 = 256.0;
 /// For the first copy.
 const COPY_LIMIT: Duration = Duration::from_secs(3600);
 const KEY: &str = "benchmark";
+
+fn with_default_timers(nodes: usize) -> Setup {
+    Setup {
+        timers: "",
+        ..Setup::new(nodes)
+    }
+}
 
 struct Minio {
     _process: Background,
@@ -63,11 +69,7 @@ impl Minio {
 
     /// Returns when the standbys are as far as they get, just before the next run.
     fn follow(&self, old: Deployment, nodes: usize) -> Resize {
-        let setup = Setup {
-            nodes,
-            ..Tour::whole().setup
-        };
-        let mut resize = Resize::new(old, setup, 1);
+        let mut resize = Resize::new(old, with_default_timers(nodes), 1);
         resize.backup = format!("s3://bucket/to-{nodes}").into();
         resize.interval = INTERVAL.0;
         resize.variables = vec![
@@ -134,16 +136,13 @@ fn start_of(generation: &str) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_second() as u64)
 }
 
-#[test]
-#[ignore = "a benchmark: scripts/resize --bench MEGABYTES BINARY"]
-fn the_pause_of_a_resize_and_the_loss_of_a_site() {
-    let megabytes = std::env::var("BIPLANE_MEGABYTES").expect("run scripts/resize --bench");
+pub(crate) fn the_pause_of_a_resize_and_the_loss_of_a_site(megabytes: u64) {
     let minio = Minio::start();
     let mut table = Table::default();
-    let mut first = cluster(Tour::whole().setup, None);
+    let mut first = cluster(with_default_timers(1), None);
     first.start_all();
     first.wait_all_ready();
-    fill(&first, megabytes.parse().expect("a number"));
+    fill(&first, megabytes);
     let applications = Applications::start(first.address(0), &Protocol::BOTH, Commits::ByDefault);
     applications.keep_all_topics_busy(first.address(0));
 

@@ -6,10 +6,12 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::balancer::Haproxy;
-use super::site::{Fault, Site};
+use crate::balancer::Haproxy;
+use crate::site::{Fault, Site};
+use crate::support::deployment::Deployment;
 use crate::support::ledger::Ledger;
 use crate::support::ways;
 
@@ -24,9 +26,7 @@ const AFTER: Duration = Duration::from_secs(30);
 /// The fault, how long it lasts, and whether the clients are behind the front.
 type Case = (Fault, Duration, bool);
 
-#[test]
-#[ignore = "a measurement of seven minutes: scripts/test-long pauses"]
-fn failover_as_applications_see_it() {
+pub(crate) fn failover_as_applications_see_it() {
     let haproxy = Haproxy::find();
     let faults = [
         (Fault::Sigterm, OUTAGE),
@@ -68,10 +68,22 @@ async fn measure(
     let mut watch = Watch::new(&producers.ledger);
     site.hit(primary, fault);
     watch.run(outage).await;
-    site.mend(primary, fault);
+    mend(&mut site.cluster, primary, fault);
     watch.run(AFTER).await;
     producers.abandon();
     watch.producers.iter().map(Progress::text).collect()
+}
+
+/// Brings back the node that `fault` has hit.
+fn mend(cluster: &mut Deployment, node: usize, fault: Fault) {
+    match fault {
+        Fault::Kill => cluster.start(node),
+        Fault::Sigterm => {
+            cluster.wait_exit(node);
+            cluster.start(node);
+        }
+        Fault::Freeze => cluster.signal(node, Signal::CONT),
+    }
 }
 
 struct Watch<'a> {

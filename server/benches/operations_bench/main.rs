@@ -12,10 +12,10 @@ mod slow_disk;
 mod starts;
 mod storage;
 #[allow(dead_code, reason = "shared with the tests of the official client")]
-#[path = "../../support/mod.rs"]
+#[path = "../../tests/support/mod.rs"]
 mod support;
 #[allow(dead_code, reason = "shared with the test of scale")]
-#[path = "../../scale/topology.rs"]
+#[path = "../../tests/scale/topology.rs"]
 mod topology;
 
 use std::path::PathBuf;
