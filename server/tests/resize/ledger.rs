@@ -1,4 +1,7 @@
 //! What the applications were told, and whether it all fits together.
+//!
+//! `support::ledger` needs one producer for each partition, and all messages from offset 0. Here
+//! two producers share the partitions, retention runs, and consumer groups must read every message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
@@ -92,6 +95,7 @@ impl Ledger {
 
     /// For each protocol, the longest time since then without an acknowledgement, and without a
     /// new message for the consumer.
+    #[allow(dead_code, reason = "for the benchmark of a resize")]
     pub(super) fn pauses(&self, then: Instant) -> Vec<(Protocol, Duration, Duration)> {
         let longest = |times: &[Instant]| {
             let pairs = times.windows(2).filter(|pair| pair[1] > then);
