@@ -200,6 +200,7 @@ fn run_older_build(disk: &mut MemoryDisk) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn data_of_an_older_build_is_summed_once_by_the_scrub_while_it_grows() {
     for size in [ONE, MANY] {
         let mut world = filled(DurabilityPolicy::Replicated, size, 150);
@@ -319,6 +320,7 @@ fn pull_at_least(world: &mut World, bytes: u64) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_interrupted_refill_keeps_what_it_has() {
     let interruptions: [fn(&mut World); 3] = [
         |world| {

@@ -169,6 +169,7 @@ fn start_cuts_the_messages_and_offsets_that_its_last_checkpoint_does_not_cover()
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn file_of_checkpoints_stays_short_and_keeps_the_offsets() {
     let mut world = filled(10);
     (1..=1_500).for_each(|n| store(&mut world, n, n % 10));
@@ -354,6 +355,7 @@ fn persisted_replica_gives_up_what_old_copies_have_replaced_without_it() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_removal_that_a_kill_of_all_replicas_interrupts_is_finished() {
     for completions in 0..12 {
         let mut world = filled(3);

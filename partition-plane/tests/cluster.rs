@@ -284,6 +284,7 @@ fn all_restart(lose: [bool; 3], order: [usize; 3]) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn restart_of_all_goes_on_whatever_each_replica_lost() {
     for mask in 0..8 {
         for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2]] {

@@ -127,6 +127,7 @@ fn for_polls(world: &mut World) -> usize {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn old_messages_are_cheap_after_a_release_a_restart_and_a_refill() {
     let mut world = with_large_flushes(1);
     assert_cheap(&mut world);
@@ -157,6 +158,7 @@ fn a_tail_that_a_transfer_adds_keeps_the_index_of_what_was_there() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_reader_in_sequence_reads_each_batch_once_whatever_its_size() {
     for batch_messages in [2, 4, 7, 50] {
         let mut world = with_large_flushes(batch_messages);
@@ -172,6 +174,7 @@ fn a_reader_in_sequence_reads_each_batch_once_whatever_its_size() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_scrub_refines_the_index_of_an_older_build_once() {
     let mut world = with_large_flushes(1);
     let path =

@@ -96,6 +96,7 @@ fn a_wiped_replica_and_a_lagging_one_elect_nobody() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_wrong_clock_deletes_nothing_whether_its_node_follows_or_leads() {
     for skew in [2 * DAY_MICROS, -2 * DAY_MICROS] {
         let mut world = three(TopicOptions {
@@ -114,6 +115,7 @@ fn one_wrong_clock_deletes_nothing_whether_its_node_follows_or_leads() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_that_recreates_a_log_late_brings_no_deleted_message_back() {
     for late in 0..3 {
         for options in [TopicOptions::default(), persisted()] {
@@ -161,6 +163,7 @@ fn a_power_cut_of_a_single_replica_gives_no_offset_a_second_message() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn hanging_disks_end_the_acknowledgements_within_the_flush_delay_and_say_so() {
     const SEND_TICKS: u64 = 10;
     let mut world = three(TopicOptions::default());

@@ -190,6 +190,7 @@ const HARMS: [(u64, Harm, Range<u64>); 10] = [
 ];
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn on_a_single_node_damage_costs_only_its_offsets_and_only_once_it_is_accepted() {
     for (policy, (segment, what, lost)) in POLICIES.iter().flat_map(|p| HARMS.map(|it| (*p, it))) {
         println!("{policy:?} {segment} {what:?}");
@@ -250,6 +251,7 @@ fn segments(world: &World, at: usize) -> Vec<Option<Vec<u8>>> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn any_replica_repairs_any_segment_and_keeps_the_rest() {
     for policy in POLICIES {
         let mut world = filled(3, policy);
@@ -534,6 +536,7 @@ impl DiskView for Counting<'_> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_start_reads_what_was_unsynced_and_a_poll_finds_its_place_afterwards() {
     for count in [1, 3] {
         let options = TopicOptions {

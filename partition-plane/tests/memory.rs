@@ -121,6 +121,7 @@ fn expired_and_purged_payloads_leave_the_log_also_across_a_restart() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_released_log_frees_its_prepares_and_loses_nothing_wherever_the_power_fails() {
     for steps in (0..16).chain([1_000]) {
         let mut world = world(3, persisted());

@@ -77,6 +77,7 @@ fn a_background_sync_takes_no_completion_of_the_log() {
 
 /// A replica stops at any point of filling and draining its log, and finds room again.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_log_that_was_found_full_is_drained() {
     let half = Limits::tiny().wal_bytes_max / 2 / 297;
     for before in (half - 4..half + 8).step_by(3) {

@@ -338,6 +338,7 @@ fn backup_is_unready_while_its_purge_hides_later_messages() {
 
 /// Its old prepare log then stands beside the messages of the new generation.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn crash_in_the_install_of_a_state_from_after_a_purge_is_no_divergence() {
     for steps in 0.. {
         let [_, persisted] = policies();

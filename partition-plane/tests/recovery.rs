@@ -132,6 +132,7 @@ fn a_lost_disk_is_refilled_without_a_write_when_the_last_record_is_damaged() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_replica_is_replaced_in_turn_as_soon_as_the_last_is_ready() {
     for (count, policy) in [3, 5].into_iter().flat_map(|n| POLICIES.map(|it| (n, it))) {
         for lose in [lose_directory, lose_disk] {
@@ -229,6 +230,7 @@ fn primary_does_not_wait_for_a_peer_with_more_messages_that_falls_silent() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn survivor_takes_the_longer_run_of_a_restarted_peer() {
     for survivor in [1, 2] {
         let mut world = filled(3, DurabilityPolicy::Replicated, 600);

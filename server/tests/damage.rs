@@ -362,6 +362,7 @@ fn three_nodes_that_are_each_damaged_in_another_place_heal_each_other() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn verify_judges_the_changes_of_an_older_build_by_the_files_alone() {
     let mut scene = Scene::new(1);
     scene.cluster.nodes.stop_all();

@@ -353,6 +353,7 @@ impl Single {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn single_node_refuses_damage_untouched_and_accepts_a_loss_on_order() {
     let mut node = Single::with(200);
     type Spoil<'a> = &'a dyn Fn(&Path);

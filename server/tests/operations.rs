@@ -68,6 +68,7 @@ cases! {
     handover::a_primary_that_cannot_receive_is_replaced: ButForTarget,
     #[ignore = "slow: scripts/test-thorough"]
     handover::a_stopping_primary_hands_over: ButForTarget,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::accept_a_missing_directory_on_a_single_node: Never,
     #[ignore = "slow: scripts/test-thorough"]
     manual::back_up_and_restore_one_node: UnderLoad,
@@ -81,6 +82,7 @@ cases! {
     manual::restart_and_upgrade: UnderLoad,
     #[ignore = "slow: scripts/test-thorough"]
     manual::restore_a_cluster: UnderLoad,
+    #[ignore = "slow: scripts/test-thorough"]
     manual::restore_a_single_node: Never,
     #[ignore = "slow: scripts/test-thorough"]
     manual::rotate_the_secret: UnderLoad,
@@ -99,6 +101,7 @@ cases! {
     readiness::not_without_a_quorum: Fully,
     #[ignore = "slow: scripts/test-thorough"]
     ring::metadata_reaches_the_last_of_five_nodes: Never,
+    #[ignore = "slow: scripts/test-thorough"]
     upgrade::a_cluster_of_4cede9d_opens: Never,
     #[ignore = "slow: scripts/test-thorough"]
     upgrade::a_cluster_of_cd12588_opens: Never,

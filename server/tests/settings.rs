@@ -279,6 +279,7 @@ fn config_check_reads_every_certificate_file() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn pem_files_are_read_as_editors_save_them() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new(folder.path());

@@ -90,32 +90,3 @@ pub fn write(outcome: &Outcome, folder: &Path, shrink_runs: u64) -> std::io::Res
     }
     Ok(place)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::options::Profile;
-
-    #[test]
-    fn a_bundle_holds_both_plans_the_timeline_and_the_command() {
-        let settings = ["mutation=poll-drops-a-message".to_owned()];
-        let outcome = crate::run(1, Profile::Calm, &settings, false).expect("valid");
-        assert_eq!(outcome.verdict.exit_code(), 1);
-        let files = files(&outcome, 10);
-        let text = |name: &str| {
-            let found = files.iter().find(|(known, _)| *known == name);
-            found.map(|(_, text)| text.as_str()).expect("the file")
-        };
-        assert!(text("verdict.txt").contains("--seed 1 --profile calm"));
-        assert!(text("timeline.txt").contains("VIOLATION"));
-        let plan = Plan::parse(text("plan.txt")).expect("a plan");
-        let smaller = Plan::parse(text("shrunk.txt")).expect("a plan");
-        assert_eq!(plan.expected.oracle, smaller.expected.oracle);
-        let recorded = Plan::parse(text("recorded.txt")).expect("a plan");
-        let (_, fit) = recorded.replay(false).expect("it runs");
-        assert_eq!(fit, crate::plan::Fit::Same);
-        assert!(smaller.settings.len() >= plan.settings.len());
-        let history = crate::history::History::parse(text("history.jsonl"));
-        assert!(history.is_ok());
-    }
-}

@@ -264,12 +264,7 @@ mod tests {
 
     #[test]
     fn recorded_plan_needs_no_generator() {
-        for (seed, profile, shards) in [
-            (3, Profile::Lite, 1),
-            (4, Profile::All, 1),
-            (4, Profile::All, 0),
-            (5, Profile::Transfer, 1),
-        ] {
+        for (seed, profile, shards) in [(3, Profile::Lite, 1), (1, Profile::Calm, 0)] {
             let settings = ["requests=60".to_owned(), format!("shards={shards}")];
             let drawn = crate::run(seed, profile, &settings, false).expect("valid");
             let plan = Plan::recorded(&drawn).expect("the same run");

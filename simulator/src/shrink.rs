@@ -147,38 +147,3 @@ impl Shrinker<'_> {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::options::Profile;
-
-    #[test]
-    fn a_failure_is_kept_while_the_run_gets_smaller() {
-        let settings = [
-            "mutation=superblock-is-not-written".to_owned(),
-            "replicas=3".to_owned(),
-        ];
-        let failing = (1..20).find_map(|seed| {
-            let outcome = crate::run(seed, Profile::Lite, &settings, false).expect("valid");
-            Failure::of(&outcome.verdict).map(|_| outcome)
-        });
-        let failing = failing.expect("the mutation is found");
-        let (clients, strikes) = (failing.options.clients, failing.struck.len());
-        let oracle = Failure::of(&failing.verdict);
-        let smaller = shrink(failing, 60, &mut |_| {}).expect("it fails");
-        assert_eq!(Failure::of(&smaller.verdict), oracle);
-        assert!(smaller.options.clients <= clients && smaller.struck.len() <= strikes);
-        assert!(
-            smaller.options.overrides.len() > 2,
-            "{:?}",
-            smaller.options.overrides
-        );
-    }
-
-    #[test]
-    fn a_run_that_passes_cannot_be_shrunk() {
-        let outcome = crate::run(1, Profile::Calm, &[], false).expect("no settings");
-        assert!(shrink(outcome, 5, &mut |_| {}).is_none());
-    }
-}

@@ -7,6 +7,7 @@ mod marks;
 mod mutations;
 mod network;
 mod plays;
+mod replays;
 mod seeds;
 mod site;
 mod stage;

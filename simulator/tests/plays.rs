@@ -181,6 +181,7 @@ fn replica_restarted_in_the_middle_of_a_view_change_catches_up() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn all_nodes_restarted_at_once_elect_and_keep_what_is_durable() {
     play(|play| {
         for node in 0..3 {

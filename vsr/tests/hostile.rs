@@ -195,6 +195,7 @@ fn offer(state: State, message: &Message, frame: ReplicaFrame) -> bool {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn no_field_of_no_frame_can_harm_a_replica() {
     let (mut refused, mut ignored, mut taken) = (0, 0, 0);
     for template in templates() {

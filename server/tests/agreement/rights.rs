@@ -101,6 +101,7 @@ fn a_deactivated_user_loses_her_connections_and_tokens() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_last_user_who_may_manage_users_stays() {
     let mut site = Site::with_topics(1);
     let (root, inactive) = (site.cluster.renew_token(0), json!({ "status": "inactive" }));

@@ -225,6 +225,7 @@ fn a_run_that_was_taken_for_dead_commits_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_generation_that_goes_while_it_is_read_is_not_called_damaged() {
     let (site, s3) = two_generations();
     let verify = held_at(&s3, ("GET", ".batches"), 1, program("verify", place()));

@@ -29,6 +29,7 @@ fn unpacked() -> TestFolder {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_damaged_end_in_a_copy_of_4cede9d_is_listed_and_dropped_only_on_request() {
     let old = unpacked();
     let copy = old.path().join("data-1");

@@ -160,6 +160,7 @@ fn it_stops_at_what_does_not_pass() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn other_commands_take_their_turn_and_nightly_generations_stay() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

@@ -61,6 +61,7 @@ fn what_a_purge_erased_is_restored_from_an_earlier_generation() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn damage_to_one_generation_costs_no_other() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

@@ -46,6 +46,7 @@ fn a_restored_cluster_does_not_erase_a_later_backup() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nor_does_a_node_on_an_old_copy_of_its_folder() {
     let mut site = Site::with_topics(1);
     let (backup, monday) = (site.path("backup"), site.path("monday"));
@@ -105,6 +106,7 @@ fn a_resize_loses_nothing() {
 
 /// Nodes that boot at the same moment keep their own salts, and any of them may lead next.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn another_salt_of_the_first_root_password_is_no_change() {
     let (mut site, mut other) = (Site::new(1), Site::new(1));
     site.start();

@@ -151,6 +151,7 @@ fn an_interrupted_run_leaves_the_earlier_backup_or_none() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn topics_that_come_and_go_during_a_run_do_not_end_it() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

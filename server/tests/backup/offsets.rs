@@ -125,6 +125,7 @@ fn they_survive_restarts_transfers_and_backups_and_go_with_their_group() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn they_survive_the_kill_of_a_single_node_and_go_with_a_purge() {
     let mut site = with_groups(1);
     store_external(&mut site, (0, 0), 7);

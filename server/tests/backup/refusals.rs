@@ -23,6 +23,7 @@ fn assert_private(folder: &Path) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn only_an_administrator_takes_a_backup() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");
@@ -87,6 +88,7 @@ fn only_an_administrator_takes_a_backup() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_backup_works_over_tls_with_the_right_certificate_only() {
     let mut site = Site::with_topics(1);
     site.send_to_all(3, 10);
@@ -107,6 +109,7 @@ fn a_backup_works_over_tls_with_the_right_certificate_only() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_backup_with_any_damaged_or_missing_file_is_refused() {
     let mut site = Site::with_topics(1);
     site.send((TOPICS[1], 1), 3, 10);
@@ -153,6 +156,7 @@ fn a_backup_with_any_damaged_or_missing_file_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_restore_overwrites_nothing_and_an_interrupted_one_does_not_start() {
     let mut site = Site::with_topics(1);
     site.send_to_all(3, 10);

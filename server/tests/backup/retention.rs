@@ -67,16 +67,19 @@ fn overtake_a_run(known: u64) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn what_retention_removes_during_a_run_is_not_taken_for_a_loss() {
     overtake_a_run(2);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_run_that_retention_overtakes_copies_what_the_partition_has_then() {
     overtake_a_run(0);
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_restore_says_what_expires_at_once_and_how_to_hold_it() {
     let mut site = Site::new(1);
     let backup = site.path("backup");

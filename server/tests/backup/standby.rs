@@ -282,6 +282,7 @@ fn a_standby_stops_at_another_history_or_an_unreadable_manifest_and_deletes_noth
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn each_slip_around_a_finish_is_refused_or_harmless() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

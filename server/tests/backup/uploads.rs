@@ -37,6 +37,7 @@ fn a_store_that_demands_checksums_gets_them_and_is_not_read_back() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_upload_that_keeps_failing_ends_the_run_with_the_reason_of_the_store() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();

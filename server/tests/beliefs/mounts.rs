@@ -120,6 +120,7 @@ fn metadata_that_is_missing_on_all_nodes_is_no_first_boot() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_does_not_start_without_its_metadata() {
     let mut site = filled(1);
     unmount(&site, &[0], "metadata");

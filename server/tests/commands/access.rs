@@ -8,6 +8,7 @@ use super::site::{Site, assert_fails, feed, printed};
 use crate::support::web_tls::Certificate;
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_login_keeps_a_token_for_its_own_addresses() {
     let site = Site::start(1);
     let run = |words: &str| site.bare(words).output().unwrap();
@@ -57,6 +58,7 @@ fn a_login_keeps_a_token_for_its_own_addresses() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_command_gives_the_least_rights() {
     let site = Site::start(1);
     site.produce("s t --create", "a\n");

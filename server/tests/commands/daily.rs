@@ -106,6 +106,7 @@ fn more_partitions_delete_nothing_unasked() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn lists_show_what_a_user_may_see_until_it_is_deleted() {
     let site = Site::start(1);
     for place in ["s t", "s hidden", "other t"] {

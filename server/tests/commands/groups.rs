@@ -113,6 +113,7 @@ async fn consumers_resume_where_a_seek_put_them() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_nodes_allow_a_seek_only_to_a_manager_and_without_members() {
     let site = Site::start(1);
     site.run("topic create s t --partitions 2");

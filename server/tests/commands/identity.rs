@@ -67,6 +67,7 @@ fn a_forwarded_port_is_not_mixed_up_with_a_local_cluster() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_address_that_leads_to_another_cluster_changes_nothing_there() {
     let [meant, other] = [1, 1].map(Site::start);
     for site in [&meant, &other] {

@@ -14,6 +14,7 @@ fn objects(text: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_form_of_input_has_its_stated_result() {
     let site = Site::start(1);
     let cases: [(&[u8], &[u8], &str); 6] = [
@@ -101,6 +102,7 @@ fn keys_choose_partitions_and_headers_arrive() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn reading_begins_and_ends_where_it_is_told() {
     let site = Site::start(1);
     site.produce("s t --create --batch 4", numbers(0..10));

@@ -4,6 +4,7 @@ use super::site::{Site, assert_fails};
 use crate::support::deployment::{Deployment, Setup};
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_topic_is_created_altered_and_deleted_with_values_as_typed() {
     let site = Site::start(1);
     let create =

@@ -189,6 +189,7 @@ mod entry_point {
     }
 
     #[test]
+    #[ignore = "slow: scripts/test-thorough"]
     fn an_absolute_path_wins_and_that_of_apache_iggy_means_its_volume() {
         let file = "own/core/server/config.toml";
         for (name, text, expected) in [

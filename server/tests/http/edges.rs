@@ -316,6 +316,7 @@ fn a_follower_hands_on_what_is_not_its_own() {
 
 /// Operators find any group and who leads it, on every node alike.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn groups_are_listed_by_page_with_who_leads_them() {
     let (cluster, root) = with_topic(3, "");
     let target = "/streams/s/topics";

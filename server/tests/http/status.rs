@@ -35,6 +35,7 @@ fn json(output: &Output) -> Value {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn it_exits_with_what_is_worst() {
     let mut cluster = WebCluster::start(3, "");
     let all = status(&cluster, 0, PASSWORD, &["--json"]);

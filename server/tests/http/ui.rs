@@ -40,6 +40,7 @@ impl Node {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_folder_is_served_and_nothing_outside_it() {
     let folder = TestFolder::new();
     let (outside, ui) = (folder.path(), folder.path().join("ui"));

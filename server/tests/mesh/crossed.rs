@@ -9,6 +9,7 @@ use crate::support::deployment::Deployment;
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn crossed_links_are_closed_and_dialed_again() {
     let mut nodes = prepared(3, true, "info");
     // The proxies stand for a name server: a change concerns only later dials.

@@ -42,6 +42,7 @@ async fn on_cluster(cluster: Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: scripts/test-thorough"]
 async fn every_call_works_on_a_single_node() {
     for transport in [Transport::Tcp, Transport::Quic] {
         let mut node = Deployment::new(Setup {

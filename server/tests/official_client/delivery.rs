@@ -192,6 +192,7 @@ async fn keyed_and_balanced(cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_client_that_dials_a_backup_is_served() {
     ways::each(ways::REPLICATED, dial_a_backup);
 }

@@ -169,6 +169,7 @@ fn a_dev_cluster_says_which_port_is_taken() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_dev_cluster_says_why_a_folder_is_unusable() {
     let folder = TestFolder::new();
     let file = folder.path().join("file");

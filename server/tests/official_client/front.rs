@@ -27,6 +27,7 @@ use crate::support::server::{TIMERS, program_under_test};
 use crate::support::{PASSWORD, ways};
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn only_a_primary_with_a_quorum_passes_the_check() {
     let ask = |cluster: &Deployment, node| cluster.get(node, "/health/primary", None);
     let mut single = Deployment::new(Setup::new(1));

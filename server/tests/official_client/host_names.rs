@@ -53,6 +53,7 @@ async fn everything_works_with_names_in_the_roster() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn status_follows_advertised_names() {
     let advertised = format!("{IP}\nadvertised_address = \"localhost\"");
     let cluster = WebCluster::start_edited(3, |text| text.replace(IP, &advertised));

@@ -164,6 +164,7 @@ fn open(address: SocketAddr, path: &str) -> WebSocket<TcpStream> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn one_frame_is_one_binary_message_and_nothing_else_is() {
     let cluster = Cluster::serving_with("[websocket]\nmax_message_size = \"1 MiB\"\n");
     let address = cluster.websocket(0);

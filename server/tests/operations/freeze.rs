@@ -224,6 +224,7 @@ fn a_freeze_outlasts_restarts_and_reaches_nodes_that_were_down_or_are_empty() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_needs_the_level_and_an_administrator_and_stays_frozen_when_damaged() {
     let mut site = Site::new(1);
     site.cluster.set(0, "IGGY_NODE_FEATURE_LEVEL_MAX", "1");
