@@ -157,3 +157,13 @@ fn messages_travel_over_tls_whichever_port_has_it() {
     }
     assert_fails(site.output("consume s t0"), 1, "invalid peer certificate");
 }
+
+#[test]
+fn a_new_profile_takes_its_address_from_the_variable() {
+    let site = Site::start(1);
+    for flags in ["one", "two --username iggy --password iggy"] {
+        let login = site.json(&format!("login --profile {flags}"));
+        assert_eq!(login["addresses"][0], site.address);
+    }
+    printed(site.bare("user list --profile one").output().unwrap());
+}

@@ -27,7 +27,6 @@ fn flags_beat_variables_and_status_needs_its_right() {
 fn a_profile_keeps_to_its_cluster() {
     let [production, staging] = [1, 1].map(Site::start);
     let login = "login --profile staging --username iggy --password iggy";
-    assert_fails(production.output(login), 1, "pass --address");
     production.run(&format!("{login} --address {}", staging.address));
     assert_eq!(
         production.json(login)["addresses"],

@@ -89,11 +89,11 @@ impl Access {
     /// For a new login, which takes no token from a profile but may take its addresses.
     pub(in crate::tools) fn login_settings(&self, earlier: Option<&Profile>) -> Outcome<Settings> {
         let mut access = self.clone().with_variables()?;
-        if self.profile.is_some() && variable("BIPLANE_ADDRESS").is_some() {
+        let has_addresses = earlier.is_some() || !self.address.is_empty();
+        if self.profile.is_some() && has_addresses && variable("BIPLANE_ADDRESS").is_some() {
             let meant = match earlier {
-                _ if !self.address.is_empty() => self.address.clone(),
-                Some(profile) => parsed(&profile.addresses)?,
-                None => return Err("--profile overrules BIPLANE_ADDRESS: pass --address".into()),
+                Some(profile) if self.address.is_empty() => parsed(&profile.addresses)?,
+                _ => self.address.clone(),
             };
             // Credentials in variables belong to the cluster that the variables name.
             if !is_among(&Self::default().with_variables()?.address, &meant) {
