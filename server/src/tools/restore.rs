@@ -223,7 +223,8 @@ fn check_order(
     Ok(())
 }
 
-/// The latest generation may be another one at each node.
+/// Only a standby is finished a second time. Its finish must name a generation, because the latest
+/// may be another one at each node.
 fn check_generation(
     node: &Node,
     state: State,
@@ -234,7 +235,9 @@ fn check_generation(
     let latest = source.manifest().map(|manifest| manifest.generation());
     let latest = latest.map_or(String::new(), |name| format!("; the latest is {name}"));
     match (state, &args.choice.generation) {
-        (State::Unused, None) => Err(RestoreError::NotEmpty(node.data.clone())),
+        (State::Unused, named) if named.is_none() || !record.is_followed => {
+            Err(RestoreError::NotEmpty(node.data.clone()))
+        }
         (_, None) if record.is_followed => {
             Err(RestoreError::NeedsGeneration(node.data.clone(), latest))
         }
@@ -252,7 +255,7 @@ fn complete(
     let state = standby.target.state;
     check_generation(node, state, &standby.record, source, args)?;
     // Of a plain restore that was interrupted, nobody expects anything.
-    let is_kept = standby.record.is_followed || state == State::Unused;
+    let is_kept = standby.record.is_followed;
     match history::check(&standby.target, &standby.record, source, Direction::Either) {
         Err(RestoreError::OtherHistory(_)) if !is_kept => standby.record = Record::default(),
         checked => checked?,

@@ -99,3 +99,23 @@ fn damage_to_one_generation_costs_no_other() {
     let told = succeeds(&mut program("verify", &backup));
     assert_eq!(told.matches("is intact").count(), 4, "{told}");
 }
+
+#[test]
+fn no_generation_overwrites_the_folder_of_a_plain_restore() {
+    let mut site = Site::with_topics(1);
+    let backup = site.path("backup");
+    for _ in 0..2 {
+        site.send((TOPICS[0], 0), 3, 10);
+        succeeds(site.backup(&backup).args(["--keep", "2"]));
+    }
+    let target = Site::new(1);
+    succeeds(&mut target.restore(0, &backup));
+    // A follower that comes too late does not make it a standby.
+    succeeds(target.restore(0, &backup).arg("--follow"));
+    let restored = files(&target.cluster.data(0));
+    for name in names(&backup).iter().rev() {
+        let told = ends_with(1, target.restore(0, &backup).args(["--generation", name]));
+        assert_says(&told, "is not empty");
+        assert!(files(&target.cluster.data(0)) == restored, "{name}");
+    }
+}
