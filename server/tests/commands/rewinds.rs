@@ -147,3 +147,30 @@ fn a_backup_node_hands_an_offset_on_past_a_frozen_node() {
     });
     site.cluster.signal(0, Signal::CONT);
 }
+
+#[test]
+fn a_cluster_of_a_lower_level_refuses_a_seek_only_if_messages_are_due() {
+    let mut cluster = Deployment::new(Setup::new(1));
+    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "1");
+    let site = start(cluster);
+    let seek = |group: &str| site.output(&format!("group seek s t {group} --to start --yes"));
+    for limit in ["--retention 7d", "--max-size 1MiB"] {
+        site.run(&format!("topic alter s t {limit} --yes"));
+        assert_fails(seek("g"), 0, "below feature level 2");
+        assert_eq!(site.run("consume s t --group g --count 10"), numbers(0..10));
+    }
+
+    wait_until("messages beyond the size limit", LIMIT, || {
+        site.produce("s t --raw", vec![b'x'; 1 << 20]);
+        let lag = site.json("lag s t");
+        let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
+        is_held.then_some(()).ok_or(lag.to_string())
+    });
+    assert_fails(seek("g"), 1, "deleted at once");
+    // Another group keeps the same segments, whether it has read less or more of the first.
+    for count in [5, 20] {
+        let read = site.run(&format!("consume s t --group other --count {count}"));
+        assert_eq!(read, numbers(0..count));
+        assert_fails(seek("other"), 0, "below feature level 2");
+    }
+}

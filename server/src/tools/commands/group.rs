@@ -4,6 +4,7 @@
 
 mod apply;
 mod distance;
+mod holds;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -82,6 +83,8 @@ struct Group {
     /// By ids, so that a seek does not hit a group that has taken the name since.
     #[serde(skip)]
     topic_path: String,
+    #[serde(skip)]
+    stream_id: u64,
     /// Read before the group. Within one incarnation of a topic, no group id is used again.
     #[serde(skip)]
     topic_record: Value,
@@ -213,6 +216,7 @@ impl GroupArgs {
             lag: number(&row["lag"]),
             partitions,
             topic_record,
+            stream_id: number(&row["stream_id"]),
             topic_path: format!("/streams/{}/topics/{}", row["stream_id"], row["topic_id"]),
         })
     }

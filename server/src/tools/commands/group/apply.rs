@@ -1,8 +1,9 @@
-//! The writes of a seek. None of them lets retention delete what the group is to read.
+//! The writes of a seek. None of them makes retention delete what the group is to read at once.
 
 use biplane_wire::ErrorCode;
 use serde_json::{Value, json};
 
+use super::holds::Holds;
 use super::{Group, Move};
 use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::words;
@@ -55,17 +56,16 @@ pub(super) fn moves(
 
 /// The offsets for a cluster in which a move to 0 deletes the group's offset, and with it its hold.
 fn for_older_cluster(cluster: &Cluster, group: &Group, moves: &[&Move]) -> Outcome<Vec<Value>> {
-    let topic = cluster.read(&group.topic_path)?;
-    let is_limited = |key| !matches!(topic[key].as_u64(), Some(0 | u64::MAX));
-    let has_retention = is_limited("message_expiry") || is_limited("max_topic_size");
+    let holds = Holds::read(cluster, group)?;
     let mut offsets = Vec::new();
     for step in moves {
         offsets.push(match step.to {
             0 if is_first_message_gone(cluster, group, step)? => 1,
-            0 if has_retention && step.from > 0 => {
+            0 if holds.would_delete(step)? => {
                 return Err(format!(
-                    "partition {} was not moved: {CANNOT_HOLD}. Finish the upgrade, lift the \
-                     topic's limits with `biplane topic alter`, or skip one message with --to 1",
+                    "partition {} was not moved, because messages would be deleted at once: \
+                     {CANNOT_HOLD}. Finish the upgrade, lift the topic's limits with `biplane \
+                     topic alter`, or skip one message with --to 1",
                     step.partition
                 )
                 .into());
