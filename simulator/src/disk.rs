@@ -10,6 +10,7 @@ mod content;
 mod device;
 mod outage;
 mod pages;
+mod reserve;
 mod slips;
 mod stray;
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub(crate) use self::boot::BootDisk;
 pub use self::content::{CrashMode, Damage, FileContent, SECTOR, Stray};
 pub(crate) use self::device::Speed;
 use self::device::{Device, syncs_of};
+pub(crate) use self::reserve::Reserve;
 pub use self::slips::FolderSlip;
 use crate::prng::Prng;
 use crate::time::Nanos;
@@ -140,6 +142,7 @@ pub struct VirtualDisk {
     full: bool,
     /// Whether a write has taken the last of the room since the disk became full.
     is_brimful: bool,
+    pub(crate) reserve: Reserve,
     /// Whether logs keep what stood under their last writes.
     remembers: bool,
     /// Whether writes and syncs do not fail for now.
@@ -170,6 +173,7 @@ impl VirtualDisk {
             strays_met: Default::default(),
             full: false,
             is_brimful: false,
+            reserve: Reserve::Absent,
             remembers: false,
             spared: false,
             power_off_at: None,
@@ -281,7 +285,7 @@ impl VirtualDisk {
         if self.spared && !matches!(op, DiskOp::Read { .. }) {
             return None;
         }
-        if self.full && self.needs_room(op) {
+        if self.reserve.refuses(op) || !self.take_room(op) {
             return Some(self.run_out_of_room(op));
         }
         match op {
@@ -392,7 +396,7 @@ impl VirtualDisk {
 
     /// Takes all damage back, makes room, and clears the rates of errors and of slow requests.
     pub fn heal(&mut self) {
-        self.full = false;
+        self.fill(false);
         self.tree.for_each_file(|_, file| file.heal());
         self.options.write_error_parts = 0;
         self.options.sync_error_parts = 0;

@@ -10,12 +10,13 @@ mod links;
 mod marks;
 mod mishaps;
 mod setup;
+mod space;
 mod threads;
 mod tools;
 
 use std::collections::BTreeSet;
 
-use biplane_journal::{DiskErrorKind, DiskView};
+use biplane_journal::DiskView;
 use biplane_metadata_plane::snapshot::{TableImage, decode_snapshot, encode_snapshot};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane as partition;
@@ -33,6 +34,7 @@ use self::marks::Marks;
 pub use self::mishaps::Mishap;
 use self::mishaps::Mishaps;
 pub(crate) use self::setup::{TINY_SCALE, sessions_max, shares};
+use self::space::SpaceWatch;
 use self::threads::Threads;
 use self::tools::Tools;
 pub(crate) use self::tools::{Backup, Tool};
@@ -86,8 +88,7 @@ pub struct PlanesNode {
     facts: Facts,
     wall_micros: u64,
     sessions_max: u64,
-    /// Stands for the watch on free space: the disk counts as full until this tick.
-    full_until: u64,
+    space: SpaceWatch,
     /// What the core has reported.
     losses: Vec<partition::Loss>,
     /// What the links have to drop, each with the number of effects that come before it.
@@ -96,8 +97,6 @@ pub struct PlanesNode {
     stopped_cleanly: Option<bool>,
 }
 
-/// Ticks for which a write without space makes the disk count as full.
-const FULL_TICKS: u64 = 100;
 /// Chance that a batch goes on after an input, in parts of a million. A tick ends it.
 const BATCH_PARTS: u32 = 850_000;
 
@@ -163,7 +162,7 @@ impl PlanesNode {
             facts: Facts::default(),
             wall_micros: config.wall_micros,
             sessions_max,
-            full_until: 0,
+            space: SpaceWatch::default(),
             losses: Vec::new(),
             withdrawals: Vec::new(),
             is_ready: false,
@@ -191,10 +190,6 @@ impl PlanesNode {
 
     pub(crate) fn has_mishap(&self) -> bool {
         self.mishaps.is_any()
-    }
-
-    pub(crate) fn counts_as_full(&self) -> bool {
-        self.core.tick() < self.full_until
     }
 
     pub(crate) fn has_heard_clocks(&self) -> bool {
@@ -334,7 +329,10 @@ impl PlanesNode {
             Output::Withdraw(ended) => self.withdrawals.push((out.len(), ended)),
             Output::Lost(loss) => self.losses.push(loss),
             Output::Halt(reason) => out.push(Effect::Halt(format!("{reason:?}"))),
-            Output::Disconnect => return Some(Input::Disconnected),
+            Output::Disconnect => {
+                self.space.is_saving = true;
+                return Some(Input::Disconnected);
+            }
             Output::Stopped { is_clean } => self.stopped_cleanly = Some(is_clean),
             _ => {}
         }
@@ -377,13 +375,7 @@ impl Machine for PlanesNode {
             }
             Cause::Frame { from, frame } => vec![Input::Frame(ReplicaId(from), *frame)],
             Cause::Disk(done) => {
-                if done
-                    .result
-                    .as_ref()
-                    .is_err_and(|it| it.kind == DiskErrorKind::NoSpace)
-                {
-                    self.full_until = self.core.tick() + FULL_TICKS;
-                }
+                self.space.note_completion(&done, self.core.tick());
                 vec![Input::Disk(done)]
             }
             Cause::Peer { peer, connected } => vec![Input::Link(ReplicaId(peer), connected)],

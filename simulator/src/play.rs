@@ -323,6 +323,12 @@ impl Play {
         self.world.nodes[usize::from(node)].disk.fill(full);
     }
 
+    /// Another program fills the disk of a node, and also takes the reserve that the node releases.
+    pub fn fill_disk_and_reserve(&mut self, node: u8) {
+        self.fill_disk(node, true);
+        self.world.nodes[usize::from(node)].disk.reserve.exhaust();
+    }
+
     /// A node stands still.
     pub fn pause(&mut self, node: u8) {
         self.world.pause(node);

@@ -220,12 +220,31 @@ fn a_node_on_an_old_copy_elects_nobody_beside_a_lagging_one_and_refills_by_itsel
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn stop_on_full_disks_saves_every_message_or_fails() {
+fn stop_on_full_disks_saves_messages_in_the_reserve() {
     perform(3, &[], |stage| {
         stage.create_topic("replicated");
         stage.write(5);
         stage.settle();
         (0..3).for_each(|node| stage.play.fill_disk(node, true));
+        stage.write(1);
+        let exits = [2, 1, 0].map(|node| stage.try_stop(node));
+        stage.expect(exits == [true; 3], "clean stops");
+        for node in 0..3 {
+            stage.play.fill_disk(node, false);
+            stage.play.start(node);
+        }
+        stage.expect_ledger();
+    });
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn stop_on_full_disks_saves_every_message_or_fails() {
+    perform(3, &[], |stage| {
+        stage.create_topic("replicated");
+        stage.write(5);
+        stage.settle();
+        (0..3).for_each(|node| stage.play.fill_disk_and_reserve(node));
         stage.write(1);
         let exits = [2, 1, 0].map(|node| stage.try_stop(node));
         for node in 0..3 {

@@ -47,7 +47,10 @@ impl Folder for BootDisk<'_> {
     }
 
     fn execute(&mut self, op: &DiskOp) -> io::Result<()> {
-        if self.disk.full && self.disk.needs_room(op) {
+        if self.disk.full {
+            self.disk.reserve.release();
+        }
+        if !self.disk.take_room(op) {
             self.has_failed = true;
             return Err(io::ErrorKind::StorageFull.into());
         }

@@ -8,19 +8,25 @@ use super::content::{FileContent, Stray};
 use super::{VirtualDisk, gather};
 
 impl VirtualDisk {
-    /// Whether an operation takes up more of the disk than there is in use.
-    pub(super) fn needs_room(&self, op: &DiskOp) -> bool {
-        match op {
+    /// Whether an operation fits. On a full disk it takes its room from the reserve.
+    pub(super) fn take_room(&mut self, op: &DiskOp) -> bool {
+        if !self.full {
+            return true;
+        }
+        let bytes = match op {
             DiskOp::Write {
                 path, offset, data, ..
             } => {
                 let size = self.tree.file(path).map_or(0, FileContent::size);
-                offset + Chunk::total(data) > size
+                (offset + Chunk::total(data)).saturating_sub(size)
             }
-            DiskOp::Replace { .. } => true,
-            DiskOp::CreateDirs { path } => self.tree.list(path).is_ok_and(|it| it.is_empty()),
-            _ => false,
-        }
+            DiskOp::Replace { data, .. } => Chunk::total(data).max(1),
+            DiskOp::CreateDirs { path } => {
+                u64::from(self.tree.list(path).is_ok_and(|entries| entries.is_empty()))
+            }
+            _ => 0,
+        };
+        self.reserve.take(bytes)
     }
 
     /// A write ends where the room ends, which may be before its first byte.
@@ -31,6 +37,7 @@ impl VirtualDisk {
         } = op
             && let Ok(file) = self.tree.file_mut(path)
             && !self.is_brimful
+            && !self.reserve.refuses(op)
             && self.prng.chance(500_000)
         {
             self.is_brimful = true;
@@ -45,6 +52,7 @@ impl VirtualDisk {
                 file.write(*offset, bytes);
             }
         }
+        self.reserve.release();
         DiskErrorKind::NoSpace
     }
 
@@ -52,6 +60,9 @@ impl VirtualDisk {
     pub fn fill(&mut self, full: bool) {
         self.is_brimful &= self.full && full;
         self.full = full;
+        if !full {
+            self.reserve.renew();
+        }
     }
 
     /// Whether there is no more room.

@@ -9,7 +9,7 @@ use biplane_wire::{GroupId, Message, Op, PrepareHeader, decode_replica};
 use super::arrival::Arrival;
 use super::digests::{command_name, digest_cause, digest_effect};
 use super::{Event, Verdict, World};
-use crate::disk::{CrashMode, VirtualDisk};
+use crate::disk::{CrashMode, Reserve, VirtualDisk};
 use crate::machine::{Bound, Cause, Effect, Machine, commit_min};
 use crate::network::{Packet, Payload};
 use crate::options::{MachineKind, Options, Variation};
@@ -67,6 +67,9 @@ impl Node {
         let mut phase = streams.numbered("phase", number);
         let mut disk = VirtualDisk::new(options.disk, streams.numbered("disk", number));
         disk.set_speed(variation.disk_speed);
+        if options.machine == MachineKind::Planes {
+            disk.reserve = Reserve::WHOLE;
+        }
         if options.mutation == Some(Mutation::DirectoryIsNotSynced) {
             disk.forget_names();
         }
@@ -457,6 +460,7 @@ impl World {
         let mut halted = None;
         // The disk looks at the clock of the world before it takes requests.
         self.nodes[index].disk.run_until(now);
+        self.watch_reserve(node);
         for (place, effect) in effects.into_iter().enumerate() {
             self.withdraw_frames(node, place);
             self.trace(digest_effect(node, &effect));

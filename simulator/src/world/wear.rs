@@ -6,9 +6,12 @@
 use biplane_wire::{Command, Message, StateChunkHeader};
 
 use super::{Event, Phase, World};
-use crate::disk::Stray;
+use crate::disk::{Reserve, Stray};
 use crate::oracle::promises::OpenRecord;
 use crate::time::{MILLISECOND, Nanos, SECOND};
+
+/// Chance that whatever fills a disk takes the reserve too, in parts of a million.
+const RESERVE_TAKEN_PARTS: u32 = 500_000;
 
 fn place(record: &OpenRecord) -> std::ops::Range<u64> {
     record.bytes.start as u64..record.bytes.end as u64
@@ -29,9 +32,26 @@ impl World {
     }
 
     pub(super) fn fill_for(&mut self, node: u8, time: Nanos) {
-        self.nodes[usize::from(node)].disk.fill(true);
+        let disk = &mut self.nodes[usize::from(node)].disk;
+        disk.fill(true);
+        if disk.reserve != Reserve::Absent && self.fault_prng.chance(RESERVE_TAKEN_PARTS) {
+            disk.reserve.exhaust();
+            self.log(|| format!("another program takes the reserve of n{node}"));
+        }
         self.log(|| format!("the disk of n{node} is full for {} ms", time / MILLISECOND));
         self.queue.after(time, Event::Room { node });
+    }
+
+    /// Tells a node that it lives on its reserve, and its disk whether messages may use that.
+    pub(super) fn watch_reserve(&mut self, node: u8) {
+        let this = &mut self.nodes[usize::from(node)];
+        if this.disk.reserve.is_released()
+            && let Some(planes) = this.planes()
+        {
+            planes.note_released_reserve();
+            let is_waived = planes.waives_reserve();
+            this.disk.reserve.set_waived(is_waived);
+        }
     }
 
     /// A disk has room again.

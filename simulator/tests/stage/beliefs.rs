@@ -261,11 +261,9 @@ fn every_replica_drops_what_has_expired_although_it_was_down_or_its_disk_is_full
             stage.ledger.clear();
             stage.expect_ledger();
 
-            // Idle prepare logs shrink first. A primary that failed at that would hand over, and
-            // unlike a real node a simulated one has no reserve in which to record the view.
-            set_expiry(stage, 9);
+            set_expiry(stage, 7);
             stage.write(3);
-            stage.play.run(8_000);
+            stage.play.run(6_000);
             let before = stage.play.counted("segments removed");
             (0..3).for_each(|node| stage.play.fill_disk(node, true));
             stage.play.run(5_000);

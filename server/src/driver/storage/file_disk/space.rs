@@ -15,6 +15,7 @@ use crossbeam::channel::{self, RecvTimeoutError};
 use rustix::process::{Resource, getrlimit};
 use tracing::{debug, info};
 
+use crate::core::disk::holds_messages;
 use crate::driver::os::platform;
 
 /// Allocated blocks that are given back when a write fails, so that metadata and deletions go on.
@@ -140,19 +141,13 @@ impl ReserveGuard {
     pub(super) fn refuses(&self, path: &DiskPath) -> bool {
         self.is_on.load(Ordering::Relaxed)
             && !self.is_waived.load(Ordering::Relaxed)
-            && holds_messages(path.as_str())
+            && holds_messages(path)
     }
 
     /// A stopping node has no better use for the reserve than the messages in its memory.
     pub(crate) fn waive(&self) {
         self.is_waived.store(true, Ordering::Relaxed);
     }
-}
-
-/// Segments, their indexes, prepare logs and the staging files of a state transfer.
-fn holds_messages(path: &str) -> bool {
-    let marks = [".log", ".index", "/prepares-", ".staging"];
-    path.starts_with("streams/") && marks.iter().any(|mark| path.contains(mark))
 }
 
 /// The node's end of the watching thread.

@@ -1,0 +1,75 @@
+//! Stands for `reserve.space`: room that a node releases when its disk is full, so that it can
+//! still record views, metadata and deletions.
+
+use biplane_journal::DiskOp;
+use biplane_server::core::disk::holds_messages;
+
+/// What a real node reserves on a file system of 100 MiB.
+const RESERVE_BYTES: u64 = 1 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reserve {
+    /// The disk belongs to no server.
+    Absent,
+    /// Releasing it will give the node so many bytes.
+    Kept(u64),
+    /// So many bytes are left for all but messages.
+    Released(u64),
+    /// The node is stopping, so messages may take these bytes too.
+    Waived(u64),
+}
+
+impl Reserve {
+    pub(crate) const WHOLE: Self = Self::Kept(RESERVE_BYTES);
+
+    pub(crate) fn is_released(self) -> bool {
+        matches!(self, Self::Released(_) | Self::Waived(_))
+    }
+
+    /// A write has failed for lack of room, or a boot has found the disk full.
+    pub(super) fn release(&mut self) {
+        if let Self::Kept(bytes) = *self {
+            *self = Self::Released(bytes);
+        }
+    }
+
+    pub(crate) fn set_waived(&mut self, is_waived: bool) {
+        if let Self::Released(left) | Self::Waived(left) = *self {
+            *self = match is_waived {
+                true => Self::Waived(left),
+                false => Self::Released(left),
+            };
+        }
+    }
+
+    /// Another program takes the room as soon as the node releases it.
+    pub(crate) fn exhaust(&mut self) {
+        if let Self::Kept(left) | Self::Released(left) | Self::Waived(left) = self {
+            *left = 0;
+        }
+    }
+
+    /// The disk has room again.
+    pub(super) fn renew(&mut self) {
+        if *self != Self::Absent {
+            *self = Self::WHOLE;
+        }
+    }
+
+    /// Whether the driver fails this request without asking the disk.
+    pub(super) fn refuses(self, op: &DiskOp) -> bool {
+        matches!(self, Self::Released(_))
+            && matches!(op, DiskOp::Write { path, .. } if holds_messages(path))
+    }
+
+    /// Whether so many bytes fit. They count if they do.
+    pub(super) fn take(&mut self, bytes: u64) -> bool {
+        match self {
+            Self::Released(left) | Self::Waived(left) if *left >= bytes => {
+                *left -= bytes;
+                true
+            }
+            _ => bytes == 0,
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Stands for the driver's watch on free space.
+
+use biplane_journal::{DiskCompletion, DiskErrorKind};
+
+use super::PlanesNode;
+
+/// Ticks for which a write without space makes the disk count as full.
+const FULL_TICKS: u64 = 100;
+
+#[derive(Debug, Default)]
+pub(super) struct SpaceWatch {
+    /// The disk counts as full until this tick.
+    full_until: u64,
+    /// The stop has closed the connections, and now saves the messages in memory.
+    pub(super) is_saving: bool,
+}
+
+impl SpaceWatch {
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, tick: u64) {
+        if matches!(&done.result, Err(error) if error.kind == DiskErrorKind::NoSpace) {
+            self.full_until = tick + FULL_TICKS;
+        }
+    }
+}
+
+impl PlanesNode {
+    pub(crate) fn counts_as_full(&self) -> bool {
+        self.core.tick() < self.space.full_until
+    }
+
+    /// The disk counts as full for as long as its reserve is released.
+    pub(crate) fn note_released_reserve(&mut self) {
+        self.space.full_until = self.core.tick() + FULL_TICKS;
+    }
+
+    pub(crate) fn waives_reserve(&self) -> bool {
+        self.space.is_saving
+    }
+}
