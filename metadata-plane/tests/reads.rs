@@ -259,3 +259,43 @@ fn catalogue_of_topic_options_is_described() {
         assert_eq!(state.describe_options(body), Err(ErrorCode::InvalidCommand));
     }
 }
+
+#[test]
+fn each_single_right_looks_up_exactly_its_topics() {
+    // The topics that GetStream lists, and those that GetTopic answers.
+    type Seen = (Option<Vec<u32>>, Vec<u32>);
+    let seen_with = |position: usize| -> Seen {
+        let mut state = furnished();
+        // Entries for stream 0 and its topic 1.
+        let mut block = [0; 32];
+        for set in [10, 21, 22, position] {
+            block[set] = 1;
+        }
+        grant(&mut state, &block);
+        let listed = state.read_stream(ALICE, &STREAM, &Flat).ok().map(|body| {
+            let details = StreamDetails::decode_exact(&body).expect("decodes");
+            let size: u64 = details.topics.iter().map(|topic| topic.size).sum();
+            assert_eq!(details.stream.size, size);
+            assert_eq!(details.stream.messages_count, size / 10);
+            Vec::from_iter(details.topics.iter().map(|topic| topic.id))
+        });
+        let is_answered = |topic: &u32| {
+            let topic = Identifier::Numeric(*topic);
+            let request = TopicRequest { topic, ..TOPIC };
+            state.read_topic_details(ALICE, &request, &Flat).is_ok()
+        };
+        (listed, (0..2).filter(is_answered).collect())
+    };
+    let cases: [(&str, &[usize], Seen); 5] = [
+        ("servers, users", &[0, 1, 2, 3], (None, vec![])),
+        ("streams", &[4, 5, 15, 16], (Some(vec![0, 1]), vec![0, 1])),
+        ("all topics", &[6, 7, 17, 18], (None, vec![0, 1])),
+        ("messages", &[8, 9, 19, 20], (Some(vec![0, 1]), vec![0, 1])),
+        ("one topic", &[26, 27, 28, 29], (Some(vec![1]), vec![1])),
+    ];
+    for (rights, positions, expected) in cases {
+        for position in positions {
+            assert_eq!(seen_with(*position), expected, "{rights}: byte {position}");
+        }
+    }
+}

@@ -11,5 +11,6 @@ mod manual;
 mod messages;
 mod reach;
 mod rewinds;
+mod rights;
 mod site;
 mod topics;

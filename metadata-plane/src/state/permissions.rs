@@ -80,6 +80,29 @@ impl<'a> Rules<'a> {
         }
     }
 
+    /// The rule of GetTopic. Official clients look a topic up before they send or poll. Lookups are
+    /// no [`Action`], whose rules must stay those of older replicas because apply uses them.
+    pub(super) fn looks_up_topic(self, stream: u32, topic: u32) -> bool {
+        self.allow(Action::Poll(stream, topic)) || self.allow(Action::Send(stream, topic))
+    }
+
+    /// The rule of GetStream, for a stream that has these topics. As in Apache Iggy, the rights to
+    /// manage or read all topics are not enough.
+    pub(super) fn looks_up_stream(
+        self,
+        stream: u32,
+        mut topics: impl Iterator<Item = u32>,
+    ) -> bool {
+        let global = &self.0.global;
+        let moves_messages = |flags: &StreamFlags| flags.send_messages || flags.poll_messages;
+        let grants_any = |flags: &TopicFlags| *flags != TopicFlags::default();
+        self.allow(Action::ReadStream(stream))
+            || global.send_messages
+            || global.poll_messages
+            || self.stream(stream).is_some_and(moves_messages)
+            || topics.any(|topic| self.topic(stream, topic).is_some_and(grants_any))
+    }
+
     fn stream(self, stream: u32) -> Option<&'a StreamFlags> {
         self.0.streams.get(&stream).map(|entry| &entry.flags)
     }

@@ -10,7 +10,7 @@ use biplane_wire::{
     Bytes32, ClientId, Codec, Counted, ErrorCode, GroupId, Identifier, Name, Text32,
 };
 
-use super::permissions::Action;
+use super::permissions::{Action, Rules};
 use super::streams::{Stream, Topic};
 use super::{MetadataState, replies};
 use crate::options::describe_topic_options;
@@ -62,7 +62,13 @@ fn stream_counters(statistics: &dyn Statistics, stream: &Stream) -> Counters {
 }
 
 impl MetadataState {
-    /// GetStream (200): header and topic headers, empty where the stream is missing.
+    fn rules_of(&self, user_id: u32) -> Result<Rules<'_>, ErrorCode> {
+        let granted = self.users.permissions(user_id);
+        granted.map(Rules).ok_or(ErrorCode::Unauthorized)
+    }
+
+    /// GetStream (200): header and topic headers, empty where the stream is missing. It lists and
+    /// counts only the topics that the user may look up.
     ///
     /// # Errors
     ///
@@ -77,10 +83,21 @@ impl MetadataState {
         let Some(stream) = self.streams.stream(stream) else {
             return Ok(out);
         };
-        self.authorize(user_id, Action::ReadStream(stream.id))?;
-        replies::put_stream(&mut out, stream, stream_counters(statistics, stream));
-        for topic in stream.topics().values() {
-            let counters = topic_counters(statistics, stream.id, topic);
+        let rules = self.rules_of(user_id)?;
+        let topics = || stream.topics().values();
+        if !rules.looks_up_stream(stream.id, topics().map(|topic| topic.id)) {
+            return Err(ErrorCode::Unauthorized);
+        }
+        let shown: Vec<(&Topic, Counters)> = topics()
+            .filter(|topic| rules.looks_up_topic(stream.id, topic.id))
+            .map(|topic| (topic, topic_counters(statistics, stream.id, topic)))
+            .collect();
+        let mut sum = Counters::default();
+        for (_, counters) in &shown {
+            sum.add(*counters);
+        }
+        replies::put_stream(&mut out, stream, shown.len(), sum);
+        for (topic, counters) in shown {
             replies::put_topic(&mut out, topic, counters);
         }
         Ok(out)
@@ -99,7 +116,8 @@ impl MetadataState {
         self.authorize(user_id, Action::ListStreams)?;
         let mut out = Vec::new();
         for stream in self.streams.by_id().values() {
-            replies::put_stream(&mut out, stream, stream_counters(statistics, stream));
+            let counters = stream_counters(statistics, stream);
+            replies::put_stream(&mut out, stream, stream.topics().len(), counters);
         }
         Ok(out)
     }
@@ -119,7 +137,9 @@ impl MetadataState {
         let Ok((stream, topic)) = self.streams.topic(&target.stream, &target.topic) else {
             return Ok(out);
         };
-        self.authorize(user_id, Action::ReadTopic(stream.id, topic.id))?;
+        if !self.rules_of(user_id)?.looks_up_topic(stream.id, topic.id) {
+            return Err(ErrorCode::Unauthorized);
+        }
         replies::put_topic(
             &mut out,
             topic,

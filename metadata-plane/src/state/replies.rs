@@ -56,13 +56,14 @@ fn options(block: &[u8]) -> Options32<'_> {
 fn put_stream_record(
     out: &mut Vec<u8>,
     stream: &Stream,
+    topics: usize,
     counters: Counters,
     options: Options32<'_>,
 ) {
     StreamRecord {
         id: stream.id,
         created_at: stream.created_at,
-        topics_count: count(stream.topics.len()),
+        topics_count: count(topics),
         size: counters.size_bytes,
         messages_count: counters.messages,
         name: name(&stream.name),
@@ -73,12 +74,13 @@ fn put_stream_record(
 
 /// Payload of CreateStream: no topics, no counters, options as sent.
 pub(super) fn put_new_stream(out: &mut Vec<u8>, stream: &Stream, sent: Options<'_>) {
-    put_stream_record(out, stream, Counters::default(), Options32(sent));
+    put_stream_record(out, stream, 0, Counters::default(), Options32(sent));
 }
 
 /// A stream with the options as stored.
-pub(super) fn put_stream(out: &mut Vec<u8>, stream: &Stream, counters: Counters) {
-    put_stream_record(out, stream, counters, options(&stream.options.block_all()));
+pub(super) fn put_stream(out: &mut Vec<u8>, stream: &Stream, topics: usize, counters: Counters) {
+    let block = stream.options.block_all();
+    put_stream_record(out, stream, topics, counters, options(&block));
 }
 
 /// Payload of CreateTopic: topic and partitions, no counters.

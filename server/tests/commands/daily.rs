@@ -1,12 +1,8 @@
 //! Lists, ranges, copies, profiles and rights, and that a command touches only what was meant.
 
-use futures::StreamExt as _;
-use iggy::prelude::IggyMessage;
 use serde_json::json;
 
 use super::site::{Site, assert_fails, feed, numbers, printed};
-use crate::support::deployment::LIMIT;
-use crate::support::sdk;
 
 #[test]
 fn flags_beat_variables_and_status_needs_its_right() {
@@ -211,38 +207,4 @@ fn produce_reads_what_consume_wrote_and_warns_of_lone_returns() {
             "All up to line 1",
         );
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_for_an_sdk_can_use_its_producer_and_its_group() {
-    let site = Site::start(1);
-    site.run("topic create s t");
-    assert_fails(
-        site.output("user create narrow --produce s/t --exact"),
-        0,
-        "cannot look stream",
-    );
-    let created = site.output("user create app --produce s/t --consume s/t");
-    assert_fails(created.clone(), 0, "read every topic of stream");
-    let client = sdk::connect_as(site.cluster.address(0), "app", printed(created).trim())
-        .await
-        .unwrap();
-    let producer = client.producer("s", "t").unwrap().build();
-    producer.init().await.unwrap();
-    producer
-        .send_one("a".parse::<IggyMessage>().unwrap())
-        .await
-        .unwrap();
-    let mut consumer = client.consumer_group("g", "s", "t").unwrap().build();
-    consumer.init().await.unwrap();
-    let first = tokio::time::timeout(LIMIT, consumer.next()).await.unwrap();
-    assert_eq!(first.unwrap().unwrap().message.payload, "a");
-    consumer.shutdown().await.unwrap();
-    sdk::end(&client).await;
-    assert_fails(
-        site.output("user revoke app --produce s/t"),
-        0,
-        "can still read every topic",
-    );
-    assert!(!site.run("user revoke app --consume s/t").contains("read_"));
 }

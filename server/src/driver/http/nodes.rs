@@ -66,6 +66,9 @@ pub(crate) struct NodeList {
     pub(crate) current: bool,
     pub(crate) tcp_tls: bool,
     pub(crate) request_size_max: u32,
+    /// This node lets a user who may only send or poll look that stream and topic up.
+    #[serde(default)]
+    pub(crate) narrow_lookups: bool,
     pub(crate) nodes: Vec<NodeEntry>,
 }
 
@@ -155,6 +158,7 @@ impl Web {
             current: caller.freshness == Freshness::Current,
             tcp_tls: self.client_port.has_tls,
             request_size_max: self.message_size_max,
+            narrow_lookups: true,
             nodes: self.identity.roster.iter().map(entry).collect(),
         })
     }

@@ -50,8 +50,8 @@ pub(super) struct Rights {
     /// Send, read, alter and delete it, and move its groups
     #[arg(long, value_name = SCOPE, value_parser = scope)]
     manage: Vec<Scope>,
-    /// Leave out the right to look the streams up. Producers and consumers of the official SDKs
-    /// need it, but it also allows reading every topic of those streams
+    /// Grants are always exact. With this, revoking --consume of a topic never takes along the
+    /// right to read its whole stream, which 0.3.0 added to every grant
     #[arg(long)]
     exact: bool,
     /// See status, lag and all metrics, but no message: for Prometheus
@@ -120,22 +120,22 @@ impl Rights {
                 &OF_STREAM,
             );
             let ends_reading = self.consume.iter().any(|scope| scope.stream == *stream);
-            // The right to look the stream up would let a revoked reader read on.
+            // 0.3.0 added `read_stream` to every grant. It would let a revoked reader read on.
             if ends_reading && !self.exact && count_granted(rights) == 1 {
                 rights["read_stream"] = false.into();
             }
             if rights["read_stream"] == true {
                 words::complain(format_args!(
                     "the user can still read every topic of stream {stream:?}; revoking \
-                     --consume {stream} ends that, and the use of the official SDKs"
+                     --consume {stream} ends that"
                 ));
             }
         }
         Ok(())
     }
 
-    /// Says where the protocol's rights are wider or narrower than the flags suggest.
-    pub(super) fn explain(&self) {
+    /// Says where an older node demands more of the official SDKs than these rights.
+    pub(super) fn explain(&self, cluster: &Cluster) {
         let readers = self.consume.iter().chain(&self.manage);
         let (narrow, whole): (Vec<_>, Vec<_>) = readers.partition(|scope| scope.topic.is_some());
         let mut streams: BTreeSet<_> = self
@@ -145,18 +145,20 @@ impl Rights {
             .map(|scope| &scope.stream)
             .collect();
         streams.retain(|stream| !self.admin && whole.iter().all(|scope| scope.stream != **stream));
+        if streams.is_empty() {
+            return;
+        }
+        let older = cluster.nodes_without_narrow_lookups();
+        if older.is_empty() {
+            return;
+        }
         for stream in streams {
-            words::complain(match self.exact {
-                true => format!(
-                    "the user cannot look stream {stream:?} up, as the producers and consumers of \
-                     the official SDKs do"
-                ),
-                false => format!(
-                    "the official SDKs look their stream up. That right also lets the user read \
-                     every topic of stream {stream:?}, store offsets there, and create and delete \
-                     groups; --exact leaves it out"
-                ),
-            });
+            words::complain(format_args!(
+                "at the older nodes {older:?} these rights cannot look stream {stream:?} up, as \
+                 the producers and consumers of the official SDKs do. Upgrade those nodes, or \
+                 grant --consume {stream}, which allows reading all its topics and deleting their \
+                 groups"
+            ));
         }
     }
 
@@ -180,9 +182,6 @@ impl Rights {
                     &stream_id(cluster, stream)?,
                     &OF_STREAM,
                 );
-                if is_granted && !self.exact {
-                    rights["read_stream"] = true.into();
-                }
                 let Some(topic) = topic.clone() else {
                     rights[of_stream] = is_granted.into();
                     continue;

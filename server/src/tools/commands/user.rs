@@ -156,7 +156,7 @@ fn create(args: &CreateArgs) -> Outcome<()> {
         }
         user => user?,
     };
-    args.rights.explain();
+    args.rights.explain(&cluster);
     let secret = match (args.with_token, args.password_stdin) {
         (true, _) => Some(("token", first_token(&cluster, args, password)?)),
         (false, false) => Some(("password", password)),
@@ -250,7 +250,7 @@ fn grant(args: &GrantArgs) -> Outcome<()> {
         args.rights.add_to(&mut permissions, &cluster)?;
     }
     store_rights(&cluster, &user, &permissions)?;
-    args.rights.explain();
+    args.rights.explain(&cluster);
     args.user.describe(&cluster)
 }
 

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::address::look_up;
 use super::http::{PROBE_LIMIT, TURNS_MAX};
 use super::{Cluster, Credential, Error, Node, NodeList, Outcome, Request, parsed};
-use crate::driver::os::runtime::block_on;
+use crate::driver::os::runtime::{block_on, timeout};
 
 pub(super) const LIST: &str = "/cluster/nodes";
 const READY: &str = "/health/ready";
@@ -151,6 +151,26 @@ impl Cluster {
             Err(error) if error.has_status(404) => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    /// The names of the nodes that answer, and lack [`NodeList::narrow_lookups`].
+    pub(in crate::tools) fn nodes_without_narrow_lookups(&self) -> Vec<String> {
+        let list = self.list();
+        let name_if_older = async |node: &Node| {
+            let is_older = match node.replica_id == list.node {
+                true => !list.narrow_lookups,
+                false => match timeout(HEALTH_LIMIT, self.get(node, LIST)).await? {
+                    Ok(answer) => answer["narrow_lookups"] != true,
+                    Err(error) => error.has_status(404),
+                },
+            };
+            is_older.then(|| node.name.clone())
+        };
+        let mut asked = Vec::new();
+        for node in &list.nodes {
+            asked.push(name_if_older(node));
+        }
+        block_on(join_all(asked)).into_iter().flatten().collect()
     }
 
     pub(in crate::tools) async fn get(&self, node: &Node, target: &str) -> Outcome<Value> {
