@@ -5,6 +5,7 @@ mod balancer;
 mod daily;
 mod failover;
 mod groups;
+mod headers;
 mod identity;
 mod lasting;
 mod manual;

@@ -2,6 +2,7 @@
 
 mod consume;
 mod group;
+mod headers;
 mod list;
 mod login;
 mod place;

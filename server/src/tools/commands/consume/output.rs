@@ -6,12 +6,13 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::os::fd::AsFd as _;
 
 use base64ct::{Base64, Encoding as _};
-use biplane_wire::{MessageFrame, TlvBlock, TlvField};
+use biplane_wire::MessageFrame;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use super::backlog::Backlog;
+use crate::tools::commands::headers;
 use crate::tools::connect::Outcome;
 use crate::tools::terminal;
 
@@ -40,6 +41,8 @@ struct DeliveryJson<'a> {
     /// As text, because most readers of JSON round numbers of this size.
     id: String,
     headers: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headers_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<&'a str>,
     /// In place of a payload that is not UTF-8.
@@ -145,57 +148,17 @@ fn unwritable(error: io::Error) -> String {
 fn as_json<'a>(message: &Delivery<'a>) -> DeliveryJson<'a> {
     let frame = &message.frame;
     let payload = str::from_utf8(frame.payload).ok();
-    let headers = match TlvBlock::parse(frame.user_headers) {
-        Ok(block) => {
-            let pair = |(key, value)| match field(key) {
-                Value::String(text) => (text, field(value)),
-                other => (other.to_string(), field(value)),
-            };
-            Value::Object(block.pairs().map(pair).collect::<Map<_, _>>())
-        }
-        // The producer may have encrypted them.
-        Err(_) => Base64::encode_string(frame.user_headers).into(),
-    };
+    let (headers, headers_base64) = headers::to_json(frame.user_headers);
     DeliveryJson {
         partition: message.partition,
         offset: message.offset,
         timestamp: message.timestamp,
         id: frame.header.id().to_string(),
         headers,
+        headers_base64,
         payload,
         payload_base64: payload
             .is_none()
             .then(|| Base64::encode_string(frame.payload)),
     }
-}
-
-/// A header's key or value.
-fn field(field: TlvField<'_>) -> Value {
-    let data = field.data;
-    let wide = |fill: u8| {
-        let mut bytes = [fill; 8];
-        bytes[..data.len()].copy_from_slice(data);
-        bytes
-    };
-    let typed = match (field.kind.0, field.kind.value_size() == Some(data.len())) {
-        (2, _) => field.as_str().map(Value::from),
-        (3, true) => Some(json!(data[0] != 0)),
-        (4..=7, true) => {
-            let fill = if data[data.len() - 1] < 0x80 { 0 } else { 0xff };
-            Some(json!(i64::from_le_bytes(wide(fill))))
-        }
-        (8, _) => data
-            .try_into()
-            .ok()
-            .map(|it| json!(i128::from_le_bytes(it).to_string())),
-        (9..=12, true) => Some(json!(u64::from_le_bytes(wide(0)))),
-        (13, _) => data
-            .try_into()
-            .ok()
-            .map(|it| json!(u128::from_le_bytes(it).to_string())),
-        (14, _) => data.try_into().ok().map(|it| json!(f32::from_le_bytes(it))),
-        (15, _) => data.try_into().ok().map(|it| json!(f64::from_le_bytes(it))),
-        _ => None,
-    };
-    typed.unwrap_or_else(|| json!({ "base64": Base64::encode_string(data) }))
 }

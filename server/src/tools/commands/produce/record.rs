@@ -1,12 +1,10 @@
 //! A line of `consume --json`, read back as a message.
 
-use base64ct::{Base64, Encoding as _};
-use biplane_wire::{TlvBuilder, TlvField, TlvKind, USER_HEADERS_SIZE_MAX};
+use biplane_wire::USER_HEADERS_SIZE_MAX;
 use serde::Deserialize;
 use serde_json::Value;
 
-const I64: TlvKind = TlvKind(7);
-const F64: TlvKind = TlvKind(15);
+use crate::tools::commands::headers::{self, decoded};
 
 #[derive(Deserialize)]
 struct Line {
@@ -14,6 +12,7 @@ struct Line {
     id: Option<String>,
     #[serde(default)]
     headers: Value,
+    headers_base64: Option<String>,
     payload: Option<String>,
     payload_base64: Option<String>,
 }
@@ -26,13 +25,14 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The longest line for a payload of this size: JSON writes a byte as six at most.
+    /// The longest line for a payload of this size: JSON writes a byte as six at most, and
+    /// headers may come in base64 too.
     pub(super) fn line_max(payload_max: usize) -> usize {
-        6 * (payload_max + USER_HEADERS_SIZE_MAX)
+        6 * payload_max + 8 * USER_HEADERS_SIZE_MAX
     }
 
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
-        let line: Line = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+        let mut line: Line = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let payload = match (line.payload, line.payload_base64) {
             (Some(text), None) => text.into_bytes(),
             (None, Some(text)) => decoded(&text)?,
@@ -41,7 +41,8 @@ impl Record {
         if payload.is_empty() {
             return Err("its payload is empty".into());
         }
-        let headers = headers(&line.headers)?;
+        correct_floats(&mut line.headers, text).map_err(|error| error.to_string())?;
+        let headers = headers::from_json(&line.headers, line.headers_base64.as_deref())?;
         if headers.len() > USER_HEADERS_SIZE_MAX {
             return Err(format!("its headers exceed {USER_HEADERS_SIZE_MAX} bytes"));
         }
@@ -55,35 +56,46 @@ impl Record {
     }
 }
 
-fn decoded(text: &str) -> Result<Vec<u8>, String> {
-    Base64::decode_vec(text).map_err(|error| error.to_string())
-}
-
-fn headers(json: &Value) -> Result<Vec<u8>, String> {
-    let pairs = match json {
-        Value::Null => return Ok(Vec::new()),
-        Value::String(encrypted) => return decoded(encrypted),
-        Value::Object(pairs) => pairs,
-        _ => return Err("its headers are no object".into()),
-    };
-    let fits = |length| (1..=255).contains(&length);
-    let mut block = TlvBuilder::new();
-    for (key, value) in pairs {
-        let field = typed(value).filter(|(_, data)| fits(key.len()) && fits(data.len()));
-        let (kind, data) = field.ok_or("a header needs a key and a value of 1 to 255 bytes")?;
-        block.push(TlvField::string(key), TlvField { kind, data: &data });
+/// The JSON parser can miss a float by its last bit, so the standard library reads the digits.
+fn correct_floats(headers: &mut Value, line: &[u8]) -> serde_json::Result<()> {
+    let pairs = headers.as_object_mut().into_iter().flatten();
+    let floats: Vec<_> = pairs.filter(|(_, value)| value.is_f64()).collect();
+    if floats.is_empty() {
+        return Ok(());
     }
-    Ok(block.into_bytes())
+    let quoted: Value = serde_json::from_slice(&with_quoted_numbers(line))?;
+    for (key, value) in floats {
+        if let Some(Ok(exact)) = quoted["headers"][key].as_str().map(str::parse::<f64>) {
+            *value = exact.into();
+        }
+    }
+    Ok(())
 }
 
-/// JSON does not tell how wide a number was, so each gets 64 bits.
-fn typed(value: &Value) -> Option<(TlvKind, Vec<u8>)> {
-    Some(match value {
-        Value::String(text) => (TlvKind::STRING, text.clone().into_bytes()),
-        Value::Bool(flag) => (TlvKind::BOOL, vec![u8::from(*flag)]),
-        _ if value.is_u64() => (TlvKind::U64, value.as_u64()?.to_le_bytes().into()),
-        _ if value.is_i64() => (I64, value.as_i64()?.to_le_bytes().into()),
-        Value::Number(number) => (F64, number.as_f64()?.to_le_bytes().into()),
-        _ => (TlvKind::RAW, decoded(value["base64"].as_str()?).ok()?),
-    })
+/// Turns each number within a valid JSON object into a string.
+fn with_quoted_numbers(json: &[u8]) -> Vec<u8> {
+    #[derive(Clone, Copy, PartialEq)]
+    enum Within {
+        Structure,
+        Number,
+        Text,
+        Escape,
+    }
+    let mut quoted = Vec::with_capacity(json.len());
+    let mut within = Within::Structure;
+    for &byte in json {
+        let next = match (within, byte) {
+            (Within::Text, b'\\') => Within::Escape,
+            (Within::Text, b'"') => Within::Structure,
+            (Within::Text | Within::Escape, _) | (_, b'"') => Within::Text,
+            (_, b'-' | b'0'..=b'9') | (Within::Number, b'+' | b'.' | b'e' | b'E') => Within::Number,
+            _ => Within::Structure,
+        };
+        if (within == Within::Number) != (next == Within::Number) {
+            quoted.push(b'"');
+        }
+        quoted.push(byte);
+        within = next;
+    }
+    quoted
 }

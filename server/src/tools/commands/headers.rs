@@ -1,0 +1,124 @@
+//! A message's headers as JSON, and back.
+//!
+//! A JSON object does not keep the widths of numbers, the kinds of keys, or their order. Where that
+//! would change a block of headers, the block travels beside the object. The object still decides
+//! which headers there are, so a script can edit it.
+
+use base64ct::{Base64, Encoding as _};
+use biplane_wire::{TlvBlock, TlvBuilder, TlvField, TlvKind};
+use serde_json::{Map, Value, json};
+
+const I64: TlvKind = TlvKind(7);
+const F64: TlvKind = TlvKind(15);
+
+/// The readable form, and the block in base64 unless that form alone gives it back.
+pub(super) fn to_json(bytes: &[u8]) -> (Value, Option<String>) {
+    let Ok(block) = TlvBlock::parse(bytes) else {
+        // The producer may have encrypted them.
+        return (Base64::encode_string(bytes).into(), None);
+    };
+    let readable = Value::Object(object(block));
+    let is_exact = from_json(&readable, None).is_ok_and(|rebuilt| rebuilt == bytes);
+    (readable, (!is_exact).then(|| Base64::encode_string(bytes)))
+}
+
+/// The reverse of [`to_json`].
+pub(super) fn from_json(readable: &Value, original: Option<&str>) -> Result<Vec<u8>, String> {
+    let wanted = match readable {
+        Value::Null => return Ok(Vec::new()),
+        Value::String(encrypted) => return decoded(encrypted),
+        Value::Object(pairs) => pairs,
+        _ => return Err("its headers are no object".into()),
+    };
+    let malformed = "its headers_base64 is no block of headers";
+    let original = decoded(original.unwrap_or_default()).or(Err(malformed))?;
+    let original = TlvBlock::parse(&original).or(Err(malformed))?;
+    let mut unedited = object(original);
+    unedited.retain(|key, shown| wanted.get(key).is_some_and(|given| is_same(shown, given)));
+    let mut block = TlvBuilder::new();
+    for (key, value) in original.pairs() {
+        if unedited.contains_key(&name(key)) {
+            block.push(key, value);
+        }
+    }
+    let fits = |length| (1..=255).contains(&length);
+    for (key, value) in wanted
+        .iter()
+        .filter(|(key, _)| !unedited.contains_key(*key))
+    {
+        let field = typed(value).filter(|(_, data)| fits(key.len()) && fits(data.len()));
+        let (kind, data) = field.ok_or("a header needs a key and a value of 1 to 255 bytes")?;
+        block.push(TlvField::string(key), TlvField { kind, data: &data });
+    }
+    Ok(block.into_bytes())
+}
+
+pub(super) fn decoded(text: &str) -> Result<Vec<u8>, String> {
+    Base64::decode_vec(text).map_err(|error| error.to_string())
+}
+
+/// Tools such as `jq` write 1.0 as 1.
+fn is_same(shown: &Value, given: &Value) -> bool {
+    shown == given || shown.is_f64() && shown.as_f64() == given.as_f64()
+}
+
+fn object(block: TlvBlock<'_>) -> Map<String, Value> {
+    let pairs = block.pairs().map(|(key, value)| (name(key), field(value)));
+    pairs.collect()
+}
+
+fn name(key: TlvField<'_>) -> String {
+    match field(key) {
+        Value::String(text) => text,
+        other => other.to_string(),
+    }
+}
+
+/// A header's key or value.
+fn field(field: TlvField<'_>) -> Value {
+    let data = field.data;
+    let wide = |fill: u8| {
+        let mut bytes = [fill; 8];
+        bytes[..data.len()].copy_from_slice(data);
+        bytes
+    };
+    let typed = match (field.kind.0, field.kind.value_size() == Some(data.len())) {
+        (2, _) => field.as_str().map(Value::from),
+        (3, true) => Some(json!(data[0] != 0)),
+        (4..=7, true) => {
+            let fill = if data[data.len() - 1] < 0x80 { 0 } else { 0xff };
+            Some(json!(i64::from_le_bytes(wide(fill))))
+        }
+        (8, _) => data
+            .try_into()
+            .ok()
+            .map(|bytes| json!(i128::from_le_bytes(bytes).to_string())),
+        (9..=12, true) => Some(json!(u64::from_le_bytes(wide(0)))),
+        (13, _) => data
+            .try_into()
+            .ok()
+            .map(|bytes| json!(u128::from_le_bytes(bytes).to_string())),
+        (14, _) => data
+            .try_into()
+            .ok()
+            .map(|bytes| json!(f32::from_le_bytes(bytes))),
+        (15, _) => data
+            .try_into()
+            .ok()
+            .map(|bytes| json!(f64::from_le_bytes(bytes))),
+        _ => None,
+    };
+    typed.unwrap_or_else(|| json!({ "base64": Base64::encode_string(data) }))
+}
+
+/// JSON does not tell how wide a number was, so each gets 64 bits.
+fn typed(value: &Value) -> Option<(TlvKind, Vec<u8>)> {
+    Some(match value {
+        Value::String(text) => (TlvKind::STRING, text.clone().into_bytes()),
+        Value::Bool(flag) => (TlvKind::BOOL, vec![u8::from(*flag)]),
+        _ if value.is_u64() => (TlvKind::U64, value.as_u64()?.to_le_bytes().into()),
+        _ if value.is_i64() => (I64, value.as_i64()?.to_le_bytes().into()),
+        Value::Number(number) => (F64, number.as_f64()?.to_le_bytes().into()),
+        _ => (TlvKind::RAW, decoded(value["base64"].as_str()?).ok()?),
+    })
+}
