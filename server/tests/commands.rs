@@ -7,6 +7,7 @@ mod failover;
 mod groups;
 mod headers;
 mod identity;
+mod large;
 mod lasting;
 mod manual;
 mod messages;

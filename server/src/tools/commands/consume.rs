@@ -6,6 +6,7 @@
 mod backlog;
 mod output;
 mod reader;
+mod rendering;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -154,7 +155,7 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
 /// Writes a member's messages, and stores their offsets as it goes. Those that it leaves out are
 /// taken off `count`.
 fn deliver(
-    mut backlog: Backlog,
+    mut backlog: Backlog<'_>,
     output: &Output,
     reader: &mut Reader<'_>,
     count: &mut u64,

@@ -7,6 +7,8 @@ use std::io::{self, Write as _};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::output::BUFFER_BYTES;
+use super::rendering::{Piece, Rendering};
 use crate::driver::os::platform::PIPE_BYTES;
 
 const WAIT: Timespec = Timespec {
@@ -14,75 +16,90 @@ const WAIT: Timespec = Timespec {
     tv_nsec: 100_000_000,
 };
 
-/// A message in the backlog.
+/// A message whose output ends in the buffer.
 struct Entry {
-    bytes: std::ops::Range<usize>,
+    end: usize,
     partition: u32,
     offset: u64,
 }
 
 #[derive(Default)]
-pub(super) struct Backlog {
-    bytes: Vec<u8>,
+pub(super) struct Backlog<'a> {
+    buffer: Vec<u8>,
     written: usize,
     entries: VecDeque<Entry>,
+    /// The messages behind those. The buffer may end with pieces of the first.
+    waiting: VecDeque<Rendering<'a>>,
+    /// A part of the oldest message is written.
+    is_within_message: bool,
     /// The last offset that is written whole, by partition.
     delivered: BTreeMap<u32, u64>,
 }
 
-impl Backlog {
-    pub(super) fn push(
-        &mut self,
-        partition: u32,
-        offset: u64,
-        render: impl FnOnce(&mut Vec<u8>) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let start = self.bytes.len();
-        render(&mut self.bytes)?;
-        self.entries.push_back(Entry {
-            bytes: start..self.bytes.len(),
-            partition,
-            offset,
-        });
-        Ok(())
+impl<'a> Backlog<'a> {
+    pub(super) fn push(&mut self, rendering: Rendering<'a>) {
+        self.waiting.push_back(rendering);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.is_empty() && self.waiting.is_empty()
+    }
+
+    fn refill(&mut self) -> io::Result<()> {
+        self.buffer.clear();
+        self.written = 0;
+        while self.buffer.len() < BUFFER_BYTES
+            && let Some(next) = self.waiting.front_mut()
+        {
+            if next.write_piece(&mut self.buffer)? == Piece::Last {
+                self.entries.push_back(Entry {
+                    end: self.buffer.len(),
+                    partition: next.message.partition,
+                    offset: next.message.offset,
+                });
+                self.waiting.pop_front();
+            }
+        }
+        Ok(())
     }
 
     /// Writes what `file` takes soon, in whole messages where they fit.
     pub(super) fn write_some(&mut self, mut file: &File, may_block: bool) -> io::Result<()> {
-        let mut end = self
-            .entries
-            .back()
-            .map_or(self.written, |entry| entry.bytes.end);
+        if self.written == self.buffer.len() {
+            self.refill()?;
+        }
+        let mut end = self.buffer.len();
         if may_block {
             match poll(&mut [PollFd::new(file, PollFlags::OUT)], Some(&WAIT)) {
                 Ok(0) | Err(rustix::io::Errno::INTR) => return Ok(()),
                 ready => ready?,
             };
             let limit = end.min(self.written + PIPE_BYTES);
-            let ends = self.entries.iter().map(|entry| entry.bytes.end);
+            let ends = self.entries.iter().map(|entry| entry.end);
             end = ends.take_while(|end| *end <= limit).last().unwrap_or(limit);
         }
-        file.write_all(&self.bytes[self.written..end])?;
+        file.write_all(&self.buffer[self.written..end])?;
         self.written = end;
-        let whole = self.entries.partition_point(|entry| entry.bytes.end <= end);
-        self.delivered.extend(
-            self.entries
-                .drain(..whole)
-                .map(|entry| (entry.partition, entry.offset)),
-        );
+        self.is_within_message = true;
+        let whole = self.entries.partition_point(|entry| entry.end <= end);
+        for entry in self.entries.drain(..whole) {
+            self.delivered.insert(entry.partition, entry.offset);
+            self.is_within_message = entry.end < end;
+        }
         Ok(())
     }
 
     /// Drops the messages of which nothing is written, and counts them.
     pub(super) fn cut(&mut self) -> u64 {
-        let begun = self
-            .entries
-            .partition_point(|entry| entry.bytes.start < self.written);
-        self.entries.drain(begun..).count() as u64
+        let begun = usize::from(self.is_within_message);
+        let dropped = self.entries.len() + self.waiting.len() - begun;
+        self.entries.truncate(begun);
+        self.waiting.truncate(begun - self.entries.len());
+        if self.waiting.is_empty() {
+            let end = self.entries.front().map_or(self.written, |entry| entry.end);
+            self.buffer.truncate(end);
+        }
+        dropped as u64
     }
 
     pub(super) fn take_delivered(&mut self) -> BTreeMap<u32, u64> {

@@ -2,21 +2,17 @@
 //! or as one JSON object a line.
 
 use std::fs::File;
-use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 
-use base64ct::{Base64, Encoding as _};
 use biplane_wire::MessageFrame;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use serde::Serialize;
-use serde_json::Value;
 
 use super::backlog::Backlog;
-use crate::tools::commands::headers;
+use super::rendering::Rendering;
 use crate::tools::connect::Outcome;
-use crate::tools::terminal;
 
-const BUFFER_BYTES: usize = 256 << 10;
+pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Format {
@@ -31,23 +27,6 @@ pub(super) struct Delivery<'a> {
     /// When the cluster stored it, in microseconds since the epoch.
     pub(super) timestamp: u64,
     pub(super) frame: MessageFrame<'a>,
-}
-
-#[derive(Serialize)]
-struct DeliveryJson<'a> {
-    partition: u32,
-    offset: u64,
-    timestamp: u64,
-    /// As text, because most readers of JSON round numbers of this size.
-    id: String,
-    headers: Value,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    headers_base64: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    payload: Option<&'a str>,
-    /// In place of a payload that is not UTF-8.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    payload_base64: Option<String>,
 }
 
 #[derive(PartialEq)]
@@ -84,9 +63,10 @@ impl Output {
         })
     }
 
-    pub(super) fn write(&mut self, message: &Delivery<'_>) {
+    pub(super) fn write(&mut self, message: Delivery<'_>) {
         if self.failure.is_none() {
-            self.failure = render(self.format, self.is_terminal, message, &mut self.writer).err();
+            let rendering = Rendering::new(message, self.format, self.is_terminal);
+            self.failure = rendering.write_whole(&mut self.writer).err();
         }
     }
 
@@ -95,14 +75,11 @@ impl Output {
     }
 
     /// Keeps a message for [`Self::write_some`].
-    pub(super) fn hold(&self, message: &Delivery<'_>, backlog: &mut Backlog) {
-        let text = |bytes: &mut Vec<u8>| render(self.format, self.is_terminal, message, bytes);
-        backlog
-            .push(message.partition, message.offset, text)
-            .expect("a vector takes any write");
+    pub(super) fn hold<'a>(&self, message: Delivery<'a>, backlog: &mut Backlog<'a>) {
+        backlog.push(Rendering::new(message, self.format, self.is_terminal));
     }
 
-    pub(super) fn write_some(&self, backlog: &mut Backlog) -> Outcome<Written> {
+    pub(super) fn write_some(&self, backlog: &mut Backlog<'_>) -> Outcome<Written> {
         written(backlog.write_some(self.writer.get_ref(), self.may_block))
     }
 
@@ -117,22 +94,6 @@ impl Output {
     }
 }
 
-fn render(
-    format: Format,
-    is_terminal: bool,
-    message: &Delivery<'_>,
-    out: &mut impl Write,
-) -> io::Result<()> {
-    let payload = message.frame.payload;
-    match format {
-        Format::Json => out.write_all(terminal::json(&as_json(message)).as_bytes())?,
-        _ if is_terminal => out.write_all(terminal::shown(payload).as_bytes())?,
-        Format::Raw => return out.write_all(payload),
-        Format::Lines => out.write_all(payload)?,
-    }
-    out.write_all(b"\n")
-}
-
 fn written(result: io::Result<()>) -> Outcome<Written> {
     match result {
         Ok(()) => Ok(Written::Taken),
@@ -143,22 +104,4 @@ fn written(result: io::Result<()>) -> Outcome<Written> {
 
 fn unwritable(error: io::Error) -> String {
     format!("cannot write to standard output: {error}")
-}
-
-fn as_json<'a>(message: &Delivery<'a>) -> DeliveryJson<'a> {
-    let frame = &message.frame;
-    let payload = str::from_utf8(frame.payload).ok();
-    let (headers, headers_base64) = headers::to_json(frame.user_headers);
-    DeliveryJson {
-        partition: message.partition,
-        offset: message.offset,
-        timestamp: message.timestamp,
-        id: frame.header.id().to_string(),
-        headers,
-        headers_base64,
-        payload,
-        payload_base64: payload
-            .is_none()
-            .then(|| Base64::encode_string(frame.payload)),
-    }
 }

@@ -222,10 +222,10 @@ impl<'a> Reader<'a> {
     }
 
     /// Hands the messages of a reply to `deliver`, and moves past them.
-    pub(super) fn take(
+    pub(super) fn take<'r>(
         &mut self,
-        reply: &Message,
-        mut deliver: impl FnMut(&Delivery<'_>),
+        reply: &'r Message,
+        mut deliver: impl FnMut(Delivery<'r>),
     ) -> Outcome<Page> {
         let (fetched, mut page) = (Fetched::decode(reply.body())?, Page::default());
         let refused = fetched.entries.iter().find(|(entry, _)| entry.status != 0);
@@ -259,7 +259,7 @@ impl<'a> Reader<'a> {
                 for frame in batch.frames().filter(|_| timestamp >= earliest) {
                     let offset = batch.offset_of(&frame);
                     if offset < cursor.end {
-                        deliver(&Delivery {
+                        deliver(Delivery {
                             partition,
                             offset,
                             timestamp,
