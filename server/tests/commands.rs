@@ -11,6 +11,7 @@ mod large;
 mod lasting;
 mod manual;
 mod messages;
+mod ranges;
 mod reach;
 mod rewinds;
 mod rights;

@@ -1,6 +1,7 @@
 //! The commands of an application developer: messages, topics, groups, users and logins.
 
 mod consume;
+mod distance;
 mod group;
 mod headers;
 mod list;

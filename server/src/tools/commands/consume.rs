@@ -7,6 +7,7 @@ mod backlog;
 mod output;
 mod reader;
 mod rendering;
+mod span;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,8 +34,8 @@ const FINISH_LIMIT: Duration = Duration::from_secs(2);
 pub(super) struct ConsumeArgs {
     #[command(flatten)]
     place: Place,
-    /// Where to begin: start, end, an offset, an age such as 2h, or a time such as
-    /// 2026-01-31T09:00:00Z
+    /// Where to begin: start, end, an offset, an age such as 2h, a time such as
+    /// 2026-01-31T09:00:00Z, or a timestamp of --json
     #[arg(
         long,
         value_name = "POSITION",
@@ -42,7 +43,7 @@ pub(super) struct ConsumeArgs {
         allow_hyphen_values = true
     )]
     from: Position,
-    /// Begin this many messages before the end of each partition
+    /// Begin this many messages before the end of each partition, or before --until
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "group"])]
     last: Option<u64>,
     /// End before this position
@@ -76,6 +77,7 @@ pub(super) struct ConsumeArgs {
 }
 
 pub(super) fn run(args: &ConsumeArgs) -> Outcome<()> {
+    span::check_order(args.from, args.until)?;
     let cluster = args.common.connect()?;
     let session = Session::new(&cluster, args.place.identifiers())?;
     let outcome = Reader::open(session, args).and_then(|reader| copy(reader, args));

@@ -3,17 +3,16 @@
 //! The nodes decide whether a seek is allowed. The checks here only spare the user a question.
 
 mod apply;
-mod distance;
 mod holds;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::Common;
 use super::list::{self, ListArgs};
 use super::place::{Place, segment};
 use super::values::{self, Destination, Position};
+use super::{Common, distance};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Node, Outcome};
 use crate::tools::status::table::{columns, items, number, word};

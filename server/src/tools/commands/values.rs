@@ -1,5 +1,6 @@
 //! Names, durations, sizes and positions as people type them.
 
+use std::ops::Range;
 use std::str::FromStr;
 
 use chrono::{DateTime, NaiveDate};
@@ -9,6 +10,9 @@ use crate::driver::os::clock;
 
 /// How the protocol says that there is no limit.
 pub(super) const UNLIMITED: u64 = u64::MAX;
+/// Numbers of 16 digits are the microseconds of the years 2001 to 2286. A partition would need a
+/// million messages a second for 31 years to reach such an offset.
+const TIMESTAMPS: Range<u64> = 10_u64.pow(15)..10_u64.pow(16);
 
 pub(super) fn name(text: &str) -> Result<String, String> {
     match text.len() {
@@ -131,8 +135,11 @@ impl FromStr for Position {
         if text.starts_with('+') {
             return Err("only `group seek` takes a distance, in offsets such as +2".to_owned());
         }
-        if let Ok(offset) = text.parse() {
-            return Ok(Self::Offset(offset));
+        if let Ok(number) = text.parse::<u64>() {
+            return Ok(match TIMESTAMPS.contains(&number) {
+                true => Self::Time(number),
+                false => Self::Offset(number),
+            });
         }
         // The second form is the one that commands print.
         if let Ok(time) = DateTime::parse_from_rfc3339(&text.replace(" UTC", "Z")) {

@@ -9,9 +9,7 @@ use biplane_wire::request::{
     ConsumerGroupRequest, CreateConsumerGroup, PollMessages, StoreConsumerOffset,
 };
 use biplane_wire::response::SyncReply;
-use biplane_wire::v12::{
-    Context, DeferredPoll, Fetch, FetchTarget, Fetched, PollHead, ReadLimits, code, status,
-};
+use biplane_wire::v12::{Context, Fetch, FetchTarget, Fetched, ReadLimits, code, status};
 use biplane_wire::{
     AckLevel, Batches, ClientCode, Codec as _, Consumer, ConsumerKind, ErrorCode, Identifier,
     Message, Operation, OptionalPartition, PollingKind, PollingStrategy, Verify,
@@ -19,6 +17,7 @@ use biplane_wire::{
 
 use super::ConsumeArgs;
 use super::output::Delivery;
+use super::span::{self, Span};
 use crate::tools::commands::place::identifier;
 use crate::tools::commands::values::Position;
 use crate::tools::connect::{Attempts, Error, Outcome, Session};
@@ -105,14 +104,19 @@ impl<'a> Reader<'a> {
         }
         let from = args.last.map_or(args.from, Position::BeforeEnd);
         let is_wanted = |id: &u32| args.partition.is_empty() || args.partition.contains(id);
+        let mut spans = Vec::new();
         for partition in (0..count)
             .filter(is_wanted)
             .filter(|_| args.group.is_none())
         {
-            let cursor =
-                (reader.session).patiently(|session| begin(session, args, partition, from))?;
+            let (span, cursor) = reader.session.patiently(|session| {
+                let span = Span::find(session, partition, from, args.until)?;
+                Ok((span, begin(session, args, span)?))
+            })?;
+            spans.push(span);
             reader.cursors.insert(partition, cursor);
         }
+        span::warn_if_void(&spans);
         Ok(reader)
     }
 
@@ -149,7 +153,9 @@ impl<'a> Reader<'a> {
             .retain(|id, _| partitions.binary_search(id).is_ok());
         for partition in partitions {
             if let Entry::Vacant(entry) = self.cursors.entry(partition) {
-                let mut cursor = begin(&mut self.session, self.args, partition, Position::Start)?;
+                let session = &mut self.session;
+                let span = Span::find(session, partition, Position::Start, self.args.until)?;
+                let mut cursor = begin(session, self.args, span)?;
                 cursor.next = cursor.next.filter(|_| self.group.is_none());
                 entry.insert(cursor);
             }
@@ -372,16 +378,20 @@ impl<'a> Reader<'a> {
     }
 }
 
-const fn strategy(kind: PollingKind, value: u64) -> PollingStrategy {
+pub(super) const fn strategy(kind: PollingKind, value: u64) -> PollingStrategy {
     PollingStrategy { kind, value }
 }
 
-fn limits(wait: Duration) -> ReadLimits {
+pub(super) fn limits(wait: Duration) -> ReadLimits {
     ReadLimits::new(wait.as_micros() as u64, 1, REPLY_BYTES, TIMEOUT_MICROS)
 }
 
 /// Of one message.
-fn poll<'a>(session: &Session<'a>, partition: u32, strategy: PollingStrategy) -> PollMessages<'a> {
+pub(super) fn poll<'a>(
+    session: &Session<'a>,
+    partition: u32,
+    strategy: PollingStrategy,
+) -> PollMessages<'a> {
     PollMessages {
         consumer: LOOKER,
         stream: session.stream,
@@ -393,78 +403,11 @@ fn poll<'a>(session: &Session<'a>, partition: u32, strategy: PollingStrategy) ->
     }
 }
 
-/// The head of a poll, and the offset of the first of its `count` messages.
-fn peek(
-    session: &mut Session<'_>,
-    partition: u32,
-    at: PollingStrategy,
-    count: u32,
-) -> Outcome<(PollHead, Option<u64>)> {
-    let (primary, context) = session.route(partition)?;
-    let mut request = poll(session, partition, at);
-    request.count = count;
-    let body = DeferredPoll::new(request, limits(Duration::ZERO)).encode();
-    let reply = session.at(primary, |link| {
-        link.read(code::POLL_DEFERRED, context, &body)
-    })?;
-    let (head, records) = reply
-        .body()
-        .split_at_checked(PollHead::SIZE)
-        .unwrap_or_default();
-    let batch = Batches::new(records, Verify::Layout)
-        .next()
-        .and_then(Result::ok);
-    let offset = batch.and_then(|batch| Some(batch.offset_of(&batch.frames().next()?)));
-    Ok((PollHead::decode(head)?, offset))
-}
-
-fn begin(
-    session: &mut Session<'_>,
-    args: &ConsumeArgs,
-    partition: u32,
-    from: Position,
-) -> Outcome<Cursor> {
-    let (head, last) = peek(session, partition, strategy(PollingKind::Last, 0), 1)?;
-    // The last offset is 0 in an empty partition too.
-    let is_unused = last.is_none() && head.current_offset == 0;
-    let end = if is_unused {
-        0
-    } else {
-        head.current_offset + 1
-    };
-    let mut offset_of = |position| {
-        Outcome::Ok(match position {
-            Position::Start => 0,
-            Position::End => end,
-            Position::BeforeEnd(count) => {
-                let latest = end.saturating_sub(count);
-                // Only the node knows which offsets a crash has left without a message.
-                let first = match u32::try_from(count) {
-                    Ok(count @ 1..) if latest > 0 => {
-                        peek(session, partition, strategy(PollingKind::Last, 0), count)?.1
-                    }
-                    _ => None,
-                };
-                first.map_or(latest, |first| first.min(latest))
-            }
-            Position::Offset(offset) => offset,
-            Position::Time(micros) => {
-                let (_, first) = peek(
-                    session,
-                    partition,
-                    strategy(PollingKind::Timestamp, micros),
-                    1,
-                )?;
-                first.unwrap_or(end)
-            }
-        })
-    };
-    let next = offset_of(from)?;
-    let end = offset_of(args.until.unwrap_or(Position::End))?.min(end);
+fn begin(session: &mut Session<'_>, args: &ConsumeArgs, span: Span) -> Outcome<Cursor> {
     Ok(Cursor {
-        next: Some(next),
-        end: if args.follow { u64::MAX } else { end },
-        incarnation: session.route(partition)?.1.incarnation,
+        next: Some(span.from),
+        end: if args.follow { u64::MAX } else { span.until },
+        incarnation: session.route(span.partition)?.1.incarnation,
     })
 }
 

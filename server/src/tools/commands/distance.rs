@@ -1,4 +1,4 @@
-//! Where a relative seek ends. Retention and crashes leave offsets without a message, and a group
+//! Where a relative move ends. Retention and crashes leave offsets without a message, and a reader
 //! that is moved only among those reads the same as before.
 
 use std::ops::Range;
@@ -11,13 +11,13 @@ pub(super) fn travel(
     mut from: u64,
     distance: i64,
     end: u64,
-    first_from: impl Fn(u64) -> Outcome<u64>,
+    mut first_from: impl FnMut(u64) -> Outcome<u64>,
 ) -> Outcome<u64> {
     let mut left = distance.unsigned_abs();
     if distance > 0 {
         from = first_from(from)?;
     } else if distance < 0 && from > 0 {
-        from = gap_around(from - 1, &first_from)?.map_or(from, |gap| gap.start);
+        from = gap_around(from - 1, &mut first_from)?.map_or(from, |gap| gap.start);
     }
     loop {
         let to = match distance > 0 {
@@ -27,7 +27,7 @@ pub(super) fn travel(
         if left == 0 || to == 0 || to >= end {
             return Ok(to.min(end));
         }
-        (from, left) = match gap_around(to, &first_from)? {
+        (from, left) = match gap_around(to, &mut first_from)? {
             None => return Ok(to),
             Some(gap) if distance > 0 => (gap.end, to - gap.start.max(from)),
             Some(gap) => (gap.start, gap.end.min(from) - to),
@@ -38,7 +38,7 @@ pub(super) fn travel(
 /// `None` if `offset` has a message.
 fn gap_around(
     offset: u64,
-    first_from: &impl Fn(u64) -> Outcome<u64>,
+    first_from: &mut impl FnMut(u64) -> Outcome<u64>,
 ) -> Outcome<Option<Range<u64>>> {
     let mut gap = offset..first_from(offset)?;
     if gap.is_empty() {

@@ -1,0 +1,170 @@
+//! Which offsets of a partition `--from`, `--last` and `--until` mean.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use biplane_wire::v12::{DeferredPoll, PollHead, code};
+use biplane_wire::{Batches, Codec as _, PollingKind, PollingStrategy, Verify};
+
+use super::reader::{limits, poll, strategy};
+use crate::tools::commands::distance;
+use crate::tools::commands::values::Position;
+use crate::tools::connect::{Error, Outcome, Session};
+use crate::tools::words;
+
+const BACKWARD: &str = "--from lies after --until, so no message is in that range";
+
+#[derive(Clone, Copy)]
+pub(super) struct Span {
+    pub(super) partition: u32,
+    pub(super) from: u64,
+    /// The offset behind the last message that is wanted.
+    pub(super) until: u64,
+    /// The offset behind the last message of the partition.
+    end: u64,
+}
+
+impl Span {
+    /// In `from`, [`Position::BeforeEnd`] counts back from `until`.
+    pub(super) fn find(
+        session: &mut Session<'_>,
+        partition: u32,
+        from: Position,
+        until: Option<Position>,
+    ) -> Outcome<Self> {
+        let mut probe = Probe::open(session, partition)?;
+        let end = probe.end;
+        let until = probe
+            .offset_of(until.unwrap_or(Position::End), end)?
+            .min(end);
+        Ok(Self {
+            partition,
+            from: probe.offset_of(from, until)?,
+            until,
+            end,
+        })
+    }
+}
+
+/// Refuses a range that is backward in any topic.
+pub(super) fn check_order(from: Position, until: Option<Position>) -> Outcome<()> {
+    match (from, until) {
+        (Position::Offset(from), Some(Position::Offset(until)))
+        | (Position::Time(from), Some(Position::Time(until)))
+            if from > until =>
+        {
+            Err(format!("{BACKWARD}; swap them").into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Says why nothing is printed, if the range is the reason.
+pub(super) fn warn_if_void(spans: &[Span]) {
+    let Some(longest) = spans.iter().max_by_key(|span| span.end) else {
+        return;
+    };
+    let is_backward = |span: &Span| span.from.min(span.end) > span.until;
+    if longest.from > longest.end {
+        words::complain(format_args!(
+            "--from {} is an offset beyond the end, which is {}",
+            longest.from, longest.end
+        ));
+    } else if spans.iter().all(|span| span.from >= span.until) && spans.iter().any(is_backward) {
+        words::complain(BACKWARD);
+    }
+}
+
+/// Polls one partition to learn where its messages are.
+struct Probe<'s, 'a> {
+    session: &'s mut Session<'a>,
+    partition: u32,
+    end: u64,
+}
+
+impl<'s, 'a> Probe<'s, 'a> {
+    fn open(session: &'s mut Session<'a>, partition: u32) -> Outcome<Self> {
+        let mut probe = Self {
+            session,
+            partition,
+            end: 0,
+        };
+        let (head, last) = probe.peek(strategy(PollingKind::Last, 0), 1)?;
+        // The last offset is 0 in an empty partition too.
+        if !last.is_empty() || head.current_offset > 0 {
+            probe.end = head.current_offset + 1;
+        }
+        Ok(probe)
+    }
+
+    /// The head of a poll, and the offsets of as many of `count` messages as fit into its reply.
+    fn peek(&mut self, at: PollingStrategy, count: u64) -> Outcome<(PollHead, Vec<u64>)> {
+        let (primary, context) = self.session.route(self.partition)?;
+        let mut request = poll(self.session, self.partition, at);
+        request.count = count.try_into().unwrap_or(u32::MAX);
+        let body = DeferredPoll::new(request, limits(Duration::ZERO)).encode();
+        let reply = self.session.at(primary, |link| {
+            link.read(code::POLL_DEFERRED, context, &body)
+        })?;
+        let parts = reply.body().split_at_checked(PollHead::SIZE);
+        let (head, records) = parts.unwrap_or_default();
+        let mut offsets = Vec::new();
+        for batch in Batches::new(records, Verify::Layout) {
+            let batch = batch.map_err(|error| Error::Protocol(error.to_string()))?;
+            offsets.extend(batch.frames().map(|frame| batch.offset_of(&frame)));
+        }
+        Ok((PollHead::decode(head)?, offsets))
+    }
+
+    /// The offset at which such a poll begins, else the end.
+    fn first(&mut self, at: PollingStrategy, count: u64) -> Outcome<u64> {
+        let (_, offsets) = self.peek(at, count)?;
+        Ok(offsets
+            .first()
+            .map_or(self.end, |first| self.end.min(*first)))
+    }
+
+    fn offset_of(&mut self, position: Position, until: u64) -> Outcome<u64> {
+        match position {
+            Position::Start => Ok(0),
+            Position::End => Ok(self.end),
+            Position::Offset(offset) => Ok(offset),
+            Position::Time(micros) => self.first(strategy(PollingKind::Timestamp, micros), 1),
+            Position::BeforeEnd(count) => self.before(until, count),
+        }
+    }
+
+    /// The offset `count` messages before `until`. A crash leaves offsets without a message.
+    fn before(&mut self, until: u64, count: u64) -> Outcome<u64> {
+        if count == 0 || count >= until {
+            return Ok(until.saturating_sub(count));
+        }
+        if until == self.end {
+            let first = self.first(strategy(PollingKind::Last, 0), count)?;
+            return Ok(first.min(until - count));
+        }
+        // A node counts back only from the end, so the command reads the messages to count them.
+        let mut from = until;
+        let mut missing = count;
+        while missing > 0 && from > 0 {
+            let back = -i64::try_from(missing).unwrap_or(i64::MAX);
+            let earlier = distance::travel(from, back, self.end, |offset| {
+                self.first(strategy(PollingKind::Offset, offset), 1)
+            })?;
+            missing = missing.saturating_sub(self.count_within(earlier..from)?);
+            from = earlier;
+        }
+        Ok(from)
+    }
+
+    fn count_within(&mut self, mut range: Range<u64>) -> Outcome<u64> {
+        let mut count = 0;
+        while !range.is_empty() {
+            let at = strategy(PollingKind::Offset, range.start);
+            let (_, offsets) = self.peek(at, range.end - range.start)?;
+            count += offsets.partition_point(|offset| *offset < range.end) as u64;
+            range.start = offsets.last().map_or(range.end, |last| last + 1);
+        }
+        Ok(count)
+    }
+}
