@@ -1,4 +1,5 @@
-//! The first screen of the README and the commands of Getting started, run as printed.
+//! The first screen of the README and the commands of Getting started, run as printed. So
+//! do the command lines of the released manuals.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -118,4 +119,17 @@ fn the_help_and_the_completions_know_every_command() {
         assert!(place(name).is_some(), "--help lacks {name}");
     }
     assert!(run(&["completions", "fish", "--json"]).starts_with('{'));
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_command_lines_of_the_released_manuals_keep_working() {
+    let folder = TestFolder::new();
+    let mut script = Command::new(root().join("scripts/check-manuals"));
+    script.arg(server::program_under_test());
+    print!(
+        "{}",
+        printed(script.env("TMPDIR", folder.path()).output().unwrap())
+    );
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
 }
