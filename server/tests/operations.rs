@@ -106,6 +106,13 @@ cases! {
     upgrade::a_cluster_of_bd87ee8_opens: Never,
     #[ignore = "slow: scripts/test-thorough"]
     upgrade::a_cluster_of_19b5dbe_opens: Never,
+    #[ignore = "slow: scripts/test-thorough"]
+    upgrade::a_cluster_of_23503f6_opens: Never,
+    upgrade::a_single_node_of_23503f6_opens: Never,
+    #[ignore = "slow: scripts/test-thorough"]
+    upgrade::a_standby_of_23503f6_follows_its_upgraded_cluster: Never,
+    #[ignore = "slow: scripts/test-thorough"]
+    upgrade::standbys_of_23503f6_form_a_cluster_with_a_new_restore: Never,
     upgrade::a_single_node_of_19b5dbe_opens: Never,
     upgrade::a_single_node_of_cd12588_opens: Never,
     upgrade::a_single_node_of_bd87ee8_opens: Never,

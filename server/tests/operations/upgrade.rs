@@ -12,6 +12,7 @@ use super::scenario::Scenario;
 use super::variation::Variation;
 use super::workload::{RUNTIME, call};
 use crate::backup::site::{Site, assert_says, listed, program, succeeds};
+use crate::support::background::Background;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{Application, named};
@@ -146,6 +147,14 @@ pub(crate) fn a_cluster_of_19b5dbe_opens(variation: Variation) {
     cluster_opens("cluster-19b5dbe.tar.gz", &TOPICS, variation);
 }
 
+pub(crate) fn a_cluster_of_23503f6_opens(variation: Variation) {
+    cluster_opens("cluster-23503f6.tar.gz", &TOPICS, variation);
+}
+
+pub(crate) fn a_single_node_of_23503f6_opens(_: Variation) {
+    single_node_opens("single-23503f6.tar.gz");
+}
+
 pub(crate) fn a_single_node_of_19b5dbe_opens(_: Variation) {
     single_node_opens("single-19b5dbe.tar.gz");
 }
@@ -172,6 +181,7 @@ fn single_node_opens(archive: &str) {
 /// 4cede9d made no backups.
 pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
     for archive in [
+        "backup-23503f6.tar.gz",
         "backup-19b5dbe.tar.gz",
         "backup-bd87ee8.tar.gz",
         "backup-cd12588.tar.gz",
@@ -210,6 +220,48 @@ pub(crate) fn a_backup_of_an_earlier_release_is_continued(_: Variation) {
         });
         assert_content(&mut site.cluster, &TOPICS, 0, 0);
     }
+}
+
+/// Nodes that do not run yet, with the backup of 23503f6. Node 0 has that release's standby, and
+/// node 1 a standby that it has finished.
+fn with_standbys(nodes: usize) -> Site {
+    let site = Site::new(nodes);
+    unpack("backup-23503f6.tar.gz", &site.cluster);
+    unpack("standby-23503f6.tar.gz", &site.cluster);
+    for node in 0..nodes.min(2) {
+        let standby = site.path(&format!("standby-{node}"));
+        std::fs::rename(standby, site.cluster.data(node)).expect("a folder");
+    }
+    site
+}
+
+pub(crate) fn standbys_of_23503f6_form_a_cluster_with_a_new_restore(_: Variation) {
+    let mut site = with_standbys(3);
+    let backup = site.path("backup");
+    let name = listed(&mut program("backup", &backup)).remove(0);
+    let told = succeeds(site.restore(0, &backup).args(["--generation", &name]));
+    assert_says(&told, "Copied in this run: 0 B");
+    succeeds(&mut site.restore(2, &backup));
+    site.start();
+    for node in site.cluster.all() {
+        assert_content(&mut site.cluster, &TOPICS, node, 0);
+    }
+}
+
+pub(crate) fn a_standby_of_23503f6_follows_its_upgraded_cluster(_: Variation) {
+    let mut source = Site::new(3);
+    source.cluster = open("cluster-23503f6.tar.gz", &TOPICS, Setup::new(3));
+    let mut site = with_standbys(1);
+    let backup = site.path("backup");
+    let mut follower = Background::start(site.restore(0, &backup).arg("--follow"));
+    follower.wait_for("has generation", 1);
+    succeeds(&mut source.backup(&backup));
+    let name = listed(&mut program("backup", &backup)).remove(0);
+    follower.wait_for(&format!("has generation {name},"), 1);
+    succeeds(site.restore(0, &backup).args(["--generation", &name]));
+    follower.ends_with(0);
+    site.start();
+    assert_content(&mut site.cluster, &TOPICS, 0, 1);
 }
 
 pub(crate) fn an_old_topic_keeps_its_rule_until_its_retention_is_set(_: Variation) {
