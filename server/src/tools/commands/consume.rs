@@ -6,6 +6,8 @@
 mod backlog;
 mod output;
 mod reader;
+mod rendering;
+mod span;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,8 +34,8 @@ const FINISH_LIMIT: Duration = Duration::from_secs(2);
 pub(super) struct ConsumeArgs {
     #[command(flatten)]
     place: Place,
-    /// Where to begin: start, end, an offset, an age such as 2h, or a time such as
-    /// 2026-01-31T09:00:00Z
+    /// Where to begin: start, end, an offset, an age such as 2h, a time such as
+    /// 2026-01-31T09:00:00Z, or a timestamp of --json
     #[arg(
         long,
         value_name = "POSITION",
@@ -41,7 +43,7 @@ pub(super) struct ConsumeArgs {
         allow_hyphen_values = true
     )]
     from: Position,
-    /// Begin this many messages before the end of each partition
+    /// Begin this many messages before the end of each partition, or before --until
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "group"])]
     last: Option<u64>,
     /// End before this position
@@ -75,6 +77,7 @@ pub(super) struct ConsumeArgs {
 }
 
 pub(super) fn run(args: &ConsumeArgs) -> Outcome<()> {
+    span::check_order(args.from, args.until)?;
     let cluster = args.common.connect()?;
     let session = Session::new(&cluster, args.place.identifiers())?;
     let outcome = Reader::open(session, args).and_then(|reader| copy(reader, args));
@@ -154,7 +157,7 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
 /// Writes a member's messages, and stores their offsets as it goes. Those that it leaves out are
 /// taken off `count`.
 fn deliver(
-    mut backlog: Backlog,
+    mut backlog: Backlog<'_>,
     output: &Output,
     reader: &mut Reader<'_>,
     count: &mut u64,

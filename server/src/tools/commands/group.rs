@@ -3,16 +3,16 @@
 //! The nodes decide whether a seek is allowed. The checks here only spare the user a question.
 
 mod apply;
-mod distance;
+mod holds;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::Common;
 use super::list::{self, ListArgs};
 use super::place::{Place, segment};
 use super::values::{self, Destination, Position};
+use super::{Common, distance};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Node, Outcome};
 use crate::tools::status::table::{columns, items, number, word};
@@ -82,6 +82,8 @@ struct Group {
     /// By ids, so that a seek does not hit a group that has taken the name since.
     #[serde(skip)]
     topic_path: String,
+    #[serde(skip)]
+    stream_id: u64,
     /// Read before the group. Within one incarnation of a topic, no group id is used again.
     #[serde(skip)]
     topic_record: Value,
@@ -213,6 +215,7 @@ impl GroupArgs {
             lag: number(&row["lag"]),
             partitions,
             topic_record,
+            stream_id: number(&row["stream_id"]),
             topic_path: format!("/streams/{}/topics/{}", row["stream_id"], row["topic_id"]),
         })
     }
