@@ -14,7 +14,7 @@
 use std::fmt::Write as _;
 
 use crate::options::Profile;
-use crate::prng::Streams;
+use crate::prng::{GENERATED, Streams};
 use crate::tape::{self, Recording};
 use crate::world::{Outcome, Verdict};
 
@@ -207,7 +207,12 @@ impl Plan {
             None => Streams::new(self.seed),
         };
         let (seed, profile) = (self.seed, self.profile);
+        let generated = GENERATED.get();
         let outcome = crate::run_from(streams, seed, profile, &self.settings, keep_log)?;
+        debug_assert!(
+            self.draws.is_none() || outcome.is_misfit || GENERATED.get() == generated,
+            "a recorded plan has asked a generator"
+        );
         let fit = self.fit(&outcome);
         Ok((outcome, fit))
     }
@@ -236,7 +241,6 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::prng::tests::FORBIDDEN;
 
     fn failing() -> Outcome {
         let settings = ["mutation=answer-before-commit".to_owned()];
@@ -260,29 +264,6 @@ mod tests {
         moved.settings.clear();
         let (_, fit) = moved.replay(false).expect("it runs");
         assert!(matches!(fit, Fit::Differs(_)));
-    }
-
-    #[test]
-    fn recorded_plan_needs_no_generator() {
-        for (seed, profile, shards) in [(3, Profile::Lite, 1), (1, Profile::Calm, 0)] {
-            let settings = ["requests=60".to_owned(), format!("shards={shards}")];
-            let drawn = crate::run(seed, profile, &settings, false).expect("valid");
-            let plan = Plan::recorded(&drawn).expect("the same run");
-            assert_eq!(
-                plan.expected.trace,
-                Some(drawn.trace),
-                "keeping changes nothing"
-            );
-            let text = plan.write();
-            let plan = Plan::parse(&text).expect("a plan");
-            FORBIDDEN.set(true);
-            let replayed = plan.replay(false);
-            FORBIDDEN.set(false);
-            let (outcome, fit) = replayed.expect("it runs");
-            assert_eq!(fit, Fit::Same, "{}", profile.name());
-            assert_eq!(outcome.trace, drawn.trace);
-            assert_eq!(outcome.counters, drawn.counters);
-        }
     }
 
     #[test]

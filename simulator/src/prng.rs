@@ -4,12 +4,19 @@
 //! new draw in one place leaves all others as they were. Only integers are used: a run is the
 //! same on every machine and at every optimisation level.
 
+use std::cell::Cell;
+
 use biplane_wire::xxh3;
 
 use crate::tape::{Recording, Tape, Track};
 
 /// Parts of a million, the unit of every probability here.
 pub const MILLION: u32 = 1_000_000;
+
+thread_local! {
+    /// How many words all generators of this thread have made. A replay must add none.
+    pub(crate) static GENERATED: Cell<u64> = const { Cell::new(0) };
+}
 
 /// A source of draws: a small generator (xoshiro256**), seeded and never reseeded, or what was
 /// drawn in an earlier run.
@@ -44,8 +51,8 @@ impl Generator {
     }
 
     fn bits(&mut self) -> u64 {
-        #[cfg(test)]
-        assert!(!tests::FORBIDDEN.get(), "a generator is asked");
+        #[cfg(debug_assertions)]
+        GENERATED.set(GENERATED.get() + 1);
         let result = self.state[1].wrapping_mul(5).rotate_left(7).wrapping_mul(9);
         let shifted = self.state[1] << 17;
         self.state[2] ^= self.state[0];
@@ -252,15 +259,8 @@ impl Streams {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use std::cell::Cell;
-
+mod tests {
     use super::*;
-
-    thread_local! {
-        /// Set while a replay must do without any generator.
-        pub(crate) static FORBIDDEN: Cell<bool> = const { Cell::new(false) };
-    }
 
     #[test]
     fn what_is_replayed_was_drawn() {
@@ -278,9 +278,9 @@ pub(crate) mod tests {
         assert_eq!(drawn, draw(&Streams::new(7)), "keeping draws changes none");
         let recording = recorded.tape().map(Tape::recording).unwrap_or_default();
         let replayed = Streams::replayed(&recording);
-        FORBIDDEN.set(true);
+        let generated = GENERATED.get();
         let again = draw(&replayed);
-        FORBIDDEN.set(false);
+        assert_eq!(GENERATED.get(), generated);
         assert_eq!(drawn, again);
         assert!(!replayed.is_misfit());
         replayed.numbered("a", 2).bits();

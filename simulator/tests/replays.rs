@@ -128,8 +128,9 @@ fn a_bundle_holds_both_plans_the_timeline_and_the_command() {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn recorded_plans_of_the_planes_replay_exactly() {
+fn recorded_plan_needs_no_generator() {
     for (seed, profile, shards) in [
+        (3, Profile::Lite, 1),
         (4, Profile::All, 1),
         (4, Profile::All, 0),
         (5, Profile::Transfer, 1),
