@@ -366,3 +366,48 @@ fn verify_takes_a_torn_active_index_for_no_damage() {
         }
     }
 }
+
+#[test]
+fn a_gap_that_has_lost_its_empty_segment_and_the_table_is_found_again() {
+    let twice = Layout::Jumped(&[0, SKIPPED.start, 3_000, SKIPPED.end]);
+    let shifted = Layout::Jumped(&[0, 3, SKIPPED.start, SKIPPED.end, SKIPPED.end + 5]);
+    for (own, peers, lost) in [
+        (JUMPED, JUMPED, &[SKIPPED.start][..]),
+        (JUMPED, twice, &[SKIPPED.start]),
+        (twice, JUMPED, &[SKIPPED.start]),
+        (JUMPED, APART, &[SKIPPED.start]),
+        (shifted, CONTINUED, &[SKIPPED.start]),
+        (shifted, shifted, &[3, SKIPPED.start, SKIPPED.end]),
+    ] {
+        println!("{own:?} {peers:?} {lost:?}");
+        let mut world = cluster([peers, peers, own], POLICIES[0], END);
+        world.tick(100);
+        restart_with_scrub(&mut world, 2, |disk| {
+            remove(disk, "segments.table");
+            for start in lost {
+                remove(disk, &log_name(*start));
+                remove(disk, &index_name(*start));
+            }
+        });
+        assert_whole(&mut world, 2, END);
+        assert_eq!(stored_bytes(&world.nodes[2].disk), 20 * BATCH);
+        stop(&mut world, 2);
+        assert_eq!(verify(&world, 2), []);
+    }
+}
+
+#[test]
+fn the_guessed_size_of_a_lost_gap_counts_for_no_limit() {
+    let layout = Layout::Jumped(&[0, 3, SKIPPED.start, SKIPPED.end]);
+    let mut world = cluster([layout; 3], POLICIES[0], END);
+    world.tick(100);
+    (0..3).for_each(|node| stop(&mut world, node));
+    for node in 0..3 {
+        remove(&mut world.nodes[node].disk, "segments.table");
+        remove(&mut world.nodes[node].disk, &log_name(SKIPPED.start));
+        start(&mut world, node);
+    }
+    world.tick(600);
+    assert!(world.primary().is_some());
+    assert_eq!(stored_bytes(&world.nodes[0].disk), 20 * BATCH);
+}

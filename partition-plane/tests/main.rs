@@ -2,14 +2,17 @@
 
 mod catching_up;
 mod checkpoints;
+mod clocks;
 mod cluster;
 mod cold_reads;
 mod contract;
 mod crowd;
 mod damage;
 mod dormant;
+mod forks;
 mod gap_batches;
 mod hot_path;
+mod indexes;
 mod layers;
 mod maintenance;
 mod memory;

@@ -4,6 +4,7 @@
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 mod failed_syncs;
 mod gap_batches;
+mod indexes;
 mod scrub;
 
 use std::fs;

@@ -10,6 +10,7 @@ mod crashes;
 mod expiring;
 mod first_boot;
 mod forgetting;
+mod forks;
 mod freeze;
 mod handover;
 mod levels;

@@ -166,3 +166,26 @@ fn lifetimes_end_on_time_while_the_log_is_ahead() {
         },
     );
 }
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_primary_whose_clock_is_behind_stamps_by_its_only_peer() {
+    let (mut site, shim) = with_shim(3, 0, &EAGER);
+    site.cluster.stop_all();
+    site.cluster.start_each(&[0, 1]);
+    site.renew_token();
+    if one_leader_among(&mut site, &[0, 1]) != 0 {
+        assert!(super::command(&site, 0, &["lead", "0"]).0);
+    }
+    let earliest = SystemTime::now() - Duration::from_secs(HOUR as u64);
+    let earliest = earliest.duration_since(UNIX_EPOCH).unwrap().as_micros();
+    shim.set_clock_ahead(-48 * HOUR);
+    site.send((TOPICS[0], 0), 10, 10);
+    shim.set_clock_ahead(0);
+    site.renew_token();
+    let content = site.content(0);
+    let kept = crate::backup::site::messages(&content, 0, 0);
+    assert_eq!(kept.len(), 10);
+    let stamp = kept[0]["header"]["timestamp"].as_u64().unwrap();
+    assert!(u128::from(stamp) > earliest, "{stamp}");
+}

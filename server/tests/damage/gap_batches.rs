@@ -125,3 +125,25 @@ fn a_segment_that_no_peer_has_under_its_name_is_healed() {
     }
     scene.await_status(0, &[]);
 }
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_gap_without_its_empty_segment_and_the_table_is_healed() {
+    let mut scene = Scene::new(3);
+    for node in scene.nodes() {
+        scene.await_size(node, 32, 4 * BATCH);
+    }
+    scene.cluster.nodes.kill_all();
+    scene.start();
+    let resumed = scene.send(TOPICS[0], COUNT..COUNT + 1);
+    scene.await_size(2, resumed, BATCH);
+    scene.cluster.nodes.stop_all();
+    fs::remove_file(scene.file(2, 0, "segments.table")).unwrap();
+    fs::remove_file(scene.segment(2, 0, COUNT)).unwrap();
+    scene.start();
+    scene.await_size(2, COUNT, 0);
+    scene.await_status(0, &[]);
+    scene.cluster.nodes.stop_all();
+    let (code, text) = scene.verify(2);
+    assert_eq!(code, Some(0), "{text}");
+}
