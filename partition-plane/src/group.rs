@@ -42,9 +42,10 @@ use crate::node::reasons::Halt;
 use crate::node::terms::Terms;
 use crate::purge::Purge;
 use crate::repair::{self, Repair, RepairStep};
-use crate::restart::divergence;
+use crate::restart::divergence::{self, Inheritance};
 use crate::restart::membership::Membership;
 use crate::restart::older::Older;
+use crate::storage::retention::rule;
 use crate::storage::{Storage, flush};
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::{Pull, Transfer};
@@ -59,6 +60,7 @@ pub(crate) struct Group {
     transfer: Transfer,
     offers: Offers,
     older: Older,
+    inheritance: Inheritance,
     membership: Membership,
     repair: Repair,
     healing: Option<Box<Healing>>,
@@ -83,7 +85,10 @@ impl Group {
         // Also the replay of a request that cannot commit here: only a refusal moves its client.
         let is_stalled =
             cx.disk.pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
+        // Nothing commits before a peer is heard, and a slow clock would stamp it as expired.
+        let lacks_time = cx.clock.is_unchecked() && rule::expiry(&self.part.spec.options).is_some();
         let accepts = self.accepts_requests()
+            && !lacks_time
             && !cx.is_cut_off
             && !is_stalled
             && !self.storage.flusher.is_overfull(cx);
@@ -385,6 +390,7 @@ impl Group {
         self.repair.set_normal_since(is_normal.then_some(cx.now));
         self.purge.forget_reached();
         self.older.on_role();
+        self.inheritance.on_role(&self.part);
         self.on_elected(cx);
         self.publish_role(cx);
     }

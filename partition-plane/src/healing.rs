@@ -9,6 +9,7 @@
 //! None of this touches the log, the views or the transfer stage: a damaged replica goes on
 //! acknowledging, voting and leading, and refuses only the polls that begin in a hole.
 
+mod estimate;
 mod fetch;
 mod inspect;
 mod lookup;

@@ -168,6 +168,7 @@ mod purge;
 mod transfer {
     pub(crate) mod install;
     mod kept;
+    mod last_batch;
     pub(crate) mod naming;
     pub(crate) mod offers;
     pub(crate) mod pull;

@@ -16,6 +16,7 @@ pub(crate) mod prepare_log;
 mod quarantine;
 pub(crate) mod scan;
 mod staging;
+mod torn_index;
 mod verify;
 
 use std::cell::OnceCell;

@@ -160,6 +160,10 @@ fn verify(world: &World, node: usize) -> Vec<Damage> {
 
 /// The node serves and counts exactly the messages below `end`, and has reported no loss.
 fn assert_whole(world: &mut World, node: usize, end: u64) {
+    assert_whole_around(&[SKIPPED], world, node, end);
+}
+
+fn assert_whole_around(gaps: &[Range<u64>], world: &mut World, node: usize, end: u64) {
     let offsets = (0..SKIPPED.start).chain(SKIPPED.end..end);
     let wanted: Vec<_> = offsets.map(|offset| (offset, text(offset))).collect();
     let found = world.all_messages(node);
@@ -170,7 +174,7 @@ fn assert_whole(world: &mut World, node: usize, end: u64) {
         (stats.messages_count, stats.size_bytes),
         (count, count * BATCH)
     );
-    assert_eq!(plane(world, node).gaps(group()), [SKIPPED]);
+    assert_eq!(plane(world, node).gaps(group()), gaps);
     assert_eq!(world.call(node, |plane, _| plane.take_losses()), []);
     assert_eq!(world.fenced, []);
 }
@@ -382,6 +386,7 @@ fn a_gap_that_has_lost_its_empty_segment_and_the_table_is_found_again() {
         println!("{own:?} {peers:?} {lost:?}");
         let mut world = cluster([peers, peers, own], POLICIES[0], END);
         world.tick(100);
+        let gaps = plane(&world, 2).gaps(group());
         restart_with_scrub(&mut world, 2, |disk| {
             remove(disk, "segments.table");
             for start in lost {
@@ -389,7 +394,7 @@ fn a_gap_that_has_lost_its_empty_segment_and_the_table_is_found_again() {
                 remove(disk, &index_name(*start));
             }
         });
-        assert_whole(&mut world, 2, END);
+        assert_whole_around(&gaps, &mut world, 2, END);
         assert_eq!(stored_bytes(&world.nodes[2].disk), 20 * BATCH);
         stop(&mut world, 2);
         assert_eq!(verify(&world, 2), []);

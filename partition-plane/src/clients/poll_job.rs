@@ -370,9 +370,9 @@ impl PollJob {
             Some((_, Read::Log(location, len, end))) => (location, len, end),
             Some((_, Read::Index(mut search))) => {
                 search.feed(bytes.map_or(&[], ReadBytes::as_bytes));
-                part.faults
-                    .unchecked
-                    .extend(search.is_bad.then_some(search.segment));
+                if search.is_bad || part.faults.coarse.contains(&search.segment) {
+                    part.faults.unchecked.insert(search.segment);
+                }
                 return self.search(search, part, cx);
             }
             None => return JobStep::Finished,

@@ -42,13 +42,13 @@ impl Filling {
         }
         let pass_micros = cx.limits.retention_ticks.saturating_mul(TICK_MICROS);
         let span = rule::expiry(options).map(|expiry| expiry.max(pass_micros) / 2);
-        if span.is_none_or(|span| cx.wall_micros.abs_diff(self.began_micros) < span) {
+        if span.is_none_or(|span| cx.stamp_micros().abs_diff(self.began_micros) < span) {
             return false;
         }
         let is_held = part.segments.count() >= HELD_SEGMENTS_MAX
             && rule::count_below(&part.segments, part.unread_from()) == 0;
         if is_held {
-            self.began_micros = cx.wall_micros;
+            self.began_micros = cx.stamp_micros();
         }
         !is_held
     }
@@ -81,7 +81,7 @@ impl Roller {
             next != self.rolled_at && part.state.drops.highest().max(part.segments.start()) == next;
         let filling = self
             .filling
-            .get_or_insert_with(|| Filling::of(part, cx.wall_micros));
+            .get_or_insert_with(|| Filling::of(part, cx.stamp_micros()));
         let queue = usize::from(part.replica.config().limits.request_queue);
         let room = queue.saturating_sub(part.replica.status().requests_queued);
         if is_emptied || filling.is_due(part, cx) {
@@ -92,7 +92,7 @@ impl Roller {
             part.propose(OWN_TOKEN, Marker::Roll.frame(part.id()), cx)?;
             self.rolled_at = next;
             filling.bytes = 0;
-            filling.began_micros = cx.wall_micros;
+            filling.began_micros = cx.stamp_micros();
         }
         if room > 0 {
             filling.bytes += batch_bytes as u64;

@@ -26,6 +26,11 @@ impl IndexEntry {
         out
     }
 
+    /// Whether a field of the entry with this number in its file did not reach the disk.
+    pub(crate) fn is_blank(self, number: usize) -> bool {
+        self.timestamp == 0 || number > 0 && (self.offset == 0 || self.position == 0)
+    }
+
     /// Reads every whole entry; a trailing partial one is ignored.
     pub fn decode_all(bytes: &[u8]) -> Vec<Self> {
         let field = |entry: &[u8], at: usize| {

@@ -266,9 +266,9 @@ impl IndexCheck {
 
     /// Whether the entries name batches up to the end of the file, or up to a blank field.
     pub(crate) fn is_good_as_far_as_written(&self) -> bool {
-        self.entries.get(self.matched).is_none_or(|entry| {
-            entry.timestamp == 0 || self.matched > 0 && (entry.offset == 0 || entry.position == 0)
-        })
+        self.entries
+            .get(self.matched)
+            .is_none_or(|entry| entry.is_blank(self.matched))
     }
 
     /// The bytes of the entries, if each of them names a batch.

@@ -28,6 +28,7 @@ use crate::node::rows::Known;
 use crate::purge::Purge;
 use crate::recovery::{Recovered, prepare_log};
 use crate::repair::Repair;
+use crate::restart::divergence::Inheritance;
 use crate::restart::membership::Membership;
 use crate::restart::older::Older;
 use crate::storage::Storage;
@@ -122,6 +123,7 @@ impl Group {
             transfer: Transfer::new(&part, cx).resume(&mut found),
             offers: Offers::default(),
             older: Older::new(may_lack_base),
+            inheritance: Inheritance::recovered(&found, &part),
             membership: Membership::new(known),
             repair: Repair::new(&part, cx),
             healing,

@@ -17,6 +17,11 @@ impl Group {
         if self.part.state.is_in_memory() && self.purge.is_running() {
             return;
         }
+        if let ReplicaFrame::StartView(start_view) = &frame
+            && let Some(reason) = self.inheritance.in_start_view(start_view, &self.part)
+        {
+            return self.give_up(Some(reason), cx);
+        }
         let (was_detached, applied) = (
             self.part.replica.is_detached(),
             self.part.replica.commit_min(),

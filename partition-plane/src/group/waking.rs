@@ -188,7 +188,7 @@ impl Group {
                 self.clock.activity = Activity::Active;
             }
         }
-        let wall_micros = cx.wall_micros;
+        let wall_micros = cx.stamp_micros();
         if self.stays_idle(vsr::Input::Tick { wall_micros }, cx) {
             return;
         }

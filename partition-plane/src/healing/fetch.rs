@@ -2,6 +2,7 @@
 //!
 //! A hole is asked for by its bytes, which every peer serves that has a segment of the same name.
 //! If that fails, it is asked for by its offsets: from its front, and then from its back.
+//! Of a hole whose size is a guess, the peer is first asked whether its offsets were skipped.
 
 use biplane_state_transfer::{ConsumerOffsets, artifact_kind};
 use biplane_wire::{
@@ -9,6 +10,7 @@ use biplane_wire::{
     RequestStateChunkHeader, RequestStateTransferHeader,
 };
 
+use super::estimate::{self, Bounds};
 use crate::format::batch::{self, BatchError};
 use crate::format::gap;
 use crate::format::range_request::{self, BY_OFFSETS, Edge, OFFSETS, RangeRequest};
@@ -28,6 +30,8 @@ pub(super) struct Fetch {
     nonce: u128,
     /// Index and entry of the artifact in the peer's manifest, once that came.
     artifact: Option<(u32, ManifestEntry)>,
+    /// Of the segment, if that manifest lists it.
+    bounds: Option<Bounds>,
     /// That manifest has offered requests by offsets.
     serves_offsets: bool,
     /// Of the request under way, if it is by offsets.
@@ -43,8 +47,10 @@ pub(super) enum Fetched {
     Pending,
     /// The peer does not have it.
     Refused,
-    /// The manifest came. If it lists the segment: its size, and the start of the one after it.
-    Listed(Option<(u64, Option<u64>)>),
+    /// The manifest came. It may list the segment.
+    Listed(Option<Bounds>),
+    /// A hole whose size is a guess begins with skipped offsets, which end here.
+    Gap(u64),
     /// No message ever had the offsets of the hole.
     Skipped,
     /// Verified batches, and the part of the hole that they fill.
@@ -73,6 +79,7 @@ impl Fetch {
             until: cx.now + u64::from(cx.limits.repair_retry_ticks),
             nonce,
             artifact: None,
+            bounds: None,
             serves_offsets: false,
             edge: None,
             bytes: Vec::new(),
@@ -144,7 +151,18 @@ impl Fetch {
         if from != self.peer {
             return Fetched::Pending;
         }
+        let is_guessed = hole.is_some_and(|hole| estimate::is_guessed(hole, part));
         match (self.take(frame, hole, part, cx), hole) {
+            (Fetched::Listed(bounds), Some(hole)) if is_guessed && self.serves_offsets => {
+                self.bounds = bounds;
+                self.edge = Some(Edge::Front);
+                // No batch fits into one byte, so the answer is the end of a gap or a refusal.
+                self.send((Edge::Front.artifact(), hole.offsets.start), 1, part, cx);
+                Fetched::Pending
+            }
+            (Fetched::Refused, _) if is_guessed && self.bounds.is_some() => {
+                Fetched::Listed(self.bounds)
+            }
             (Fetched::Refused, Some(hole)) if self.ask_next_edge(hole, part, cx) => {
                 Fetched::Pending
             }
@@ -204,6 +222,9 @@ impl Fetch {
 
     fn at_edge(&mut self, edge: Edge, hole: &Hole, body: &[u8], part: &Partition) -> Fetched {
         if let Some(end) = range_request::decode_skip(body) {
+            if estimate::is_guessed(hole, part) && end > hole.offsets.start {
+                return Fetched::Gap(end);
+            }
             return match edge == Edge::Front && end >= hole.offsets.end && hole.is_bare() {
                 true => Fetched::Skipped,
                 false => Fetched::Refused,

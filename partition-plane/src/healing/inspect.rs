@@ -344,6 +344,7 @@ impl Job {
         let is_whole = holes.is_empty();
         let found = faults.set_holes(group, whole.start, holes);
         faults.unchecked.remove(&whole.start);
+        faults.coarse.remove(&whole.start);
         if is_whole {
             part.segments.gap_runs.set(&whole, &gap_runs);
         }

@@ -5,13 +5,13 @@ use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskPath, Di
 use biplane_state_transfer::ConsumerOffsets;
 use biplane_wire::{Op, ReplicaFrame, ReplicaId};
 
-use super::Standing;
 use super::fetch::{self, Fetch, Fetched};
+use super::{Standing, estimate};
 use crate::config::options::{Loss, LossCause};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::range_request::{OFFSETS, RangeRequest};
 use crate::format::removal::Reason;
-use crate::format::segments::{self, Segment};
+use crate::format::segments;
 use crate::format::walk::Hole;
 use crate::format::{gap, paths};
 use crate::log::partition::Partition;
@@ -168,8 +168,9 @@ impl Mender {
             insists: self.rounds >= ROUNDS_INSIST,
         };
         self.turn.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
+        let needs_manifest = part.faults.estimated.contains(&request.segment);
         self.fetch
-            .take_if(|it| (it.peer, it.request) != (peer, request));
+            .take_if(|fetch| needs_manifest || (fetch.peer, fetch.request) != (peer, request));
         match (&mut self.fetch, &hole) {
             (Some(fetch), Some(hole)) => {
                 if !fetch.pull(hole, part, cx) {
@@ -226,7 +227,7 @@ impl Mender {
                 if let Some(bounds) =
                     bounds.filter(|_| part.faults.estimated.contains(&hole.segment))
                 {
-                    correct_estimate(hole.segment, bounds, part);
+                    estimate::correct(hole.segment, bounds, part);
                     self.abandon();
                 } else if !fetch.pull(hole, part, cx) {
                     self.stage = Stage::Idle;
@@ -255,6 +256,10 @@ impl Mender {
                 };
                 self.turn.1 = (hole.segment, hole.bytes.start);
                 self.write(batch, Patch::Filler, Vec::new(), part, cx);
+            }
+            (Fetched::Gap(end), Some(hole)) if part.faults.holes.contains(hole) => {
+                estimate::restore_gap(hole, end, part, cx);
+                self.abandon();
             }
             (Fetched::Offsets(op, offsets), _) => {
                 let rows = lost_among(&offsets, part);
@@ -450,39 +455,6 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
     } else if is_closed {
         cx.findings.scrub.repaired += 1;
         tracing::info!(%group, segment, last = next_offset - 1, "damaged messages are repaired");
-    }
-}
-
-/// A peer has a segment whose end is lost here: its size, and where the one after it starts.
-fn correct_estimate(start: u64, (size, following): (u64, Option<u64>), part: &mut Partition) {
-    let is_full = size >= part.spec.options.segment_size;
-    let hole = part.faults.holes_in(start).last().cloned();
-    let (Some(segment), Some(hole)) = (part.segments.get_mut(start), hole) else {
-        return;
-    };
-    let (next, before) = (following.unwrap_or(segment.next), segment.size);
-    let lacks = (
-        size.checked_sub(hole.bytes.start),
-        next.checked_sub(hole.offsets.start),
-    );
-    let fits = lacks
-        .0
-        .zip(lacks.1)
-        .is_some_and(|it| gap::can_hold(it.0, it.1));
-    if !fits || next > segment.next || following.is_none() && !is_full {
-        return;
-    }
-    let mut rest = Segment::empty(next);
-    rest.extend_to(gap::bytes_for(segment.next - next), segment.next);
-    (rest.sealed, rest.max_timestamp) = (true, segment.max_timestamp);
-    segment.extend_to(size, next);
-    part.stats.size_bytes = (part.stats.size_bytes + size + rest.size).saturating_sub(before);
-    part.faults.retain(|other| other != start);
-    part.faults.suspects.insert(start);
-    if rest.size > 0 {
-        part.faults.suspects.insert(next);
-        part.faults.estimated.insert(next);
-        part.segments.insert(rest);
     }
 }
 

@@ -48,6 +48,7 @@ impl Partition {
         cx: &Context,
     ) -> Result<Self, vsr::OpenError> {
         let depth = cx.limits.prepare_queue_depth.clamp(1, 127) as u16;
+        let seed = cx.seed ^ spec.group.0.wrapping_mul(SPREAD) ^ cx.now;
         let config = vsr::Config {
             cluster: cx.identity.cluster,
             replica: cx.identity.replica,
@@ -63,8 +64,12 @@ impl Partition {
                 ..vsr::Limits::default()
             },
             timers: cx.timers,
-            incarnation: 0,
-            seed: cx.seed ^ spec.group.0.wrapping_mul(SPREAD) ^ cx.now,
+            // It marks the answers to this start's probes. Other replicas draw their own.
+            incarnation: match is_member && state.is_persisted() {
+                true => u128::from(seed) << 1 | 1,
+                false => 0,
+            },
+            seed,
         };
         let (never, extent) = (vsr::FirstBoot::Never, state.committed_next);
         let mut replica = match is_member {
@@ -132,9 +137,10 @@ impl Partition {
         request: FrameBuffer,
         cx: &mut Context,
     ) -> vsr::Admission {
+        let stamp = cx.stamp_micros();
         let out = &mut cx.scratch.vsr;
         self.replica
-            .admit(request, token, cx.wall_micros, &mut self.state, out)
+            .admit(request, token, stamp, &mut self.state, out)
     }
 
     /// Advances `commit_min` to `op`, whose state was installed.

@@ -6,13 +6,17 @@ use biplane_vsr::mutated;
 ///
 /// Any majority has a clock that is right. So if a majority is far behind the own clock, or far
 /// ahead, the node goes by the nearest time that this majority vouches for. Messages expire by the
-/// latest time that a majority has reached, so no single clock deletes any. Only a primary that
-/// has yet to hear a majority of peers stamps them by its own clock, right or wrong.
+/// latest time that a majority has reached, so no single clock deletes any. Where too few clocks
+/// are known to outvote one, messages get the [later time](Self::stamp).
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct MajorityClock {
     bounds: Option<Bounds>,
     reached: u64,
+    /// Without bounds: the upper median of the known clocks, which one slow clock cannot lower.
+    median: Option<u64>,
+    /// The node has peers, and has heard none of them.
+    is_unchecked: bool,
 }
 
 /// A majority of the nodes, all of them peers, has reached `earliest`, and one has not passed
@@ -28,7 +32,7 @@ impl MajorityClock {
     pub const TOLERANCE_MICROS: u64 = 2_000_000;
 
     /// Of a roster of so many `nodes`, with the clocks of those `peers` that have told theirs.
-    /// Peers that never will, `mute` in number, count with the `own` clock for expiry.
+    /// Peers that never will, `mute` in number, count with the earliest known clock for expiry.
     pub fn of(nodes: u8, own: u64, peers: impl Iterator<Item = u64>, mute: usize) -> Self {
         let majority = usize::from(nodes) / 2 + 1;
         let reached_by = |clocks: &[u64]| Some(clocks[clocks.len().checked_sub(majority)?]);
@@ -38,23 +42,41 @@ impl MajorityClock {
             earliest,
             latest: clocks[majority - 1],
         });
-        clocks.extend(std::iter::repeat_n(own, mute + 1));
+        let has_peer = !clocks.is_empty();
+        clocks.push(own);
         clocks.sort_unstable();
+        let median = (has_peer && bounds.is_none()).then(|| clocks[clocks.len() / 2]);
+        let earliest = clocks[0];
+        clocks.splice(..0, std::iter::repeat_n(earliest, mute));
         Self {
             bounds,
+            median,
+            is_unchecked: nodes > 1 && !has_peer && mute == 0,
             reached: reached_by(&clocks).unwrap_or(0),
         }
     }
 
-    /// The time for timestamps while the own clock shows `own`.
+    /// The time of the node while the own clock shows `own`.
     #[inline]
     pub fn correct(&self, own: u64) -> u64 {
-        let is_far_behind = |early: u64, late| early.saturating_add(Self::TOLERANCE_MICROS) < late;
         match self.bounds.filter(|_| !mutated!(OwnClockWins)) {
             Some(bounds) if is_far_behind(bounds.latest, own) => bounds.latest,
             Some(bounds) if is_far_behind(own, bounds.earliest) => bounds.earliest,
             _ => own,
         }
+    }
+
+    /// The timestamp of a message at this [time of the node](Self::correct). Of two clocks that
+    /// disagree the later one wins: a late stamp keeps a message longer, an early one deletes it.
+    #[inline]
+    pub fn stamp(&self, time: u64) -> u64 {
+        self.median
+            .filter(|median| is_far_behind(time, *median))
+            .unwrap_or(time)
+    }
+
+    pub(crate) fn is_unchecked(&self) -> bool {
+        self.is_unchecked
     }
 
     /// Whether enough peers are known to outvote the own clock.
@@ -66,6 +88,10 @@ impl MajorityClock {
     pub(crate) fn reached(&self) -> u64 {
         self.reached
     }
+}
+
+fn is_far_behind(early: u64, late: u64) -> bool {
+    early.saturating_add(MajorityClock::TOLERANCE_MICROS) < late
 }
 
 #[cfg(test)]
@@ -88,5 +114,13 @@ mod tests {
         assert_eq!(of(&[], 3, 900), [900, 0]);
         assert_eq!(of(&[7, 100, 101, 102], 5, 7), [100, 100]);
         assert_eq!(of(&[], 1, 900), [900, 900]);
+    }
+
+    #[test]
+    fn a_mute_peer_gives_a_fast_clock_no_majority() {
+        assert_eq!(
+            MajorityClock::of(3, 900, [100].into_iter(), 1).reached(),
+            100
+        );
     }
 }

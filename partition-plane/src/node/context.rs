@@ -11,6 +11,7 @@ use biplane_wire::{GroupId, Message, Operation, ReplicaId};
 
 use super::barriers::Barriers;
 use super::budgets::Budgets;
+use super::clock::MajorityClock;
 use super::disk_state::DiskState;
 use super::files::SharedFiles;
 use super::findings::Findings;
@@ -53,6 +54,8 @@ pub(crate) struct Context {
     pub(crate) now: u64,
     /// Wall clock in microseconds, as the driver last said it.
     pub(crate) wall_micros: u64,
+    /// The clocks of all nodes at the last tick.
+    pub(crate) clock: MajorityClock,
     pub(crate) peers: Peers,
     pub(crate) disk: DiskState,
     pub(crate) files: SharedFiles,
@@ -108,6 +111,7 @@ impl Context {
             out: Vec::new(),
             now: 0,
             wall_micros: 0,
+            clock: MajorityClock::default(),
             peers: Peers::new(),
             disk: DiskState::default(),
             files: SharedFiles::new(identity),
@@ -138,6 +142,11 @@ impl Context {
     pub(crate) fn note_loaded(&mut self, group: GroupId, bytes: usize) {
         let loaded = self.loaded.entry(group).or_default();
         *loaded = loaded.saturating_add(bytes);
+    }
+
+    /// The timestamp of a prepare that is made now.
+    pub(crate) fn stamp_micros(&self) -> u64 {
+        self.clock.stamp(self.wall_micros)
     }
 
     /// Whether other replicas exist.

@@ -34,4 +34,6 @@ pub(crate) enum Divergence {
     OtherMessages { from: u64 },
     #[error("messages from offset {from} on are unknown to the primary")]
     UnknownMessages { from: u64 },
+    #[error("the group's state lacks the last batch that was committed here")]
+    OtherState,
 }

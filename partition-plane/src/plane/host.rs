@@ -9,6 +9,7 @@ use super::coordinator::{self, Coordinator};
 use crate::config::log::Log;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::Config;
+use crate::node::clock::MajorityClock;
 use crate::node::io::Outputs;
 
 impl PartitionPlane {
@@ -29,6 +30,12 @@ impl PartitionPlane {
         let mut plane = Self::without_rules(config, options);
         let cx = &mut plane.cx;
         cx.wall_micros = wall_micros;
+        cx.clock = MajorityClock::of(
+            cx.identity.replica_count,
+            wall_micros,
+            std::iter::empty(),
+            0,
+        );
         for peer in cx.identity.peers().iter() {
             cx.barriers.set(peer, Some(0), &mut cx.out);
         }
@@ -162,6 +169,7 @@ impl PartitionPlane {
                 confirmed_round,
             } => {
                 cx.wall_micros = clock.correct(own_micros);
+                cx.clock = clock;
                 cx.retention.set_clock(clock.reached());
                 cx.disk.pace = disk_pace;
                 if cx.is_replicated() {

@@ -11,6 +11,7 @@ use biplane_wire::{GroupId, Op, ReplicaFrame};
 
 use super::PartitionPlane;
 use super::shared_files::Memory;
+use crate::config::options::LossCause;
 use crate::config::spec::GroupSpec;
 use crate::format::paths::{self, Paths};
 use crate::format::removal::Reason;
@@ -458,7 +459,10 @@ impl PartitionPlane {
     /// the reason: what that step sent was true when it was sent.
     pub(super) fn take_resets(&mut self) {
         for (group, reason) in self.cx.findings.take_resets() {
-            if let Some(running) = self.running(group) {
+            if let Some(Slot::Running(running)) = self.slots.get(&group) {
+                running
+                    .part()
+                    .report_loss(LossCause::Diverged, &mut self.cx);
                 let (number, reason) = (self.cx.wall_micros.max(self.cx.now), reason.to_string());
                 let mut recovered = Recovered::empty(Verdict::Quarantine { number, reason });
                 recovered.superblock.record = running.storage().superblock.latest();

@@ -136,6 +136,7 @@ impl Folder<'_> {
         {
             found.ledger.synced = last.clone();
         }
+        found.ledger.indexed_below = sealed.values().next_back().map_or(0, |last| last.next);
         found.ledger.synced_sum = found.sums.of(&found.ledger.synced);
         found.ledger.sequence = end.as_ref().map_or(0, |end| end.sequence);
         let id = self.options.page_cache_id;
@@ -200,7 +201,10 @@ impl Folder<'_> {
         let is_sealed = record.sealed.contains_key(&start);
         let known = match record.sealed.get(&start) {
             Some(sealed) => sealed.clone(),
-            None if found.ledger.synced.start == start => found.ledger.synced.clone(),
+            None if found.ledger.synced.start == start => {
+                self.shorten_torn_index(record.has_all_writes, found)?;
+                found.ledger.synced.clone()
+            }
             None => Segment::empty(start),
         };
         if following.is_some_and(|following| following < known.next) {
@@ -470,7 +474,6 @@ impl Folder<'_> {
             }
         };
         segment.index_size = from + bytes;
-        // One that is too short is rebuilt when a poll or the scrub reads it.
         if file_len > Some(segment.index_size) {
             let len = segment.index_size;
             found.repairs.push(removal::trim(path, len));

@@ -24,6 +24,10 @@ impl Folder<'_> {
                 found.faults.unchecked.insert(segment.start);
             }
         }
+        // What is missing may be a gap, whose guessed size must not make retention take messages.
+        for start in &found.faults.estimated {
+            found.gap_runs.suspect(*start);
+        }
         found.lacks_gap_runs = listed.is_none() && found.segments.len() > 1;
         Ok(())
     }

@@ -18,6 +18,9 @@ pub(crate) struct Ledger {
     /// The synced part of a segment. All segments before it are synced whole.
     pub(crate) synced: Segment,
     pub(crate) synced_sum: Option<u64>,
+    /// The segments that start below this offset have a synced index. A flush of a single node
+    /// moves `synced` without it.
+    pub(crate) indexed_below: u64,
     pub(crate) scrubbed: ScrubPlace,
     /// Of the last write of the end file.
     pub(crate) sequence: u64,
@@ -44,6 +47,7 @@ impl Ledger {
         Self {
             synced: Segment::empty(0),
             synced_sum: None,
+            indexed_below: 0,
             scrubbed: ScrubPlace::default(),
             sequence: 0,
             is_end_unsynced: false,
@@ -99,6 +103,8 @@ pub(crate) struct Faults {
     pub(crate) spots: BTreeMap<u64, Spot>,
     /// Segments that are verified at once for another reason.
     pub(crate) unchecked: BTreeSet<u64>,
+    /// Segments whose index has lost entries. The first poll that needs it has them verified.
+    pub(crate) coarse: BTreeSet<u64>,
     /// Segments whose end is lost and was not recorded. Their size is a guess, and their offsets
     /// may include those of further missing segments.
     pub(crate) estimated: BTreeSet<u64>,
@@ -184,7 +190,12 @@ impl Faults {
     pub(crate) fn retain(&mut self, stays: impl Fn(u64) -> bool) {
         self.holes.retain(|hole| stays(hole.segment));
         self.spots.retain(|start, _| stays(*start));
-        for set in [&mut self.suspects, &mut self.unchecked, &mut self.estimated] {
+        for set in [
+            &mut self.suspects,
+            &mut self.unchecked,
+            &mut self.coarse,
+            &mut self.estimated,
+        ] {
             set.retain(|start| stays(*start));
         }
     }

@@ -1,15 +1,87 @@
-//! Noticing from a prepare that the group has lost an op that this replica applied (chapter 06
-//! section 18).
+//! Noticing that the group has lost an op that this replica applied (chapter 06 section 18).
 //!
 //! With the `replicated` policy a quorum that fails at once can take acknowledged ops with it, and
 //! the others go on without them. The consensus core sees that in a `StartView` that names the
 //! applied op; otherwise the next op of the primary's log shows it. The replica then detaches, and
 //! takes the primary's state.
+//!
+//! With a prepare log it takes a quorum of old copies, or a forced lead. The consensus core only
+//! ignores the `StartView` of such a log, so [`Inheritance`] judges it.
 
-use biplane_wire::{PrepareHeader, ReplicaId};
+use biplane_vsr::Status;
+use biplane_wire::{Op, PrepareHeader, ReplicaId, StartViewHeader, Suffix, Typed};
 
+use crate::format::batch::BatchHeader;
 use crate::log::partition::Partition;
 use crate::node::reasons::Divergence;
+use crate::recovery::Recovered;
+
+/// What the next view that a replica with a prepare log joins must contain.
+#[derive(Debug)]
+pub(crate) struct Inheritance {
+    /// Committed before this start, or before the view that is being elected.
+    committed: Op,
+}
+
+impl Inheritance {
+    /// No later prepare records the commit of the last batches, but their place in a segment does.
+    pub(crate) fn recovered(found: &Recovered, part: &Partition) -> Self {
+        let recorded = part.replica.commit_max();
+        let is_stored =
+            |batch: BatchHeader| found.marks.contains(&(batch.base_offset, batch.checksum));
+        let prepares = found.log.prepares_above(recorded);
+        let stored =
+            prepares.filter(|prepare| BatchHeader::of_prepare(prepare).is_some_and(is_stored));
+        let ops = stored.map(|prepare| prepare.header::<PrepareHeader>().op());
+        Self {
+            committed: ops.fold(recorded, Op::max),
+        }
+    }
+
+    pub(crate) fn on_role(&mut self, part: &Partition) {
+        self.committed = match part.replica.status().status {
+            Status::Normal => Op::ZERO,
+            Status::ViewChange => self.committed.max(part.replica.commit_max()),
+            Status::Recovering => self.committed,
+        };
+    }
+
+    /// A `StartView`, before it takes effect.
+    pub(crate) fn in_start_view(
+        &self,
+        frame: &Typed<StartViewHeader>,
+        part: &Partition,
+    ) -> Option<Divergence> {
+        let replica = &part.replica;
+        let config = replica.config();
+        let header = frame.header();
+        let view = header.frame.view();
+        let is_of_primary = header.frame.cluster() == config.cluster
+            && header.frame.replica() == view.primary(config.replica_count)
+            && view >= replica.view();
+        // No quorum elects the first primary, which may have begun again on an empty disk.
+        let has_quorum = view > part.spec.created_view || header.commit() > Op::ZERO;
+        if !(part.state.is_persisted() && is_of_primary && has_quorum) {
+            return None;
+        }
+        let suffix = Suffix::of_start_view(frame).ok()?;
+        let applied = if view > replica.view() {
+            self.committed.max(replica.commit_max())
+        } else if header.incarnation() == config.incarnation {
+            self.committed
+        } else {
+            // Later prepares of its own view may have overtaken the message.
+            Op::ZERO
+        };
+        if header.op() < applied {
+            return Some(Divergence::OtherLog { view, applied });
+        }
+        let named = [replica.commit_min(), replica.commit_min().next()];
+        named
+            .into_iter()
+            .find_map(|op| part.broken_chain(suffix.at(op)?.header?))
+    }
+}
 
 /// A live prepare, before it takes effect.
 pub(crate) fn in_prepare(header: &PrepareHeader, part: &Partition) -> Option<Divergence> {

@@ -377,7 +377,8 @@ impl Round {
             let ledger = &part.ledger;
             let is_dirty = ledger.has_unsynced || !part.spec.options.needs_prepare_log();
             let recent = part.segments.iter().rev();
-            for segment in recent.take_while(|it| it.start >= ledger.synced.start) {
+            let first = ledger.synced.start.min(ledger.indexed_below);
+            for segment in recent.take_while(|segment| segment.start >= first) {
                 let [log, index] = part.paths.segment(segment.start);
                 files.extend((is_dirty && !ledger.unsynced(segment).is_empty()).then_some(log));
                 // The index of the active segment is rebuilt if a power cut takes it.
@@ -405,6 +406,7 @@ impl Round {
         };
         let ledger = &mut part.ledger;
         (ledger.has_unsynced, ledger.named) = (false, ledger.named.max(Some(end.start)));
+        ledger.indexed_below = end.start;
         if (end.start, end.size) >= (ledger.synced.start, ledger.synced.size) {
             ledger.synced = end;
             ledger.synced_sum = self.end_sum;

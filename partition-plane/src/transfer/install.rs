@@ -14,6 +14,7 @@ use biplane_state_transfer::{
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
 use super::kept::{self, Source};
+use super::last_batch::LastBatch;
 use super::tail::Tail;
 use crate::config::options::LossCause;
 use crate::format::consumer_offsets::ConsumerKey;
@@ -22,7 +23,7 @@ use crate::format::paths::{self, INSTALL_MARK};
 use crate::format::purge_record::FLOOR_NAME;
 use crate::format::removal::{self, Reason};
 use crate::format::segments::{Segment, Segments};
-use crate::format::staged::{NOTES_NAME, Relation};
+use crate::format::staged::NOTES_NAME;
 use crate::format::sums::Sums;
 use crate::log::dedup::{self, Dedup};
 use crate::log::history::Replay;
@@ -48,7 +49,7 @@ pub(crate) struct Install {
     kept: BTreeSet<u64>,
     /// What is yet to be appended to them, in order.
     tails: VecDeque<Tail>,
-    /// A segment here is not the start of the one that replaces it.
+    /// A pulled segment has other batches than the replica.
     differs: bool,
     /// The last batches of the segments, as far back as all of them are known.
     marks: Vec<BatchMark>,
@@ -132,7 +133,7 @@ impl Install {
                 marks.clear();
             }
             scan::extend_marks(&mut marks, &pulled.marks);
-            differs |= matches!(staged.relation, Relation::Contradicts(_));
+            differs |= pulled.contradicts(part);
             segments.push(segment);
         }
         let mut steps = VecDeque::from(plan.steps());
@@ -414,15 +415,7 @@ impl Install {
         let goes =
             |segment: &&Segment| !self.kept.contains(&segment.start) && !begins_gap(segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());
-        let mut ends = part
-            .stored_segments()
-            .filter_map(|own| part.segments.gap_runs.messages_end(own));
-        // A replica that was far behind learns only here that it had other messages.
-        let has_others = part.state.is_in_memory()
-            && self.generation(part) == self.purged
-            && !part.state.history.is_incomplete()
-            && (ends.any(|end| self.lacks_message_before(end)) || self.differs);
-        if (part.state.history.is_diverged() || has_others)
+        if (part.state.history.is_diverged() || self.is_of_fork(part))
             && part.stored_segments().any(|it| goes(&it))
         {
             part.report_loss(LossCause::Diverged, cx);
@@ -441,6 +434,28 @@ impl Install {
         );
         steps.push(paths.sync_dir());
         steps
+    }
+
+    /// Whether the new state lacks messages that the replica has committed. A replica that was far
+    /// behind learns that only here.
+    pub(super) fn is_of_fork(&self, part: &Partition) -> bool {
+        if self.offsets.purge_generation != self.purged || part.state.history.is_incomplete() {
+            return false;
+        }
+        let is_short = match part.state.is_in_memory() {
+            true => part
+                .stored_segments()
+                .filter_map(|own| part.segments.gap_runs.messages_end(own))
+                .any(|end| self.lacks_message_before(end)),
+            // After a restart the segments may be ahead of the applied op, and so of an offer.
+            false => LastBatch::of(part)
+                .zip(self.end().prepare)
+                .is_some_and(|(own, prepare)| {
+                    own.timestamp <= prepare.header::<PrepareHeader>().timestamp()
+                        && self.lacks_message_before(own.end)
+                }),
+        };
+        is_short || self.differs
     }
 
     /// Whether the new state has skipped the offset before `end`, or not reached it.

@@ -132,6 +132,7 @@ pub(super) fn relist(
     ledger.table = table.fingerprint(&bytes);
     ledger.synced = synced.clone();
     ledger.synced_sum = sum;
+    ledger.indexed_below = before.indexed_below.min(synced.start);
     let end = End {
         sequence: ledger.sequence,
         page_cache_id: cx.options.page_cache_id,

@@ -21,6 +21,7 @@ use super::pulled::SpoolError;
 use super::spool::Spool;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
+use crate::node::reasons::Divergence;
 use crate::recovery::Recovered;
 
 /// Retry intervals for which a replica is in step without a transfer before it removes what an
@@ -80,6 +81,8 @@ pub(crate) enum OfferRefusal {
     Invalid(PartitionRefusal),
     #[error("a segment that was to be kept is gone")]
     SegmentGone,
+    #[error("the local prepare log is of a fork")]
+    Forked,
 }
 
 impl Transfer {
@@ -345,8 +348,13 @@ impl Transfer {
             _ => return,
         };
         let (checked, mut out) = (self.check(offer, purged, part, cx), Vec::new());
-        if checked.is_ok() {
-            self.spool.hand_over(offer, part, cx);
+        match &checked {
+            Ok(_) => self.spool.hand_over(offer, part, cx),
+            Err(OfferRefusal::Forked) => {
+                self.spool.clear(part, cx);
+                cx.findings.ask_reset(part.id(), Divergence::OtherState);
+            }
+            Err(_) => {}
         }
         self.stage = Stage::Pulling;
         let result = checked.map(|install| self.stage = Stage::Installing(Box::new(install)));
@@ -402,13 +410,12 @@ impl Transfer {
             offsets: &offsets,
         });
         let plan = plan.map_err(OfferRefusal::Invalid)?;
-        Ok(Install::new(
-            plan,
-            offsets,
-            listed.into_iter(),
-            purge_applied,
-            part,
-        ))
+        let install = Install::new(plan, offsets, listed.into_iter(), purge_applied, part);
+        // An install keeps the prepare log, which may also have batches that no segment has yet.
+        match part.state.is_persisted() && install.is_of_fork(part) {
+            true => Err(OfferRefusal::Forked),
+            false => Ok(install),
+        }
     }
 
     /// Whether an install that ends at `commit_op` takes back nothing that was known when the

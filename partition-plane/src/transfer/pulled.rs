@@ -4,6 +4,7 @@ use biplane_journal::{Chunk, DiskOp};
 use biplane_state_transfer::{SegmentWalk, WalkedBatch};
 use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
+use super::last_batch::LastBatch;
 use super::naming;
 use crate::format::gap_runs::Finder;
 use crate::format::paths::{self, Paths};
@@ -24,6 +25,8 @@ pub(super) struct Pulled {
     pub(super) marks: Vec<BatchMark>,
     /// Tells its last pull from earlier ones, whose requests may be under way.
     pub(super) number: u64,
+    /// The own batch in whose place it has another.
+    pub(super) displaced: Option<LastBatch>,
     /// The last entries of its index, which the file lacks.
     unwritten_index: Vec<u8>,
     work: Option<Box<Work>>,
@@ -89,6 +92,7 @@ impl Pulled {
             staged,
             marks: Vec::new(),
             number: 0,
+            displaced: None,
             unwritten_index: Vec::new(),
             work: None,
         }
@@ -129,6 +133,27 @@ impl Pulled {
                 }),
                 Relation::Replaces | Relation::Contradicts(_) => true,
             }
+    }
+
+    /// Whether it shows that the replica has messages of a fork. Gap batches show nothing: they
+    /// replace damage on single replicas.
+    pub(super) fn contradicts(&self, part: &Partition) -> bool {
+        let gap_runs = &self.staged.gap_runs;
+        let has_other_front = match (
+            self.staged.relation,
+            part.segments.get(self.staged.segment.start),
+        ) {
+            (Relation::Contradicts(front), Some(own)) => {
+                part.segments.sums.of(own) == Some(front.sum)
+                    && part.segments.gap_runs.of(own).is_empty()
+                    && gap_runs.is_empty()
+            }
+            _ => false,
+        };
+        // A purge may have taken the own messages since the pull.
+        let is_current =
+            |own: LastBatch| LastBatch::of(part) == Some(own) && !own.ends_in(gap_runs);
+        has_other_front || self.displaced.is_some_and(is_current)
     }
 
     pub(super) fn is_named_by(&self, entry: &ManifestEntry) -> bool {
@@ -181,16 +206,22 @@ impl Pulled {
     }
 
     /// Verifies chunks that were written.
-    pub(super) fn walk(&mut self, chunks: &Chunks) -> Result<(), SpoolError> {
+    pub(super) fn walk(&mut self, chunks: &Chunks, part: &Partition) -> Result<(), SpoolError> {
         let Some(work) = &mut self.work else {
             return Ok(());
         };
         work.unwalked -= 1;
+        let own = LastBatch::of(part);
         for chunk in chunks {
             work.unsynced += chunk.body().len() as u64;
             work.gaps.feed(chunk.body());
             let take = |batch: WalkedBatch| {
                 append(&mut self.staged, &batch, &mut self.unwritten_index);
+                if own.is_some_and(|own| {
+                    own.is_displaced_by(&batch, self.staged.segment.max_timestamp)
+                }) {
+                    self.displaced = own;
+                }
                 scan::push_mark(&mut self.marks, (batch.base_offset, batch.checksum));
             };
             work.walk

@@ -451,12 +451,14 @@ impl Spool {
     ) -> Result<(), SpoolError> {
         match step {
             Step::Chunks(chunks) => {
-                self.pulled(start).walk(&chunks)?;
+                self.pulled(start).walk(&chunks, part)?;
                 self.advance(start, part, cx)?;
             }
             Step::SyncAhead(staged) if self.pulled(start).on_synced() => {
                 self.save(staged, part, cx)
             }
+            // Without a note the next start pulls these bytes again, and sees the fork too.
+            Step::Saved(_) if self.pulled(start).displaced.is_some() => {}
             Step::Saved(staged) => {
                 let note = self
                     .notes

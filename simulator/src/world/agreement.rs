@@ -21,6 +21,10 @@ pub(super) struct Agreement {
     next_mishap: Nanos,
     /// Nodes whose clocks have jumped ahead. A peer that was cut off then still goes by that.
     were_ahead: BTreeSet<u8>,
+    /// Nodes that knew too few clocks to outvote one at the last check.
+    undecided: BTreeSet<u8>,
+    /// Partitions that such a node has led beside a fast clock, whose time it must take.
+    stamped_late: BTreeSet<GroupId>,
     /// The view of each replica when the cluster came to rest under a fit primary.
     views_at_rest: BTreeMap<(u8, GroupKey), View>,
 }
@@ -31,6 +35,8 @@ impl Agreement {
             prng: streams.stream("mishaps"),
             next_mishap: SECOND,
             were_ahead: BTreeSet::new(),
+            undecided: BTreeSet::new(),
+            stamped_late: BTreeSet::new(),
             views_at_rest: BTreeMap::new(),
         }
     }
@@ -89,6 +95,22 @@ impl World {
         self.nodes.iter().any(|node| node.disk.hangs_for(timeout))
     }
 
+    fn note_undecided_primaries(&mut self) {
+        let is_undecided = |node: &u8| {
+            let planes = self.nodes[usize::from(*node)].planes();
+            planes.is_some_and(|planes| !planes.has_heard_clocks())
+        };
+        let undecided = (0..self.options.replicas).filter(is_undecided).collect();
+        let mut nodes = std::mem::replace(&mut self.agreement.undecided, undecided);
+        nodes.extend(&self.agreement.undecided);
+        nodes.retain(|node| self.agreement.were_ahead.iter().any(|fast| fast != node));
+        let led = self.replicas().filter(|(node, group, replica)| {
+            nodes.contains(node) && !group.is_metadata() && replica.leads()
+        });
+        let groups: Vec<_> = led.map(|(_, group, _)| group).collect();
+        self.agreement.stamped_late.extend(groups);
+    }
+
     /// O25, while a majority of the clocks has never been ahead.
     pub(super) fn judge_timestamps(&mut self) {
         let has_majority = 2 * self.agreement.were_ahead.len() < self.options.replicas.into();
@@ -96,7 +118,10 @@ impl World {
             return;
         }
         let limit = WALL_START + self.queue.now() / MICROSECOND + LEAD_MAX;
-        let ahead = self.replicas().find(|it| it.2.last_timestamp() > limit);
+        self.note_undecided_primaries();
+        let ahead = self.replicas().find(|(_, group, replica)| {
+            replica.last_timestamp() > limit && !self.agreement.stamped_late.contains(group)
+        });
         if let Some((_, group, _)) = ahead {
             let text = "a timestamp leads true time by more than 4 s".to_owned();
             self.judge(Err(Violation::new("O25 time", group, text)));

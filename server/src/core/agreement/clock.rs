@@ -36,7 +36,7 @@ impl Clock {
     }
 
     pub(super) fn note_stamp(&mut self, micros: u64) {
-        self.stamped = self.stamped.max(micros);
+        self.stamped = self.stamped.max(self.majority.stamp(micros));
     }
 
     /// Returns whether the own clock has jumped.
@@ -74,7 +74,7 @@ impl Clock {
             .chain(of_peers)
             .collect();
         let latest = logged.max(self.stamped);
-        if latest > time.saturating_add(TOLERANCE_MICROS) {
+        if latest > self.majority.stamp(time).saturating_add(TOLERANCE_MICROS) {
             let until = time::UtcDateTime::from_unix_timestamp(seconds(latest).cast_signed());
             let until = until.unwrap_or(time::UtcDateTime::MAX);
             let (date, (hour, minute, second)) = (until.date(), until.as_hms());

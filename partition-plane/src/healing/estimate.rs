@@ -1,0 +1,89 @@
+//! Replacing the guessed end of a segment with what a peer knows.
+//!
+//! Without the table, a start knows only which offsets are missing between two segments. They may
+//! be the end of the first, further segments, or a gap that has lost its empty segment.
+
+use crate::format::gap;
+use crate::format::segments::Segment;
+use crate::format::walk::Hole;
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+
+/// The size of a peer's segment, and where the one after it starts.
+pub(super) type Bounds = (u64, Option<u64>);
+
+/// Whether a hole is the guessed end of its segment.
+pub(super) fn is_guessed(hole: &Hole, part: &Partition) -> bool {
+    let segment = part.segments.get(hole.segment);
+    part.faults.estimated.contains(&hole.segment)
+        && segment.is_some_and(|segment| segment.next == hole.offsets.end)
+}
+
+/// A peer has the segment named `start`.
+pub(super) fn correct(start: u64, (size, following): Bounds, part: &mut Partition) {
+    let is_full = size >= part.spec.options.segment_size;
+    let Some((segment, hole)) = part
+        .segments
+        .get(start)
+        .zip(part.faults.holes_in(start).last())
+    else {
+        return;
+    };
+    let next = following.unwrap_or(segment.next);
+    let bytes = size.checked_sub(hole.bytes.start);
+    let count = next.checked_sub(hole.offsets.start);
+    let fits = bytes
+        .zip(count)
+        .is_some_and(|(bytes, count)| gap::can_hold(bytes, count));
+    if fits && next <= segment.next && (following.is_some() || is_full) {
+        end_segment(start, (size, next), next, part);
+    }
+}
+
+/// A peer says that the offsets from the front of a guessed hole up to `end` were skipped.
+pub(super) fn restore_gap(hole: &Hole, end: u64, part: &mut Partition, cx: &mut Context) {
+    let first = hole.offsets.start;
+    let end = end.min(hole.offsets.end);
+    end_segment(hole.segment, (hole.bytes.start, first), end, part);
+    let empty = Segment {
+        sealed: true,
+        ..Segment::empty(first)
+    };
+    match part.segments.get_mut(first) {
+        Some(segment) => *segment = empty,
+        None => part.segments.insert(empty),
+    }
+    part.stats.messages_count = part.stats.messages_count.saturating_sub(end - first);
+    // Should this fail, the table lists the segment, or the next start asks again.
+    for step in part.paths.create_segment(first) {
+        cx.submit(part.queues.files(), step);
+    }
+    cx.provider.forget(part.id());
+    cx.findings.scrub.repaired += 1;
+    tracing::info!(group = %part.id(), first, last = end - 1, "missing offsets were skipped ones");
+}
+
+/// Gives a segment its size and next offset. Its offsets from `unexplained` on become a further
+/// segment of a guessed size.
+fn end_segment(start: u64, (size, next): (u64, u64), unexplained: u64, part: &mut Partition) {
+    let segment = part
+        .segments
+        .get_mut(start)
+        .expect("a segment with a hole is listed");
+    let mut rest = Segment {
+        sealed: true,
+        max_timestamp: segment.max_timestamp,
+        ..Segment::empty(unexplained)
+    };
+    rest.extend_to(gap::bytes_for(segment.next - unexplained), segment.next);
+    part.stats.size_bytes = (part.stats.size_bytes + size + rest.size).saturating_sub(segment.size);
+    segment.extend_to(size, next);
+    part.faults.retain(|other| other != start);
+    part.faults.suspects.insert(start);
+    if rest.size > 0 {
+        part.faults.suspects.insert(unexplained);
+        part.faults.estimated.insert(unexplained);
+        part.segments.gap_runs.suspect(unexplained);
+        part.segments.insert(rest);
+    }
+}

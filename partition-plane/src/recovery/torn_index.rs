@@ -1,0 +1,63 @@
+//! The index entries that the end file counts, although no sync has covered them.
+//!
+//! The index of the active segment is not synced, so a power cut may leave it short or blank. A
+//! start ends it at its last good entry, and flushes go on from there. The index is then right but
+//! coarse, until the scrub or the first poll that needs it has the segment read.
+
+use biplane_journal::Chunk;
+
+use super::damage::Unreadable;
+use super::{Folder, Recovered, scan};
+use crate::format::paths;
+use crate::format::segments::{INDEX_BYTES_MAX, INDEX_ENTRY_BYTES, IndexEntry};
+
+/// A larger index is read only where writes may be lost.
+const SMALL_BYTES: u64 = 4096;
+
+impl Folder<'_> {
+    /// Makes the ledger count only the entries of its synced segment that the file has.
+    pub(super) fn shorten_torn_index(
+        &self,
+        has_all_writes: bool,
+        found: &mut Recovered,
+    ) -> Result<(), Unreadable> {
+        let synced = &mut found.ledger.synced;
+        let path = self.paths.index(synced.start);
+        let file_len = self.view.len(&path)?;
+        let counted = synced.index_size.min(INDEX_BYTES_MAX);
+        if has_all_writes && counted > SMALL_BYTES && file_len >= Some(synced.index_size) {
+            return Ok(());
+        }
+        let entries = IndexEntry::decode_all(&scan::read(self.view, &path, 0, counted)?);
+        let is_good = |(number, entry): &(usize, &IndexEntry)| {
+            !entry.is_blank(*number) && entry.position < synced.size
+        };
+        let good = entries.iter().enumerate().take_while(is_good).count();
+        if good as u64 == counted / INDEX_ENTRY_BYTES as u64 {
+            return Ok(());
+        }
+        // The end file has a copy of the last entry.
+        let reached = entries[..good].last().map(|entry| entry.position);
+        let last = synced
+            .index
+            .last()
+            .filter(|last| Some(last.position) > reached);
+        let bytes = last.map_or_else(Vec::new, |last| last.encode().to_vec());
+        let position = (good * INDEX_ENTRY_BYTES) as u64;
+        synced.index_size = position + bytes.len() as u64;
+        if synced.lacks_index() {
+            found.faults.coarse.insert(synced.start);
+            found.ledger.scrubbed.below = found.ledger.scrubbed.below.min(synced.start);
+        }
+        found
+            .damaged_files
+            .extend(file_len.is_none().then(|| path.name().to_owned()));
+        found.repairs.push(paths::write(
+            path,
+            position,
+            vec![Chunk::from(bytes)],
+            false,
+        ));
+        Ok(())
+    }
+}

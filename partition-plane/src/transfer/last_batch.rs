@@ -1,0 +1,51 @@
+//! Whether a transferred state continues the replica's own messages.
+//!
+//! A log is a chain, so a state that has the replica's last batch has all batches before it,
+//! wherever its segments begin. A batch of a fork may have the same offsets, but has another time.
+
+use biplane_state_transfer::WalkedBatch;
+
+use crate::format::gap_runs::Run;
+use crate::log::partition::Partition;
+
+/// The last batch that a replica has applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LastBatch {
+    /// The offset after its last message.
+    pub(super) end: u64,
+    pub(super) timestamp: u64,
+}
+
+impl LastBatch {
+    /// Passes over segments whose last batch is unknown, or is a gap batch.
+    pub(super) fn of(part: &Partition) -> Option<Self> {
+        if let Some(batch) = part.unwritten_ops().rfind(|entry| entry.count() > 0) {
+            return Some(Self {
+                end: batch.next_offset,
+                timestamp: batch.timestamp,
+            });
+        }
+        let segment = part.stored_segments().rfind(|segment| {
+            !part.faults.affects(segment.start)
+                && part.segments.gap_runs.messages_end(segment) == Some(segment.next)
+        })?;
+        Some(Self {
+            end: segment.next,
+            timestamp: segment.max_timestamp,
+        })
+    }
+
+    /// Whether another batch stands in its place. `latest` is the highest timestamp of the pulled
+    /// segment so far, which differs from the batch's where an older primary's clock went back.
+    pub(super) fn is_displaced_by(self, batch: &WalkedBatch, latest: u64) -> bool {
+        let end = batch.base_offset.saturating_add(batch.message_count.into());
+        let is_same = end == self.end && [batch.base_timestamp, latest].contains(&self.timestamp);
+        batch.base_offset < self.end && self.end <= end && !is_same
+    }
+
+    pub(super) fn ends_in(self, gap_runs: &[Run]) -> bool {
+        gap_runs
+            .iter()
+            .any(|run| run.offsets.start < self.end && self.end <= run.offsets.end)
+    }
+}
