@@ -1,7 +1,7 @@
 //! The index entries that the end file counts, although no sync has covered them.
 //!
 //! The index of the active segment is not synced, so a power cut may leave it short or blank. A
-//! start ends it at its last good entry, and flushes go on from there. The index is then right but
+//! start keeps only its good entries, and flushes go on behind them. The index is then right but
 //! coarse, until the scrub or the first poll that needs it has the segment read.
 
 use biplane_journal::Chunk;
@@ -29,21 +29,37 @@ impl Folder<'_> {
             return Ok(());
         }
         let entries = IndexEntry::decode_all(&scan::read(self.view, &path, 0, counted)?);
-        let is_good = |(number, entry): &(usize, &IndexEntry)| {
-            !entry.is_blank(*number) && entry.position < synced.size
+        let mut reached = None;
+        let mut continues = |entry: &IndexEntry| {
+            let fits = reached < Some(entry.position) && entry.position < synced.size;
+            if fits {
+                reached = Some(entry.position);
+            }
+            fits
         };
-        let good = entries.iter().enumerate().take_while(is_good).count();
-        if good as u64 == counted / INDEX_ENTRY_BYTES as u64 {
+        let written = entries
+            .iter()
+            .enumerate()
+            .filter(|(number, entry)| !entry.is_blank(*number));
+        let mut good: Vec<IndexEntry> = written
+            .map(|(_, entry)| *entry)
+            .filter(&mut continues)
+            .collect();
+        if good.len() as u64 == counted / INDEX_ENTRY_BYTES as u64 {
             return Ok(());
         }
         // The end file has a copy of the last entry.
-        let reached = entries[..good].last().map(|entry| entry.position);
-        let last = synced
-            .index
-            .last()
-            .filter(|last| Some(last.position) > reached);
-        let bytes = last.map_or_else(Vec::new, |last| last.encode().to_vec());
-        let position = (good * INDEX_ENTRY_BYTES) as u64;
+        good.extend(synced.index.last().copied().filter(continues));
+        let unmoved = good
+            .iter()
+            .zip(&entries)
+            .take_while(|(new, old)| new == old)
+            .count();
+        let bytes: Vec<u8> = good[unmoved..]
+            .iter()
+            .flat_map(|entry| entry.encode())
+            .collect();
+        let position = (unmoved * INDEX_ENTRY_BYTES) as u64;
         synced.index_size = position + bytes.len() as u64;
         if synced.lacks_index() {
             found.faults.coarse.insert(synced.start);
