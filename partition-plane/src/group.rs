@@ -12,6 +12,7 @@ mod heal;
 mod memory;
 mod open;
 mod position;
+pub(crate) mod recency;
 mod status;
 pub(crate) mod terms;
 mod waking;
@@ -22,6 +23,7 @@ use biplane_wire::{
 };
 
 pub use self::memory::{Kept, MemoryUse, PollSource};
+use self::recency::Contact;
 use self::waking::Clock;
 use crate::clients::polls::{Polled, Polls};
 use crate::clients::requests::{Clients, Gate, Submitted};
@@ -67,6 +69,7 @@ pub(crate) struct Group {
     /// An offer that waits for the digests of the segments here.
     held_target: Option<Box<(ReplicaId, Typed<StateTransferTargetHeader>)>>,
     clock: Clock,
+    contact: Contact,
 }
 
 impl Group {
@@ -185,7 +188,8 @@ impl Group {
         let (part, storage) = (&mut self.part, &self.storage);
         match frame {
             _ if Healing::owns(&frame) => self.heal_frame(from, &frame, cx),
-            ReplicaFrame::Commit(_) => {
+            ReplicaFrame::Commit(ref heartbeat) => {
+                self.contact.hear(heartbeat.header().commit());
                 let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
                 if stays_idle || cx.scratch.vsr.is_empty() && self.is_quiet(cx.now) {
                     return;
@@ -227,6 +231,11 @@ impl Group {
             }
             ReplicaFrame::RangeEvicted(it) => {
                 self.step_repair(RepairStep::Evicted(it.header()), cx)
+            }
+            ReplicaFrame::RequestStateTransfer(query)
+                if vsr::PeerQuery::is_for_read(query.header()) =>
+            {
+                self.answer_read_query(from, query.header(), cx)
             }
             ReplicaFrame::RequestStateTransfer(it) => self.serve_transfer(from, it.header(), cx),
             ReplicaFrame::RequestStateChunk(it) => {

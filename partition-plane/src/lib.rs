@@ -201,6 +201,7 @@ pub use format::{
     batch, cipher, consumer_offsets, gap, offset_request, poll, purge_record, segments, status,
 };
 pub use group::export::{Extent, Standing};
+pub use group::recency::Recency;
 pub use group::terms::Prospect;
 pub use group::{Kept, MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
@@ -218,6 +219,7 @@ pub use plane::PartitionPlane;
 pub use plane::conditions::{Conditions, Coordination, Features};
 pub use plane::handovers::Lead;
 pub use plane::offline;
+pub use plane::read_barriers::BarrierEnd;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
 pub use plane::siblings::Rows;
 pub use plane::usage::Hold;

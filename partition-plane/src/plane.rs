@@ -14,6 +14,7 @@ mod memory;
 pub mod offline;
 mod overview;
 mod parking;
+pub(crate) mod read_barriers;
 pub(crate) mod recovery_job;
 mod refusals;
 mod released;
@@ -35,6 +36,7 @@ use self::coordinator::Coordinator;
 use self::handovers::Handovers;
 use self::load::Load;
 use self::parking::{Kind, Parked, Parking, Request};
+use self::read_barriers::ReadBarriers;
 use self::recovery_job::Deferred;
 use self::refusals::Rereads;
 use self::scrub::Scrub;
@@ -90,6 +92,7 @@ pub struct PartitionPlane {
     load: Load,
     scrub: Scrub,
     watches: Watches,
+    read_barriers: ReadBarriers,
     /// Unless the host coordinates.
     coordinator: Option<Coordinator>,
 }
@@ -120,6 +123,7 @@ impl PartitionPlane {
             load: Load::default(),
             scrub: Scrub::default(),
             watches: Watches::default(),
+            read_barriers: ReadBarriers::default(),
             coordinator: None,
         }
     }
@@ -258,6 +262,7 @@ impl PartitionPlane {
             false => self.active.insert(id),
         };
         self.review_watches(id);
+        self.read_barriers.review(id, &mut self.slots, &self.cx);
     }
 
     fn running(&self, group: GroupId) -> Option<&Group> {
@@ -333,6 +338,12 @@ impl PartitionPlane {
             && self.take_handover_answer(group, it.header())
         {
             return;
+        }
+        if let ReplicaFrame::StateTransferTarget(answer) = &frame
+            && vsr::PeerQuery::answers_read(answer.header())
+        {
+            let barriers = &mut self.read_barriers;
+            return barriers.on_answer(answer.header(), &mut self.slots, &mut self.cx);
         }
         let parks = match self.slots.get(&group) {
             Some(Slot::Running(running)) if running.may_hold_purged(&mut self.cx) => false,
@@ -426,6 +437,7 @@ impl PartitionPlane {
             }
         }
         self.parking.tick(now, &mut self.cx.out);
+        self.read_barriers.tick(&mut self.slots, &mut self.cx);
     }
 
     /// A tick for a group whose turn it may be: it is queued, or was scheduled for this tick and

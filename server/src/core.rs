@@ -497,6 +497,7 @@ impl Core {
             cluster: self.agreement.cluster_identity(),
             reserved_offsets: self.agreement.gate(Feature::ReservedOffsets),
             metadata: &self.metadata,
+            shards: &self.shards,
             policy: &self.policy,
             room: &mut self.room,
             is_outvoted: self.agreement.is_outvoted(),

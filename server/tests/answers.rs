@@ -8,6 +8,7 @@ mod failover;
 mod fresh;
 mod input;
 mod members;
+mod own_writes;
 mod retries;
 #[cfg(target_os = "linux")]
 mod shards;

@@ -207,6 +207,10 @@ impl PlanesNode {
         self.is_in_batch || self.core.pressure().polls_wait
     }
 
+    pub(crate) fn awaits_poll(&self, group: GroupId) -> bool {
+        self.connections.awaits_poll(group)
+    }
+
     /// Bytes that its partitions hold.
     pub(crate) fn memory(&self) -> usize {
         let groups = self.groups().into_iter();

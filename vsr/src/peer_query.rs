@@ -16,6 +16,9 @@
 //!
 //! A query before a handover has [`HANDOVER_MARK`] there, and only a ready replica answers it.
 //!
+//! A query before a read has [`READ_MARK`] there. The commit field of its answer names the op that
+//! the read waits for. A release that does not know the mark names its commit point.
+//!
 //! An *older* replica (Apache Iggy, or Biplane before queries) echoes the nonce unchanged. It has
 //! no notion of having forgotten, so it counts as a member.
 
@@ -42,6 +45,7 @@ const MARKED: u8 = 1 << 7;
 
 const POSITIONS_MARK: u32 = u32::from_be_bytes(*b"pos?");
 const HANDOVER_MARK: u32 = u32::from_be_bytes(*b"lead");
+const READ_MARK: u32 = u32::from_be_bytes(*b"read");
 
 /// How far a log in memory reaches: the last view whose announced head it has held, and the op
 /// before its first hole.
@@ -190,7 +194,12 @@ impl PeerQuery {
     pub fn new(random: u64) -> Self {
         let id = random >> 8;
         Self {
-            id: u128::from(id ^ u64::from(matches!(id as u32, POSITIONS_MARK | HANDOVER_MARK))),
+            id: u128::from(
+                id ^ u64::from(matches!(
+                    id as u32,
+                    POSITIONS_MARK | HANDOVER_MARK | READ_MARK
+                )),
+            ),
             answers: Vec::new(),
         }
     }
@@ -205,6 +214,25 @@ impl PeerQuery {
     #[must_use]
     pub fn for_handover(random: u64) -> Self {
         Self::marked(random, HANDOVER_MARK)
+    }
+
+    /// A backup's query for the op that it must apply before it answers a read. The low 24 bits of
+    /// `number` tell it from earlier queries.
+    #[must_use]
+    pub fn for_read(number: u64) -> Self {
+        Self::marked(number << 40, READ_MARK)
+    }
+
+    /// Whether a request is a query of [`PeerQuery::for_read`].
+    #[must_use]
+    pub fn is_for_read(request: &RequestStateTransferHeader) -> bool {
+        Self::is_query(request) && (request.nonce() >> ID_SHIFT) as u32 == READ_MARK
+    }
+
+    /// Whether a frame answers any query of [`PeerQuery::for_read`].
+    #[must_use]
+    pub fn answers_read(answer: &StateTransferTargetHeader) -> bool {
+        (answer.nonce() >> ID_SHIFT) as u32 == READ_MARK
     }
 
     fn marked(random: u64, mark: u32) -> Self {

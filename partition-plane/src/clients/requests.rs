@@ -410,6 +410,10 @@ impl Clients {
         Ok(())
     }
 
+    pub(crate) fn has_auto_commits(&self) -> bool {
+        !self.auto_commits.is_empty()
+    }
+
     /// A request of the server itself was just applied; the auto-commit of its key that is next.
     pub(crate) fn next_auto_commit(
         &mut self,

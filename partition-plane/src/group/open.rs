@@ -8,6 +8,7 @@ use biplane_vsr as vsr;
 use biplane_wire::{Op, PrepareHeader};
 
 use super::Group;
+use super::recency::Contact;
 use super::waking::Clock;
 use crate::clients::polls::Polls;
 use crate::clients::requests::Clients;
@@ -128,6 +129,7 @@ impl Group {
             repair: Repair::new(&part, cx),
             healing,
             held_target: None,
+            contact: Contact::None,
             clock: Clock::new(cx.now),
             part,
         };

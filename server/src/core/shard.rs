@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{
-    self as plane, Conditions, ConsumerKey, Lead, Log, Loss, PartitionPlane, PartitionStats,
-    PollQuery, RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms, WatchReport,
+    self as plane, BarrierEnd, Conditions, ConsumerKey, Lead, Log, Loss, PartitionPlane,
+    PartitionStats, PollQuery, Recency, RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms,
+    WatchReport,
 };
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 
@@ -35,6 +36,8 @@ pub(super) enum Input {
         input: plane::Input,
     },
     Ask(u64, Question),
+    /// Its end is an answer with this token.
+    ReadBarrier(u64, GroupId, Recency),
     /// Begins the watch with this token, or ends it.
     Watch(u64, GroupId, Option<(PollQuery, Terms)>),
     Export(u64, Box<Task>),
@@ -125,6 +128,7 @@ pub(super) enum Answer {
     Route((GroupId, u64), Option<(View, ReplicaId)>),
     SealedEnd((GroupId, u64), SealedEnd),
     Purged(bool),
+    ReadBarrier(BarrierEnd),
     /// Partitions and consumer groups, ascending.
     InFlight(Vec<(GroupId, u32)>),
 }
@@ -246,6 +250,10 @@ impl Shard {
             }
             Input::Watch(token, group, None) => self.plane.unwatch(token, group),
             Input::Ask(token, question) => self.questions.push((token, question)),
+            Input::ReadBarrier(token, group, recency) => {
+                self.plane
+                    .begin_read_barrier(token, group, recency, &mut self.plane_out)
+            }
             Input::Export(number, task) => {
                 let survey = task.run(number, &mut self.plane, &mut self.plane_out);
                 out.extend(survey.map(|it| Output::Surveyed(number, it)));
@@ -387,6 +395,9 @@ impl Shard {
         }
         for report in self.plane.take_watch_reports() {
             out.push(Output::Watched(report));
+        }
+        for end in self.plane.take_barrier_ends() {
+            out.push(Output::Answer(end.token, Answer::ReadBarrier(end)));
         }
         if let Some(rows) = self.plane.take_rows() {
             out.push(Output::Rows(rows));

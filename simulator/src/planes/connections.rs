@@ -8,7 +8,7 @@ use biplane_server::core::{Account, ClientFrame, ClientInput, ConnectionId, Inpu
 use biplane_wire::request::AttachConsumerSession;
 use biplane_wire::response::{LoginReply, SyncReply, TransportKind};
 use biplane_wire::{
-    Checksum, ClientCode, ClientId, Codec as _, Command, EvictionHeader, EvictionReason,
+    Checksum, ClientCode, ClientId, Codec as _, Command, EvictionHeader, EvictionReason, GroupId,
     Header as _, Message, Operation, ProtocolVersion, ReplyHeader, RequestHeader, decode_client,
 };
 
@@ -30,7 +30,7 @@ enum Kind {
     Login(ClientId, u32),
     Logout,
     Write,
-    Poll,
+    Poll(GroupId),
     Sync,
 }
 
@@ -57,6 +57,11 @@ impl Connections {
 
     pub(super) fn has_login(&self, client: ClientId) -> bool {
         self.logins.contains_key(&client)
+    }
+
+    pub(super) fn awaits_poll(&self, group: GroupId) -> bool {
+        let mut requests = self.pending.values().flatten();
+        requests.any(|request| request.kind == Kind::Poll(group))
     }
 
     /// Sends the frames of a call. A session that did not begin at this node has no connection
@@ -122,7 +127,7 @@ impl Connections {
                     id,
                     read(code, client, token),
                     query.request(group).encode(),
-                    Kind::Poll,
+                    Kind::Poll(group),
                 )
             }
             Call::Sync { group, client } => {
@@ -239,10 +244,10 @@ impl Connections {
 fn answer_of(kind: Kind, reply: &ReplyHeader, body: Vec<u8>) -> Answer {
     let (code, payload) = result_of(reply, &body);
     match (kind, code) {
-        (Kind::Poll | Kind::Sync, UNAUTHENTICATED | STALE_CLIENT) => {
+        (Kind::Poll(_) | Kind::Sync, UNAUTHENTICATED | STALE_CLIENT) => {
             Answer::Evicted(EvictionReason::NoSession)
         }
-        (Kind::Poll, status) => Answer::Polled { status, body },
+        (Kind::Poll(_), status) => Answer::Polled { status, body },
         (_, NOT_COMMITTED | NOT_ACCEPTED) => Answer::Transient {
             maybe: code == NOT_COMMITTED,
             code,

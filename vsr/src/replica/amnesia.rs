@@ -196,6 +196,20 @@ impl Replica {
         standing.answer(&self.config, request)
     }
 
+    /// The answer to a query of [`PeerQuery::for_read`], whose read is to wait for `op`.
+    #[must_use]
+    pub fn answer_read_query(
+        &self,
+        request: &RequestStateTransferHeader,
+        op: Op,
+    ) -> Option<Message> {
+        let standing = Standing {
+            commit_max: op,
+            ..self.standing(0)
+        };
+        standing.answer(&self.config, request)
+    }
+
     fn standing(&self, extent: u64) -> Standing {
         Standing {
             view: self.view(),

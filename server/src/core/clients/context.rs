@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use biplane_metadata_plane::state::GroupAddress;
 use biplane_metadata_plane::{MetadataPlane, io as metadata};
-use biplane_partition_plane::Terms;
+use biplane_partition_plane::{Recency, Terms};
 use biplane_wire::v12::Context;
 use biplane_wire::{
     Checksum, ClientId, ErrorCode, EvictionReason, GroupId, Message, Operation, ReplicaId,
@@ -20,7 +20,8 @@ use crate::core::io::{ClientFrame, Job, Output};
 use crate::core::monitor::traffic::Traffic;
 use crate::core::room::Room;
 use crate::core::setup::Policy;
-use crate::core::shard::{self, Question};
+use crate::core::shard::{self, Answer, Question};
+use crate::core::shards::Shards;
 
 /// An input that waits for its plane.
 pub(in crate::core) enum Work {
@@ -50,7 +51,7 @@ pub(in crate::core) enum Gate {
     ClosedBy(ReplicaId),
 }
 
-/// The connections during one step. Handlers read metadata, and reach the planes by `work` alone.
+/// The connections during one step. Handlers read the planes, and change them by `work` alone.
 pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) sessions: &'a mut Sessions,
     pub(in crate::core) reads: &'a mut Reads,
@@ -61,6 +62,7 @@ pub(in crate::core) struct Clients<'a> {
     pub(in crate::core) cluster: Option<ClusterIdentity>,
     pub(in crate::core) reserved_offsets: Gate,
     pub(in crate::core) metadata: &'a MetadataPlane,
+    pub(in crate::core) shards: &'a Shards,
     pub(in crate::core) policy: &'a Policy,
     pub(in crate::core) traffic: &'a mut Traffic,
     pub(in crate::core) room: &'a mut Room,
@@ -211,6 +213,36 @@ impl Clients<'_> {
         let token = self.sessions.wait(Wait::Parked(request));
         self.work
             .push_back(Work::Shard(shard::Input::Ask(token, question)));
+    }
+
+    /// Whether this node may answer a read now. If not, the read is dispatched again once the
+    /// replica has caught up, or has given that up.
+    pub(super) fn pass_barrier(
+        &mut self,
+        request: &Request,
+        group: GroupId,
+        recency: Recency,
+    ) -> Result<bool, ErrorCode> {
+        if let Some(Answer::ReadBarrier(end)) = request.answer
+            && end.group == group
+        {
+            return end
+                .is_open
+                .then_some(true)
+                .ok_or(ErrorCode::TransientNotAccepted);
+        }
+        let origin = request.origin;
+        let is_for_primary =
+            origin.protocol == Protocol::V12 || self.policy.identity.replica_count() == 1;
+        let plane = self.shards.plane_of(group);
+        if is_for_primary || plane.is_some_and(|plane| !plane.needs_read_barrier(group, recency)) {
+            return Ok(true);
+        }
+        let parked = Request::new(origin.connection, request.frame.clone());
+        let token = self.sessions.wait(Wait::Parked(parked));
+        let barrier = shard::Input::ReadBarrier(token, group, recency);
+        self.work.push_back(Work::Shard(barrier));
+        Ok(false)
     }
 
     pub(super) fn tell_metadata(&mut self, input: metadata::Input) {

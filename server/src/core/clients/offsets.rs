@@ -1,10 +1,10 @@
 //! Stored consumer offsets (chapter 06 section 10): writes through the partition's log, reads from
-//! local memory.
+//! local memory behind a read barrier.
 
 use std::borrow::Cow;
 
 use biplane_partition_plane::consumer_offsets::Meaning;
-use biplane_partition_plane::{ConsumerKey, Input, OffsetReply};
+use biplane_partition_plane::{ConsumerKey, Input, OffsetReply, Recency};
 use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::{
     Codec as _, ConsumerKind, Cursor, DecodeError, ErrorCode, Identifier, Message, Operation, v12,
@@ -110,7 +110,9 @@ impl Clients<'_> {
                 let group = target.group;
                 let key = key_of(target, meaning)?;
                 let input = |token| Input::GetOffset { token, group, key };
-                self.forward(request.origin, group, OPEN_TICKS, input);
+                if self.pass_barrier(request, group, Recency::Arrival)? {
+                    self.forward(request.origin, group, OPEN_TICKS, input);
+                }
             }
             Err(ErrorCode::ConsumerGroupIdNotFound | ErrorCode::ConsumerGroupNameNotFound) => {
                 self.succeed(&request.origin, &[]);

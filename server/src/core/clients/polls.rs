@@ -2,7 +2,7 @@
 //! 9.5).
 
 use biplane_metadata_plane::state::permissions::Action;
-use biplane_partition_plane::{Input, PollQuery, PollReply, Strategy};
+use biplane_partition_plane::{Input, PollQuery, PollReply, Recency, Strategy};
 use biplane_wire::request::{AttachConsumerSession, GetConsumerOffset, PollMessages};
 use biplane_wire::response::{NodeRole, PolledMessages, Routing};
 use biplane_wire::v12::{self, GetRoute, Route};
@@ -15,12 +15,16 @@ use super::context::{Clients, Work, has_topology};
 use super::reply;
 use super::resolve::{Ownership, incarnation};
 use super::route_views::RouteViews;
-use super::session::{Bound, Origin, Request};
+use super::session::{Bound, Origin, Protocol, Request, Wait};
 use crate::core::monitor::metadata_leader;
 use crate::core::shard::{Answer, Question};
 
 /// Ticks for which a read waits for its partition to open. "No messages" would be a wrong answer.
 pub(super) const OPEN_TICKS: u64 = 100;
+
+/// Bytes of records in an HTTP poll with auto-commit. As JSON they must fit into the answer that
+/// another node relays, or the offset would pass messages that the caller never gets.
+const RELAYED_BYTES_MAX: usize = 8 << 20;
 
 pub(super) fn strategy(strategy: PollingStrategy) -> Strategy {
     match strategy.kind {
@@ -95,20 +99,42 @@ impl Clients<'_> {
             self.succeed(&origin, &PolledMessages::head(partition, 0, 0));
             return Ok(());
         }
+        let is_http = origin.protocol == Protocol::Http;
         let query = PollQuery {
             key: target.key,
             strategy: strategy(wanted.strategy),
             count: wanted.count,
             auto_commit: wanted.auto_commit,
-            primary_only,
+            // Only the primary can store the offset, and the listener forwards a refused poll.
+            primary_only: primary_only || is_http && wanted.auto_commit,
+        };
+        let recency = match is_http || query.strategy == Strategy::Next {
+            true => Recency::Arrival,
+            false => Recency::Start,
         };
         let group = target.group;
-        self.forward(origin, group, OPEN_TICKS, |token| Input::Poll {
-            token,
-            group,
-            query,
-        });
+        if !query.primary_only && !self.pass_barrier(request, group, recency)? {
+            return Ok(());
+        }
+        match self.terms(&origin, group, origin.context(), OPEN_TICKS) {
+            Ok(mut terms) => {
+                terms.bytes_max = self.relay_limit(&origin, query.auto_commit);
+                let input = |token| Input::Poll {
+                    token,
+                    group,
+                    query,
+                };
+                self.tell_partition(Wait::Partition(origin, group), group, terms, input);
+            }
+            Err(status) => self.refuse_with(&origin, status),
+        }
         Ok(())
+    }
+
+    /// The most bytes of a poll whose answer may pass through another node's HTTP listener.
+    pub(super) fn relay_limit(&self, origin: &Origin, auto_commit: bool) -> Option<usize> {
+        let has_peers = self.policy.identity.replica_count() > 1;
+        (auto_commit && origin.protocol == Protocol::Http && has_peers).then_some(RELAYED_BYTES_MAX)
     }
 
     pub(super) fn on_polled(&mut self, origin: &Origin, group: GroupId, answer: PollReply) {

@@ -9,7 +9,7 @@
 //! A read that waits holds neither its connection nor memory for a reply. It polls in a turn of
 //! its connection, like any request, and its rights are checked again then.
 
-use biplane_partition_plane::{Input, PollReply, Terms, WatchReport};
+use biplane_partition_plane::{Input, PollReply, Recency, Terms, WatchReport};
 use biplane_vsr::mutated;
 use biplane_wire::request::{GetConsumerOffset, PollMessages};
 use biplane_wire::v12::{Context, DeferredPoll, Fetch, PollHead, ReadLimits, code, status};
@@ -116,13 +116,22 @@ impl Clients<'_> {
         let (origin, id) = (request.origin, request.origin.connection);
         let Asked {
             named,
-            demand,
+            mut demand,
             limits,
             targets,
         } = decode(&origin, request.frame.body())?;
         let wait = limits.wait_micros.div_ceil(TICK_MICROS).min(WAIT_TICKS_MAX);
         let is_watched = demand.is_fetch || wait > 0;
         let named = self.by_ids(&named, bound)?;
+        if let Some(limit) = self.relay_limit(&origin, demand.auto_commit) {
+            demand.bytes_max = demand.bytes_max.min(limit);
+        } else if origin.protocol == Protocol::Http
+            && let [only] = &targets[..]
+            && let Ok(target) = self.resolve(&named, bound.user.id, None, Some(only.partition))
+            && !self.pass_barrier(request, target.group, Recency::Arrival)?
+        {
+            return Ok(());
+        }
         let cost = READ_BYTES + targets.len() * TARGET_BYTES;
         let reads = &mut *self.reads;
         let seat = if !is_watched {

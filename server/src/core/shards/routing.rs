@@ -97,6 +97,7 @@ impl Shards {
             | Input::Close(group)
             | Input::Plane(plane::Input::ForgetOffset { group, .. })
             | Input::Watch(_, group, _)
+            | Input::ReadBarrier(_, group, _)
             | Input::Ask(_, Question::Route((group, _)))
             | Input::Ask(_, Question::Primary(group) | Question::SealedEnd((group, _), _)) => {
                 Some(*group)

@@ -13,7 +13,7 @@ use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::peer::{Handed, Handover};
-use super::route::{Place, Route};
+use super::route::{Endpoint, Place, Route};
 use crate::config::Member;
 use crate::driver::os::runtime;
 
@@ -29,6 +29,16 @@ fn asks_for_linearizable(head: &Head) -> bool {
     head.query
         .split('&')
         .any(|pair| pair == "consistency=linearizable")
+}
+
+/// A poll with auto-commit writes to its partition, although its method is GET.
+fn place_of(route: Route, head: &Head) -> Place {
+    match route.endpoint {
+        Endpoint::Poll if matches!(head.query_parsed("auto_commit"), Ok(Some(true))) => {
+            Place::Partition
+        }
+        _ => route.place,
+    }
 }
 
 /// True for answers after which another node may be tried.
@@ -63,7 +73,7 @@ impl Web {
         if (is_behind || caller.is_provisional) && !route.endpoint.is_diagnostic() {
             return Answer::error(ErrorCode::TransientNotAccepted);
         }
-        match route.place {
+        match place_of(route, &call.head) {
             Place::Primary if self.is_follower() && is_for_primary => {
                 let forwards = self.forwards() && (!get || asks_for_linearizable(&call.head));
                 match (forwards, get) {

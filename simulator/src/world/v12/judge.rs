@@ -386,7 +386,11 @@ impl World {
 
     /// Whether news of a group may let a link go on to other groups: to the next target of a fetch,
     /// or to the requests behind one that is served in order.
-    pub(in crate::world) fn holds_up_link(&self, node: u8, group: GroupId) -> bool {
+    pub(in crate::world) fn holds_up_link(&mut self, node: u8, group: GroupId) -> bool {
+        let planes = self.nodes[usize::from(node)].planes();
+        if planes.is_some_and(|planes| planes.awaits_poll(group)) {
+            return true;
+        }
         let own = self
             .v12
             .judge

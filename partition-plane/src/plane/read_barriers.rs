@@ -1,0 +1,228 @@
+//! Read barriers: before a backup answers a read, it asks the primary for its commit point and
+//! applies that op (chapter 06 section 10.7).
+//!
+//! A query counts only for the reads that arrived before it was first sent. Later reads share the
+//! next query. A barrier holds no memory for a reply: the host sends the read once it has ended.
+
+use std::collections::BTreeMap;
+
+use biplane_vsr::{Membership, PeerQuery};
+use biplane_wire::{GroupId, Op, StateTransferTargetHeader, View};
+
+use super::PartitionPlane;
+use super::slots::Slot;
+use crate::group::Group;
+use crate::group::recency::{Contact, Recency};
+use crate::node::context::Context;
+use crate::node::io::Outputs;
+
+/// Ticks that a read waits for its group to open, and then for the primary's answer.
+const ANSWER_TICKS: u64 = 100;
+/// Ticks that a read waits in all, once the primary has answered.
+const CATCH_UP_TICKS: u64 = 300;
+/// Ticks after which a query is sent again.
+const RESEND_TICKS: u64 = 10;
+
+/// The end of a barrier: the replica is as recent as it can get in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BarrierEnd {
+    /// That of [`PartitionPlane::begin_read_barrier`].
+    pub token: u64,
+    /// The partition.
+    pub group: GroupId,
+    /// Whether the group runs here. If not, the host refuses the read.
+    pub is_open: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Opening,
+    Unasked,
+    Asked,
+    /// The primary of this view has named this op.
+    Applying(View, Op),
+}
+
+struct Barrier {
+    token: u64,
+    recency: Recency,
+    /// The tick of its arrival, and then of the group's opening.
+    since: u64,
+    stage: Stage,
+}
+
+impl Barrier {
+    /// Whether it has ended.
+    fn advance(&mut self, group: &mut Group, cx: &Context) -> bool {
+        let view = group.part().replica.view();
+        match self.stage {
+            Stage::Opening => {
+                self.since = cx.now;
+                self.stage = Stage::Unasked;
+            }
+            // The new view may have replaced the op.
+            Stage::Applying(asked, _) if asked != view => self.stage = Stage::Unasked,
+            _ => {}
+        }
+        let limit = match self.stage {
+            Stage::Applying(_, op) if group.has_reached(op) => {
+                group.note_contact(Contact::CaughtUp);
+                return true;
+            }
+            Stage::Applying(..) => CATCH_UP_TICKS,
+            _ => ANSWER_TICKS,
+        };
+        let is_late = cx.now >= self.since + limit;
+        if is_late {
+            group.note_contact(Contact::TimedOut);
+        }
+        is_late || !group.needs_barrier(self.recency, cx)
+    }
+}
+
+/// The barriers of one group.
+#[derive(Default)]
+struct Waiting {
+    barriers: Vec<Barrier>,
+    /// The number of the last query, and the tick at which it is sent again.
+    query: u64,
+    resend_at: u64,
+}
+
+impl Waiting {
+    fn has(&self, stage: Stage) -> bool {
+        self.barriers.iter().any(|barrier| barrier.stage == stage)
+    }
+
+    fn promote(&mut self, from: Stage, to: Stage) {
+        for barrier in &mut self.barriers {
+            if barrier.stage == from {
+                barrier.stage = to;
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct ReadBarriers {
+    waiting: BTreeMap<GroupId, Waiting>,
+    queries: u64,
+    ended: Vec<BarrierEnd>,
+}
+
+type Slots = BTreeMap<GroupId, Slot>;
+
+impl ReadBarriers {
+    /// Ends the barriers of a group that have nothing left to wait for.
+    #[inline]
+    pub(super) fn review(&mut self, id: GroupId, slots: &mut Slots, cx: &Context) {
+        let Some(waiting) = self.waiting.get_mut(&id) else {
+            return;
+        };
+        waiting.barriers.retain_mut(|barrier| {
+            let (has_ended, is_open) = match slots.get_mut(&id) {
+                Some(Slot::Running(group)) => (barrier.advance(group, cx), true),
+                Some(Slot::Refused(_)) => (true, false),
+                _ => (cx.now >= barrier.since + ANSWER_TICKS, false),
+            };
+            self.ended.extend(has_ended.then_some(BarrierEnd {
+                token: barrier.token,
+                group: id,
+                is_open,
+            }));
+            !has_ended
+        });
+        if waiting.barriers.is_empty() {
+            self.waiting.remove(&id);
+        }
+    }
+
+    /// Reviews the barriers of a group, and sends the query that is due.
+    fn advance(&mut self, id: GroupId, slots: &mut Slots, cx: &mut Context) {
+        self.review(id, slots, cx);
+        if let Some(waiting) = self.waiting.get_mut(&id)
+            && let Some(group) = slots.get(&id).and_then(Slot::running)
+            && let Some(primary) = group.primary_to_ask(cx)
+        {
+            if !waiting.has(Stage::Asked) && waiting.has(Stage::Unasked) {
+                self.queries += 1;
+                waiting.query = cx.seed.wrapping_add(self.queries);
+                waiting.resend_at = cx.now;
+                waiting.promote(Stage::Unasked, Stage::Asked);
+            }
+            if waiting.has(Stage::Asked) && cx.now >= waiting.resend_at {
+                waiting.resend_at = cx.now + RESEND_TICKS;
+                let part = group.part();
+                let query = PeerQuery::for_read(waiting.query).request(part.replica.config());
+                cx.send(&part.spec, primary, query);
+            }
+        }
+    }
+
+    pub(super) fn tick(&mut self, slots: &mut Slots, cx: &mut Context) {
+        for id in self.waiting.keys().copied().collect::<Vec<_>>() {
+            self.advance(id, slots, cx);
+        }
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        answer: &StateTransferTargetHeader,
+        slots: &mut Slots,
+        cx: &mut Context,
+    ) {
+        let id = answer.group();
+        let Some(group) = slots.get(&id).and_then(Slot::running) else {
+            return;
+        };
+        let replica = &group.part().replica;
+        if let Some(waiting) = self.waiting.get_mut(&id)
+            && let Some(peer) = PeerQuery::for_read(waiting.query).read(replica.config(), answer)
+            && answer.frame.replica() == replica.primary()
+            && peer.view == replica.view()
+            && peer.is_normal
+            && peer.membership == Membership::Member
+        {
+            waiting.promote(Stage::Asked, Stage::Applying(peer.view, peer.commit_max));
+            self.advance(id, slots, cx);
+        }
+    }
+}
+
+impl PartitionPlane {
+    /// Whether a read should wait for [`PartitionPlane::begin_read_barrier`]. A primary that has
+    /// applied the log of earlier views needs none.
+    pub fn needs_read_barrier(&self, group: GroupId, recency: Recency) -> bool {
+        self.running(group)
+            .is_none_or(|running| running.needs_barrier(recency, &self.cx))
+    }
+
+    /// Brings a replica up to date for a read. [`PartitionPlane::take_barrier_ends`] tells when
+    /// that is done, or has failed for 1 s without an answer of the primary, or for 3 s in all.
+    pub fn begin_read_barrier(
+        &mut self,
+        token: u64,
+        group: GroupId,
+        recency: Recency,
+        out: &mut Outputs,
+    ) {
+        self.act(out, |plane| {
+            let barriers = &mut plane.read_barriers;
+            let waiting = barriers.waiting.entry(group).or_default();
+            waiting.barriers.push(Barrier {
+                token,
+                recency,
+                since: plane.cx.now,
+                stage: Stage::Opening,
+            });
+            barriers.advance(group, &mut plane.slots, &mut plane.cx);
+        });
+    }
+
+    /// The read barriers that have ended since the last call.
+    #[inline]
+    pub fn take_barrier_ends(&mut self) -> Vec<BarrierEnd> {
+        std::mem::take(&mut self.read_barriers.ended)
+    }
+}
