@@ -8,11 +8,13 @@ mod failover;
 mod fresh;
 mod input;
 mod members;
+mod moves;
 mod own_writes;
 mod retries;
 #[cfg(target_os = "linux")]
 mod shards;
 mod users;
+mod workers;
 
 use serde_json::Value;
 

@@ -25,6 +25,7 @@ pub(crate) mod removals;
 pub(crate) mod sends;
 pub mod truncation;
 pub(crate) mod v12;
+pub(crate) mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

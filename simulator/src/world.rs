@@ -53,6 +53,7 @@ use crate::oracle::losses::Losses;
 use crate::oracle::node::{Readiness, Rights};
 use crate::oracle::positions::Positions;
 use crate::oracle::removals::Removals;
+use crate::oracle::work::Work;
 use crate::oracle::{Look, Oracles, Violation};
 use crate::prng::{Prng, Streams};
 use crate::queue::EventQueue;
@@ -164,6 +165,8 @@ pub struct World {
     healed: amnesia::Healed,
     positions: Positions,
     cursors: Cursors,
+    /// By node, from its first call until it goes down.
+    work: BTreeMap<u8, Work>,
     pub(crate) history: History,
     rests_until: Option<Nanos>,
     /// Since when groups of the healed cluster have had no primary.
@@ -228,6 +231,7 @@ impl World {
             removals: Removals::new(removals::scale(&options, &variation)),
             positions: Positions::default(),
             cursors: Cursors::default(),
+            work: BTreeMap::new(),
             options,
             streams,
             network,

@@ -147,6 +147,10 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
     // Otherwise the scenarios run without their bugs.
     const { assert!(biplane_vsr::mutation::COMPILED_IN || !cfg!(debug_assertions)) };
     let scenarios = scenarios();
+    let staged = concat!(
+        include_str!("stage/beliefs.rs"),
+        include_str!("stage/groups.rs")
+    );
     let declared = include_str!("../../vsr/src/mutation.rs");
     let (_, variants) = declared.split_once("\nbugs! {").expect("the list");
     let (variants, _) = variants.split_once("\n}").expect("its end");
@@ -162,7 +166,7 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
                 it.witness.is_none() && format!("{:?}", it.mutation) == format!("Core({name})")
             });
         let has_scenario = scenarios.contains(&format!("Mutation::{name}.assert_caught_by("))
-            || include_str!("stage/beliefs.rs").contains(&format!("assert_caught(Bug::{name},"));
+            || staged.contains(&format!("assert_caught(Bug::{name},"));
         assert!(has_budget || has_scenario, "{name} has neither");
     }
     assert!(BUGS.iter().all(|it| it.witness.is_none()));

@@ -254,6 +254,8 @@ bugs! {
     later {
         /// Partitions: a shared file that was damaged casts doubt on all later partitions too.
         HealedDamageCounts,
+        /// A node does not note what it serves to the members of consumer groups.
+        WorkIsForgotten,
     }
 }
 

@@ -41,6 +41,11 @@ impl Group {
         self.polls.is_drained(consumer_group, &self.part)
     }
 
+    pub(crate) fn stored_offset(&self, key: ConsumerKey) -> Option<u64> {
+        let stored = self.part.state.offsets.committed(key);
+        stored.filter(|_| !self.purge.is_wanted())
+    }
+
     /// A read of a consumer offset, by any replica from its own memory.
     pub(crate) fn get_offset(&self, key: ConsumerKey, cx: &Context) -> Option<Option<[u8; 20]>> {
         (!self.is_unreliable() && self.knows_offset(key))

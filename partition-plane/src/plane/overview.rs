@@ -49,6 +49,11 @@ impl PartitionPlane {
         })
     }
 
+    /// The committed offset of one consumer or consumer group, unless a purge is about to take it.
+    pub fn stored_offset(&self, group: GroupId, key: ConsumerKey) -> Option<u64> {
+        self.running(group)?.stored_offset(key)
+    }
+
     /// Whether this node does not know yet that the last purge has its place in the group's log.
     /// Until then a primary may take a send that the purge will remove.
     pub fn awaits_purge_marker(&self, group: GroupId) -> bool {

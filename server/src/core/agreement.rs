@@ -451,7 +451,7 @@ impl Core {
         peers.name_members(unplaced.named(beat, self.tick));
         for peer in peers.iter() {
             if let Some(report) = &peer.report {
-                unplaced.hear(&report.members, peer.heard_at);
+                unplaced.hear(peer.id, &report.members, peer.heard_at);
             }
         }
     }

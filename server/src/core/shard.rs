@@ -109,17 +109,12 @@ pub(super) enum Question {
     SealedEnd((GroupId, u64), u32),
     /// Whether the last purge of each of these is committed in its log.
     Purged(Vec<GroupId>),
-    /// Which of these consumer groups were served beyond their stored offset.
-    InFlight(Vec<Claim>),
+    /// The stored offset of each of these.
+    Stored(Vec<Cursor>),
 }
 
-/// A consumer group at one partition.
-pub(super) struct Claim {
-    pub(super) group: GroupId,
-    pub(super) consumer_group: u32,
-    /// Without an owner, what was served holds up no member and is forgotten.
-    pub(super) is_owned: bool,
-}
+/// A consumer or a consumer group at one partition.
+pub(super) type Cursor = (GroupId, ConsumerKey);
 
 #[derive(Debug)]
 pub(super) enum Answer {
@@ -129,8 +124,7 @@ pub(super) enum Answer {
     SealedEnd((GroupId, u64), SealedEnd),
     Purged(bool),
     ReadBarrier(BarrierEnd),
-    /// Partitions and consumer groups, ascending.
-    InFlight(Vec<(GroupId, u32)>),
+    Stored(Vec<(Cursor, Option<u64>)>),
 }
 
 /// Partition folders to read.
@@ -413,8 +407,8 @@ impl Shard {
         }
     }
 
-    fn answer(&mut self, question: Question) -> Answer {
-        let plane = &mut self.plane;
+    fn answer(&self, question: Question) -> Answer {
+        let plane = &self.plane;
         match question {
             Question::Stats(groups) => {
                 // A partition that is still opening is about to have its first segment.
@@ -438,17 +432,9 @@ impl Shard {
             Question::Purged(groups) => {
                 Answer::Purged(!groups.iter().any(|group| plane.awaits_purge_marker(*group)))
             }
-            Question::InFlight(claims) => {
-                let mut in_flight = Vec::new();
-                for claim in claims {
-                    let (group, id) = (claim.group, claim.consumer_group);
-                    match (plane.drained(group, id), claim.is_owned) {
-                        (true, _) => {}
-                        (false, true) => in_flight.push((group, id)),
-                        (false, false) => plane.forget_served(group, id),
-                    }
-                }
-                Answer::InFlight(in_flight)
+            Question::Stored(cursors) => {
+                let read = |(group, key)| ((group, key), plane.stored_offset(group, key));
+                Answer::Stored(cursors.into_iter().map(read).collect())
             }
         }
     }

@@ -26,6 +26,7 @@ pub(crate) mod readback;
 pub(crate) mod sdk;
 pub(crate) mod server;
 pub(crate) mod shim;
+pub(crate) mod tally;
 pub(crate) mod ways;
 pub(crate) mod web;
 pub(crate) mod web_cluster;

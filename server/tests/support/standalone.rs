@@ -11,6 +11,7 @@ mod proxy;
 pub(crate) mod random;
 pub(crate) mod raw_client;
 pub(crate) mod server;
+pub(crate) mod tally;
 pub(crate) mod web;
 
 pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, wait_until};

@@ -14,6 +14,8 @@ use crate::machine::{GroupAddress, PollCall, PollFrom, group_of};
 use crate::requests;
 use crate::time::{MICROSECOND, MILLISECOND, SECOND};
 
+/// A member works on what it has read before it stores, so that partitions move meanwhile.
+const WORK_PER_MESSAGE: u64 = 10 * MILLISECOND;
 const POLL: u32 = ClientCode::PollMessages.as_u32();
 
 struct Reader {
@@ -157,7 +159,7 @@ impl Reader {
                         .positions
                         .insert(*group, (entry.next_offset, entry.context))
                 }
-                0 | status::TOO_MANY_WAITING => {}
+                0 | status::TOO_MANY_WAITING | status::LEFT_OUT => {}
                 status::NOT_ACCEPTED if is_per_target => {}
                 status::NOT_ACCEPTED | status::NOT_PRIMARY => sdk.drop_route(*group),
                 _ => {
@@ -166,10 +168,15 @@ impl Reader {
                 }
             }
         }
+        let messages: u32 = entries.iter().map(|(entry, _)| entry.messages_count).sum();
+        if self.as_group && messages > 0 {
+            let done_at = sdk.now() + u64::from(messages) * WORK_PER_MESSAGE;
+            sdk.until(done_at, |_| None::<()>).await;
+        }
         entries
             .iter()
             .map(|it| it.0.status)
-            .find(|it| *it != 0)
+            .find(|code| ![0, status::LEFT_OUT].contains(code))
             .map_or(Ok(()), Err)
     }
 

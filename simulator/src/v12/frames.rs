@@ -15,6 +15,8 @@ pub(crate) mod status {
     pub(crate) const UNAUTHENTICATED: u32 = ErrorCode::Unauthenticated.as_u32();
     pub(crate) const NOT_COMMITTED: u32 = ErrorCode::TransientNotCommitted.as_u32();
     pub(crate) const NOT_ACCEPTED: u32 = ErrorCode::TransientNotAccepted.as_u32();
+    /// Stands for a target that the reply to a fetch has left out. No node sends it.
+    pub(crate) const LEFT_OUT: u32 = u32::MAX;
     pub(crate) const NOT_OWNED: u32 = ErrorCode::ConsumerGroupPartitionNotOwned.as_u32();
 
     /// Whether the partition is gone or the user may not use it, so that no retry helps.
@@ -141,13 +143,16 @@ impl Reply {
             entry.context = head.context;
             return Some(vec![(entry, &self.payload[PollHead::SIZE..])]);
         }
-        // The protocol lets a reply leave targets out, which a Biplane node never does.
+        // A node leaves out only the partitions that move between the members of a group.
+        entry.status = status::LEFT_OUT;
+        let left_out = read.query.as_group.then_some((entry, &[][..]));
         let entries = Fetched::decode(&self.payload).ok()?.entries;
         let of = |target: &Target| {
             entries
                 .iter()
                 .find(|it| it.0.partition == target.partition)
                 .copied()
+                .or(left_out)
         };
         read.targets.iter().map(of).collect()
     }

@@ -114,6 +114,8 @@ impl World {
         if let Some(machine) = self.nodes[usize::from(node)].machine.as_deref() {
             self.rights.called(machine, token, call);
             self.cursors.called(token, call);
+            let work = self.work.entry(node).or_default();
+            work.called(machine, token, call);
             if let Some(under_way) = self.calls.get_mut(&token) {
                 under_way.facts = call.group().and_then(|group| machine.facts(group));
             }
@@ -163,6 +165,8 @@ impl World {
                 .answered(machine, (token, &answer), &self.oracles.committed);
             let is_gone = |group, offset| self.oracles.messages.is_gone(machine, group, offset);
             let judged = judged.and(self.cursors.answered((node, token), &answer, is_gone));
+            let work = self.work.entry(node).or_default();
+            let judged = judged.and(work.answered(machine, token, &answer));
             self.judge(judged);
         }
         self.mark_answer(token, &answer);
@@ -310,6 +314,7 @@ impl World {
 
     /// A node went down: some of its clients notice at once.
     pub(crate) fn connections_lost(&mut self, node: u8) {
+        self.work.remove(&node);
         let now = self.queue.now();
         for client in 0..self.clients.len() {
             if self.clients[client].lost_connection(node) {

@@ -342,6 +342,9 @@ impl World {
         let strayed = self.strayed(node, &cause);
         let is_tick = matches!(cause, Cause::Tick { .. });
         self.tell_of_wires(node, is_tick);
+        if let Some(work) = self.work.get_mut(&node).filter(|_| is_tick) {
+            work.tick();
+        }
         let mut effects = Vec::new();
         let this = &mut self.nodes[index];
         let Some(machine) = &mut this.machine else {
@@ -383,6 +386,10 @@ impl World {
         }
         self.judge_losses(node);
         self.carry_out(node, of, effects);
+        let machine = self.nodes[usize::from(node)].machine.as_deref();
+        if let Some((work, machine)) = self.work.get_mut(&node).zip(machine) {
+            work.review(machine);
+        }
         self.judge_tools(node);
         self.finish_jobs(node);
     }

@@ -14,7 +14,7 @@ const TINY: &[&str] = &["tiny=true"];
 const SMALL_SEGMENTS: (&str, &str) = ("segment_size", "1048576");
 
 /// `by` is a part of the failure with the bug.
-fn assert_caught(bug: Bug, by: &str, script: fn(&mut Stage)) {
+pub(super) fn assert_caught(bug: Bug, by: &str, script: fn(&mut Stage)) {
     perform_seeds(&[1, 2], 3, TINY, script);
     if COMPILED_IN {
         let outcome = std::panic::catch_unwind(|| {

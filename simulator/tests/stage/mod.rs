@@ -5,6 +5,7 @@ mod agreement;
 mod beliefs;
 mod disks;
 mod freeze;
+mod groups;
 
 use std::collections::BTreeMap;
 

@@ -20,6 +20,7 @@ mod site;
 #[allow(dead_code, reason = "shared with the tests of the server")]
 #[path = "../../../tests/support/standalone.rs"]
 mod support;
+mod workers;
 
 use std::time::{Duration, Instant};
 

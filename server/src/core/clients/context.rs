@@ -249,28 +249,29 @@ impl Clients<'_> {
         self.work.push_back(Work::Metadata(input));
     }
 
-    /// Forwards a request to its partition, whose reply ends it.
+    /// Forwards a request to its partition, whose reply ends it. Returns its token, if it went.
     pub(super) fn forward(
         &mut self,
         origin: Origin,
         group: GroupId,
         open_ticks: u64,
         input: impl FnOnce(u64) -> biplane_partition_plane::Input,
-    ) {
-        match self.terms(&origin, group, origin.context(), open_ticks) {
-            Ok(terms) => self.tell_partition(Wait::Partition(origin, group), group, terms, input),
-            Err(status) => self.refuse_with(&origin, status),
-        }
+    ) -> Option<u64> {
+        let terms = self.terms(&origin, group, origin.context(), open_ticks);
+        let terms = terms
+            .map_err(|status| self.refuse_with(&origin, status))
+            .ok()?;
+        Some(self.tell_partition(Wait::Partition(origin, group), group, terms, input))
     }
 
-    /// `input` gets the token of `wait`.
+    /// `input` gets the token of `wait`, which is also returned.
     pub(super) fn tell_partition(
         &mut self,
         wait: Wait,
         group: GroupId,
         terms: Terms,
         input: impl FnOnce(u64) -> biplane_partition_plane::Input,
-    ) {
+    ) -> u64 {
         let to = Some((group, self.wall_micros));
         let token = self.sessions.wait_forwarded(wait, to);
         self.work.push_back(Work::Shard(shard::Input::Request {
@@ -279,5 +280,6 @@ impl Clients<'_> {
             terms,
             input: input(token),
         }));
+        token
     }
 }

@@ -366,8 +366,13 @@ impl Clients<'_> {
             Shard::Watched(report) => return self.on_watched(report),
             _ => return,
         };
+        let reply = match &output {
+            Shard::Plane(reply) => Some(reply),
+            _ => None,
+        };
+        self.sessions.holds.note_reply(token, reply);
         let (wait, to) = self.sessions.take_forwarded(token).unzip();
-        if let (Some(wait), Some(Some(to)), Shard::Plane(reply)) = (&wait, to, &output) {
+        if let (Some(wait), Some(Some(to)), Some(reply)) = (&wait, to, reply) {
             self.count_traffic(wait, to, reply);
         }
         match (wait, output) {
@@ -400,11 +405,10 @@ impl Clients<'_> {
                 request.answer = Some(answer);
                 self.dispatch(request);
             }
-            (Some(Wait::EvenOut(group)), Shard::Answer(_, Answer::InFlight(in_flight))) => {
-                self.even_out(group, &in_flight);
-            }
-            (Some(Wait::Revocations(keys)), Shard::Answer(_, Answer::InFlight(in_flight))) => {
-                self.complete_revocations(keys, &in_flight);
+            (Some(Wait::StoredOffsets), Shard::Answer(_, Answer::Stored(offsets))) => {
+                for (cursor, stored) in offsets {
+                    self.sessions.holds.note_stored(cursor, stored);
+                }
             }
             _ => {}
         }

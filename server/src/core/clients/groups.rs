@@ -3,66 +3,114 @@
 //! logged out.
 
 use biplane_metadata_plane::io::Input;
-use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_metadata_plane::state::GroupAddress;
+use biplane_metadata_plane::state::groups::Group;
 use biplane_partition_plane::ConsumerKey;
 use biplane_vsr::mutated;
 use biplane_wire::request::ConsumerGroupRequest;
-use biplane_wire::{GroupId, v12};
+use biplane_wire::response::SyncReply;
+use biplane_wire::{ClientId, Codec as _, GroupId, v12};
 
 use super::context::{Clients, Work};
 use super::members::node_of;
+use super::moves::Connected;
 use super::session::Wait;
 use super::unplaced::Unplaced;
-use crate::core::shard::{self, Claim, Question};
+use crate::core::shard::{self, Cursor, Question};
 
-/// Ticks between two checks of pending revocations, and of members.
+/// Ticks between two checks of holds and pending revocations, and of members.
 const REVOCATION_TICKS: u64 = 10;
 const MEMBER_TICKS: u64 = 20;
 const TICK_MICROS: u64 = 10_000;
-/// The longest revocation of a 0.12 member. Its reader learns of it within a second, stores its
-/// position, and drops what it has read ahead, so it may never store all that it was served.
-const READER_REVOCATION_MICROS: u64 = 3_000_000;
 
-fn claim(key: &RevocationKey) -> Option<Claim> {
-    claim_on((key.stream, key.topic, key.group), key.partition)
+fn cursor_of((stream, topic, group): GroupAddress, partition: u32) -> Option<Cursor> {
+    let key = ConsumerKey::Group(u32::try_from(group).ok()?);
+    Some((GroupId::partition(stream, topic, partition)?, key))
 }
 
-fn claim_on((stream, topic, group): GroupAddress, partition: u32) -> Option<Claim> {
-    Some(Claim {
-        group: GroupId::partition(stream, topic, partition)?,
-        consumer_group: u32::try_from(group).ok()?,
-        is_owned: true,
-    })
-}
-
-impl Clients<'_> {
-    /// Every partition of the consumer group's topic; none when the group does not exist.
-    pub(super) fn claims_of(&self, target: &ConsumerGroupRequest<'_>) -> Vec<Claim> {
+impl<'a> Clients<'a> {
+    fn find_group(&self, target: &ConsumerGroupRequest<'_>) -> Option<(GroupAddress, &'a Group)> {
         let streams = self.metadata.state().streams();
-        let Ok((stream, topic)) = streams.topic(&target.stream, &target.topic) else {
+        let (stream, topic) = streams.topic(&target.stream, &target.topic).ok()?;
+        let group = topic.group(&target.group)?;
+        Some(((stream.id, topic.id, group.id), group))
+    }
+
+    fn rebalance_ticks(&self) -> u64 {
+        self.policy.rebalance_micros.div_ceil(TICK_MICROS)
+    }
+
+    /// Brings holds and moves up to the committed metadata, before a request is judged by them.
+    pub(super) fn follow_assignments(&mut self) {
+        let applied = self.metadata.commit_min();
+        if std::mem::replace(&mut self.sessions.followed, applied) != applied {
+            self.sessions.holds.follow(self.metadata.state(), self.tick);
+            self.sessions.moves.follow(self.metadata.state(), self.tick);
+        }
+    }
+
+    /// The partitions that a join leaves with their owners for now, ascending.
+    pub(super) fn partitions_in_work(&mut self, target: &ConsumerGroupRequest<'_>) -> Vec<u32> {
+        self.follow_assignments();
+        let Some((address, group)) = self.find_group(target) else {
             return Vec::new();
         };
-        let group = topic.group(&target.group);
-        let claim = |partition| {
-            Some(Claim {
-                group: GroupId::partition(stream.id, topic.id, partition)?,
-                consumer_group: u32::try_from(group?.id).ok()?,
-                is_owned: group?.is_owned(partition),
-            })
+        let mut in_work = Vec::new();
+        for member in group.members().values() {
+            let has_work = |cursor| self.sessions.holds.has_work(cursor, member.client);
+            let owned = member.partitions.iter().copied();
+            in_work.extend(owned.filter(|id| cursor_of(address, *id).is_some_and(has_work)));
+        }
+        in_work.sort_unstable();
+        in_work
+    }
+
+    /// The body of the reply to SyncConsumerGroup; empty for a client that is no member.
+    pub(super) fn sync_group(
+        &mut self,
+        client: ClientId,
+        target: &ConsumerGroupRequest<'_>,
+    ) -> Vec<u8> {
+        self.follow_assignments();
+        let body = self.metadata.state().sync_group(client, target);
+        let (Some((address, group)), Ok(mut reply)) =
+            (self.find_group(target), SyncReply::decode(&body))
+        else {
+            return body;
         };
-        topic
-            .partition_ids()
-            .into_iter()
-            .filter_map(claim)
-            .collect()
+        if !v12::is_key(client) {
+            self.sessions.moves.note_sync(client, address);
+            return body;
+        }
+        let is_kept = |cursor| self.sessions.holds.delays_notice(cursor, client, self.tick);
+        for &partition in group.members().values().flat_map(|owner| &owner.partitions) {
+            if cursor_of(address, partition).is_some_and(is_kept)
+                && !reply.partitions.contains(&partition)
+            {
+                reply.partitions.push(partition);
+            }
+        }
+        reply.encode()
+    }
+
+    /// Whether a member that has lost a partition may still store `offset` there.
+    pub(super) fn may_finish(&self, cursor: Cursor, member: ClientId, offset: u64) -> bool {
+        // A 0.11 client polls at its own node, which knows the work and holds the partition.
+        let was_served_elsewhere = self.sessions.connected(member) == Connected::Elsewhere;
+        let lost_at = self.sessions.moves.lost_at(cursor, member);
+        let is_recent = lost_at.is_some_and(|tick| self.tick - tick < self.rebalance_ticks());
+        self.sessions.holds.covers(cursor, member, offset) || was_served_elsewhere && is_recent
     }
 
     pub(super) fn tend_consumer_groups(&mut self) {
+        self.follow_assignments();
+        let is_due = self.tick.is_multiple_of(REVOCATION_TICKS);
+        if is_due {
+            self.check_holds();
+        }
         if !self.metadata.replica().is_primary() {
-            self.sessions.uneven.clear();
             self.sessions.moving.clear();
-        } else if self.tick.is_multiple_of(REVOCATION_TICKS) && !self.metadata.is_evening_out() {
+        } else if is_due && !self.metadata.is_evening_out() {
             self.check_revocations();
             self.check_shares();
         }
@@ -71,76 +119,41 @@ impl Clients<'_> {
         }
     }
 
-    /// A revocation completes when the rebalance takes too long, or when the old owner has stored
-    /// what it was served (chapter 06 section 11.5).
-    fn check_revocations(&mut self) {
-        let (mut keys, known) = (Vec::new(), std::mem::take(&mut self.sessions.revoking));
-        for pending in self.metadata.state().pending_revocations() {
-            let name = (pending.key, pending.created_at);
-            let since = known.get(&name).copied().unwrap_or(self.tick);
-            self.sessions.revoking.insert(name, since);
-            // The timestamp may lie in the future.
-            let watched = (self.tick - since) * TICK_MICROS;
-            let age = self
-                .wall_micros
-                .saturating_sub(pending.created_at)
-                .max(watched);
-            let is_dropped = v12::is_key(pending.key.client) && age >= READER_REVOCATION_MICROS;
-            match is_dropped || age >= self.policy.rebalance_micros {
-                true => self.tell_metadata(Input::CompleteRevocation(pending.key)),
-                false => keys.push(pending.key),
-            }
-        }
-        if !keys.is_empty() {
-            let question = Question::InFlight(keys.iter().filter_map(claim).collect());
-            let token = self.sessions.wait(Wait::Revocations(keys));
-            self.work
-                .push_back(Work::Shard(shard::Input::Ask(token, question)));
+    /// Ends the holds at their limit, and looks for stores that went through another node.
+    fn check_holds(&mut self) {
+        let timeout = self.rebalance_ticks();
+        self.sessions.holds.expire(timeout, self.tick);
+        let moved = self.sessions.holds.moved();
+        if !moved.is_empty() {
+            let token = self.sessions.wait(Wait::StoredOffsets);
+            let ask = shard::Input::Ask(token, Question::Stored(moved));
+            self.work.push_back(Work::Shard(ask));
         }
     }
 
-    /// Partitions of an uneven group move on the same terms as revoked ones, but all at once.
+    /// A revocation completes when its owner's hold has ended.
+    fn check_revocations(&mut self) {
+        for pending in self.metadata.state().pending_revocations() {
+            let key = pending.key;
+            let cursor = cursor_of((key.stream, key.topic, key.group), key.partition);
+            if !cursor.is_some_and(|cursor| self.sessions.holds.has_work(cursor, key.client)) {
+                self.tell_metadata(Input::CompleteRevocation(key));
+            }
+        }
+    }
+
+    /// Partitions of an uneven group move all at once. 0.11 members finish their work first,
+    /// because they may store at a node of an older release, which refuses a former owner.
     fn check_shares(&mut self) {
-        let known = std::mem::take(&mut self.sessions.uneven);
         self.sessions.moving.clear();
         for (address, partitions) in self.metadata.uneven_groups() {
-            let since = known.get(&address).copied().unwrap_or(self.tick);
-            self.sessions.uneven.insert(address, since);
-            if (self.tick - since) * TICK_MICROS >= self.policy.rebalance_micros {
-                self.even_out(address, &[]);
-                continue;
+            let mut has_work = false;
+            for cursor in partitions.iter().filter_map(|id| cursor_of(address, *id)) {
+                self.sessions.moving.insert(cursor);
+                has_work |= self.sessions.holds.pause(cursor, self.tick);
             }
-            let claims: Vec<Claim> = partitions
-                .iter()
-                .filter_map(|it| claim_on(address, *it))
-                .collect();
-            let moving = claims
-                .iter()
-                .map(|it| (it.group, ConsumerKey::Group(it.consumer_group)));
-            self.sessions.moving.extend(moving);
-            // Not at the first check, when earlier polls may still be under way.
-            if since < self.tick {
-                let token = self.sessions.wait(Wait::EvenOut(address));
-                let ask = shard::Input::Ask(token, Question::InFlight(claims));
-                self.work.push_back(Work::Shard(ask));
-            }
-        }
-    }
-
-    pub(super) fn even_out(&mut self, group: GroupAddress, busy: &[(GroupId, u32)]) {
-        if busy.is_empty() {
-            self.work.push_back(Work::EvenOut(group));
-        }
-    }
-
-    pub(super) fn complete_revocations(
-        &mut self,
-        keys: Vec<RevocationKey>,
-        busy: &[(GroupId, u32)],
-    ) {
-        for key in keys {
-            if claim(&key).is_some_and(|it| !busy.contains(&(it.group, it.consumer_group))) {
-                self.tell_metadata(Input::CompleteRevocation(key));
+            if !has_work {
+                self.work.push_back(Work::EvenOut(address));
             }
         }
     }
@@ -158,6 +171,7 @@ impl Clients<'_> {
         let is_primary = metadata.replica().is_primary();
         // Idle peers are heard only a few times within this.
         let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
+        let gone = metadata.gone_peers();
         let mut unplaced = Unplaced::default();
         for client in metadata.state().members() {
             let Some(epoch) = metadata.session(client).map(|session| session.epoch) else {
@@ -189,15 +203,20 @@ impl Clients<'_> {
             if mutated!(LostMembersStay) {
                 continue;
             }
-            let absent_since = match node_of(metadata, client) {
+            let (node, absent_since) = match node_of(metadata, client) {
                 Some(node) if node == self.policy.identity.replica => {
                     self.end_session(client, epoch);
                     continue;
                 }
-                Some(node) => self.sessions.heard.get(&node).copied().unwrap_or(0),
+                Some(node) => (
+                    Some(node),
+                    self.sessions.heard.get(&node).copied().unwrap_or(0),
+                ),
                 None => unplaced.add_elsewhere(epoch, &self.sessions.unplaced, now),
             };
-            if is_primary && now - absent_since > timeout.max(peer_timeout) {
+            // A node whose links have closed has lost its clients too; a silent one may have them.
+            let is_gone = node.is_some_and(|node| gone.contains(node));
+            if is_primary && (is_gone || now - absent_since > timeout.max(peer_timeout)) {
                 self.end_session(client, epoch);
             }
         }

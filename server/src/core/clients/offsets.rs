@@ -61,7 +61,16 @@ impl Clients<'_> {
         // Whoever manages an external group knows its members.
         let member = (meaning != Meaning::External).then_some(member);
         let target = self.resolve(&named, bound.user.id, member, None)?;
-        let is_owner = target.ownership != Ownership::None
+        self.follow_assignments();
+        let is_store = request.origin.header.operation() == Operation::StoreConsumerOffset;
+        let offset = rest
+            .first_chunk()
+            .copied()
+            .map(u64::from_le_bytes)
+            .filter(|_| is_store);
+        let may_finish = |(member, offset)| self.may_finish(target.cursor(), member, offset);
+        let is_owner = (target.ownership != Ownership::None
+            || member.zip(offset).is_some_and(may_finish))
             && target.has_generation(request.origin.context(), bound);
         if member.is_some() && seek::is_seek(&request.origin, &named) {
             self.may_seek(&named, bound.user.id)?;
@@ -72,11 +81,12 @@ impl Clients<'_> {
         } else if member.is_some() && !is_owner {
             return Err(ErrorCode::ConsumerGroupPartitionNotOwned);
         }
-        if request.origin.header.operation() == Operation::StoreConsumerOffset {
+        if is_store {
             self.may_store(meaning)?;
         }
         let header = routed(&request.origin, bound, target.group);
-        let frame = match key_of(target, meaning)? {
+        let key = key_of(target, meaning)?;
+        let frame = match key {
             ConsumerKey::Consumer(_) => Message::from_parts(header, &body),
             // Replicas know a consumer group by its number only.
             ConsumerKey::Group(id) => {
@@ -86,7 +96,12 @@ impl Clients<'_> {
                 Message::from_parts(header, &body)
             }
         };
-        self.submit_partition(request.origin, target.group, 0, frame.into_unique());
+        let token = self.submit_partition(request.origin, target.group, 0, frame.into_unique());
+        if let Some((token, offset)) = token.zip(offset) {
+            self.sessions
+                .holds
+                .note_store(token, (target.group, key), offset);
+        }
         Ok(())
     }
 

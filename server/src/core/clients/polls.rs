@@ -90,11 +90,17 @@ impl Clients<'_> {
             PollMessages::decode(request.frame.body()).map_err(|_| ErrorCode::InvalidCommand)?;
         let default = default_partition(&wanted.consumer);
         let target = self.resolve(&named(&wanted), bound.user.id, Some(member), default)?;
-        if target.ownership != Ownership::Full {
+        self.follow_assignments();
+        let cursor = target.cursor();
+        let connected = self.sessions.connected(member);
+        let has_gained = self.sessions.moves.take_gain(cursor, member, connected);
+        if has_gained || target.ownership != Ownership::Full {
             self.succeed(&origin, &PolledMessages::head(PolledMessages::RESYNC, 0, 0));
             return Ok(());
         }
-        if self.sessions.moving.contains(&(target.group, target.key)) {
+        let strategy = strategy(wanted.strategy);
+        let is_paused = strategy == Strategy::Next && self.sessions.moving.contains(&cursor);
+        if is_paused || self.sessions.holds.blocks(cursor, member, strategy) {
             let partition = target.group.unpack().map_or(0, |key| key.partition);
             self.succeed(&origin, &PolledMessages::head(partition, 0, 0));
             return Ok(());
@@ -102,7 +108,7 @@ impl Clients<'_> {
         let is_http = origin.protocol == Protocol::Http;
         let query = PollQuery {
             key: target.key,
-            strategy: strategy(wanted.strategy),
+            strategy,
             count: wanted.count,
             auto_commit: wanted.auto_commit,
             // Only the primary can store the offset, and the listener forwards a refused poll.
@@ -124,7 +130,12 @@ impl Clients<'_> {
                     group,
                     query,
                 };
-                self.tell_partition(Wait::Partition(origin, group), group, terms, input);
+                let token =
+                    self.tell_partition(Wait::Partition(origin, group), group, terms, input);
+                let state = self.metadata.state();
+                self.sessions
+                    .holds
+                    .note_poll(token, group, member, &query, state);
             }
             Err(status) => self.refuse_with(&origin, status),
         }
@@ -175,7 +186,9 @@ impl Clients<'_> {
             .map_err(|_| ErrorCode::InvalidCommand)?;
         let default = default_partition(&named.consumer);
         let target = self.resolve(&named, bound.user.id, Some(bound.client), default)?;
-        if target.ownership == Ownership::None {
+        self.follow_assignments();
+        let has_work = self.sessions.holds.has_work(target.cursor(), bound.client);
+        if target.ownership == Ownership::None && !has_work {
             return Err(ErrorCode::ConsumerGroupPartitionNotOwned);
         }
         let primary = match request.answer {

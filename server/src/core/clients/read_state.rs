@@ -53,6 +53,8 @@ pub(in crate::core) struct Reads {
     pub(super) by_connection: BTreeSet<(ConnectionId, u64)>,
     /// Both ticks of each.
     pub(super) timers: BTreeSet<(u64, u64)>,
+    /// Those that wait with a target that a hold hides.
+    pub(super) held: BTreeSet<u64>,
     pub(super) last: u64,
     /// The memory of those that may wait, by user.
     pub(super) memory: FairShare<u32>,
@@ -109,6 +111,8 @@ pub(super) struct Targets {
     pub(super) all: Vec<Target>,
     /// The index of each that has a watch.
     pub(super) watched: BTreeMap<GroupId, usize>,
+    /// The indexes of those that a hold hid from the last polls.
+    pub(super) hidden: BTreeSet<usize>,
     reported: usize,
     ready: u64,
     has_error: bool,
@@ -130,6 +134,14 @@ impl Targets {
         self.ready += u64::from(target.ready);
         self.reported += usize::from(target.found.replace(found).is_none());
         self.has_error |= found.is_err();
+    }
+
+    /// The messages of a hidden target count again.
+    pub(super) fn reveal(&mut self, index: usize) {
+        self.hidden.remove(&index);
+        if let Some(found) = self.all[index].found {
+            self.note(index, found);
+        }
     }
 
     /// Whether a target may have messages. They count no more until its next report.
@@ -212,6 +224,14 @@ impl Gathered {
 
     pub(super) fn is_empty(&self) -> bool {
         self.count == 0 && self.entries.iter().all(|it| it.status == 0)
+    }
+
+    /// Drops these entries. An empty entry would name a `next_offset`, from which the
+    /// reader would go on by offset, into the messages that another member has in work.
+    pub(super) fn leave_out(&mut self, indexes: &BTreeSet<usize>) {
+        for index in indexes.iter().rev() {
+            self.entries.remove(*index);
+        }
     }
 
     /// The body and its length, or the status of a poll that failed.

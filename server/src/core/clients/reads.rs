@@ -99,7 +99,7 @@ impl Clients<'_> {
     }
 
     fn read_body(
-        &self,
+        &mut self,
         request: Request,
         code: ClientCode,
         bound: Bound,
@@ -148,7 +148,7 @@ impl Clients<'_> {
             }
             ClientCode::SyncConsumerGroup => {
                 let target = ConsumerGroupRequest::decode(body).map_err(malformed)?;
-                Ok(state.sync_group(bound.client, &target))
+                Ok(self.sync_group(bound.client, &target))
             }
             _ => Err(ErrorCode::InvalidCommand),
         }

@@ -17,6 +17,7 @@ use super::claims::{Claim, Finding};
 use super::context::{Clients, Work, has_topology};
 use super::session::{Bound, Origin, Protocol};
 use crate::core::io::ConnectionId;
+use crate::core::shard::Cursor;
 
 /// The bits of an incarnation that hold the revision.
 const REVISION_BITS: u32 = 40;
@@ -69,6 +70,10 @@ pub(super) enum Ownership {
 }
 
 impl Target {
+    pub(super) fn cursor(&self) -> Cursor {
+        (self.group, self.key)
+    }
+
     /// The owner generation of a member is the epoch of its session; 0 stands for the current one.
     pub(super) fn has_generation(&self, context: Option<Context>, bound: Bound) -> bool {
         let named = context.map_or(0, |it| it.owner_generation);

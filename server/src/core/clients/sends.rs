@@ -70,7 +70,7 @@ impl Clients<'_> {
         group: GroupId,
         open_ticks: u64,
         request: FrameBuffer,
-    ) {
+    ) -> Option<u64> {
         origin.is_ordered = false;
         self.sessions.proceed(origin.connection);
         let input = |token| Input::Submit {
@@ -78,7 +78,7 @@ impl Clients<'_> {
             group,
             request,
         };
-        self.forward(origin, group, open_ticks, input);
+        self.forward(origin, group, open_ticks, input)
     }
 
     fn destination(&mut self, request: &mut Request, bound: Bound) -> Result<GroupId, ErrorCode> {

@@ -7,9 +7,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use biplane_metadata_plane::Freshness;
-use biplane_metadata_plane::revocation::RevocationKey;
-use biplane_metadata_plane::state::GroupAddress;
-use biplane_partition_plane::ConsumerKey;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{
     ClientId, GroupId, Message, Op, Operation, ReplicaId, RequestHeader, RequestNumber, Typed, v12,
@@ -18,13 +15,15 @@ use biplane_wire::{
 use super::claims::Claims;
 use super::crowding_state::Crowding;
 use super::head_starts::HeadStarts;
+use super::holds::Holds;
+use super::moves::{Connected, Moves};
 use super::route_views::RouteViews;
 use super::unplaced::Unplaced;
 use crate::core::io::{
     Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
 };
 use crate::core::monitor::ClientCounts;
-use crate::core::shard::Answer;
+use crate::core::shard::{Answer, Cursor};
 
 /// Requests queued behind the one being served; further ones get `TransientNotAccepted`.
 const QUEUE_MAX: usize = 1024;
@@ -190,10 +189,8 @@ pub(super) enum Wait {
     Identify(u64, String, Freshness),
     /// The logout of `Input::Evict` with this number.
     Eviction(u64),
-    /// Revocations that are complete unless the shard finds their partitions in flight.
-    Revocations(Vec<RevocationKey>),
-    /// A group that is evened out unless the shard finds a moving partition in flight.
-    EvenOut(GroupAddress),
+    /// The stored offsets of partitions that are held.
+    StoredOffsets,
 }
 
 /// What waits until the metadata is known to be current.
@@ -227,12 +224,12 @@ pub(in crate::core) struct Sessions {
     pub(super) balance: BTreeMap<(u32, u32), u32>,
     /// Tick of each peer's last metadata frame. A link can outlive its peer.
     pub(super) heard: BTreeMap<ReplicaId, u64>,
-    /// Pending revocations by their timestamp, and since which tick this primary knows them.
-    pub(super) revoking: BTreeMap<(RevocationKey, u64), u64>,
-    /// Consumer groups with uneven shares, and since which tick this primary knows them.
-    pub(super) uneven: BTreeMap<GroupAddress, u64>,
-    /// Their partitions that will move. Polls get no messages, so that the owners can finish.
-    pub(super) moving: BTreeSet<(GroupId, ConsumerKey)>,
+    pub(super) holds: Holds,
+    pub(super) moves: Moves,
+    /// The metadata op that `holds` and `moves` have followed.
+    pub(super) followed: Op,
+    /// The partitions that an uneven group will move. 0.11 polls by `next` find nothing there.
+    pub(super) moving: BTreeSet<Cursor>,
     pub(in crate::core) unplaced: Unplaced,
     pub(super) counts: ClientCounts,
     pub(in crate::core) crowding: Crowding,
@@ -361,6 +358,13 @@ impl Sessions {
         self.connections_of(client)
             .next()
             .filter(|_| !v12::is_key(client))
+    }
+
+    pub(super) fn connected(&self, member: ClientId) -> Connected {
+        match self.connections_of(member).next() {
+            Some(_) => Connected::Here,
+            None => Connected::Elsewhere,
+        }
     }
 
     pub(super) fn is_closing(&self, id: ConnectionId) -> bool {

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use biplane_wire::ReplicaId;
+
 /// Epochs in one report. More take turns.
 const NAMED_MAX: usize = 512;
 /// Beats that a turn lasts, so that every peer gets a report within it.
@@ -11,8 +13,8 @@ const TURN_BEATS: u64 = 2;
 #[derive(Debug, Default)]
 pub(in crate::core) struct Unplaced {
     here: Vec<u64>,
-    /// The others, with the tick at which each was found or last named.
-    elsewhere: BTreeMap<u64, u64>,
+    /// The others, with the node that has named each, and the tick at which it was last seen.
+    elsewhere: BTreeMap<u64, (Option<ReplicaId>, u64)>,
 }
 
 impl Unplaced {
@@ -20,11 +22,16 @@ impl Unplaced {
         self.here.push(epoch);
     }
 
-    /// Returns the tick since which nothing is known of this member.
-    pub(super) fn add_elsewhere(&mut self, epoch: u64, before: &Self, now: u64) -> u64 {
-        let since = before.elsewhere.get(&epoch).copied().unwrap_or(now);
-        self.elsewhere.insert(epoch, since);
-        since
+    /// Returns this member's node, and the tick since which nothing is known of the member.
+    pub(super) fn add_elsewhere(
+        &mut self,
+        epoch: u64,
+        before: &Self,
+        now: u64,
+    ) -> (Option<ReplicaId>, u64) {
+        let seen = before.elsewhere.get(&epoch).copied().unwrap_or((None, now));
+        self.elsewhere.insert(epoch, seen);
+        seen
     }
 
     /// Those that this node's reports name now.
@@ -34,10 +41,11 @@ impl Unplaced {
         turns.nth(turn as usize).unwrap_or_default()
     }
 
-    /// A report that came at this tick has named these.
-    pub(in crate::core) fn hear(&mut self, epochs: &[u64], tick: u64) {
+    /// A report of `from` that came at this tick has named these.
+    pub(in crate::core) fn hear(&mut self, from: ReplicaId, epochs: &[u64], tick: u64) {
         for epoch in epochs {
-            if let Some(since) = self.elsewhere.get_mut(epoch) {
+            if let Some((node, since)) = self.elsewhere.get_mut(epoch) {
+                *node = Some(from);
                 *since = tick.max(*since);
             }
         }

@@ -35,6 +35,8 @@ const READS_MAX: usize = 128;
 /// What a waiting read counts against the budget, and each of its targets with its watch.
 const READ_BYTES: usize = 1536;
 const TARGET_BYTES: usize = 512;
+/// Ticks between two checks of the targets that a hold hides.
+const HELD_TICKS: u64 = 5;
 const TICK_MICROS: u64 = 10_000;
 const TRY_AGAIN: u32 = ErrorCode::TransientNotAccepted.as_u32();
 
@@ -233,11 +235,13 @@ impl Clients<'_> {
                 )
             })
             .map_err(ErrorCode::as_u32)?;
-        if target.ownership != Ownership::Full || !target.has_generation(asked.context, bound) {
+        self.follow_assignments();
+        let holds = &self.sessions.holds;
+        let is_assigned = target.ownership == Ownership::Full
+            || holds.delays_notice(target.cursor(), bound.client, self.tick)
+                && read.demand.is_fetch;
+        if !is_assigned || !target.has_generation(asked.context, bound) {
             return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
-        }
-        if self.sessions.moving.contains(&(target.group, target.key)) {
-            return Err(TRY_AGAIN);
         }
         let has_position = asked
             .context
@@ -265,10 +269,40 @@ impl Clients<'_> {
         Ok((target, terms, context))
     }
 
+    /// Whether a target that has passed its checks must look empty, because its partition moves.
+    fn is_hidden(&self, read: &Read, index: usize, target: resolve::Target) -> bool {
+        let strategy = read.targets.all[index].strategy;
+        let holds = &self.sessions.holds;
+        target.ownership != Ownership::Full
+            || holds.blocks(target.cursor(), read.bound.client, strategy)
+    }
+
+    /// No watch reports that a hold has ended by its limit, or with its member.
+    fn review_hidden(&mut self, number: u64) {
+        let Some(mut read) = self.reads.all.remove(&number) else {
+            return;
+        };
+        if read.phase == Phase::Waiting {
+            for index in read.targets.hidden.clone() {
+                match self.check_target(&read, index) {
+                    Ok((target, ..)) if self.is_hidden(&read, index, target) => {
+                        self.reads.held.insert(number);
+                    }
+                    _ => read.targets.reveal(index),
+                }
+            }
+        }
+        self.reads.all.insert(number, read);
+        self.wake_if_due(number);
+    }
+
     /// Lets the connection go on.
     fn wait(&mut self, number: u64, mut read: Box<Read>) {
         (read.phase, read.origin.is_ordered) = (Phase::Waiting, false);
         self.sessions.proceed(read.origin.connection);
+        if !read.targets.hidden.is_empty() {
+            self.reads.held.insert(number);
+        }
         self.reads.all.insert(number, read);
         self.wake_if_due(number);
     }
@@ -296,6 +330,11 @@ impl Clients<'_> {
     }
 
     pub(super) fn tick_reads(&mut self) {
+        if self.tick.is_multiple_of(HELD_TICKS) {
+            for number in std::mem::take(&mut self.reads.held) {
+                self.review_hidden(number);
+            }
+        }
         while let Some(&(tick, number)) = self.reads.timers.first()
             && tick <= self.tick
         {
@@ -353,6 +392,9 @@ impl Clients<'_> {
         let is_complete =
             room == 0 || read.reply.count >= demand.count || self.tick >= read.deadline;
         for index in read.reply.entries.len()..read.targets.all.len() {
+            if read.targets.hidden.contains(&index) {
+                read.targets.reveal(index);
+            }
             let is_polled = read.targets.take_ready(index) && !is_complete || !demand.is_fetch;
             let asked = &read.targets.all[index];
             let checked = self
@@ -368,23 +410,31 @@ impl Clients<'_> {
                 });
             read.reply
                 .begin(asked, checked.map(|(.., context)| context));
-            if let Some((resolve::Target { group, key, .. }, mut terms, _)) =
+            if checked.is_ok_and(|(target, ..)| self.is_hidden(&read, index, target)) {
+                read.targets.hidden.insert(index);
+            } else if let Some((resolve::Target { group, key, .. }, mut terms, _)) =
                 checked.ok().filter(|_| is_polled)
             {
                 terms.bytes_max = Some(room.min(asked.bytes_max));
                 terms.is_addition = read.reply.count > 0;
                 terms.poll_ticks = Some(read.deadline.saturating_sub(self.tick));
                 let query = demand.query(key, asked.strategy, read.reply.count);
+                let member = read.bound.client;
                 self.reads.all.insert(number, read);
                 let input = |token| Input::Poll {
                     token,
                     group,
                     query,
                 };
-                return self.tell_partition(Wait::Read(number), group, terms, input);
+                let token = self.tell_partition(Wait::Read(number), group, terms, input);
+                let state = self.metadata.state();
+                return self
+                    .sessions
+                    .holds
+                    .note_poll(token, group, member, &query, state);
             }
         }
-        let reply = std::mem::take(&mut read.reply);
+        let mut reply = std::mem::take(&mut read.reply);
         // Retention, a gap or another reader has taken what the watch saw.
         let is_renewed = read.origin.protocol == Protocol::V12 && self.sessions.is_closing(id);
         let is_ending = is_renewed || self.sessions.is_draining || self.admission.is_closed();
@@ -395,6 +445,9 @@ impl Clients<'_> {
         self.forget(number, &read);
         if read.seat == Seat::Lacking && reply.is_empty() {
             return self.refuse_with(&read.origin, status::TOO_MANY_WAITING);
+        }
+        if demand.is_fetch {
+            reply.leave_out(&read.targets.hidden);
         }
         let (origin, header) = (&read.origin, &read.origin.header);
         match reply.into_body(demand.is_fetch) {

@@ -80,12 +80,7 @@ impl Clients<'_> {
         let supplied = match (needs, &request.job) {
             (Needs::Nothing, _) => Ok(Supplied::Nothing),
             (Needs::InFlight { target }, _) => {
-                let Some(Answer::InFlight(groups)) = &request.answer else {
-                    let question = Question::InFlight(self.claims_of(&target));
-                    return self.ask_shard(request, question);
-                };
-                let keys = groups.iter().filter_map(|(group, _)| group.unpack());
-                in_flight = keys.map(|key| key.partition).collect();
+                in_flight = self.partitions_in_work(&target);
                 Ok(Supplied::InFlight(&in_flight))
             }
             (Needs::TokenHash, Some(JobResult::Text(token))) => {

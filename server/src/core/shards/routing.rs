@@ -19,10 +19,9 @@ impl Answer {
                 all.extend(more);
                 Self::Stats(all)
             }
-            (Self::InFlight(mut all), Self::InFlight(more)) => {
+            (Self::Stored(mut all), Self::Stored(more)) => {
                 all.extend(more);
-                all.sort_unstable();
-                Self::InFlight(all)
+                Self::Stored(all)
             }
             (Self::Purged(these), Self::Purged(those)) => Self::Purged(these && those),
             _ => unreachable!("only lists are divided, into lists of one kind"),
@@ -75,9 +74,9 @@ impl Shards {
                 let parts = divide(groups, count, |group| *group);
                 self.ask_each(token, parts, Question::Stats, out);
             }
-            Input::Ask(token, Question::InFlight(claims)) => {
-                let parts = divide(claims, count, |claim| claim.group);
-                self.ask_each(token, parts, Question::InFlight, out);
+            Input::Ask(token, Question::Stored(cursors)) => {
+                let parts = divide(cursors, count, |(group, _)| *group);
+                self.ask_each(token, parts, Question::Stored, out);
             }
             Input::Ask(token, Question::Purged(groups)) => {
                 let parts = divide(groups, count, |group| *group);

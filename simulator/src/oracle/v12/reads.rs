@@ -151,8 +151,7 @@ impl Waiting {
             status::HISTORY_UNAVAILABLE if is_current => {
                 Some("is refused in the current incarnation")
             }
-            // A member also gets that status for the short time in which its group is evened out.
-            status::NOT_ACCEPTED if is_per_target && !query.as_group && is_current && is_backup => {
+            status::NOT_ACCEPTED if is_per_target && is_current && is_backup => {
                 Some("is kept at a backup")
             }
             _ => None,

@@ -241,6 +241,10 @@ impl<'a> Reader<'a> {
             page.trouble = Some(AGAIN);
             return Ok(page);
         }
+        // Other members have all these partitions in work, and this read did not wait.
+        if fetched.entries.is_empty() && !self.args.follow {
+            std::thread::sleep(WAIT);
+        }
         let is_empty = fetched
             .entries
             .iter()

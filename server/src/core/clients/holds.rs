@@ -1,0 +1,232 @@
+//! What members of consumer groups have in work: the messages that this node has served them beyond
+//! the stored offset (chapter 06 section 11.5).
+//!
+//! When a partition moves, its former owner's work holds it: the new owner's reads by `next` find
+//! nothing, and the former owner may still store. The hold ends with that store, with the
+//! membership, or at a limit. None of this is replicated, so assignments equal those of any peer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use biplane_metadata_plane::state::MetadataState;
+use biplane_partition_plane::{ConsumerKey, Output, PollQuery, Strategy};
+use biplane_wire::{ClientId, GroupId, v12};
+
+use crate::core::shard::Cursor;
+
+/// The longest hold of a 0.12 member. Its reader drops what it has read ahead when it learns of
+/// the move, so it may never store all that it was served.
+const READER_HOLD_TICKS: u64 = 300;
+/// For so long a 0.12 member with work is not told of the move, since its reader then discards the
+/// commits of that partition. It asks every second, which leaves it one more second to store.
+const READER_NOTICE_TICKS: u64 = 100;
+
+/// The work of one member in one partition.
+struct Hold {
+    /// The revision that created the partition, and its purge generation.
+    incarnation: (u64, u64),
+    /// The last offset that the member was served, until that is stored.
+    last: Option<u64>,
+    /// The tokens of its polls under way, which may bring it more.
+    polls: BTreeSet<u64>,
+    /// Its last poll was one by `next` of protocol 0.11.
+    can_pause: bool,
+    /// The tick of the first move since its last poll.
+    moved_at: Option<u64>,
+}
+
+/// A request whose reply changes what is in work.
+enum Awaited {
+    Poll { member: ClientId, auto_commit: bool },
+    Store(u64),
+}
+
+#[derive(Default)]
+pub(super) struct Holds {
+    all: BTreeMap<Cursor, BTreeMap<ClientId, Hold>>,
+    /// By token.
+    awaited: BTreeMap<u64, (Cursor, Awaited)>,
+}
+
+/// The partition's incarnation, and whether `client` may poll it; `None` unless it is a member.
+fn standing(state: &MetadataState, cursor: Cursor, client: ClientId) -> Option<((u64, u64), bool)> {
+    let (group, ConsumerKey::Group(id)) = cursor else {
+        return None;
+    };
+    let (topic, partition) = state.streams().partition(group)?;
+    let (_, member) = topic.groups().get(&id.into())?.member_of(client)?;
+    let incarnation = (partition.created_revision, partition.purge_generation);
+    Some((incarnation, member.may_poll(partition.id)))
+}
+
+impl Holds {
+    fn get(&self, cursor: Cursor, member: ClientId) -> Option<&Hold> {
+        self.all.get(&cursor)?.get(&member)
+    }
+
+    fn retain(&mut self, mut stays: impl FnMut(Cursor, ClientId, &mut Hold) -> bool) {
+        self.all.retain(|cursor, holds| {
+            holds.retain(|member, hold| stays(*cursor, *member, hold));
+            !holds.is_empty()
+        });
+    }
+
+    pub(super) fn has_work(&self, cursor: Cursor, member: ClientId) -> bool {
+        self.get(cursor, member).is_some()
+    }
+
+    /// Whether a read must find nothing, because another member has the next messages in work.
+    pub(super) fn blocks(&self, cursor: Cursor, reader: ClientId, strategy: Strategy) -> bool {
+        let mut workers = self.all.get(&cursor).into_iter().flat_map(BTreeMap::keys);
+        strategy == Strategy::Next && workers.any(|worker| *worker != reader)
+    }
+
+    /// Whether a former owner may store `offset`. One beyond its work would skip messages.
+    pub(super) fn covers(&self, cursor: Cursor, member: ClientId, offset: u64) -> bool {
+        self.get(cursor, member)
+            .is_some_and(|hold| hold.last >= Some(offset))
+    }
+
+    /// Whether a 0.12 member is not to learn yet that it has lost the partition.
+    pub(super) fn delays_notice(&self, cursor: Cursor, member: ClientId, now: u64) -> bool {
+        let moved_at = self.get(cursor, member).and_then(|hold| hold.moved_at);
+        moved_at.is_some_and(|tick| now < tick + READER_NOTICE_TICKS)
+    }
+
+    /// A poll goes to its partition. That of a plain consumer is ignored.
+    pub(super) fn note_poll(
+        &mut self,
+        token: u64,
+        group: GroupId,
+        member: ClientId,
+        query: &PollQuery,
+        state: &MetadataState,
+    ) {
+        let cursor = (group, query.key);
+        let found = standing(state, cursor, member);
+        let Some((incarnation, _)) = found.filter(|_| !biplane_vsr::mutated!(WorkIsForgotten))
+        else {
+            return;
+        };
+        let holds = self.all.entry(cursor).or_default();
+        let hold = holds.entry(member).or_insert(Hold {
+            incarnation,
+            last: None,
+            polls: BTreeSet::new(),
+            can_pause: false,
+            moved_at: None,
+        });
+        hold.polls.insert(token);
+        hold.can_pause = query.strategy == Strategy::Next && !v12::is_key(member);
+        hold.moved_at = None;
+        let auto_commit = query.auto_commit;
+        self.awaited.insert(
+            token,
+            (
+                cursor,
+                Awaited::Poll {
+                    member,
+                    auto_commit,
+                },
+            ),
+        );
+    }
+
+    /// A store goes to its partition.
+    pub(super) fn note_store(&mut self, token: u64, cursor: Cursor, offset: u64) {
+        if matches!(cursor.1, ConsumerKey::Group(_)) {
+            self.awaited.insert(token, (cursor, Awaited::Store(offset)));
+        }
+    }
+
+    /// A request has ended, with the partition's reply if it got there.
+    #[inline]
+    pub(super) fn note_reply(&mut self, token: u64, reply: Option<&Output>) {
+        match self.awaited.remove(&token) {
+            Some((
+                cursor,
+                Awaited::Poll {
+                    member,
+                    auto_commit,
+                },
+            )) => {
+                let served = match reply {
+                    Some(Output::PollReply { reply, .. }) => reply.last_offset,
+                    _ => None,
+                };
+                let holds = self.all.get_mut(&cursor);
+                if let Some(hold) = holds.and_then(|holds| holds.get_mut(&member))
+                    && hold.polls.remove(&token)
+                {
+                    hold.last = hold.last.max(served);
+                    self.note_stored(cursor, served.filter(|_| auto_commit));
+                }
+            }
+            Some((cursor, Awaited::Store(offset)))
+                if matches!(reply, Some(Output::Reply { status: 0, .. })) =>
+            {
+                self.note_stored(cursor, Some(offset));
+            }
+            _ => {}
+        }
+    }
+
+    /// Ends the holds that have no work beyond `stored`.
+    pub(super) fn note_stored(&mut self, cursor: Cursor, stored: Option<u64>) {
+        let Some(holds) = self.all.get_mut(&cursor) else {
+            return;
+        };
+        holds.retain(|_, hold| {
+            hold.last = hold.last.filter(|last| Some(*last) > stored);
+            hold.last.is_some() || !hold.polls.is_empty()
+        });
+        if holds.is_empty() {
+            self.all.remove(&cursor);
+        }
+    }
+
+    /// Notes the moves in new metadata, and forgets work whose member or messages are gone.
+    pub(super) fn follow(&mut self, state: &MetadataState, now: u64) {
+        self.retain(|cursor, member, hold| {
+            let Some((incarnation, may_poll)) = standing(state, cursor, member) else {
+                return false;
+            };
+            if !may_poll {
+                hold.moved_at.get_or_insert(now);
+            }
+            incarnation == hold.incarnation
+        });
+    }
+
+    /// Begins a move ahead of the metadata, for the members whose polls can pause. Returns whether
+    /// any of them has work.
+    pub(super) fn pause(&mut self, cursor: Cursor, now: u64) -> bool {
+        let holds = self.all.get_mut(&cursor).into_iter().flatten();
+        let mut has_work = false;
+        for (_, hold) in holds.filter(|(_, hold)| hold.can_pause) {
+            hold.moved_at.get_or_insert(now);
+            has_work = true;
+        }
+        has_work
+    }
+
+    /// Ends the holds that have reached their limit.
+    pub(super) fn expire(&mut self, timeout_ticks: u64, now: u64) {
+        self.retain(|_, member, hold| {
+            let limit = match v12::is_key(member) {
+                true => timeout_ticks.min(READER_HOLD_TICKS),
+                false => timeout_ticks,
+            };
+            hold.moved_at.is_none_or(|tick| now - tick < limit)
+        });
+    }
+
+    /// Where work holds up a move.
+    pub(super) fn moved(&self) -> Vec<Cursor> {
+        let has_moved = |hold: &Hold| hold.moved_at.is_some();
+        let moved = self
+            .all
+            .iter()
+            .filter(|(_, holds)| holds.values().any(has_moved));
+        moved.map(|(cursor, _)| *cursor).collect()
+    }
+}

@@ -1,0 +1,160 @@
+//! Members of a consumer group that take time for their work, and are replaced one by one.
+
+use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
+use biplane_vsr::mutation::Bug;
+use biplane_wire::request::{ConsumerGroupRequest, CreateConsumerGroup, StoreConsumerOffset};
+use biplane_wire::response::PolledMessages;
+use biplane_wire::{
+    AckLevel, ClientId, Codec as _, Consumer, ConsumerKind, GroupId, Identifier, Name, Operation,
+    OptionalPartition, Verify,
+};
+
+use super::beliefs::assert_caught;
+use super::{FIRST, Stage, partition};
+
+const MESSAGES: u32 = 10;
+/// Turns, of about 50 ms each, that a member works on a message.
+const WORK_TURNS: u32 = 4;
+
+struct Member {
+    node: u8,
+    group: u32,
+    client: ClientId,
+    session: u64,
+    /// The offset in work, and the turns that it still takes.
+    work: Option<(u64, u32)>,
+}
+
+impl Member {
+    fn log_in(stage: &mut Stage) -> Self {
+        let node = stage.play.primary(GroupId::METADATA);
+        stage.logins.remove(&node);
+        let (client, session) = stage.login(node).expect("a login");
+        let state = stage.play.machine(node).unwrap().metadata().unwrap();
+        let groups = state.streams().topic_by_id(0, 0).unwrap().groups();
+        let group = *groups.keys().next().unwrap() as u32;
+        Self {
+            node,
+            group,
+            client,
+            session,
+            work: None,
+        }
+    }
+
+    fn write(&self, stage: &mut Stage, operation: Operation, body: Vec<u8>) {
+        stage.logins.insert(self.node, (self.client, self.session));
+        let call = stage.call(self.node, operation, body).expect("a login");
+        let token = stage.play.call(self.node, call);
+        let answer = stage.wait(token);
+        let is_done = matches!(answer, Some(Answer::Replied { code: 0, .. }));
+        stage.expect(is_done, &format!("{operation:?} succeeds: {answer:?}"));
+    }
+
+    fn change(&self, stage: &mut Stage, operation: Operation) {
+        let group = Identifier::Numeric(self.group);
+        let body = ConsumerGroupRequest {
+            stream: FIRST,
+            topic: FIRST,
+            group,
+        };
+        self.write(stage, operation, body.encode());
+    }
+
+    fn poll(&self, stage: &mut Stage) -> Option<u64> {
+        let query = PollCall {
+            consumer: self.group,
+            as_group: true,
+            from: PollFrom::Next,
+            count: 1,
+            auto_commit: false,
+            primary_only: false,
+        };
+        let reader = Reader {
+            client: self.client,
+            user_id: 0,
+        };
+        let group = partition();
+        let token = stage.play.call(
+            self.node,
+            Call::Poll {
+                group,
+                reader,
+                query,
+            },
+        );
+        let Some(Answer::Polled { status: 0, body }) = stage.wait(token) else {
+            panic!("{}\na poll is refused", stage.play.describe());
+        };
+        let polled = PolledMessages::decode(&body).expect("messages");
+        let batch = polled.batches(Verify::Layout).next()?;
+        batch.expect("a batch").offset_last()
+    }
+
+    /// Polls, works or stores. Returns the offset that it has finished.
+    fn take_turn(&mut self, stage: &mut Stage) -> Option<u64> {
+        match self.work.take() {
+            None => self.work = self.poll(stage).map(|offset| (offset, WORK_TURNS)),
+            Some((offset, 0)) => {
+                let id = Identifier::Numeric(self.group);
+                let store = StoreConsumerOffset {
+                    consumer: Consumer {
+                        kind: ConsumerKind::Group,
+                        id,
+                    },
+                    stream: FIRST,
+                    topic: FIRST,
+                    partition: OptionalPartition(Some(0)),
+                    offset,
+                    ack: AckLevel::Quorum,
+                };
+                self.write(stage, Operation::StoreConsumerOffset, store.encode());
+                return Some(offset);
+            }
+            Some((offset, turns)) => self.work = Some((offset, turns - 1)),
+        }
+        None
+    }
+}
+
+fn replace_members(stage: &mut Stage) {
+    stage.create_topic("replicated");
+    stage.write(MESSAGES);
+    let name = Name::new("g").expect("a short name");
+    let group = CreateConsumerGroup {
+        stream: FIRST,
+        topic: FIRST,
+        name,
+    };
+    stage.request(Operation::CreateConsumerGroup, &group.encode());
+    let mut members = [(); 3].map(|()| Member::log_in(stage));
+    for member in &members {
+        member.change(stage, Operation::JoinConsumerGroup);
+    }
+    let mut finished = Vec::new();
+    let mut replaced = 0;
+    for _ in 0..3 * WORK_TURNS * MESSAGES {
+        // Each leave gives the partition to the first of the others, also while the second works.
+        let member = &members[[0, 2][replaced % 2]];
+        if member.work.is_none() {
+            member.change(stage, Operation::LeaveConsumerGroup);
+            member.change(stage, Operation::JoinConsumerGroup);
+            replaced += 1;
+        }
+        for member in &mut members {
+            finished.extend(member.take_turn(stage));
+        }
+        if finished.len() >= MESSAGES as usize {
+            break;
+        }
+        stage.play.run(50);
+    }
+    let is_exact = finished.iter().copied().eq(0..MESSAGES.into());
+    stage.expect(is_exact, &format!("each message once: {finished:?}"));
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn members_that_come_and_go_take_no_work_from_another() {
+    assert_caught(Bug::WorkIsForgotten, "O33", replace_members);
+}
