@@ -67,6 +67,7 @@
 /// Limits, options and what metadata says of a partition.
 mod config {
     pub(crate) mod cipher;
+    pub(crate) mod history;
     pub(crate) mod limits;
     pub(crate) mod log;
     pub(crate) mod options;
@@ -87,6 +88,7 @@ mod format {
     pub(crate) mod marker;
     pub mod offset_request;
     pub(crate) mod own_request;
+    pub(crate) mod owner;
     pub(crate) mod paths;
     pub(crate) mod plain;
     pub mod poll;
@@ -119,6 +121,7 @@ mod node {
     pub(crate) mod fingerprints;
     pub(crate) mod incarnations;
     pub(crate) mod io;
+    pub(crate) mod lineage;
     pub(crate) mod overreach;
     pub(crate) mod pace;
     pub(crate) mod pacing;
@@ -188,6 +191,7 @@ mod repair;
 mod group;
 mod plane;
 
+pub use config::history::{History, Kinship};
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
 pub use config::log::Log;
 pub use config::options::{ForceLead, Loss, LossCause, RecoveryOptions, ScrubTotals};

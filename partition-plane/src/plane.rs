@@ -23,6 +23,7 @@ mod serving;
 mod shared_files;
 pub(crate) mod siblings;
 mod slots;
+mod sweep;
 pub(crate) mod usage;
 pub(crate) mod watches;
 
@@ -43,6 +44,7 @@ use self::scrub::Scrub;
 use self::serving::Ahead;
 use self::shared_files::Amnesia;
 use self::slots::Slot;
+use self::sweep::Sweep;
 use self::watches::Watches;
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
@@ -73,6 +75,8 @@ pub struct PartitionPlane {
     /// Groups that wait for a recovery job, and those of them that no job has taken yet.
     reading: BTreeSet<GroupId>,
     unread: VecDeque<GroupSpec>,
+    /// For the next job.
+    sweep: Option<Sweep>,
     /// Groups that open or close, and those that close.
     unsettled: BTreeSet<GroupId>,
     closing: BTreeSet<GroupId>,
@@ -109,6 +113,7 @@ impl PartitionPlane {
             active: BTreeSet::new(),
             reading: BTreeSet::new(),
             unread: VecDeque::new(),
+            sweep: None,
             unsettled: BTreeSet::new(),
             closing: BTreeSet::new(),
             refused: BTreeSet::new(),

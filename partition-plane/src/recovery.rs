@@ -16,6 +16,7 @@ pub(crate) mod prepare_log;
 mod quarantine;
 pub(crate) mod scan;
 mod staging;
+pub(crate) mod strays;
 mod torn_index;
 mod verify;
 
@@ -42,6 +43,7 @@ pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
 use crate::format::marker::Marker;
+use crate::format::owner::Owner;
 use crate::format::paths::{self, CONSUMERS, GROUPS, INSTALL_MARK, Paths, sync_dir};
 use crate::format::purge_record::{self, Floor};
 use crate::format::removal::{self, Reason};
@@ -57,14 +59,21 @@ pub fn recover(
     spec: &GroupSpec,
     view: &dyn DiskView,
 ) -> Recovered {
-    recover_with(node, (limits, &RecoveryOptions::default()), spec, view)
+    recover_with(
+        node,
+        (limits, &RecoveryOptions::default()),
+        spec,
+        None,
+        view,
+    )
 }
 
-/// The same, with what the host knows about the last stop.
+/// The same, with what the host knows about the last stop and about the partition.
 pub(crate) fn recover_with(
     node: NodeIdentity,
     (limits, options): (&Limits, &RecoveryOptions),
     spec: &GroupSpec,
+    owner: Option<Owner>,
     view: &dyn DiskView,
 ) -> Recovered {
     let Some(key) = spec.group.unpack() else {
@@ -77,6 +86,7 @@ pub(crate) fn recover_with(
         options,
         fenced: OnceCell::new(),
         spec,
+        owner,
         view,
         paths: Paths::new(key),
         key,
@@ -88,6 +98,8 @@ struct Folder<'a> {
     node: NodeIdentity,
     limits: &'a Limits,
     spec: &'a GroupSpec,
+    /// What the folder must say of its partition, if the host knows that.
+    owner: Option<Owner>,
     view: &'a dyn DiskView,
     paths: Paths,
     key: PartitionKey,
@@ -121,8 +133,12 @@ impl Folder<'_> {
             Err(SuperblockError::Disk(error)) => return self.unavailable(error.to_string()),
             Err(error) => return self.refused(error.to_string()),
         };
-        if self.is_stale(&found.superblock) {
-            return self.stale(&found.superblock);
+        found.owner = match strays::read_owner(&self.paths, self.view) {
+            Ok(owner) => owner,
+            Err(error) => return self.unavailable(error.to_string()),
+        };
+        if let Some(stale) = self.of_another(&found) {
+            return stale;
         }
         found.has_forgotten = is_damaged && self.node.replica_count > 1;
         let read = self.read_all(&mut found);
@@ -207,38 +223,13 @@ impl Folder<'_> {
             .repairs
             .push(removal::put_in_place(successor, self.paths.dir().clone()));
         found.repairs.push(sync_dir(self.paths.parent()));
-        if self.is_stale(&superblock) {
+        let marked = strays::marked_revision(superblock.record);
+        if marked.is_some_and(|revision| revision != self.spec.created_revision) {
             found.verdict = Verdict::Stale;
         } else {
             found.superblock = superblock;
         }
         found
-    }
-
-    /// An earlier incarnation was deleted. Nothing says so of a later one, which metadata has lost.
-    fn stale(&self, superblock: &LoadedSuperblock) -> Recovered {
-        let mut found = Recovered::empty(Verdict::Stale);
-        let own = incarnation_mark(self.spec.created_revision);
-        if superblock
-            .record
-            .is_some_and(|record| record.checkpoint_checksum.0 > own.0)
-        {
-            let fenced = self.paths.fenced(self.fence_number());
-            found
-                .repairs
-                .push(Reason::Foreign.set_aside(self.paths.dir().clone(), fenced));
-            found.note("the folder is of a partition that metadata does not know".to_owned());
-        }
-        found
-    }
-
-    /// The superblock remembers the incarnation in a field that only the metadata group uses.
-    fn is_stale(&self, superblock: &LoadedSuperblock) -> bool {
-        let Some(record) = &superblock.record else {
-            return false;
-        };
-        let known = record.checkpoint_checksum;
-        !known.is_zero() && known != incarnation_mark(self.spec.created_revision)
     }
 
     fn read_all(&self, found: &mut Recovered) -> Result<(), Unreadable> {

@@ -13,6 +13,7 @@ mod histories;
 mod later_runs;
 mod losses;
 mod mock_s3;
+mod new_beginnings;
 mod offsets;
 mod owners;
 mod refusals;

@@ -13,6 +13,7 @@ mod forgetting;
 mod forks;
 mod freeze;
 mod handover;
+mod histories;
 mod levels;
 mod manual;
 mod readiness;

@@ -7,7 +7,7 @@
 mod rare;
 pub(crate) mod variation;
 
-pub(crate) use variation::{Sharding, Variation};
+pub(crate) use variation::{Mixup, Sharding, Variation};
 
 use std::collections::BTreeSet;
 

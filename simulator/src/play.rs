@@ -21,7 +21,7 @@ use crate::world::{Outcome, World};
 
 /// A play under way.
 pub struct Play {
-    world: World,
+    pub(crate) world: World,
     now: Nanos,
     cuts: Cuts,
 }

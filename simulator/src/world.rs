@@ -18,6 +18,7 @@ mod links;
 mod liveness;
 mod marks;
 mod memory;
+mod mixups;
 mod nodes;
 mod operator;
 mod outages;
@@ -107,6 +108,8 @@ pub(crate) enum Event {
     Room { node: u8 },
     /// Time to look whether the phase is over.
     Check,
+    /// A tick of the nodes that run on wrong folders.
+    GuestTick,
 }
 
 /// Where a run stands.
@@ -163,6 +166,7 @@ pub struct World {
     losses: Losses,
     removals: Removals,
     healed: amnesia::Healed,
+    mixups: mixups::Mixups,
     positions: Positions,
     cursors: Cursors,
     /// By node, from its first call until it goes down.
@@ -260,6 +264,7 @@ impl World {
             has_struck_at_rest: false,
             restoring: None,
             slipping: None,
+            mixups: mixups::Mixups::default(),
             script: script::Script::default(),
             trace: 0,
             steps: 0,
@@ -380,6 +385,7 @@ impl World {
     fn handle(&mut self, event: Event) -> Option<Verdict> {
         match event {
             Event::Tick { node, boot } => self.on_tick(node, boot),
+            Event::GuestTick => self.tick_guests(),
             Event::Disk { node } => self.on_disk(node),
             Event::Net(event) => self.on_net(event),
             Event::Wire(link) => self.on_wire(link),

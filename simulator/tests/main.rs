@@ -4,6 +4,7 @@ mod coincidences;
 mod first_boot;
 mod history;
 mod marks;
+mod mixups;
 mod mutations;
 mod network;
 mod plays;

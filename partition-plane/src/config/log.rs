@@ -14,6 +14,10 @@ pub struct Log {
     /// The revision of the topology that created it, from 1. It never changes: a higher one is
     /// another log with the same id, and deletes the files of this one.
     pub created_revision: u64,
+    /// When it was created, which tells it from a log with the same id and revision in another
+    /// history. With this the plane opens no folder that another log has written, and deletes one
+    /// only if it is of the same [history](crate::PartitionPlane::set_history).
+    pub created_at: Option<u64>,
     /// The view in which it starts, which names its first primary.
     pub created_view: View,
     /// Durability, segment size, and retention, which runs every
@@ -41,6 +45,7 @@ impl Log {
         Self {
             group,
             created_revision,
+            created_at: None,
             created_view: View(0),
             options,
             purge_generation: 0,

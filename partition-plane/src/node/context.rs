@@ -18,6 +18,7 @@ use super::findings::Findings;
 use super::fingerprints::Fingerprints;
 use super::incarnations::Incarnations;
 use super::io::{Output, Outputs};
+use super::lineage::Lineage;
 use super::peers::Peers;
 use super::read_index::ReadIndex;
 use super::reasons::Halt;
@@ -65,6 +66,7 @@ pub(crate) struct Context {
     pub(crate) read_index: ReadIndex,
     pub(crate) barriers: Barriers,
     pub(crate) incarnations: Incarnations,
+    pub(crate) lineage: Lineage,
     pub(crate) provider: transfer::Provider,
     pub(crate) fingerprints: Fingerprints,
     /// Bytes of prepares in the memory of all groups.
@@ -120,6 +122,7 @@ impl Context {
             read_index: ReadIndex::default(),
             barriers: Barriers::default(),
             incarnations: Incarnations::default(),
+            lineage: Lineage::default(),
             fingerprints: Fingerprints::default(),
             resident_total: 0,
             loaded: BTreeMap::new(),

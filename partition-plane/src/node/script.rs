@@ -9,7 +9,7 @@ use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
 use super::context::Context;
 use super::io::Output;
 use super::queues::Queues;
-use crate::format::removal;
+use crate::format::{owner, removal};
 
 /// What became of a completion handed to a script.
 #[derive(Debug, PartialEq, Eq)]
@@ -88,7 +88,9 @@ impl Script {
             .current()
             .is_some_and(removal::sets_segment_aside);
         let may_be_missing = self.is_removal || is_quarantine;
+        let may_fail = self.steps.current().is_some_and(owner::is_write);
         if let Err(error) = &done.result
+            && !may_fail
             && !(may_be_missing && error.kind == DiskErrorKind::NotFound)
         {
             tracing::warn!(%error, "{task} failed, will retry");

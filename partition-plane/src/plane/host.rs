@@ -76,6 +76,7 @@ impl PartitionPlane {
     }
 
     fn note_habits(&mut self, log: &Log) {
+        self.cx.lineage.note(log);
         self.mark_preallocating(log.group, log.is_preallocating);
         self.mark_prompt(log.group, log.has_prompt_retention);
         self.mark_spread(log.group, log.is_spread);

@@ -133,7 +133,7 @@ impl<'a> StoppedNode<'a> {
             ..RecoveryOptions::default()
         };
         let settings = (&Limits::default(), &options);
-        let found = recovery::recover_with(self.identity, settings, spec, self.view);
+        let found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
         let tail = self.damaged_tail(spec, &found);
         damage.extend(tail.map_err(|error| error.to_string())?);

@@ -9,13 +9,16 @@ use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use super::slots::{Reading, Slot};
+use super::sweep::Sweep;
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::owner::Owner;
 use crate::group::Group;
 use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
+use crate::recovery::strays::Stray;
 use crate::recovery::{self, Recovered, Verdict};
 
 /// Groups in one [`RecoveryJob`] at most: many partitions cost few thread hops, and the first of
@@ -31,7 +34,8 @@ pub struct RecoveryJob {
     limits: Limits,
     options: RecoveryOptions,
     reads_shared_files: bool,
-    specs: Vec<GroupSpec>,
+    specs: Vec<(GroupSpec, Option<Owner>)>,
+    sweep: Option<Sweep>,
 }
 
 /// What a [`RecoveryJob`] read, for [`PartitionPlane::finish_recovery`].
@@ -41,14 +45,15 @@ pub struct RecoveryResult {
     seed: u64,
     shared_files: Option<Box<SharedFiles>>,
     folders: Vec<(GroupSpec, Recovered)>,
+    strays: Vec<Stray>,
 }
 
 impl RecoveryJob {
     /// Reads the folders. Blocks on the disk and writes nothing.
     pub fn run(self, view: &dyn DiskView) -> RecoveryResult {
-        let read = |spec| {
-            let recovered =
-                recovery::recover_with(self.identity, (&self.limits, &self.options), &spec, view);
+        let read = |(spec, owner)| {
+            let settings = (&self.limits, &self.options);
+            let recovered = recovery::recover_with(self.identity, settings, &spec, owner, view);
             (spec, recovered)
         };
         let read_shared = || Box::new(SharedFiles::read(self.identity, view));
@@ -56,6 +61,7 @@ impl RecoveryJob {
             seed: self.seed,
             shared_files: self.reads_shared_files.then(read_shared),
             folders: self.specs.into_iter().map(read).collect(),
+            strays: (self.sweep).map_or_else(Vec::new, |sweep| sweep.run(self.identity, view)),
         }
     }
 }
@@ -97,13 +103,18 @@ impl PartitionPlane {
     /// the host must finish each one.
     pub fn take_recovery_job(&mut self) -> Option<RecoveryJob> {
         let count = self.unread.len().min(RECOVERY_JOB_GROUPS_MAX);
-        (count > 0).then(|| RecoveryJob {
+        let with_owner = |spec| {
+            let owner = self.cx.lineage.owner(&spec);
+            (spec, owner)
+        };
+        (count > 0 || self.sweep.is_some()).then(|| RecoveryJob {
             seed: self.cx.seed,
             identity: self.cx.identity,
             limits: self.cx.limits.clone(),
             options: self.cx.options.clone(),
             reads_shared_files: !self.cx.files.is_loaded(),
-            specs: self.unread.drain(..count).collect(),
+            specs: self.unread.drain(..count).map(with_owner).collect(),
+            sweep: self.sweep.take(),
         })
     }
 
@@ -120,6 +131,9 @@ impl PartitionPlane {
             for (spec, recovered) in result.folders {
                 plane.finish_reading(spec, recovered);
             }
+            for stray in &result.strays {
+                plane.clear_away(stray);
+            }
         });
     }
 
@@ -135,7 +149,8 @@ impl PartitionPlane {
         if reading.is_closed {
             self.cx.files.remove_rows(group, spec.created_revision);
             let is_absent = recovered.verdict == Verdict::Absent;
-            return self.begin_closing(group, (None, is_absent), reading.spec, None);
+            self.begin_closing(group, (None, is_absent), reading.spec, None);
+            return self.set_fate(group, recovered.fate);
         }
         // Held back until the update is applied: a purge must not take what was sent after it.
         let (parked, deferred) = (self.parking.take(group), self.deferred.remove(&group));

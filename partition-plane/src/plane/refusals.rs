@@ -9,6 +9,7 @@ use biplane_wire::{GroupId, ReplicaFrame, ReplicaId};
 use super::PartitionPlane;
 use super::slots::{Refusal, Refused, Slot};
 use crate::config::spec::GroupSpec;
+use crate::recovery::strays::Fate;
 use crate::recovery::{Recovered, Verdict};
 
 /// Ticks between two attempts to read the folders that are unavailable.
@@ -30,6 +31,7 @@ impl PartitionPlane {
                 spec,
                 refusal,
                 heard: None,
+                fate: Fate::Remove,
             })),
         );
         self.refused.insert(group);

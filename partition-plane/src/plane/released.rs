@@ -41,7 +41,8 @@ impl PartitionPlane {
             let files = SharedFiles::read(cx.identity, view);
             self.amnesia.adopt(files, cx);
         }
-        let recovered = recovery::recover_with(cx.identity, (&cx.limits, &cx.options), &spec, view);
+        let recovered =
+            recovery::recover_with(cx.identity, (&cx.limits, &cx.options), &spec, None, view);
         self.act(out, |plane| plane.open(spec, recovered));
     }
 

@@ -22,6 +22,7 @@ use crate::node::queues::Queues;
 use crate::node::rows::{DormantViews, Known};
 use crate::node::script::{Progress, Script};
 use crate::node::shared_file::{Change, Row as _};
+use crate::recovery::strays::Fate;
 use crate::recovery::{Recovered, Verdict, Views};
 use crate::storage::opening::Opening;
 
@@ -81,6 +82,7 @@ pub(super) struct Refused {
     pub(super) refusal: Refusal,
     /// The ticks at which a primary was first and last heard, with no timeout between two frames.
     pub(super) heard: Option<(u64, u64)>,
+    pub(super) fate: Fate,
 }
 
 impl Refused {
@@ -101,8 +103,9 @@ pub(super) struct Closing {
     was_dormant: bool,
     /// What is opened afterwards, if anything.
     next: Option<GroupSpec>,
-    /// With this the folder stays, or is quarantined; without, it is removed.
+    /// With this the folder stays, or is quarantined; without, it meets its `fate`.
     reopens: Option<Recovered>,
+    fate: Fate,
     removal: Option<Script>,
 }
 
@@ -186,6 +189,11 @@ impl PartitionPlane {
 
     pub(super) fn begin_opening(&mut self, spec: GroupSpec, mut recovered: Recovered) {
         let (group, cx) = (spec.group, &mut self.cx);
+        if spec.is_new && recovered.verdict == Verdict::Stale {
+            // Rows of the same revision describe the other partition's folder.
+            cx.files.remove_rows(group, spec.created_revision);
+            cx.files.submit_staged(cx.now, &mut cx.out);
+        }
         match self.amnesia.check(&spec, &mut recovered, cx) {
             Memory::Intact => {}
             Memory::Marking => {
@@ -194,7 +202,8 @@ impl PartitionPlane {
             Memory::DirectoryMissing => {
                 let reason = Unready::DirectoryMissing.to_string();
                 cx.out.push(Output::Fenced { group, reason });
-                return self.refuse(spec, Refusal::DirectoryMissing);
+                self.refuse(spec, Refusal::DirectoryMissing);
+                return self.set_fate(group, recovered.fate);
             }
         }
         if let Some(reason) = recovered.refusal().map(str::to_owned) {
@@ -302,6 +311,7 @@ impl PartitionPlane {
         self.cx.incarnations.forget(group);
         self.cx.barriers.forget(group);
         if next.is_none() {
+            self.cx.lineage.forget(group);
             self.cx.disk.set_preallocating(group, false);
             self.cx.retention.set_prompt(group, false);
             self.mark_spread(group, false);
@@ -318,6 +328,11 @@ impl PartitionPlane {
         if let Some(revision) = slot.revision() {
             self.cx.files.remove_rows(group, revision);
         }
+        let fate = match slot {
+            Slot::Marking(marking) => marking.1.fate,
+            Slot::Refused(refused) => refused.fate,
+            _ => Fate::Remove,
+        };
         let (queues, was_dormant) = match slot {
             Slot::Running(running) => {
                 running.close(&mut self.cx);
@@ -331,6 +346,7 @@ impl PartitionPlane {
             _ => (None, false),
         };
         self.begin_closing(group, (queues, was_dormant), next, None);
+        self.set_fate(group, fate);
     }
 
     /// Replaces the slot of a group, which may have used `queues`, by one that closes.
@@ -347,6 +363,7 @@ impl PartitionPlane {
             was_dormant,
             next,
             reopens,
+            fate: Fate::Remove,
             removal: None,
         };
         self.cx.budgets.elections.forget(group);
@@ -354,6 +371,14 @@ impl PartitionPlane {
         self.closing.insert(group);
         self.unsettle(group, Slot::Closing(Box::new(closing)));
         self.review_watches(group);
+    }
+
+    pub(super) fn set_fate(&mut self, group: GroupId, fate: Fate) {
+        match self.slots.get_mut(&group) {
+            Some(Slot::Closing(closing)) => closing.fate = fate,
+            Some(Slot::Refused(refused)) => refused.fate = fate,
+            _ => {}
+        }
     }
 
     /// A completion for a group that opens or closes.
@@ -493,7 +518,12 @@ impl PartitionPlane {
         for group in quiet {
             match (self.slots.get_mut(&group), group.unpack().map(Paths::new)) {
                 (Some(Slot::Closing(closing)), Some(paths)) if closing.reopens.is_none() => {
-                    let mut steps = vec![Reason::Deleted.remove_folder(&paths)];
+                    let mut steps = vec![match closing.fate {
+                        Fate::Remove => Reason::Deleted.remove_folder(&paths),
+                        Fate::SetAside(number) => {
+                            Reason::Foreign.set_aside(paths.dir().clone(), paths.fenced(number))
+                        }
+                    }];
                     // Of a dormant group at most an attempt to make its files is left, without
                     // views in it, so its removal need not be durable.
                     if !closing.was_dormant {

@@ -7,9 +7,11 @@ use biplane_wire::{Message, Op, View};
 use super::ledger::{Faults, Ledger};
 use super::prepare_log::RecoveredLog;
 use super::scan::BatchMark;
+use super::strays::Fate;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::gap_runs::GapRuns;
+use crate::format::owner::Owner;
 use crate::format::purge_record::Floor;
 use crate::format::segments::Segment;
 use crate::format::staged::{Notes, Staged};
@@ -61,7 +63,7 @@ pub(crate) enum Verdict {
     Absent,
     /// The files are good, or were brought in order by the repairs.
     Usable,
-    /// It belongs to an earlier partition of the same ids: remove it, then as absent.
+    /// It belongs to another partition of the same ids: it goes, then as absent.
     Stale,
     /// Its data is damaged: quarantine it under this number and join without any.
     Quarantine { number: u64, reason: String },
@@ -76,6 +78,9 @@ pub(crate) enum Verdict {
 pub struct Recovered {
     pub(crate) verdict: Verdict,
     pub(crate) superblock: LoadedSuperblock,
+    pub(crate) owner: Option<Owner>,
+    /// Of the folder, should its partition be deleted before it opens.
+    pub(crate) fate: Fate,
     /// Later views than the superblock has.
     pub(crate) views: Option<Views>,
     pub(crate) segments: Vec<Segment>,
@@ -135,6 +140,8 @@ impl Recovered {
                 record: None,
                 sequence: 0,
             },
+            owner: None,
+            fate: Fate::Remove,
             views: None,
             segments: Vec::new(),
             sums: Sums::default(),

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use biplane_journal::{DiskError, DiskOp, DiskPath};
+use biplane_journal::{DiskError, DiskOp, DiskPath, DiskView};
 
 use super::{Folder, Recovered, scan};
-use crate::format::paths;
+use crate::format::paths::{self, Paths};
 use crate::format::removal::Reason;
 
 impl Folder<'_> {
@@ -60,14 +60,19 @@ impl Folder<'_> {
     }
 
     pub(super) fn fence_number(&self) -> u64 {
-        let prefix = format!("{}.fenced.", self.paths.dir().name());
-        let used = self.view.list(&self.paths.parent()).unwrap_or_default();
-        let numbers = used.iter().filter_map(|entry| {
-            entry
-                .name
-                .strip_prefix(&prefix)
-                .and_then(|number| number.parse::<u64>().ok())
-        });
-        numbers.max().map_or(1, |number| number.saturating_add(1))
+        fence_number(&self.paths, self.view)
     }
+}
+
+/// The number of the next quarantine directory.
+pub(super) fn fence_number(paths: &Paths, view: &dyn DiskView) -> u64 {
+    let prefix = format!("{}.fenced.", paths.dir().name());
+    let used = view.list(&paths.parent()).unwrap_or_default();
+    let numbers = used.iter().filter_map(|entry| {
+        entry
+            .name
+            .strip_prefix(&prefix)
+            .and_then(|number| number.parse::<u64>().ok())
+    });
+    numbers.max().map_or(1, |number| number.saturating_add(1))
 }

@@ -162,6 +162,11 @@ fn repair_steps(
         steps.extend(quarantine_steps(paths, number, loaded.record));
     }
     steps.extend(folder_steps(paths));
+    if let Some(mut owner) = cx.lineage.owner(spec) {
+        // A node that has yet to learn its history again leaves the folder's as it is.
+        owner.history_id = (owner.history_id).or_else(|| recovered.owner?.history_id);
+        steps.extend((recovered.owner != Some(owner)).then(|| owner.write(paths)));
+    }
     let refills = refills(spec, cx);
     if recovered.refills != refills {
         steps.extend(refill_steps(paths, refills));

@@ -218,6 +218,8 @@ impl Superblock {
         };
         let record = self.record((row.view, row.log_view, Op::ZERO), part, cx);
         let mut steps = Vec::from(opening::folder_steps(&part.paths));
+        let owner = cx.lineage.owner(&part.spec);
+        steps.extend(owner.map(|owner| owner.write(&part.paths)));
         steps.extend(opening::generation_step(
             &part.paths,
             generation,

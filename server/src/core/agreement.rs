@@ -9,11 +9,14 @@ mod clock;
 mod conditions;
 mod copies;
 mod features;
+mod folders;
 mod freezing;
 mod front;
+mod history;
 mod lead;
 mod orders;
 mod origin;
+mod past;
 mod peers;
 mod reliance;
 mod report;
@@ -24,7 +27,6 @@ mod syncs;
 mod view_floor;
 
 use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
-use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io as metadata;
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
@@ -38,9 +40,10 @@ use self::clock::Clock;
 use self::copies::{Consequence, Copies};
 pub(super) use self::features::Feature;
 use self::features::Features;
+use self::folders::Folders;
 use self::freezing::Freezing;
+use self::history::Descent;
 use self::lead::{Causes, Leadership};
-use self::origin::Descent;
 pub(crate) use self::origin::Origin;
 use self::peers::{Peer, Peers};
 use self::reliance::Reliance;
@@ -52,7 +55,7 @@ use self::root::Root;
 use self::settings::{Own, Verdict};
 use self::syncs::Syncs;
 pub(super) use self::view_floor::ViewFloor;
-use super::clients::Gate;
+use super::clients::{Gate, Work};
 use super::cluster_identity::ClusterIdentity;
 use super::level::LevelReport;
 use super::monitor::Notice;
@@ -63,6 +66,7 @@ use super::{Core, Halt, JobResult, Output, shard};
 pub(super) struct Agreement {
     peers: Peers,
     descent: Descent,
+    folders: Folders,
     barriers: Barriers,
     root: Root,
     syncs: Syncs,
@@ -95,6 +99,7 @@ impl Agreement {
         Self {
             peers: Peers::new(config, settings),
             descent: Descent::read(disk),
+            folders: Folders::default(),
             barriers: Barriers::default(),
             root: Root::new(password),
             syncs: Syncs::default(),
@@ -145,45 +150,6 @@ impl Agreement {
 
     pub(super) fn level_report(&self, config: &biplane_vsr::Config) -> LevelReport {
         self.features.report(&self.peers, config)
-    }
-
-    #[inline]
-    pub(super) fn cluster_identity(&self) -> Option<ClusterIdentity> {
-        self.features.record().identity
-    }
-
-    pub(super) fn judge_features(
-        &mut self,
-        metadata: &biplane_vsr::Replica,
-        now: u64,
-        out: &mut Vec<Output>,
-    ) {
-        self.features
-            .update(&self.peers, self.condition, metadata, now, out);
-        self.peers.set_levels(self.features.record());
-        self.condition.logs_retention = self.has(Feature::RetentionMarkers);
-        // A single node reserves its offsets ahead instead.
-        self.condition.logs_jumps = self.has(Feature::Jumps) && metadata.config().replica_count > 1;
-    }
-
-    fn judge_origins(&mut self, metadata: &MetadataPlane, now: u64, out: &mut Vec<Output>) {
-        let own = (metadata.replica(), metadata.is_empty());
-        (self.descent).update(&mut self.peers, self.features.record(), own, now, out);
-        self.shunned = self.descent.shunned(&self.peers);
-        self.barred = self.barred.union(self.shunned);
-    }
-
-    fn judge_copy(
-        &mut self,
-        metadata: &biplane_vsr::Replica,
-        now: Moment,
-        out: &mut Vec<Output>,
-    ) -> Option<Consequence> {
-        let levels = self.features.record();
-        let consequence = self.copies.update(&self.peers, levels, metadata, now, out);
-        self.peers.set_counters(self.copies.reported());
-        self.condition.age = self.copies.age();
-        consequence
     }
 
     /// The shards have this revision of the topology; whether the peers have yet to be told.
@@ -314,7 +280,7 @@ impl Core {
     pub(super) fn on_link(&mut self, peer: ReplicaId, is_linked: bool, out: &mut Vec<Output>) {
         self.network.on_link(peer);
         self.agreement.peers.on_link(peer, is_linked, self.tick);
-        self.agreement.judge_origins(&self.metadata, self.tick, out);
+        self.agreement.judge_histories(&self.metadata);
         self.agreement.barriers.on_link(peer);
         self.exchange_barriers(out);
         // The planes hear of a link that replaces another one too.
@@ -337,8 +303,9 @@ impl Core {
         self.agreement.view_floor.note_completion(done, self.tick);
         self.agreement.features.note_completion(done, self.tick);
         self.agreement.copies.note_completion(done, self.tick);
-        self.agreement.descent.note_completion(done, self.tick);
-        if self.agreement.freezing.note_completion(done, self.tick) {
+        if self.agreement.descent.note_completion(done, self.tick)
+            || self.agreement.freezing.note_completion(done, self.tick)
+        {
             self.agree(out);
         }
         if let Some(root) = self.agreement.root.note_completion(done, self.tick) {
@@ -383,7 +350,7 @@ impl Core {
         let replica = self.metadata.replica();
         if self.tick.is_multiple_of(replica.config().timers.beat()) {
             let mut warnings = verdict.warnings(peers);
-            warnings.extend(self.agreement.descent.warning(peers));
+            warnings.extend(history::warning(peers));
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
             warnings.extend(self.sessions.crowding.warning(self.tick));
@@ -398,11 +365,18 @@ impl Core {
         if self.stop.is_offline() {
             return;
         }
-        self.agreement.judge_origins(&self.metadata, self.tick, out);
+        self.agreement.judge_histories(&self.metadata);
         self.judge_settings(out);
-        self.agreement
-            .judge_features(self.metadata.replica(), self.tick, out);
         let now = self.moment();
+        self.agreement.judge_features(&self.metadata, now, out);
+        self.work
+            .extend(self.agreement.new_history().map(Work::Shard));
+        let Agreement { descent, peers, .. } = &mut self.agreement;
+        if let Some(conflict) = descent.conflict(peers, self.metadata.replica(), self.tick)
+            && !self.stop.is_stopping()
+        {
+            self.stop.halt(Halt::Conflict(conflict), out);
+        }
         match self.agreement.judge_copy(self.metadata.replica(), now, out) {
             Some(Consequence::ReportLoss) => self.monitor.note_old_copies(),
             Some(Consequence::StartAgain) if !self.stop.is_stopping() => {
@@ -421,6 +395,11 @@ impl Core {
             self.queue_metadata(metadata::Input::PartitionView(view));
         }
         self.route_metadata(out);
+        if !self.stop.is_stopping()
+            && let Some(sweep) = self.agreement.folders.sweep(&self.metadata)
+        {
+            self.queue_shard(sweep);
+        }
         let Agreement {
             peers, condition, ..
         } = &mut self.agreement;
@@ -463,7 +442,8 @@ impl Core {
             is_empty: metadata.is_empty(),
             has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
         };
-        let verdict = Verdict::of(&it.peers, &mut it.root, own, self.tick, out);
+        let mut verdict = Verdict::of(&it.peers, &mut it.root, own, self.tick, out);
+        verdict.may_conclude &= !own.is_empty || it.descent.is_decided(&it.peers);
         if std::mem::replace(&mut it.verdict, verdict) != verdict {
             metadata.trust(
                 verdict.trusted,

@@ -102,6 +102,7 @@ fn settle_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), Fil
     }
     let settled = Counters {
         reached: stored.reached,
+        lapsed: stored.lapsed,
         ..Counters::default()
     };
     folder::write(folder, counters::FILE, &checked_json::encode(&settled))

@@ -89,6 +89,7 @@ impl Core {
                     node: self.policy.identity.own().name.clone(),
                     key_fingerprint: None,
                     restore: None,
+                    history: self.agreement.history().id,
                     first_root: Some(xxh3(metadata.first_root().password_hash.as_bytes())),
                     freeze: self.completed_freeze(),
                     metadata: metadata_standing(metadata),

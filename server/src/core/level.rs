@@ -59,6 +59,10 @@ pub(super) struct Record {
     builds: BTreeMap<u8, Sighting>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) identity: Option<ClusterIdentity>,
+    /// This folder began under a build that confirms identities, and has stored no confirmed one,
+    /// so its identity may still give way. It is not merged, and 0.3.0 drops it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_founding: bool,
 }
 
 impl Record {
@@ -66,6 +70,7 @@ impl Record {
     pub(super) fn of_new_folder(nodes: u8) -> Self {
         Self {
             never_joined: Some((0..nodes).collect()),
+            is_founding: true,
             ..Self::default()
         }
     }

@@ -122,8 +122,10 @@ impl Core {
             metadata_out,
             shard_out: Vec::new(),
         };
-        core.agreement
-            .judge_features(core.metadata.replica(), core.tick, out);
+        let now = core.moment();
+        core.agreement.judge_features(&core.metadata, now, out);
+        core.work
+            .extend(core.agreement.new_history().map(Work::Shard));
         if core.metadata.is_topology_settled() {
             let partitions = core.metadata.state().topology().count();
             info!(partitions, "opening partitions");

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{
-    self as plane, BarrierEnd, Conditions, ConsumerKey, Lead, Log, Loss, PartitionPlane,
+    self as plane, BarrierEnd, Conditions, ConsumerKey, History, Lead, Log, Loss, PartitionPlane,
     PartitionStats, PollQuery, Recency, RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms,
     WatchReport,
 };
@@ -25,6 +25,16 @@ pub use self::job::{ShardDone, ShardJob};
 pub(super) use self::prepares::Held;
 use self::prepares::Prepares;
 use super::budget::Shares;
+
+/// The shard of a group. The partitions of a topic take turns, and so do topics and streams.
+pub(super) fn index_of(group: GroupId, count: usize) -> usize {
+    match group.unpack() {
+        Some(key) if count > 1 => {
+            (key.stream as usize + key.topic as usize + key.partition as usize) % count
+        }
+        _ => 0,
+    }
+}
 
 pub(super) enum Input {
     Plane(plane::Input),
@@ -50,6 +60,9 @@ pub(super) enum Input {
     Close(GroupId),
     /// These are all groups.
     Replace(Vec<Log>),
+    History(History),
+    /// See [`PartitionPlane::sweep`].
+    Sweep(u64),
     /// Deletes the offsets of a deleted consumer group.
     ForgetConsumerGroup {
         stream: u32,
@@ -78,6 +91,7 @@ impl Input {
                 | Self::Rejoin(_)
                 | Self::Close(_)
                 | Self::Replace(..)
+                | Self::Sweep(_)
                 | Self::Recovered(_)
         )
     }
@@ -155,6 +169,7 @@ impl Recovery {
 
 pub(super) struct Shard {
     index: usize,
+    count: usize,
     plane: PartitionPlane,
     /// With a memory budget.
     prepares: Option<Prepares>,
@@ -184,6 +199,7 @@ impl Shard {
     ) -> Self {
         Self {
             index,
+            count,
             plane,
             prepares: memory.map(|shares| Prepares::new(shares, count)),
             questions: Vec::new(),
@@ -268,6 +284,12 @@ impl Shard {
             Input::Update(log) => self.plane.update(*log, &mut self.plane_out),
             Input::Close(group) => self.step_plane(plane::Input::CloseGroup { group }),
             Input::Replace(logs) => self.replace(logs),
+            Input::History(history) => self.plane.set_history(history),
+            Input::Sweep(revision) => {
+                let Self { index, count, .. } = *self;
+                (self.plane).sweep(revision, move |group| index_of(group, count) == index);
+                self.want_recovery();
+            }
             Input::ForgetConsumerGroup { stream, topic, id } => {
                 let groups = self.plane.opened_groups();
                 let groups = groups.filter(|group| {

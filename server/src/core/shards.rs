@@ -30,7 +30,7 @@ use self::routing::Gathering;
 pub(crate) use self::view::Partitions;
 use self::view::Passes;
 use super::budget::Shares;
-use super::shard::{Held, Input, Output, Recovery, Shard};
+use super::shard::{Held, Input, Output, Recovery, Shard, index_of};
 
 /// Shards of one node at most.
 pub const SHARDS_MAX: usize = 64;
@@ -39,16 +39,6 @@ pub const SHARDS_MAX: usize = 64;
 const QUEUE_SPAN: u64 = 9 << 48;
 /// The bits of a queue's number below those that name its plane.
 const QUEUE_NUMBER: u64 = u64::MAX >> 2;
-
-/// The shard of a group. The partitions of a topic take turns, and so do topics and streams.
-fn index_of(group: GroupId, count: usize) -> usize {
-    match group.unpack() {
-        Some(key) if count > 1 => {
-            (key.stream as usize + key.topic as usize + key.partition as usize) % count
-        }
-        _ => 0,
-    }
-}
 
 struct Slot {
     /// `None` while a job has it.

@@ -52,6 +52,7 @@ fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     let stream = metadata.state().streams().by_id().get(&spec.stream);
     let topic = stream.and_then(|stream| stream.topics().get(&spec.topic));
     let mut log = Log::from(group_spec(spec, policy.size_divisor));
+    log.created_at = Some(spec.created_at);
     log.is_preallocating = spec.settings.preallocate_segments;
     log.is_spread =
         policy.front.is_none() && topic.is_some_and(|topic| topic.options.spreads_primaries());

@@ -87,6 +87,9 @@ pub(super) struct Manifest {
     /// The ids that `biplane restore` gave to the nodes, if it made this cluster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) restores: BTreeSet<String>,
+    /// The id of the cluster's history. Earlier releases wrote none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) history: Option<u64>,
     /// The freeze of the cluster that spanned the whole run, if one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<String>,

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use super::crashes::kill_together;
 use super::expiring::{CLEANER, Expiring};
@@ -122,9 +123,9 @@ fn a_single_node_has_a_level_and_refuses_a_folder_of_a_later_one() {
     assert_says(&cluster.log(0), "the folder is at feature level 200");
 }
 
-fn old_program() -> PathBuf {
+pub(super) fn old_program() -> PathBuf {
     let path = std::env::var_os("BIPLANE_TEST_OLD_PROGRAM");
-    path.expect("BIPLANE_TEST_OLD_PROGRAM is a build of 0.2.0")
+    path.expect("BIPLANE_TEST_OLD_PROGRAM is a build of 0.2.0 or later")
         .into()
 }
 
@@ -161,29 +162,42 @@ fn go_forth_back_and_forth(variation: Variation) {
     let mut scenario = Scenario::start_on(cluster, variation);
     let mut expiring = Expiring::create(&mut scenario.cluster);
 
-    scenario.cluster.set(1, HOLD, "1");
+    let version = Command::new(&old).arg("--version").output().unwrap();
+    let old_level = if text(&version).contains(" 0.2.") {
+        1
+    } else {
+        2
+    };
+    scenario.cluster.set(1, HOLD, &old_level.to_string());
     roll(&mut scenario, &mut expiring, &new);
-    wait_level(&mut scenario.cluster, 1);
+    wait_level(&mut scenario.cluster, old_level);
     roll(&mut scenario, &mut expiring, &old);
     scenario.cluster.set(1, HOLD, "");
     roll(&mut scenario, &mut expiring, &new);
     wait_level(&mut scenario.cluster, 2);
 
-    // An older build may still join empty, and the others name it.
+    // An older build may still join empty, and keeps that folder when it is upgraded.
     scenario.cluster.stop(&[2]);
     scenario.cluster.wipe(2);
     scenario.cluster.install(2, &old);
     scenario.cluster.start(2);
     scenario.cluster.wait_status(0);
-    wait_told(
-        &mut scenario.cluster,
-        &["replica 2 runs a build of feature level 1"],
-    );
+    if old_level == 1 {
+        wait_told(
+            &mut scenario.cluster,
+            &["replica 2 runs a build of feature level 1"],
+        );
+    }
+    scenario.cluster.stop(&[2]);
+    scenario.cluster.install(2, &new);
+    scenario.cluster.start(2);
+    scenario.cluster.wait_status(2);
+    assert!(!scenario.cluster.log(2).contains("is an old copy"));
     scenario.finish();
 }
 
 #[test]
-#[ignore = "needs a build of 0.2.0: scripts/rolling-upgrade"]
+#[ignore = "needs an older release: scripts/rolling-upgrade"]
 fn a_held_upgrade_goes_back_and_then_forward_for_good() {
     runner::run("a_held_upgrade", Varies::UnderLoad, go_forth_back_and_forth);
 }

@@ -31,6 +31,17 @@ pub enum Slip {
     Roster(u8),
 }
 
+/// The wrong folders on which the operator starts nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mixup {
+    /// All nodes lack their volumes.
+    Empty,
+    /// All nodes have those of another cluster.
+    Foreign,
+    /// The new disk of one node has the partitions of another cluster.
+    Partitions,
+}
+
 /// How the nodes of a run are set up and operated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Variation {
@@ -73,6 +84,8 @@ pub(crate) struct Variation {
     pub(crate) disk_speed: Option<Speed>,
     /// Nodes start a few seconds before their ticks pass 2^32, as after 497 days.
     pub(crate) is_aged: bool,
+    /// Once, when the cluster is at rest.
+    pub(crate) mixup: Option<Mixup>,
     /// Of one start of one node.
     pub(crate) slip: Option<Slip>,
 }
@@ -102,6 +115,7 @@ impl Default for Variation {
             narrow: None,
             disk_speed: None,
             is_aged: false,
+            mixup: None,
             slip: None,
         }
     }
@@ -126,6 +140,9 @@ impl Variation {
     fn draw(&mut self, options: &Options, streams: &Streams) {
         let chance = |label, parts| streams.stream(label).chance(parts);
         self.has_operator = options.faults.stop.is_some() && chance("options/operator", 500_000);
+        let mixups = [Mixup::Empty, Mixup::Foreign, Mixup::Partitions];
+        let mixup = mixups.get(streams.stream("options/mixup").index(4 * mixups.len()));
+        self.mixup = mixup.copied().filter(|_| self.has_operator);
         self.queue_depth = chance("options/depth", 150_000).then_some(1);
         if chance("options/shards", 500_000) {
             self.sharding = Sharding::Drawn;
@@ -193,6 +210,15 @@ impl Variation {
             "cipher" => self.has_cipher = truth()?,
             "batches" => self.has_batches = truth()?,
             "operator" => self.has_operator = truth()?,
+            "mixup" => {
+                self.mixup = match value {
+                    "none" => None,
+                    "empty" => Some(Mixup::Empty),
+                    "foreign" => Some(Mixup::Foreign),
+                    "partitions" => Some(Mixup::Partitions),
+                    _ => return Err(format!("{key} is none, empty, foreign or partitions")),
+                };
+            }
             "tools" => self.has_tools = truth()?,
             "recovery" => self.has_recovery = truth()?,
             "mishaps" => self.has_mishaps = truth()?,

@@ -4,7 +4,7 @@
 //! metadata op, and so knows which partitions exist, how often they were purged, and which of their
 //! messages have ever been due under the options that were in force at the time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::PartitionSpec;
@@ -50,6 +50,8 @@ pub(crate) struct Removals {
     scale: Scale,
     topology: BTreeMap<GroupId, PartitionSpec>,
     generations: BTreeMap<(GroupKey, u64), Generation>,
+    /// Of all batches that have ever committed, lost ones included.
+    checksums: BTreeSet<(GroupKey, u64)>,
 }
 
 fn key_of(spec: &PartitionSpec) -> GroupKey {
@@ -125,6 +127,7 @@ impl Removals {
         let Some(stored) = stored_batches(prepare.body()).pop() else {
             return;
         };
+        self.checksums.insert((place.0, stored.checksum));
         let generation = self.generations.entry(place).or_default();
         if generation
             .batches
@@ -146,6 +149,10 @@ impl Removals {
             bytes: prepare.body().len() as u64,
             stamped,
         });
+    }
+
+    pub(crate) fn has_committed(&self, key: GroupKey, checksum: u64) -> bool {
+        self.checksums.contains(&(key, checksum))
     }
 
     /// A node gives up these bytes of a segment.
@@ -188,6 +195,15 @@ struct Stored {
     next: u64,
     /// Of the first message.
     id: u128,
+    checksum: u64,
+}
+
+/// Of the batches in a segment that clients have sent.
+pub(crate) fn checksums(segment: &[u8]) -> impl Iterator<Item = u64> {
+    let sent = stored_batches(segment)
+        .into_iter()
+        .filter(|batch| batch.id != 0);
+    sent.map(|batch| batch.checksum)
 }
 
 /// The batches of a segment up to the first that does not verify.
@@ -200,6 +216,7 @@ fn stored_batches(mut bytes: &[u8]) -> Vec<Stored> {
             first: batch.offset_of(&frame),
             next: last + 1,
             id: frame.header.id(),
+            checksum: batch.header().batch_checksum(),
         });
         bytes = rest;
     }

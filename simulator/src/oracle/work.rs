@@ -1,4 +1,4 @@
-//! O33: what a living member of a consumer group has in work goes to no other, and its store
+//! O34: what a living member of a consumer group has in work goes to no other, and its store
 //! succeeds.
 //!
 //! A node answers for what it has served since it started. A move comes after the poll that brought
@@ -15,7 +15,7 @@ use super::messages::offsets;
 use crate::machine::{Answer, Call, Machine, PollCall, PollFrom};
 use crate::v12::status::NOT_OWNED;
 
-const NAME: &str = "O33 work stays with its member";
+const NAME: &str = "O34 work stays with its member";
 /// The rebalancing timeout of simulated nodes, which is also the limit of a 0.12 member.
 const HOLD_TICKS: u64 = 300;
 

@@ -35,7 +35,7 @@ impl World {
     /// Starts a node that is down: recovery is the shipped code.
     pub(crate) fn start(&mut self, node: u8) {
         let (now, this) = (self.queue.now(), &mut self.nodes[usize::from(node)]);
-        if this.machine.is_some() {
+        if this.machine.is_some() || self.mixups.is_guest(node) {
             return;
         }
         (this.starting, this.stopping) = (false, false);

@@ -102,7 +102,9 @@ impl World {
     }
 
     pub(super) fn check_liveness(&mut self, now: Nanos) -> Option<Verdict> {
-        if now < self.phase_ends && (self.is_restoring() || self.is_slipping()) {
+        if now < self.phase_ends
+            && (self.is_restoring() || self.is_slipping() || self.is_mixed_up())
+        {
             return None;
         }
         if let Some(text) = self
@@ -123,7 +125,7 @@ impl World {
                 self.heal_all();
                 None
             }
-            None if self.strikes_at_rest() => {
+            None if self.strikes_at_rest() || self.mix_up() => {
                 self.phase_ends = now + self.options.liveness_max;
                 None
             }
@@ -237,6 +239,7 @@ impl World {
 
     fn final_check(&mut self) -> Verdict {
         let judged = self.with_looks(convergence::check);
+        let judged = judged.and_then(|()| self.judge_provenance());
         let judged = judged.and_then(|()| self.losses.check());
         let judged = judged.and_then(|()| grants::check(&self.oracles.committed));
         // Requests that two clients number alike have no one order, and a lone replica takes back

@@ -286,6 +286,14 @@ impl World {
     /// Gives a node an input now, or when it goes on.
     pub(crate) fn give(&mut self, node: u8, cause: impl Into<Arrival>) {
         let cause = cause.into();
+        if let Arrival::Cause(Cause::Frame { from, frame }) = &cause {
+            self.judge_crossing((*from, node), frame);
+        }
+        if self.mixups.is_guest(node)
+            && let Arrival::Cause(cause) = cause
+        {
+            return self.step_guest(node, cause);
+        }
         let this = &mut self.nodes[usize::from(node)];
         if this.machine.is_none() {
             return;

@@ -24,7 +24,7 @@ pub(super) fn scale(options: &Options, variation: &Variation) -> Scale {
 }
 
 /// The partition whose folder this is.
-fn group_of(folder: &DiskPath) -> Option<GroupId> {
+pub(super) fn group_of(folder: &DiskPath) -> Option<GroupId> {
     let parts: Vec<&str> = folder.as_str().split('/').collect();
     let ["streams", stream, "topics", topic, "partitions", partition] = parts[..] else {
         return None;
@@ -83,7 +83,10 @@ impl World {
         kept: usize,
     ) -> Result<(), Violation> {
         let disk = &self.nodes[usize::from(node)].disk;
-        let Some(bytes) = disk.content(path) else {
+        let Some(bytes) = disk
+            .content(path)
+            .filter(|bytes| !self.mixups.is_planted(bytes))
+        else {
             return Ok(());
         };
         self.counters.add("removals judged", 1);

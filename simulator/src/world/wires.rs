@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    fn hand_to_network(&mut self, (from, to): Link, message: Message) {
+    pub(super) fn hand_to_network(&mut self, (from, to): Link, message: Message) {
         let events = self.network.send(self.queue.now(), from, to, message);
         self.schedule_net(events);
     }

@@ -156,5 +156,5 @@ fn replace_members(stage: &mut Stage) {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn members_that_come_and_go_take_no_work_from_another() {
-    assert_caught(Bug::WorkIsForgotten, "O33", replace_members);
+    assert_caught(Bug::WorkIsForgotten, "O34", replace_members);
 }

@@ -62,6 +62,11 @@ impl Copies {
         }
     }
 
+    /// An empty node leaves the history from which it has its counters.
+    pub(super) fn forget(&mut self) {
+        self.counters = Counters::default();
+    }
+
     pub(super) fn age(&self) -> Age {
         self.age
     }
@@ -118,7 +123,9 @@ impl Copies {
         self.learn(peers, levels, config.replica_count);
         let consequence = self.judge(peers, metadata, now.tick);
         if now.tick >= self.due && self.file.is_idle(now.tick) {
-            if self.age == Age::Cleared && std::mem::take(&mut self.has_changed) {
+            // A founder may still join another history, in which its counter would mean nothing.
+            let has_past = !levels.is_founding || metadata.commit_max().0 > 0;
+            if self.age == Age::Cleared && has_past && std::mem::take(&mut self.has_changed) {
                 self.counters.advance(config.replica, now.micros);
             }
             let encode = |counters: &Counters| Some(checked_json::encode(counters).into_bytes());
@@ -132,8 +139,12 @@ impl Copies {
 
     fn learn(&mut self, peers: &Peers, levels: &Record, nodes: u8) {
         for peer in peers.iter() {
-            if let Some(report) = peer.current_report() {
+            if let Some(report) = peer.kin_report() {
                 self.counters.merge(peer.id, &report.counters, nodes);
+            }
+            let build = peer.kin_report().map(Report::build_level);
+            if peer.is_older() || build.is_some_and(|build| build <= Level::FIRST) {
+                self.counters.note_lapse(peer.id);
             }
         }
         // A build without counters may be refilled, and its folder then looks older than it is.
@@ -150,8 +161,7 @@ impl Copies {
         if metadata.is_amnesic() {
             self.counters.own = None;
         }
-        if self.age == Age::Unjudged && self.counters.has_passed(config.replica, self.counters.own)
-        {
+        if self.age == Age::Unjudged && self.counters.has_passed(config.replica, &self.counters) {
             warn!(
                 "the data folder is an old copy; the node takes no part until its peers are here"
             );
@@ -186,7 +196,7 @@ impl Copies {
     fn is_sound(&self, peer: &Peer) -> bool {
         let is_sound = |report: &Report| match report.condition.age {
             _ if !report.condition.is_member => false,
-            Age::Unjudged => !self.counters.has_passed(peer.id, report.counters.own),
+            Age::Unjudged => !self.counters.has_passed(peer.id, &report.counters),
             Age::Old | Age::Excused => false,
             Age::Cleared => true,
         };

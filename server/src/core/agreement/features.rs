@@ -3,7 +3,7 @@
 mod table;
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskView, QueueId};
-use biplane_vsr::{Config, Quorums, Replica};
+use biplane_vsr::{Config, Quorums};
 use tracing::info;
 
 pub(in crate::core) use self::table::Feature;
@@ -111,28 +111,37 @@ impl Features {
         durable.max(self.record.level.min(Level::FIRST))
     }
 
-    pub(super) fn update(
-        &mut self,
-        peers: &Peers,
-        own: Condition,
-        metadata: &Replica,
-        now: u64,
-        out: &mut Vec<Output>,
-    ) {
-        let config = metadata.config();
+    pub(super) fn record_mut(&mut self) -> &mut Record {
+        &mut self.record
+    }
+
+    pub(super) fn stored_identity(&self) -> Option<ClusterIdentity> {
+        self.record_file.stored().identity
+    }
+
+    /// An empty node leaves the history from which it has its record.
+    pub(super) fn forget(&mut self, nodes: u8) {
+        self.record = Record::of_new_folder(nodes);
+    }
+
+    /// Takes what the peers know, and raises the level if all nodes allow that.
+    pub(super) fn learn(&mut self, peers: &Peers, own: Condition, config: &Config) {
         let before = self.record.level;
-        self.learn(peers, own, config);
-        // A majority would have told of an earlier identity.
-        if self.record.identity.is_none()
-            && metadata.leads()
-            && heard(peers) >= Quorums::new(config.replica_count).view_change
-        {
-            self.record.identity = Some(ClusterIdentity::draw(metadata));
-        }
+        self.merge(peers, own, config);
         self.record.level = self.record.level.max(self.reachable(peers, own, config));
         if self.record.level > before {
             info!(level = %self.record.level, "the cluster's feature level rises");
         }
+    }
+
+    /// Judges the features, and stores the record.
+    pub(super) fn update(
+        &mut self,
+        peers: &Peers,
+        config: &Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) {
         for feature in Feature::ALL {
             self.gates[feature as usize] = self.judge(feature, peers, now);
         }
@@ -155,9 +164,9 @@ impl Features {
         self.jumps_file.note_completion(done, now);
     }
 
-    fn learn(&mut self, peers: &Peers, own: Condition, config: &Config) {
+    fn merge(&mut self, peers: &Peers, own: Condition, config: &Config) {
         let nodes = config.replica_count;
-        let reports = peers.iter().filter_map(Peer::current_report);
+        let reports = peers.iter().filter_map(Peer::kin_report);
         for report in reports.filter(|report| report.settings.nodes == nodes) {
             let inherited = Record::of_older_build(report.condition.logs_jumps);
             self.record

@@ -7,8 +7,9 @@ use biplane_vsr::{Config, PeerQuery, ReplicaSet};
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
 use super::freezing::Stand;
+use super::history::Lineage;
 use super::origin::Origin;
-use super::report::{Condition, Report, Settings};
+use super::report::{Condition, Report, Settings, Version};
 use crate::core::Output;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
@@ -36,6 +37,17 @@ pub(super) enum Support {
     Present,
 }
 
+/// How a peer's [history](super::history) relates to this node's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relation {
+    Kin,
+    /// It has no data, and has yet to take this node's history.
+    Newcomer,
+    /// This node is empty, and has yet to take the peer's history.
+    Offering,
+    Stranger,
+}
+
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: ReplicaId,
@@ -47,8 +59,7 @@ pub(super) struct Peer {
     due: u64,
     /// It outlives the link: settings and clock stay known.
     pub(super) report: Option<Report>,
-    /// See [`super::origin`].
-    is_stranger: bool,
+    relation: Relation,
     /// Where the report of a stranger is instead.
     set_aside: Option<Report>,
     pub(super) heard_at: u64,
@@ -115,11 +126,21 @@ impl Peer {
 
     /// Whether it is connected, and sends no reports.
     pub(super) fn is_older(&self) -> bool {
-        self.is_linked && !self.is_stranger && matches!(self.release, Release::Older { .. })
+        self.is_linked && !self.is_stranger() && self.sends_no_reports()
     }
 
     pub(super) fn is_stranger(&self) -> bool {
-        self.is_stranger
+        self.relation == Relation::Stranger
+    }
+
+    pub(super) fn relation(&self) -> Relation {
+        self.relation
+    }
+
+    /// Its current report, if the levels and counters in that are of this node's history.
+    pub(super) fn kin_report(&self) -> Option<&Report> {
+        self.current_report()
+            .filter(|_| self.relation == Relation::Kin)
     }
 
     /// Its last report, also if it is a stranger.
@@ -127,15 +148,21 @@ impl Peer {
         self.report.as_ref().or(self.set_aside.as_ref())
     }
 
-    /// Whether it sends no reports, and had committed something when its link began.
-    pub(super) fn is_older_with_data(&self) -> bool {
+    pub(super) fn sends_no_reports(&self) -> bool {
+        matches!(self.release, Release::Older { .. })
+    }
+
+    /// Of a peer that sends no reports: whether it had committed something when its link began.
+    pub(super) fn has_data(&self) -> bool {
         self.release == Release::Older { has_data: true }
+            || self
+                .any_report()
+                .is_some_and(|report| report.condition.has_data)
     }
 
     /// Whether the present link has yet to show which data is behind it.
     pub(super) fn is_unidentified(&self) -> bool {
-        !matches!(self.release, Release::Older { .. })
-            && (self.unreported_since.is_some() || self.any_report().is_none())
+        !self.sends_no_reports() && (self.unreported_since.is_some() || self.any_report().is_none())
     }
 }
 
@@ -158,7 +185,7 @@ impl Peers {
             unreported_since: None,
             due: 0,
             report: None,
-            is_stranger: false,
+            relation: Relation::Kin,
             set_aside: None,
             heard_at: 0,
             is_fresh: false,
@@ -249,18 +276,26 @@ impl Peers {
         }
     }
 
-    pub(super) fn set_origin(&mut self, origin: &Option<Origin>) {
-        if self.own.origin != *origin {
+    /// The figures for operators wait for the next beat.
+    pub(super) fn set_history(&mut self, origin: &Option<Origin>, lineage: Lineage) {
+        let before = self.own.lineage.replace(lineage).unwrap_or_default();
+        if self.own.origin != *origin
+            || (before.confirmed, before.ballot) != (lineage.confirmed, lineage.ballot)
+        {
             self.own.origin.clone_from(origin);
             self.hasten();
         }
     }
 
+    pub(super) fn own_report(&self) -> &Report {
+        &self.own
+    }
+
     /// Hides the reports of strangers from all that reads [`Peer::report`].
-    pub(super) fn set_strangers_aside(&mut self, is_stranger: impl Fn(&Peer) -> bool) {
+    pub(super) fn relate(&mut self, relation: impl Fn(&Peer) -> Relation) {
         for peer in &mut self.all {
-            peer.is_stranger = is_stranger(peer);
-            let (from, to) = match peer.is_stranger {
+            peer.relation = relation(peer);
+            let (from, to) = match peer.is_stranger() {
                 true => (&mut peer.report, &mut peer.set_aside),
                 false => (&mut peer.set_aside, &mut peer.report),
             };
@@ -333,7 +368,8 @@ impl Peers {
                     return true;
                 };
                 let asked = |it: &Report| (it.boot, it.condition.round);
-                if known.map(asked) != Some(asked(&report)) {
+                // The peer uses the link once it has a report, and may have dropped an earlier one.
+                if peer.unreported_since.is_some() || known.map(asked) != Some(asked(&report)) {
                     peer.due = 0;
                 }
                 peer.round_trips.hear(report.serial, report.heard, now);
@@ -393,7 +429,12 @@ impl Peers {
                     self.own.serial += 1;
                     self.own.echo = peer.report.as_ref().map_or(0, |it| it.condition.round);
                     self.own.heard = peer.round_trips.send(self.own.serial, now);
-                    self.own.to_frame(config)
+                    let is_suspect = peer.is_stranger() || peer.is_unidentified();
+                    let version = match is_suspect && self.own.confirmed().is_some() {
+                        true => Version::Guarded,
+                        false => Version::Plain,
+                    };
+                    self.own.to_frame(version, config)
                 }
             };
             out.push(Output::SendMetadata(peer.id, frame));

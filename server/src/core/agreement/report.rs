@@ -5,19 +5,29 @@
 
 use std::collections::BTreeMap;
 
+use biplane_partition_plane::History;
 use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
 use super::freezing::Stand;
+use super::history::{Confirmed, Lineage};
 use super::origin::Origin;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, Outlets, Waits};
 
 const MARK: u128 = u64::from_be_bytes(*b"biplane!") as u128;
-const VERSION: u32 = 1;
 /// Bytes of a body that is read.
 const BODY_MAX: usize = 16 << 10;
+
+/// Both have the same body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Version {
+    Plain = 1,
+    /// Builds that know no histories drop it. A plain report of another history would make them
+    /// take their folder for an old copy.
+    Guarded = 2,
+}
 
 /// What a node was started with. All but `level_max` should be equal on all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +129,8 @@ pub(super) struct Report {
     pub(super) levels: Option<Record>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Origin>,
+    /// `None` from a build that knows no histories.
+    pub(super) lineage: Option<Lineage>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<Stand>,
     pub(super) counters: Counters,
@@ -138,14 +150,24 @@ impl Report {
         }
     }
 
-    pub(super) fn to_frame(&self, config: &biplane_vsr::Config) -> Message {
+    pub(super) fn confirmed(&self) -> Option<Confirmed> {
+        self.lineage?.confirmed
+    }
+
+    pub(super) fn history(&self) -> History {
+        let mut history = History::with_id(self.confirmed().map(|confirmed| confirmed.id));
+        history.origin = self.origin.as_ref().map(|origin| origin.digest);
+        history
+    }
+
+    pub(super) fn to_frame(&self, version: Version, config: &biplane_vsr::Config) -> Message {
         let body = serde_json::to_vec(self).expect("a report has no map with other keys than text");
         let mut header = StateChunkHeader::new(Command::StateChunk);
         header.frame.set_cluster(config.cluster);
         header.frame.set_replica(config.replica);
         header.set_group(GroupId::METADATA);
         header.set_nonce(MARK);
-        header.set_artifact(VERSION);
+        header.set_artifact(version as u32);
         header.set_offset(xxh3(&body));
         Message::sealed(header, &body)
     }
@@ -157,8 +179,9 @@ impl Report {
     /// `None` for one that is damaged, or of a version that this release cannot read.
     pub(super) fn of_frame(frame: &Typed<StateChunkHeader>) -> Option<Self> {
         let (header, body) = (frame.header(), frame.body());
-        let is_intact =
-            header.artifact() == VERSION && body.len() <= BODY_MAX && header.offset() == xxh3(body);
+        let is_known =
+            [Version::Plain as u32, Version::Guarded as u32].contains(&header.artifact());
+        let is_intact = is_known && body.len() <= BODY_MAX && header.offset() == xxh3(body);
         is_intact.then(|| serde_json::from_slice(body).ok())?
     }
 }
@@ -169,7 +192,7 @@ mod tests {
 
     fn frame(body: &str, checksum: u64) -> Typed<StateChunkHeader> {
         let mut header = StateChunkHeader::new(Command::StateChunk);
-        header.set_artifact(VERSION);
+        header.set_artifact(Version::Plain as u32);
         header.set_offset(checksum);
         Typed::decode(Message::sealed(header, body.as_bytes())).unwrap()
     }

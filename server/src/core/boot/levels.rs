@@ -4,6 +4,8 @@ use std::io;
 
 use super::folder::{self, FileError, Folder};
 use super::formats::{LEVELS_MARKER, RUNTIME};
+use crate::core::checked_json;
+use crate::core::counters::{self, Counters};
 use crate::core::level::{FILE, Level, Record};
 
 /// Refuses a folder that a later build has used at a level that this one would misread.
@@ -23,7 +25,7 @@ pub(super) fn check(folder: &dyn Folder) -> Result<(), FileError> {
     })
 }
 
-/// Drops a record that 0.2.0 has left stale: nodes may have joined or changed their builds since.
+/// Drops what 0.2.0 has left stale: nodes may have joined, or changed builds or disks since.
 /// That release has its own file for level 1, and a higher level never falls.
 pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
     let marker = format!("{RUNTIME}/{LEVELS_MARKER}");
@@ -31,6 +33,9 @@ pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
         return Ok(());
     }
     if Record::read(folder.view()).is_some_and(|record| record.level <= Level::FIRST) {
+        let mut stale = Counters::read(folder.view());
+        stale.note_own_lapse();
+        folder::write(folder, counters::FILE, &checked_json::encode(&stale))?;
         folder::remove(folder, &[FILE])?;
     }
     folder::write(folder, &marker, "")

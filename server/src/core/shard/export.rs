@@ -64,6 +64,9 @@ pub(crate) struct Survey {
     /// The id that `biplane restore` gave to the data folder. The driver fills it in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) restore: Option<Box<str>>,
+    /// The id of the cluster's history, once it is confirmed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<u64>,
     /// A digest of the hash that root's password had when this node was set up.
     pub(crate) first_root: Option<u64>,
     /// The id of the freeze that this node is under, once it knows the freeze to be complete: no

@@ -55,6 +55,8 @@ impl Shards {
             Input::SharedRevision(peer, revision) => {
                 self.give_all(|| Input::SharedRevision(peer, revision), out)
             }
+            Input::History(history) => self.give_all(|| Input::History(history), out),
+            Input::Sweep(revision) => self.give_all(|| Input::Sweep(revision), out),
             Input::Sync => self.give_all(|| Input::Sync, out),
             Input::Gone(peer) => self.give_all(|| Input::Gone(peer), out),
             Input::BeginStop(lead) => {

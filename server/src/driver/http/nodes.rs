@@ -21,6 +21,7 @@ use super::peer::Handover;
 use super::places::Taken;
 use super::route::Endpoint;
 use crate::config::{Config, Member};
+use crate::core::cluster_identity;
 use crate::driver::limits::Client;
 use crate::driver::net::hosts::{Host, Peer};
 use crate::driver::os::runtime::{self, TcpStream};
@@ -123,7 +124,7 @@ impl Web {
     /// Refuses a request that is meant for another cluster, or may be.
     pub(super) fn check_cluster(&self, meant: &str) -> Result<(), Answer> {
         match self.cluster_identity() {
-            Some(own) if own == meant => Ok(()),
+            Some(own) if cluster_identity::is_same(meant, &own) => Ok(()),
             Some(own) => {
                 let reason = format!("This address leads to another cluster, {own}");
                 Err(Answer::transport(421, "other_cluster", &reason))

@@ -251,9 +251,10 @@ pub(crate) const OLD_COPY: &str = "start it again, and the other nodes refill it
 
 /// What to do about two histories of the metadata group.
 pub(crate) const CONFLICT: &str = "the other nodes formed a new cluster or were forced to lead; \
-     this node's files are unchanged. To keep the others' data, move this data folder away and \
-     start again. To keep this node's, follow docs/operations.md, \"Restore a cluster from the \
-     copy of one node\", with this folder as the copy";
+     this node's files are unchanged. If they run without their volumes, put those back, in any \
+     order, and start this node again. If their folders are lost, follow docs/operations.md, \
+     \"Restore a cluster from the copy of one node\", with this folder as the copy. Only to give \
+     up this node's data, move its folder away and start again";
 
 /// The same for a partition.
 pub(crate) const PARTITION_HALT: &str = "if the reason is the disk, check its free space and the \

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use biplane_partition_plane::{History, Kinship};
 use biplane_wire::checksum::xxh3;
 use biplane_wire::{ErrorCode, FRAME_SIZE_MAX_LIMIT};
 use futures::future::join_all;
@@ -80,6 +81,7 @@ pub(super) struct Client {
     cluster: String,
     key_fingerprint: Option<String>,
     restores: Mutex<BTreeSet<String>>,
+    history: Mutex<History>,
     first_roots: Mutex<BTreeSet<u64>>,
     /// `--timeout`, which shortens every other limit.
     pub(super) timeout: Duration,
@@ -115,6 +117,7 @@ impl Client {
             cluster: own.cluster,
             key_fingerprint: own.key_fingerprint,
             restores: Mutex::default(),
+            history: Mutex::default(),
             first_roots: Mutex::default(),
             timeout: args.timeout,
         })
@@ -134,8 +137,14 @@ impl Client {
         self.restores.lock().clone()
     }
 
-    /// For the next run, at which restored nodes may have taken the addresses.
-    pub(super) fn forget_restores(&self) {
+    /// That of the nodes that have answered a survey.
+    pub(super) fn history(&self) -> History {
+        *self.history.lock()
+    }
+
+    /// For the next run, at which other nodes may have taken the addresses.
+    pub(super) fn forget_history(&self) {
+        *self.history.lock() = History::default();
         self.restores.lock().clear();
     }
 
@@ -185,6 +194,12 @@ impl Client {
             let found = "with other encryption settings than the node that answered first";
             return Err(Failure::Unexpected(name, found.into()));
         }
+        let mut history = self.history.lock();
+        if history.compare(History::with_id(survey.history)) == Kinship::Other {
+            let found = "with another history than the node that answered first";
+            return Err(Failure::Unexpected(name, found.into()));
+        }
+        history.id = history.id.or(survey.history);
         self.restores
             .lock()
             .extend(survey.restore.as_deref().map(String::from));

@@ -113,7 +113,7 @@ fn rest(pause: Duration, client: Option<&Client>) -> Result<(), BackupError> {
 
 impl Feed<'_> {
     fn turn(&mut self, client: &Client) -> Result<(), BackupError> {
-        client.forget_restores();
+        client.forget_history();
         let is_frozen = client.is_frozen();
         let effort = match self.thorough_at {
             Some(at) if is_frozen || at.elapsed() < THOROUGH_EVERY => Effort::Light,
@@ -189,7 +189,9 @@ impl Feed<'_> {
                 (lead.first, lead.end, &lead.offsets) == (part.first, part.end, &part.offsets)
             })
         };
-        if !wanted.iter().all(is_same) || !client.restores().is_subset(&last.manifest.restores) {
+        let has_same_past = client.history().id == last.manifest.history
+            && client.restores().is_subset(&last.manifest.restores);
+        if !wanted.iter().all(is_same) || !has_same_past {
             return Ok(false);
         }
         match last.manifest.confirm(&*self.store, now) {

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::snapshot::Snapshot;
+use biplane_metadata_plane::state::users::ROOT_USER_ID;
+use biplane_partition_plane::{History, Kinship};
 use biplane_wire::GroupId;
 
 use super::client::Client;
@@ -55,7 +57,10 @@ impl Earlier {
             },
             Some((old, then)) => {
                 check_origin(archive, client, &old)?;
-                if !follows(now, &then) {
+                let kinship = client.history().compare(History::with_id(old.history));
+                if !follows(now, &then)
+                    || old.messages() > 0 && !is_one_history(kinship, now, &then)
+                {
                     return Err(other_cluster(archive, &old));
                 }
                 Self {
@@ -95,7 +100,8 @@ fn check_origin(archive: &Archive, client: &Client, old: &Manifest) -> Result<()
         let why = format!("this cluster was restored, and is not the one backed up at {when}");
         return Err(BackupError::OtherHistory(why));
     }
-    match old.cluster == client.cluster() {
+    let kinship = client.history().compare(History::with_id(old.history));
+    match old.cluster == client.cluster() && kinship != Kinship::Other {
         true => Ok(()),
         false => Err(other_cluster(archive, old)),
     }
@@ -185,7 +191,24 @@ fn continues_first_run(
     Ok(has_evidence)
 }
 
-/// Whether `now` can have grown out of `then`. Metadata has no id of its cluster, but revisions
+/// Whether two states are known to be of one history. Where an id is missing, a stream or a user
+/// that both have, created in the same microsecond, is the evidence.
+pub(in crate::tools) fn is_one_history(kinship: Kinship, now: &Snapshot, then: &Snapshot) -> bool {
+    let creations = |Snapshot { state, .. }: &Snapshot| -> BTreeSet<u64> {
+        let streams = state.streams().by_id().values();
+        let users = state.users().by_id().iter();
+        let added_users = users.filter(|(id, _)| **id != ROOT_USER_ID);
+        (streams.map(|stream| stream.created_at))
+            .chain(added_users.map(|(_, user)| user.created_at))
+            .collect()
+    };
+    match kinship {
+        Kinship::Unknown => !creations(now).is_disjoint(&creations(then)),
+        known => known == Kinship::Same,
+    }
+}
+
+/// Whether `now` can have grown out of `then`. Copies fork within a history, but revisions
 /// and purges only rise, and a partition keeps the revision and the time at which it was created.
 pub(in crate::tools) fn follows(now: &Snapshot, then: &Snapshot) -> bool {
     let (old, new) = (then.state.streams(), now.state.streams());

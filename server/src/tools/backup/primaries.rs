@@ -290,6 +290,7 @@ mod tests {
                 node: String::new(),
                 key_fingerprint: None,
                 restore: None,
+                history: None,
                 first_root: None,
                 freeze: freeze.map(String::from),
                 metadata,

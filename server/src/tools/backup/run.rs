@@ -126,6 +126,7 @@ pub(super) fn run(client: &Client, archive: &Archive, plan: &Plan) -> Result<Out
         keep,
         key_fingerprint: client.key_fingerprint().map(str::to_owned),
         restores: &earlier.restores | &client.restores(),
+        history: client.history().id,
         is_interim: plan.is_interim && freeze.is_none(),
         freeze,
         metadata: match same_snapshot {

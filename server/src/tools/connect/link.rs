@@ -21,7 +21,7 @@ use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::{Error, Outcome, random};
-use crate::core::cluster_identity::KEYWORD;
+use crate::core::cluster_identity::{self, KEYWORD};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 
@@ -142,7 +142,7 @@ impl Link {
             Context::default(),
             KEYWORD.as_bytes(),
         )?;
-        match reply.body() == identity.as_bytes() {
+        match cluster_identity::is_same(identity, &String::from_utf8_lossy(reply.body())) {
             true => Ok(link.stream),
             false => Err("the node's TCP address does not lead to this cluster from here".into()),
         }

@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::address::look_up;
 use super::http::{PROBE_LIMIT, TURNS_MAX};
 use super::{Cluster, Credential, Error, Node, NodeList, Outcome, Request, parsed};
+use crate::core::cluster_identity::is_same;
 use crate::driver::os::runtime::{block_on, timeout};
 
 pub(super) const LIST: &str = "/cluster/nodes";
@@ -327,7 +328,7 @@ impl Cluster {
             Ok((200, body)) if !node.mark.is_empty() => {
                 let told = parsed(&body);
                 let identities = self.web.identity.get().zip(told["identity"].as_str());
-                identities.map_or(is_given, |(meant, found)| meant == found)
+                identities.map_or(is_given, |(meant, found)| is_same(meant, found))
                     && told["mark"] == *node.mark
                     && self.leads_only_to(node, address).await
             }

@@ -3,14 +3,14 @@
 use std::ops::ControlFlow;
 
 use biplane_metadata_plane::snapshot::decode_snapshot;
-use biplane_partition_plane::GroupSpec;
+use biplane_partition_plane::{GroupSpec, History, Kinship};
 
 use super::RestoreError;
 use super::record::{Holding, Record};
 use super::segments::Folder;
 use super::target::Target;
 use crate::tools::archive::{Manifest, Part};
-use crate::tools::backup::history::follows;
+use crate::tools::backup::history::{follows, is_one_history};
 use crate::tools::source::{Severity, Source};
 use crate::tools::words;
 
@@ -46,6 +46,13 @@ pub(super) fn check_metadata(
     let Ok(held) = decode_snapshot(&basis.snapshot) else {
         return other("this release cannot read the metadata in the folder");
     };
+    let kinship = History::with_id(manifest.history).compare(History::with_id(basis.history));
+    let has_messages = record.all_pieces().any(|piece| piece.size > 0);
+    if kinship == Kinship::Other
+        || has_messages && !is_one_history(kinship, &source.metadata, &held)
+    {
+        return other("its cluster has begun again, or has no stream or user in common with it");
+    }
     let is_earlier = manifest.number < basis.number && manifest.began_at < basis.began_at;
     match (is_earlier, direction) {
         (true, Direction::Forward) => other("its latest generation is an earlier one"),

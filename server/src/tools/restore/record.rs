@@ -34,6 +34,7 @@ pub(super) struct Basis {
     pub(super) began_at: u64,
     pub(super) key_fingerprint: Option<String>,
     pub(super) restores: BTreeSet<String>,
+    pub(super) history: Option<u64>,
     #[serde(skip)]
     pub(super) snapshot: Vec<u8>,
 }

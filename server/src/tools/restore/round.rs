@@ -174,6 +174,7 @@ impl Standby {
             began_at: manifest.began_at,
             key_fingerprint: manifest.key_fingerprint.clone(),
             restores: manifest.restores.clone(),
+            history: manifest.history,
             snapshot: encode_snapshot(0, metadata.op, &metadata.state, &TableImage::default()),
         });
         if !self.is_swept || !shrunk.is_empty() {

@@ -1,0 +1,61 @@
+//! What tells a cluster from one that has begun again under the same name.
+
+/// The life of a cluster since its first boot or its restore. Ids, revisions and op numbers repeat
+/// in every history, so they mean the same thing only within one.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct History {
+    /// A hash of what the cluster was restored from; `None` if it began empty.
+    pub origin: Option<u64>,
+    /// Random. `None` until a majority has confirmed it, and in the data of older releases.
+    pub id: Option<u64>,
+}
+
+/// How two histories compare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Kinship {
+    /// They are one. The data may still differ, since copies of a folder fork within a history.
+    Same,
+    /// They are two.
+    Other,
+    /// An id is missing, so the caller needs other evidence.
+    Unknown,
+}
+
+impl History {
+    /// The history as a record names it that holds no origin.
+    pub fn with_id(id: Option<u64>) -> Self {
+        Self { origin: None, id }
+    }
+
+    /// Ids decide. Origins only tell histories apart, since a backup can be restored twice.
+    pub fn compare(self, other: Self) -> Kinship {
+        match self.id.zip(other.id) {
+            Some((own, theirs)) if own == theirs => Kinship::Same,
+            None if self.origin == other.origin => Kinship::Unknown,
+            _ => Kinship::Other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_equal_ids_make_one_history() {
+        let of = |origin, id| History { origin, id };
+        let production = of(Some(1), Some(7));
+        for (other, expected) in [
+            (production, Kinship::Same),
+            (of(None, Some(7)), Kinship::Same),
+            (of(Some(1), Some(8)), Kinship::Other),
+            (of(None, None), Kinship::Other),
+            (of(Some(1), None), Kinship::Unknown),
+        ] {
+            assert_eq!(production.compare(other), expected);
+            assert_eq!(other.compare(production), expected);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The file `owner`, which names the partition that has written a folder.
+//!
+//! ```text
+//!   created revision 8 | created at 8 | id of the history, or 0, 8 | XXH3 8
+//! ```
+//!
+//! Its write is not synced and may fail, so that it costs a new partition no sync and keeps no node
+//! from starting on a full disk. The next opening writes a missing or damaged file again.
+
+use biplane_journal::{Chunk, DiskOp};
+use biplane_wire::xxh3;
+
+use super::paths::{self, Paths};
+use crate::config::history::{History, Kinship};
+
+pub(crate) const FILE_NAME: &str = "owner";
+pub(crate) const FILE_BYTES: u64 = 32;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Owner {
+    pub(crate) revision: u64,
+    /// Tells the partitions of equal revision apart that forks of one history have created.
+    pub(crate) created_at: u64,
+    pub(crate) history_id: Option<u64>,
+}
+
+impl Owner {
+    pub(crate) fn kinship(self, history_id: Option<u64>) -> Kinship {
+        History::with_id(self.history_id).compare(History::with_id(history_id))
+    }
+
+    pub(crate) fn is_same_partition(self, other: Self) -> bool {
+        (self.revision, self.created_at) == (other.revision, other.created_at)
+            && self.kinship(other.history_id) != Kinship::Other
+    }
+
+    pub(crate) fn write(self, paths: &Paths) -> DiskOp {
+        let words = [self.revision, self.created_at, self.history_id.unwrap_or(0)];
+        let mut bytes = words.map(u64::to_le_bytes).concat();
+        bytes.extend(xxh3(&bytes).to_le_bytes());
+        paths::write(paths.file(FILE_NAME), 0, vec![Chunk::from(bytes)], false)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let word = |index: usize| Some(u64::from_le_bytes(*bytes.get(index * 8..)?.first_chunk()?));
+        let owner = Self {
+            revision: word(0)?,
+            created_at: word(1)?,
+            history_id: word(2).filter(|id| *id != 0),
+        };
+        (word(3)? == xxh3(&bytes[..24])).then_some(owner)
+    }
+}
+
+pub(crate) fn is_write(op: &DiskOp) -> bool {
+    matches!(op, DiskOp::Write { path, .. } if path.name() == FILE_NAME)
+}

@@ -1,0 +1,85 @@
+//! The search for folders that no log of the host accounts for, as after a return to an old copy.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
+
+use biplane_journal::DiskView;
+use biplane_wire::GroupId;
+
+use super::PartitionPlane;
+use crate::config::history::History;
+use crate::config::spec::NodeIdentity;
+use crate::format::paths::Paths;
+use crate::recovery::strays::{self, Fate, Stray};
+
+/// The part of a recovery job that searches.
+pub(super) struct Sweep {
+    history_id: Option<u64>,
+    revision: u64,
+    known: BTreeSet<GroupId>,
+    is_own: Arc<dyn Fn(GroupId) -> bool + Send + Sync + RefUnwindSafe>,
+}
+
+impl fmt::Debug for Sweep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Sweep({})", self.revision)
+    }
+}
+
+impl Sweep {
+    pub(super) fn run(self, node: NodeIdentity, view: &dyn DiskView) -> Vec<Stray> {
+        let folders = strays::list(view).into_iter();
+        folders
+            .filter(|group| (self.is_own)(*group) && !self.known.contains(group))
+            .filter_map(|group| Stray::read(group, (self.history_id, self.revision), node, view))
+            .collect()
+    }
+}
+
+impl PartitionPlane {
+    /// The history of the host's topology. A log with a [`created_at`](crate::Log::created_at)
+    /// records it in its folder, and opens no folder of another history.
+    pub fn set_history(&mut self, history: History) {
+        self.cx.lineage.history_id = history.id;
+    }
+
+    /// Makes the next [recovery](Self::recover) clear away the folders without a log, among the
+    /// groups for which `is_own` holds. The plane removes a folder that its
+    /// [history](Self::set_history) created before `revision`, and quarantines any other.
+    ///
+    /// The host has given the plane all logs of that revision, and knows that the node has never
+    /// been at a later one.
+    pub fn sweep(
+        &mut self,
+        revision: u64,
+        is_own: impl Fn(GroupId) -> bool + Send + Sync + RefUnwindSafe + 'static,
+    ) {
+        self.sweep = Some(Sweep {
+            history_id: self.cx.lineage.history_id,
+            revision,
+            known: self.slots.keys().copied().collect(),
+            is_own: Arc::new(is_own),
+        });
+    }
+
+    pub(super) fn clear_away(&mut self, stray: &Stray) {
+        let group = stray.group;
+        // A partition that was created during the search has dealt with the folder itself.
+        if self.slots.contains_key(&group) || self.retired.contains(&group) {
+            return;
+        }
+        if let (Fate::SetAside(number), Some(key)) = (stray.fate, group.unpack()) {
+            tracing::warn!(
+                to = %Paths::new(key).fenced(number),
+                "quarantining the folder of a partition that metadata does not know"
+            );
+        }
+        if let Some(revision) = stray.revision {
+            self.cx.files.remove_rows(group, revision);
+        }
+        self.begin_closing(group, (None, false), None, None);
+        self.set_fate(group, stray.fate);
+    }
+}

@@ -1,0 +1,324 @@
+//! Which [`History`] a node's data belongs to, and the peers whose data belongs to another.
+//!
+//! Nodes of two histories may have the same cluster name, roster and addresses, and their logs have
+//! the same ops with other content. So only queries and reports pass between such *strangers*, and
+//! a stranger's report counts for nothing else. An empty node takes the history of its peers.
+
+mod claim;
+mod notice;
+mod proposal;
+
+use biplane_journal::{DiskCompletion, DiskPath, DiskView, QueueId};
+use biplane_metadata_plane::MetadataPlane;
+use biplane_partition_plane::{History, Kinship, REGISTRY_FILE};
+use biplane_vsr::{Quorums, Replica, ReplicaSet};
+use serde::{Deserialize, Serialize};
+use tracing::info;
+
+use self::claim::{Claim, FIRST_LEVEL};
+use self::proposal::Ballot;
+use super::features::Features;
+use super::origin::Origin;
+use super::peers::{Peer, Peers, Relation};
+use super::report::Report;
+use super::small_file::SmallFile;
+use crate::core::cluster_identity::ClusterIdentity;
+use crate::core::level::Record;
+use crate::core::monitor::Notice;
+use crate::core::network::Moment;
+use crate::core::{Output, checked_json};
+
+const FILE: &str = "roster.history";
+const ORIGIN_QUEUE: QueueId = QueueId(1 << 60 | 9);
+const ID_QUEUE: QueueId = QueueId(1 << 60 | 12);
+/// Beats for which a node stays beside a cluster of strangers, so that they warn of it too.
+const FAREWELL_BEATS: u64 = 3;
+
+/// An id that a majority has stored in one view, so that its history gets no other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Confirmed {
+    pub(super) id: u64,
+    /// For operators, in microseconds since the epoch.
+    began_at: u64,
+}
+
+/// What a report says of its sender's history, beside the origin.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Lineage {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) confirmed: Option<Confirmed>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) ballot: Option<Ballot>,
+    /// Tells the age of a history without an id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    oldest_stream_at: Option<u64>,
+    streams: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Descent {
+    origin: Option<Origin>,
+    origin_file: SmallFile<Option<Origin>>,
+    /// That file cannot be read, so the peers tell the origin again.
+    is_origin_lost: bool,
+    confirmed: Option<Confirmed>,
+    id_file: SmallFile<Option<Confirmed>>,
+    /// Neither the id nor the record with the identity can be read.
+    is_id_lost: bool,
+    /// The folder has had partitions, so it takes part in no first boot.
+    has_run: bool,
+    oldest_stream_at: Option<u64>,
+    /// A restored node waits for all its peers, so any stranger keeps it from serving.
+    is_stopped: bool,
+    stay: Stay,
+}
+
+/// Whether the node has come back to a cluster of another history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stay {
+    Arriving,
+    OutnumberedSince(u64),
+    /// It has worked since its start, so it keeps running while its peers change their folders.
+    Settled,
+}
+
+impl Descent {
+    pub(super) fn read(disk: &dyn DiskView) -> Self {
+        let path = |name| DiskPath::new(name).expect("letters and a dot");
+        let exists = |path: &DiskPath| disk.len(path) != Ok(None);
+        let origin: Option<Origin> = checked_json::read(disk, &path(Origin::FILE));
+        let confirmed: Option<Confirmed> = checked_json::read(disk, &path(FILE));
+        Self {
+            is_origin_lost: origin.is_none() && exists(&path(Origin::FILE)),
+            origin_file: SmallFile::new(path(Origin::FILE), ORIGIN_QUEUE, origin.clone()),
+            origin,
+            confirmed,
+            id_file: SmallFile::new(path(FILE), ID_QUEUE, confirmed),
+            is_id_lost: confirmed.is_none()
+                && Record::read(disk).is_none()
+                && (exists(&path(FILE)) || exists(&Record::path())),
+            has_run: exists(&path(REGISTRY_FILE)),
+            oldest_stream_at: None,
+            is_stopped: false,
+            stay: Stay::Arriving,
+        }
+    }
+
+    /// Whether `done` has stored a part of the history.
+    #[inline]
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
+        self.origin_file.note_completion(done, now).is_some()
+            || self.id_file.note_completion(done, now).is_some()
+    }
+
+    pub(super) fn history(&self) -> History {
+        let mut history = History::with_id(self.confirmed.map(|confirmed| confirmed.id));
+        history.origin = self.origin.as_ref().map(|origin| origin.digest);
+        history
+    }
+
+    pub(super) fn is_restored(&self) -> bool {
+        self.origin_file.stored().is_some()
+    }
+
+    /// Whether an empty node has stored the history that it would be refilled with.
+    pub(super) fn is_decided(&self, peers: &Peers) -> bool {
+        *self.origin_file.stored() == self.origin
+            && *self.id_file.stored() == self.confirmed
+            && peers
+                .iter()
+                .all(|peer| peer.relation() != Relation::Offering)
+    }
+
+    /// Takes the peers' history if this node may, and hides the reports of strangers. It comes
+    /// before all else that reads reports. Returns whether an empty node has left a history.
+    pub(super) fn judge_peers(
+        &mut self,
+        peers: &mut Peers,
+        record: &Record,
+        metadata: &MetadataPlane,
+    ) -> bool {
+        let replica = metadata.replica();
+        let quorum = Quorums::new(replica.config().replica_count).view_change;
+        let before = self.history().id;
+        let is_empty = metadata.is_empty();
+        match is_empty {
+            true => self.choose(peers, quorum),
+            false => self.complete(peers, record),
+        }
+        let own = self.claim(record);
+        let is_open = is_empty && own.history.id.or(own.history.origin).is_none();
+        let is_torn = is_open && holders(peers).any(|one| claim::opponents(one, peers) > 0);
+        // Older builds may have joined since a restore: on an empty folder, or below level 2.
+        let has_worked = replica.is_member() || replica.view().0 > 0 || is_empty;
+        let is_held = (peers.settings().level_max).is_some_and(|level| level < FIRST_LEVEL);
+        let is_mixed =
+            has_worked && record.level < FIRST_LEVEL && (is_held || !record.is_complete());
+        let fits_origin = |peer: &Peer| {
+            let mut older = record.builds().filter(|(_, build)| *build < FIRST_LEVEL);
+            own.history.origin.is_none() || is_mixed || older.any(|(node, _)| node == peer.id)
+        };
+        peers.relate(|peer| match peer.any_report().and_then(Claim::of_report) {
+            _ if is_torn && peer.has_data() => Relation::Stranger,
+            None if !peer.has_data() || fits_origin(peer) && own.admits_older() => Relation::Kin,
+            None => Relation::Stranger,
+            Some(theirs) if !peer.has_data() => match theirs.history.id == own.history.id {
+                true => Relation::Kin,
+                false => Relation::Newcomer,
+            },
+            Some(theirs) if !is_open && !own.fits(theirs) => Relation::Stranger,
+            Some(theirs) if is_empty && theirs.says_more_than(own) => Relation::Offering,
+            Some(_) => Relation::Kin,
+        });
+        let others = peers.those(|peer| !peer.is_stranger()).len();
+        self.is_stopped = others + 1 < quorum || !replica.is_member();
+        before.is_some() && before != self.history().id
+    }
+
+    fn claim(&self, record: &Record) -> Claim {
+        let mut claim = Claim::new(self.history(), record);
+        claim.takes_any_id |= self.is_id_lost;
+        claim
+    }
+
+    /// An empty node takes the history of a quorum, or that of all peers with data once it has
+    /// heard every peer. With fewer it could not be refilled anyway.
+    fn choose(&mut self, peers: &Peers, quorum: u8) {
+        let with_data = peers.those(Peer::has_data).len();
+        let is_heard = |peer: &Peer| peer.any_report().is_some() || peer.sends_no_reports();
+        let heard = peers.those(is_heard).len();
+        let prevails = |report: &&Report| {
+            let opponents = claim::opponents(report, peers);
+            with_data - opponents >= quorum || opponents == 0 && peers.iter().all(is_heard)
+        };
+        let prevailing = holders(peers).filter(prevails);
+        if let Some(report) = prevailing.max_by_key(|report| report.history().id) {
+            self.origin.clone_from(&report.origin);
+            if self.history().compare(report.history()) != Kinship::Same {
+                self.confirmed = report.confirmed();
+            }
+        } else if holders(peers).next().is_none() && heard + 1 >= quorum && !self.has_run {
+            self.origin = None;
+            self.confirmed = None;
+        }
+    }
+
+    /// A node with data never changes its history, and only learns what it lacks of it.
+    fn complete(&mut self, peers: &Peers, record: &Record) {
+        for report in holders(peers) {
+            let mut own = self.claim(record);
+            let lacks_origin = self.is_origin_lost && self.origin.is_none();
+            if lacks_origin {
+                own.history.origin = report.history().origin;
+            }
+            if Claim::of_report(report).is_some_and(|theirs| own.fits(theirs)) {
+                self.confirmed = self.confirmed.or(report.confirmed());
+                if lacks_origin {
+                    self.origin.clone_from(&report.origin);
+                }
+            }
+        }
+    }
+
+    /// Proposes or confirms the id, and stores and reports the history. The `features` have merged
+    /// the peers' records.
+    pub(super) fn advance(
+        &mut self,
+        peers: &mut Peers,
+        features: &mut Features,
+        metadata: &MetadataPlane,
+        now: Moment,
+        out: &mut Vec<Output>,
+    ) {
+        let replica = metadata.replica();
+        let streams = metadata.state().streams().by_id();
+        let mut lineage = Lineage {
+            streams: streams.len(),
+            ..Lineage::default()
+        };
+        if self.confirmed.is_none() {
+            let oldest = || streams.values().map(|stream| stream.created_at).min();
+            self.oldest_stream_at = self.oldest_stream_at.or_else(oldest);
+            lineage.oldest_stream_at = self.oldest_stream_at;
+            lineage.ballot = Ballot::of(replica, features);
+            if let Some(id) = proposal::advance(peers, features, replica) {
+                info!("the cluster's history has the id {id:016x}");
+                let began_at = self.oldest_stream_at.unwrap_or(now.micros);
+                self.confirmed = Some(Confirmed { id, began_at });
+            }
+        }
+        lineage.confirmed = self.confirmed;
+        let record = features.record_mut();
+        if let Some(Confirmed { id, .. }) = self.confirmed {
+            record.identity = Some(ClusterIdentity::prevailing(id, record.identity));
+        }
+        let is_empty = metadata.is_empty();
+        record.is_founding = record.is_founding
+            && self.confirmed.and(*self.id_file.stored()).is_none()
+            && !peers
+                .iter()
+                .any(|peer| claim::is_established(peer, is_empty));
+        let encode = |origin: &Option<Origin>| origin.as_ref().map(Origin::encode);
+        let origin_write = self.origin_file.store(&self.origin, encode, now.tick);
+        let encode = |id: &Option<Confirmed>| id.map(|id| checked_json::encode(&id).into_bytes());
+        let id_write = self.id_file.store(&self.confirmed, encode, now.tick);
+        out.extend(origin_write.into_iter().chain(id_write).map(Output::Disk));
+        peers.set_history(&self.origin, lineage);
+    }
+
+    /// Why a node ends that has come back to a cluster which was founded without it. Beside the
+    /// nodes of a restore it keeps running, with a [reason](Self::reason).
+    pub(super) fn conflict(
+        &mut self,
+        peers: &Peers,
+        replica: &Replica,
+        now: u64,
+    ) -> Option<String> {
+        if replica.is_normal() || self.stay == Stay::Settled {
+            self.stay = Stay::Settled;
+            return None;
+        }
+        let config = replica.config();
+        let members = (peers.iter())
+            .filter(|peer| peer.is_stranger() && !peer.is_unidentified())
+            .filter_map(Peer::any_report)
+            .filter(|report| report.condition.is_member && report.origin == self.origin)
+            .filter(|report| report.settings.nodes == config.replica_count)
+            .map(Report::history);
+        let has_quorum = |one: History| {
+            let kin = (members.clone()).filter(|other| one.compare(*other) == Kinship::Same);
+            kin.count() >= Quorums::new(config.replica_count).view_change.into()
+        };
+        let since = match self.stay {
+            _ if !members.clone().any(has_quorum) => None,
+            Stay::OutnumberedSince(since) => Some(since),
+            _ => Some(now),
+        };
+        self.stay = since.map_or(Stay::Arriving, Stay::OutnumberedSince);
+        let is_due = now - since? >= FAREWELL_BEATS * config.timers.beat();
+        is_due.then(|| Some(notice::of_strangers(peers)?.message))?
+    }
+
+    /// The reason of a node that strangers keep from serving.
+    pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
+        self.is_stopped.then(|| notice::of_strangers(peers))?
+    }
+}
+
+pub(super) fn warning(peers: &Peers) -> Option<Notice> {
+    notice::of_strangers(peers)
+}
+
+/// The peers with which only queries and reports are exchanged. Any new link may lead to a
+/// stranger, until the other end has said which data it has.
+pub(super) fn shunned(peers: &Peers) -> ReplicaSet {
+    let is_apart = |peer: &Peer| matches!(peer.relation(), Relation::Stranger | Relation::Offering);
+    peers.those(|peer| is_apart(peer) || peer.is_unidentified())
+}
+
+/// The reports of the peers that have data, and say of which history.
+fn holders(peers: &Peers) -> impl Iterator<Item = &Report> {
+    let reports = peers.iter().filter_map(Peer::any_report);
+    reports.filter(|report| report.condition.has_data && report.build_level() >= FIRST_LEVEL)
+}

@@ -1,0 +1,115 @@
+//! The evidence by which data without an id may join a history that has one.
+
+use biplane_partition_plane::{History, Kinship};
+
+use crate::core::agreement::peers::{Peer, Peers, Relation};
+use crate::core::agreement::report::Report;
+use crate::core::cluster_identity::ClusterIdentity;
+use crate::core::level::{Level, Record};
+
+/// Builds of a lower level keep neither an origin nor an identity.
+pub(super) const FIRST_LEVEL: Level = Level(2);
+
+/// What a node knows of its data's past.
+#[derive(Clone, Copy)]
+pub(super) struct Claim {
+    pub(super) history: History,
+    identity: Option<ClusterIdentity>,
+    /// Its identity is only a proposal, or it has yet to hear of one.
+    pub(super) takes_any_id: bool,
+    /// A build below [`FIRST_LEVEL`] has taken part, whose folders can prove nothing.
+    has_had_older: bool,
+    level: Level,
+}
+
+impl Claim {
+    pub(super) fn new(history: History, record: &Record) -> Self {
+        Self {
+            history,
+            identity: record.identity,
+            takes_any_id: record.is_complete() && (record.is_founding || record.identity.is_none()),
+            has_had_older: !record.is_complete(),
+            level: record.level,
+        }
+    }
+
+    /// `None` for a build below [`FIRST_LEVEL`].
+    pub(super) fn of_report(report: &Report) -> Option<Self> {
+        Some(Self::new(report.history(), report.levels.as_ref()?))
+    }
+
+    /// Whether two nodes with data may work together. Both come to the same answer.
+    pub(super) fn fits(self, other: Self) -> bool {
+        match self.history.compare(other.history) {
+            Kinship::Unknown => self.admits(other) && other.admits(self),
+            kinship => kinship == Kinship::Same,
+        }
+    }
+
+    fn admits(self, other: Self) -> bool {
+        let proposed = History::with_id(other.identity.map(ClusterIdentity::number));
+        self.history.id.is_none()
+            || self.has_had_older
+            || other.takes_any_id
+            || self.history.compare(proposed) == Kinship::Same
+    }
+
+    /// Whether a build below [`FIRST_LEVEL`] can have data of this history.
+    pub(super) fn admits_older(self) -> bool {
+        self.history.id.is_none() || self.has_had_older || self.level < FIRST_LEVEL
+    }
+
+    pub(super) fn says_more_than(self, other: Self) -> bool {
+        self.history.id.is_some() && other.history.id.is_none()
+            || self.history.compare(other.history) == Kinship::Other
+    }
+}
+
+/// How many peers have data that does not fit the sender of `report`.
+pub(super) fn opponents(report: &Report, peers: &Peers) -> u8 {
+    let fits = |claim: Claim, peer: &Peer| match peer.any_report().and_then(Claim::of_report) {
+        Some(theirs) => claim.fits(theirs),
+        None => claim.admits_older(),
+    };
+    let claim = Claim::of_report(report);
+    let opposes = |peer: &Peer| peer.has_data() && claim.is_some_and(|claim| !fits(claim, peer));
+    peers.those(opposes).len()
+}
+
+/// Whether a peer shows that an older build has founded this node's cluster.
+pub(super) fn is_established(peer: &Peer, is_node_empty: bool) -> bool {
+    let report = peer.any_report();
+    let record = report.and_then(|report| report.levels.as_ref());
+    peer.relation() == Relation::Kin
+        && peer.has_data()
+        && report.and_then(Report::confirmed).is_none()
+        && record.map_or(is_node_empty, |record| !record.is_founding)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_without_an_id_joins_a_new_cluster_only_on_evidence() {
+        let with_identity = |number, is_founding| {
+            let mut record = Record::of_new_folder(3);
+            record.identity = Some(ClusterIdentity::prevailing(number, None));
+            record.is_founding = is_founding;
+            record
+        };
+        let history = History::with_id(Some(7));
+        let founded = Claim::new(history, &with_identity(7, false));
+        let upgraded = Claim::new(history, &Record::of_older_build(true));
+        for (record, joins) in [
+            (with_identity(7, false), true),
+            (with_identity(8, true), true),
+            (with_identity(8, false), false),
+            (Record::of_older_build(true), false),
+        ] {
+            let data = Claim::new(History::default(), &record);
+            assert_eq!([founded.fits(data), data.fits(founded)], [joins; 2]);
+            assert!(upgraded.fits(data));
+        }
+    }
+}

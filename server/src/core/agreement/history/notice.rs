@@ -1,0 +1,65 @@
+//! What a node tells its operator about peers of another history.
+
+use super::claim::FIRST_LEVEL;
+use crate::core::agreement::origin::Origin;
+use crate::core::agreement::peers::{Peer, Peers};
+use crate::core::agreement::report::Report;
+use crate::core::monitor::Notice;
+
+const ADVICE: &str = "check each node's --data and volume, and put the right folders back, in any \
+    order; the majority may be the wrong side. After a restore, stop the nodes of the old cluster, \
+    and restore the same generation on every node. Only to give up a history, move the data \
+    folders of its nodes away";
+
+pub(super) fn of_strangers(peers: &Peers) -> Option<Notice> {
+    let strangers = (peers.iter()).filter(|peer| peer.is_stranger() && !peer.is_unidentified());
+    let of_peer = |peer: &Peer| match peer.any_report() {
+        Some(report) if report.build_level() >= FIRST_LEVEL => {
+            format!("replica {} {}", peer.id, describe(report))
+        }
+        _ => format!("replica {} has the data of an older build", peer.id),
+    };
+    let strangers: Vec<String> = strangers.map(of_peer).collect();
+    (!strangers.is_empty()).then(|| {
+        let message = format!(
+            "the nodes have different histories, and refuse each other: this one {}; {}",
+            describe(peers.own_report()),
+            strangers.join("; ")
+        );
+        Notice {
+            is_serious: true,
+            ..Notice::new("settings_differ", message, ADVICE)
+        }
+    })
+}
+
+fn describe(report: &Report) -> String {
+    if !report.condition.has_data {
+        return "is empty".to_owned();
+    }
+    let origin = match &report.origin {
+        Some(Origin { digest, source }) => format!("was restored from {source:?} ({digest:016x})"),
+        None => "was not restored".to_owned(),
+    };
+    let Some(lineage) = report.lineage else {
+        return format!("{origin}, and runs an older build");
+    };
+    let age = |time: u64| span(report.clock.saturating_sub(time) / 1_000_000);
+    let history = match (lineage.confirmed, lineage.oldest_stream_at) {
+        (Some(known), _) => format!("history {:016x}, {} old", known.id, age(known.began_at)),
+        (None, Some(time)) => format!("a history that is at least {} old", age(time)),
+        (None, None) => "a history of unknown age".to_owned(),
+    };
+    let plural = if lineage.streams == 1 { "" } else { "s" };
+    format!(
+        "{origin}, and has {} stream{plural} of {history}",
+        lineage.streams
+    )
+}
+
+fn span(seconds: u64) -> String {
+    let units = [(86_400, "days"), (3_600, "hours"), (60, "minutes")];
+    let fitting = units.into_iter().find(|(length, _)| seconds >= 2 * length);
+    let (length, name) = fitting.unwrap_or((1, "s"));
+    format!("{} {name}", seconds / length)
+}

@@ -1,0 +1,60 @@
+//! How a cluster's identity becomes the id of its history: single-decree Paxos, with metadata views
+//! as its ballots and node reports as its messages.
+//!
+//! A primary that hears a majority in its view proposes the latest identity among them, or draws
+//! one. Once a majority has stored that proposal in the same view, every later primary finds it.
+
+use biplane_vsr::{Quorums, Replica};
+use serde::{Deserialize, Serialize};
+
+use super::claim::FIRST_LEVEL;
+use crate::core::agreement::features::Features;
+use crate::core::agreement::peers::{Peer, Peers};
+use crate::core::agreement::report::Report;
+use crate::core::cluster_identity::ClusterIdentity;
+
+/// The view in which a member works, and the identity that is on its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::core::agreement) struct Ballot {
+    view: u32,
+    stored: Option<ClusterIdentity>,
+}
+
+impl Ballot {
+    pub(super) fn of(replica: &Replica, features: &Features) -> Option<Self> {
+        let is_durable = || replica.status().view_durable == replica.view();
+        let works = replica.is_normal() && replica.is_member() && is_durable();
+        works.then(|| Self {
+            view: replica.view().0,
+            stored: features.stored_identity(),
+        })
+    }
+}
+
+/// The primary's part. Returns the id once it is confirmed.
+pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica) -> Option<u64> {
+    let own = Ballot::of(replica, features).filter(|_| replica.leads())?;
+    let nodes = replica.config().replica_count;
+    let is_majority = |holds: &dyn Fn(&Report) -> bool| {
+        let reports = peers.iter().filter_map(Peer::kin_report);
+        let agreeing = reports.filter(|report| report.settings.nodes == nodes && holds(report));
+        agreeing.count() + 1 >= Quorums::new(nodes).view_change.into()
+    };
+    let ballot = |report: &Report| report.lineage?.ballot;
+    // Older builds cast no ballots, and commands need an identity beside them too.
+    let is_in_view = |report: &Report| {
+        report.lineage.is_none() || ballot(report).is_some_and(|theirs| theirs.view == own.view)
+    };
+    if !is_majority(&is_in_view) {
+        return None;
+    }
+    let record = features.record_mut();
+    let proposal = ClusterIdentity::propose(replica, record.identity);
+    record.identity = Some(proposal);
+    // A cluster that goes back to 0.2.0 loses its identity, and would confirm another one later.
+    let is_lasting =
+        nodes == 1 || record.is_founding || record.is_complete() || record.level >= FIRST_LEVEL;
+    let is_stored =
+        own.stored == Some(proposal) && is_majority(&|report| ballot(report) == Some(own));
+    (is_lasting && is_stored).then_some(proposal.number())
+}

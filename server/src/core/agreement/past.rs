@@ -1,0 +1,69 @@
+//! What a node makes of its data's past: the history, and within it the level and old copies.
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_partition_plane::History;
+use biplane_vsr::Replica;
+
+use super::copies::Consequence;
+use super::{Agreement, Feature, history};
+use crate::core::cluster_identity::ClusterIdentity;
+use crate::core::network::Moment;
+use crate::core::{Output, shard};
+
+impl Agreement {
+    pub(in crate::core) fn history(&self) -> History {
+        self.descent.history()
+    }
+
+    /// For the shards, before any partition of that history.
+    pub(in crate::core) fn new_history(&mut self) -> Option<shard::Input> {
+        self.folders.tell(self.descent.history())
+    }
+
+    /// An empty node that has yet to choose goes by a peer's, so that commands can ask it why.
+    #[inline]
+    pub(in crate::core) fn cluster_identity(&self) -> Option<ClusterIdentity> {
+        self.features.record().identity.or_else(|| {
+            let mut peers = self.peers.iter();
+            peers.find_map(|peer| peer.report.as_ref()?.levels.as_ref()?.identity)
+        })
+    }
+
+    pub(super) fn judge_histories(&mut self, metadata: &MetadataPlane) {
+        if (self.descent).judge_peers(&mut self.peers, self.features.record(), metadata) {
+            self.features.forget(self.peers.settings().nodes);
+            self.copies.forget();
+        }
+        self.shunned = history::shunned(&self.peers);
+        self.barred = self.barred.union(self.shunned);
+    }
+
+    pub(in crate::core) fn judge_features(
+        &mut self,
+        metadata: &MetadataPlane,
+        now: Moment,
+        out: &mut Vec<Output>,
+    ) {
+        let config = metadata.replica().config();
+        self.features.learn(&self.peers, self.condition, config);
+        (self.descent).advance(&mut self.peers, &mut self.features, metadata, now, out);
+        self.features.update(&self.peers, config, now.tick, out);
+        self.peers.set_levels(self.features.record());
+        self.condition.logs_retention = self.has(Feature::RetentionMarkers);
+        // A single node reserves its offsets ahead instead.
+        self.condition.logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
+    }
+
+    pub(super) fn judge_copy(
+        &mut self,
+        metadata: &Replica,
+        now: Moment,
+        out: &mut Vec<Output>,
+    ) -> Option<Consequence> {
+        let levels = self.features.record();
+        let consequence = self.copies.update(&self.peers, levels, metadata, now, out);
+        self.peers.set_counters(self.copies.reported());
+        self.condition.age = self.copies.age();
+        consequence
+    }
+}
