@@ -74,6 +74,8 @@ pub struct Policy {
     pub(crate) front: Option<crate::config::Front>,
     /// Messages are encrypted at rest.
     pub(crate) is_encrypted: bool,
+    /// The nodes accept each other's HTTP tokens, so the listener can forward what the core refuses.
+    pub(crate) shares_http_tokens: bool,
 }
 
 /// What a node learns from its machine, and not from its configuration.
@@ -177,6 +179,7 @@ impl Setup {
                 vouches_above: 64,
                 front: config.front(),
                 is_encrypted: false,
+                shares_http_tokens: true,
             },
         }
     }

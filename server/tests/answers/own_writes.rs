@@ -26,6 +26,8 @@ impl Site {
         let mut site = Self { cluster, token };
         site.send(0, 1);
         for node in 0..3 {
+            // Without a shared secret, a token is valid at one node.
+            site.cluster.renew_token(node);
             site.cluster.wait("the first message", |cluster| {
                 let polled = cluster.get_as_root(node, &format!("{TOPIC}/messages"))?;
                 (polled.json()["count"] == 1)
@@ -104,6 +106,20 @@ fn a_poll_with_auto_commit_at_any_node_counts_for_all() {
         assert_eq!(polled, Vec::from_iter(5 * round..5 * round + 5));
         assert_eq!(site.stored((node + 1) % 3), Some(5 * round + 4));
     }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_backup_that_cannot_forward_answers_a_poll_with_auto_commit() {
+    let mut site = Site::new(Setup {
+        shared_secret: false,
+        ..rare_heartbeats()
+    });
+    site.send(0, 3);
+    site.token = site.cluster.renew_token(1);
+    let next = "messages?kind=next&count=2&auto_commit=true";
+    assert_eq!(site.poll(1, next), [0, 1]);
+    assert_eq!(site.poll(1, next), [2, 3]);
 }
 
 #[test]

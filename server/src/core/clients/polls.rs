@@ -106,13 +106,14 @@ impl Clients<'_> {
             return Ok(());
         }
         let is_http = origin.protocol == Protocol::Http;
+        let can_forward = is_http && self.policy.shares_http_tokens;
         let query = PollQuery {
             key: target.key,
             strategy,
             count: wanted.count,
             auto_commit: wanted.auto_commit,
             // Only the primary can store the offset, and the listener forwards a refused poll.
-            primary_only: primary_only || is_http && wanted.auto_commit,
+            primary_only: primary_only || can_forward && wanted.auto_commit,
         };
         let recency = match is_http || query.strategy == Strategy::Next {
             true => Recency::Arrival,

@@ -161,7 +161,8 @@ impl Node {
             root_password: root::given_password(&settings.variables, settings.with_default_root),
             ..Host::new(shares, random)
         };
-        let setup = Setup::of_node(&config, Identity::clone(&identity), root, host);
+        let mut setup = Setup::of_node(&config, Identity::clone(&identity), root, host);
+        setup.policy.shares_http_tokens = web.as_ref().is_some_and(|door| door.tokens.cluster_wide);
         let mut files = BootFolder::with_runtime(folder.path(), runtime_folder.clone());
         let (wall_micros, mut outputs) = (clock::wall_micros(), Vec::new());
         let core = Core::boot(setup, &mut files, wall_micros, &mut outputs).map_err(|failure| {
