@@ -1,7 +1,7 @@
 //! One partition against a naive log: random sends, polls, positions, purges, deletions of
 //! segments and restarts. The files it leaves are read back by a reader that shares no code
-//! with the plane (chapter 06 sections 1.4 and 14.2). `SEED=n cargo test model::` replays
-//! one run.
+//! with the plane (chapter 06 sections 1.4 and 14.2). `SEED=n scripts/test-thorough naive_log`
+//! replays one run.
 
 use std::collections::BTreeMap;
 

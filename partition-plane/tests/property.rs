@@ -1,5 +1,5 @@
 //! No gap, no reuse, no acknowledged message lost: random sends, crashes, restarts, cut links
-//! and lost frames, checked after healing. `SEED=n cargo test property::` replays one.
+//! and lost frames, checked after healing. `SEED=n scripts/test-thorough property::` replays one.
 
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@
 //! optimised:
 //!
 //! ```text
-//! BIPLANE_SCALE_STREAMS=10000 BIPLANE_TEST_PROGRAM=target/release/biplane \
-//!     cargo test -p biplane-server scale:: -- --nocapture
+//! BIPLANE_SCALE_STREAMS=10000 BIPLANE_TEST_PROGRAM=$PWD/target/release/biplane \
+//!     scripts/test-thorough scale:: --nocapture
 //! ```
 
 mod figures;
