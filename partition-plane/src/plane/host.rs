@@ -109,6 +109,7 @@ impl PartitionPlane {
         }
         self.heed(conditions);
         self.coordinate(conditions.coordination, conditions.wall_micros);
+        self.name_history_in_folders();
         self.advance_time(self.cx.wall_micros);
     }
 

@@ -9,10 +9,14 @@ use biplane_journal::DiskView;
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
+use super::slots::Slot;
 use crate::config::history::History;
 use crate::config::spec::NodeIdentity;
 use crate::format::paths::Paths;
 use crate::recovery::strays::{self, Fate, Stray};
+
+/// Folders that get the id of their history in one tick, at most.
+const NAMED_PER_TICK: usize = 4;
 
 /// The part of a recovery job that searches.
 pub(super) struct Sweep {
@@ -42,7 +46,31 @@ impl PartitionPlane {
     /// The history of the host's topology. A log with a [`created_at`](crate::Log::created_at)
     /// records it in its folder, and opens no folder of another history.
     pub fn set_history(&mut self, history: History) {
-        self.cx.lineage.history_id = history.id;
+        self.cx.lineage.set_history_id(history.id);
+    }
+
+    /// Adds the id to the folders that opened without it, as all do after an upgrade or a restore.
+    pub(super) fn name_history_in_folders(&mut self) {
+        let cx = &mut self.cx;
+        for _ in 0..NAMED_PER_TICK {
+            let Some(group) = cx.lineage.unnamed.pop_front() else {
+                return;
+            };
+            match self.slots.get(&group) {
+                Some(Slot::Running(running)) if running.storage().superblock.has_files() => {
+                    let part = running.part();
+                    if let Some(owner) = cx.lineage.owner(&part.spec) {
+                        cx.submit(part.queues.files(), owner.write(&part.paths));
+                    }
+                }
+                Some(Slot::Running(running)) if running.storage().superblock.is_dormant() => {}
+                Some(Slot::Running(_) | Slot::Opening(_) | Slot::Registering(_)) => {
+                    cx.lineage.unnamed.push_back(group);
+                }
+                // Its opening is yet to come, and writes the id.
+                _ => {}
+            }
+        }
     }
 
     /// Makes the next [recovery](Self::recover) clear away the folders without a log, among the

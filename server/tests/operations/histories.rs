@@ -260,3 +260,21 @@ fn deleting_a_topic_keeps_the_foreign_folders_in_its_place() {
     site.cluster.stop_all();
     assert_eq!(segments(&site, 0), (0, 4));
 }
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn upgraded_folders_get_the_id_without_a_second_start() {
+    let mut site = Site::new(3);
+    unpack("cluster-23503f6.tar.gz", &site.cluster);
+    site.start();
+    for node in site.cluster.all() {
+        site.cluster.wait("the id in a folder", |cluster| {
+            let path = cluster
+                .data(node)
+                .join("streams/0/topics/0/partitions/0/owner");
+            let owner = fs::read(path).unwrap_or_default();
+            let has_id = owner.get(16..24).is_some_and(|id| id != [0_u8; 8]);
+            has_id.then_some(()).ok_or(format!("{owner:?}"))
+        });
+    }
+}
