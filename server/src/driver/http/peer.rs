@@ -23,8 +23,9 @@ use crate::driver::os::runtime::{self, TcpStream};
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(35);
 /// How long a connection may take to come about.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-/// Largest answer, its head included.
-const ANSWER_MAX: usize = 64 << 20;
+/// Largest answer, its head included. The largest message must fit in base64, since a forwarded
+/// poll with auto-commit has already moved the offset past it.
+const ANSWER_MAX: usize = 96 << 20;
 /// Headers of an answer that are parsed.
 const HEADERS_MAX: usize = 64;
 /// Headers of an answer that are forwarded.
@@ -317,7 +318,10 @@ fn unchunk(mut rest: &[u8]) -> Option<Option<Vec<u8>>> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
+    use crate::driver::http::produce::PAYLOAD_MAX;
 
     fn complete(bytes: &[u8]) -> Answer {
         match parse(bytes, false) {
@@ -364,6 +368,18 @@ mod tests {
         assert_eq!(parse(&text, false), Parsed::Incomplete);
         text.extend_from_slice(b"HTTP/1.1 204 No Content\r\n\r\n");
         assert_eq!(complete(&text).status, 204);
+    }
+
+    #[test]
+    fn an_answer_with_the_largest_message_is_relayed() {
+        // One more MiB for the user headers.
+        let length = PAYLOAD_MAX.div_ceil(3) * 4 + (1 << 20);
+        let start = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n");
+        let mut text = vec![0_u8; start.len() + length];
+        text[..start.len()].copy_from_slice(start.as_bytes());
+        let mut stream = text.as_slice();
+        let read = read_answer(&mut stream, ANSWER_MAX).now_or_never();
+        assert_eq!(read.flatten().map(|answer| answer.body.len()), Some(length));
     }
 
     #[test]

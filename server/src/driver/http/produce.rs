@@ -12,7 +12,7 @@ use super::shapes::kind_of;
 use crate::driver::os::clock;
 
 /// Largest payload of a message, in bytes.
-const PAYLOAD_MAX: usize = 64_000_000;
+pub(super) const PAYLOAD_MAX: usize = 64_000_000;
 
 /// The body. Unknown members next to these are errors, unlike everywhere else.
 #[derive(Debug, Deserialize)]
