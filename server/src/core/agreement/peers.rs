@@ -430,7 +430,8 @@ impl Peers {
                     self.own.echo = peer.report.as_ref().map_or(0, |it| it.condition.round);
                     self.own.heard = peer.round_trips.send(self.own.serial, now);
                     let is_suspect = peer.is_stranger() || peer.is_unidentified();
-                    let version = match is_suspect && self.own.confirmed().is_some() {
+                    let identity = self.own.levels.as_ref().and_then(|record| record.identity);
+                    let version = match is_suspect && identity.is_some() {
                         true => Version::Guarded,
                         false => Version::Plain,
                     };

@@ -48,10 +48,14 @@ impl Claim {
 
     fn admits(self, other: Self) -> bool {
         let proposed = History::with_id(other.identity.map(ClusterIdentity::number));
-        self.history.id.is_none()
-            || self.has_had_older
-            || other.takes_any_id
-            || self.history.compare(proposed) == Kinship::Same
+        let own = History::with_id(self.identity.map(ClusterIdentity::number));
+        match (self.history.id, other.history.id) {
+            _ if self.has_had_older || other.takes_any_id => true,
+            (Some(_), _) => self.history.compare(proposed) == Kinship::Same,
+            (None, Some(_)) => true,
+            // 0.3.0 reports even a confirmed id as a mere identity, and would pass it on.
+            (None, None) => self.takes_any_id || own.compare(proposed) != Kinship::Other,
+        }
     }
 
     /// Whether a build below [`FIRST_LEVEL`] can have data of this history.
@@ -110,6 +114,26 @@ mod tests {
             let data = Claim::new(History::default(), &record);
             assert_eq!([founded.fits(data), data.fits(founded)], [joins; 2]);
             assert!(upgraded.fits(data));
+        }
+    }
+
+    #[test]
+    fn two_identities_without_an_id_merge_only_at_a_first_boot() {
+        let of = |number, is_founding| {
+            let mut record = Record::of_new_folder(3);
+            record.identity = Some(ClusterIdentity::prevailing(number, None));
+            record.is_founding = is_founding;
+            Claim::new(History::default(), &record)
+        };
+        let own = of(7, false);
+        let unknown = Claim::new(History::default(), &Record::of_older_build(true));
+        for (other, fits) in [
+            (own, true),
+            (of(8, true), true),
+            (unknown, true),
+            (of(8, false), false),
+        ] {
+            assert_eq!([own.fits(other), other.fits(own)], [fits; 2]);
         }
     }
 }
