@@ -227,6 +227,29 @@ fn crashed_replica_and_stale_member_wait_for_the_third_and_then_report_the_loss(
     assert!(group.at(0).is_detached() && !group.at(0).is_member());
 }
 
+#[test]
+fn connected_replica_gets_time_to_answer_although_the_wait_has_ended_in_an_earlier_view() {
+    let mut group = with_one_op_on_two();
+    group.replicas[0] = None;
+    group.restart(1, false);
+    group.run(ABSENT_TICKS / 2);
+    group.is_lost = |_, _, command| command == Command::StateTransferTarget;
+    group.run(ABSENT_TICKS);
+    let mut ticks_in_view = 0;
+    let is_elected = (0..ABSENT_TICKS).any(|_| {
+        let view = group.at(2).view();
+        group.run(1);
+        ticks_in_view += 1;
+        if group.at(2).view() != view {
+            group.is_lost = |_, _, _| false;
+            ticks_in_view = 1;
+        }
+        (1..3).any(|at| group.at(at).take_election().is_some())
+    });
+    assert!(is_elected);
+    assert!(ticks_in_view >= group.at(2).config().timers.request_start_view);
+}
+
 /// Such an election commits ops without a quorum, which only a view that starts may do.
 #[test]
 fn election_that_is_won_in_the_tick_of_its_timeout_starts_its_view() {

@@ -222,7 +222,11 @@ impl Replica {
             } else {
                 0
             };
-            missing.is_empty() || waited + earlier >= timeouts(ABSENT_TIMEOUTS)
+            // The wait spans views, so it may end before a connected peer can answer in this one.
+            let answer_ticks = timers.request_start_view.min(timers.view_change_status / 2);
+            let is_connected = |peer| self.peers.connected().contains(peer);
+            let expects_answer = age < answer_ticks.into() && missing.iter().any(is_connected);
+            missing.is_empty() || !expects_answer && waited + earlier >= timeouts(ABSENT_TIMEOUTS)
         } else if self.views.hears_all_first() {
             // The folders may be copies of different ages, whose members have forgotten too.
             let has_waited = age >= timers.request_start_view.into();
