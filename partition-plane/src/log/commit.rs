@@ -71,8 +71,12 @@ impl Partition {
         if from < expected && next <= expected && state.replay.repeats(&batch) {
             return Next::Apply;
         }
+        // An unfinished install may have left the messages of a later purge generation. Beside
+        // those, the first batch of the replica's own log would look like a purge.
+        let may_be_later = expected > 0 && state.history.is_incomplete();
         if from == 0
             && state.owes_purge
+            && !may_be_later
             && (expected > 0 || cx.peers.older().contains(self.replica.primary()))
         {
             return Next::OffsetsRestart;
@@ -88,8 +92,7 @@ impl Partition {
             state.refuse_stamp(op, from, expected);
             return Next::Wait;
         }
-        match state.history.is_incomplete() {
-            // An unfinished install may have left the messages of a later purge generation.
+        match may_be_later {
             true => Next::Wait,
             false => Next::Diverged(Divergence::OtherMessages { from }),
         }
@@ -297,6 +300,7 @@ impl Partition {
 mod tests {
     use super::*;
     use crate::config::options::JUMP_LEASE as LEASE;
+    use crate::log::history::History;
     use crate::log::state::Keeping;
     use crate::log::testing::{batch_request, partition};
 
@@ -338,6 +342,22 @@ mod tests {
                 [1, 2, 3, 4].map(|op| state.may_acknowledge_op(Op(op))),
                 allowed
             );
+        }
+    }
+
+    #[test]
+    fn a_batch_at_offset_0_is_no_purge_beside_an_unfinished_install() {
+        for is_incomplete in [false, true] {
+            let (mut part, mut cx) = partition(1);
+            let _ = part.admit(1, batch_request(1), &mut cx);
+            let prepare = part.replica.next_committed().unwrap().clone();
+            part.state.history = History::recovered(is_incomplete);
+            part.state.replay = Replay::Against(vec![(0, 1)]);
+            part.state.committed_next = 11;
+            part.state.owes_purge = true;
+            let next = part.check_committed(&prepare, &cx);
+            assert_eq!(matches!(next, Next::Wait), is_incomplete);
+            assert_eq!(matches!(next, Next::OffsetsRestart), !is_incomplete);
         }
     }
 
