@@ -1,9 +1,11 @@
 //! The node report: what a node tells its peers of its settings, condition and clock.
 //!
 //! It travels as a metadata `StateChunk` with the nonce [`MARK`], the version in `artifact`, and
-//! the XXH3 of its JSON body in `offset`. A field that is missing means no.
+//! the XXH3 of its JSON body in `offset`. A field that is missing means no, so a report leaves out
+//! what is rarely true: every link carries one for each beat.
 
 use std::collections::BTreeMap;
+use std::ops::Not;
 
 use biplane_partition_plane::History;
 use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
@@ -35,6 +37,7 @@ pub(super) enum Version {
 pub(in crate::core) struct Settings {
     pub(in crate::core) nodes: u8,
     /// The fingerprint of the key for encryption at rest.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) key: Option<String>,
     /// The root user that the node begins its state with.
     pub(in crate::core) root_name: String,
@@ -42,6 +45,7 @@ pub(in crate::core) struct Settings {
     /// By key of the configuration.
     pub(in crate::core) limits: BTreeMap<String, u64>,
     /// `node.feature_level_max`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) level_max: Option<Level>,
 }
 
@@ -76,18 +80,23 @@ pub(super) struct Condition {
     pub(super) has_first_root: bool,
     pub(super) age: Age,
     /// It should lead nothing.
+    #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_leaving: bool,
     /// It can take over any group.
     pub(super) is_fit: bool,
     /// The report counts as a heartbeat of every partition that it leads.
+    #[serde(skip_serializing_if = "Not::not")]
     pub(super) vouches: bool,
     /// The metadata view in which it has worked for a while.
     pub(super) settled_view: Option<u32>,
     /// Its disk hangs or fails.
+    #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_stalled: bool,
     /// Its disk has completed a sync since a peer stalled.
+    #[serde(skip_serializing_if = "Not::not")]
     pub(super) has_synced: bool,
     /// It takes no part until its disk is back.
+    #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_silent: bool,
     /// A view that some partition has reached, perhaps one that is deleted.
     pub(super) view_floor: u32,
