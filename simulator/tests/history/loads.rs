@@ -58,8 +58,19 @@ fn an_index_that_a_power_cut_has_torn_costs_one_reading_of_its_segment() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_poll_that_outlasts_its_deadline_is_no_empty_success() {
+    let refused = refusals_of_twelve_cold_polls(|archive| {
+        archive.site.play.run(1_000);
+        archive.write_back();
+    });
+    assert!((1..12).contains(&refused), "{refused} refusals");
+    // The power cut behind the stop may tear the index, whose rebuild can delay every poll.
+    assert!(refusals_of_twelve_cold_polls(|_| ()) > 0);
+}
+
+fn refusals_of_twelve_cold_polls(before_restart: impl FnOnce(&mut Archive)) -> usize {
     let mut archive = Archive::new(Topic::PLAIN, &[]);
     archive.fill(24 * LARGE, LARGE);
+    before_restart(&mut archive);
     archive.restart();
     archive.chill(100 * KB);
     let begin = |reader: u64| archive.begin_poll(0, PollFrom::Offset(2 * reader), 1);
@@ -67,9 +78,9 @@ fn a_poll_that_outlasts_its_deadline_is_no_empty_success() {
     archive.wait(|play| tokens.iter().all(|token| play.answer(*token).is_some()));
     let answers = tokens.iter().filter_map(|token| archive.polled(*token));
     let refused = answers.filter(Vec::is_empty).count();
-    assert!((1..12).contains(&refused), "{refused} refusals");
     archive.chill(100 * MB);
     archive.finish();
+    refused
 }
 
 #[test]

@@ -160,6 +160,13 @@ fn all_groups_follow_a_drain_and_an_order_to_lead_also_with_two_of_three() {
         stage.expect(leader == 1, "the next in the ring leads");
         stage.stop(2);
         stage.play.run(1_500);
+        let view = stage.play.view(GroupId::METADATA);
+        stage.play.suffer(1, Mishap::Lead(0), 0);
+        stage.play.run(5 * TIMEOUT);
+        let has_obeyed = stage.play.view(GroupId::METADATA) > view;
+        stage.expect(has_obeyed, "the order begins an election");
+        // A successor whose disk hangs in that election loses its turn. `biplane lead` then fails,
+        // and the operator repeats it. A node that no longer leads ignores the order.
         stage.play.suffer(1, Mishap::Lead(0), 0);
         one_leader_but(stage, &[1]);
         stage.write(3);

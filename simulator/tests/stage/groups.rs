@@ -10,7 +10,7 @@ use biplane_wire::{
 };
 
 use super::beliefs::assert_caught;
-use super::{FIRST, Stage, partition};
+use super::{ATTEMPTS, FIRST, Stage, partition};
 
 const MESSAGES: u32 = 10;
 /// Turns, of about 50 ms each, that a member works on a message.
@@ -45,8 +45,16 @@ impl Member {
     fn write(&self, stage: &mut Stage, operation: Operation, body: Vec<u8>) {
         stage.logins.insert(self.node, (self.client, self.session));
         let call = stage.call(self.node, operation, body).expect("a login");
-        let token = stage.play.call(self.node, call);
-        let answer = stage.wait(token);
+        // As the official clients do, the member repeats a request that a slow disk holds up.
+        let answer = (0..ATTEMPTS).find_map(|_| {
+            let token = stage.play.call(self.node, call.clone());
+            let answer = stage.wait(token);
+            if let Some(Answer::Transient { .. }) = answer {
+                stage.play.run(10);
+                return None;
+            }
+            answer
+        });
         let is_done = matches!(answer, Some(Answer::Replied { code: 0, .. }));
         stage.expect(is_done, &format!("{operation:?} succeeds: {answer:?}"));
     }
