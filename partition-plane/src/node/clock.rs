@@ -15,8 +15,18 @@ pub struct MajorityClock {
     reached: u64,
     /// Without bounds: the upper median of the known clocks, which one slow clock cannot lower.
     median: Option<u64>,
-    /// The node has peers, and has heard none of them.
-    is_unchecked: bool,
+    check: Check,
+}
+
+/// Whether a peer's clock has been compared with the own one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Check {
+    /// Also where no peer can tell its clock.
+    #[default]
+    Done,
+    Missing,
+    /// It is missing, and the host has promised the clocks of its peers.
+    Awaited,
 }
 
 /// A majority of the nodes, all of them peers, has reached `earliest`, and one has not passed
@@ -51,9 +61,22 @@ impl MajorityClock {
         Self {
             bounds,
             median,
-            is_unchecked: nodes > 1 && !has_peer && mute == 0,
+            check: match nodes > 1 && !has_peer && mute == 0 {
+                true => Check::Missing,
+                false => Check::Done,
+            },
             reached: reached_by(&clocks).unwrap_or(0),
         }
+    }
+
+    /// For a host that learns the clock of every connected peer. Until it knows one, the plane
+    /// refuses writes to a topic with an expiry, which a slow own clock would stamp as expired.
+    #[must_use]
+    pub fn awaiting_peers(mut self) -> Self {
+        if self.check == Check::Missing {
+            self.check = Check::Awaited;
+        }
+        self
     }
 
     /// The time of the node while the own clock shows `own`.
@@ -76,7 +99,7 @@ impl MajorityClock {
     }
 
     pub(crate) fn is_unchecked(&self) -> bool {
-        self.is_unchecked
+        self.check == Check::Awaited
     }
 
     /// Whether enough peers are known to outvote the own clock.

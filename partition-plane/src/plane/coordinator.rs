@@ -177,7 +177,8 @@ impl Coordinator {
                 .saturating_add((cx.now - heard.at) * TICK_MICROS)
         };
         Coordination::ByHost {
-            clock: MajorityClock::of(nodes, own_micros, self.heard().map(clock_now), 0),
+            clock: MajorityClock::of(nodes, own_micros, self.heard().map(clock_now), 0)
+                .awaiting_peers(),
             disk_pace,
             is_cut_off: cx.is_replicated() && self.unready.is_some(),
             linked_elsewhere: self.linked_elsewhere(cx.peers.absent()),

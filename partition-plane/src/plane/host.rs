@@ -35,7 +35,8 @@ impl PartitionPlane {
             wall_micros,
             std::iter::empty(),
             0,
-        );
+        )
+        .awaiting_peers();
         for peer in cx.identity.peers().iter() {
             cx.barriers.set(peer, Some(0), &mut cx.out);
         }

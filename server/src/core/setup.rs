@@ -74,7 +74,7 @@ pub struct Policy {
     pub(crate) front: Option<crate::config::Front>,
     /// Messages are encrypted at rest.
     pub(crate) is_encrypted: bool,
-    /// The nodes accept each other's HTTP tokens, so the listener can forward what the core refuses.
+    /// The nodes accept each other's HTTP tokens, so the listener forwards what the core refuses.
     pub(crate) shares_http_tokens: bool,
 }
 

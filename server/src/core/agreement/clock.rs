@@ -44,7 +44,8 @@ impl Clock {
         let clocks = peers.iter().filter_map(|peer| clock_of(peer, now));
         // An older peer deletes by its own clock, which is not known.
         let older = peers.iter().filter(|peer| peer.is_older()).count();
-        self.majority = MajorityClock::of(peers.settings().nodes, own, clocks, older);
+        self.majority =
+            MajorityClock::of(peers.settings().nodes, own, clocks, older).awaiting_peers();
         std::mem::replace(&mut self.own, own).abs_diff(own) > TOLERANCE_MICROS
     }
 
