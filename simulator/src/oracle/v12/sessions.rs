@@ -42,7 +42,8 @@ pub(crate) struct Sessions {
     silences: BTreeMap<u8, BTreeMap<ClientId, Silence>>,
     /// The clients of both protocols that have a session by the canonical log.
     seated: BTreeSet<ClientId>,
-    /// The ops of the logouts that have freed a seat.
+    /// The ops that have freed a seat: logouts, and logins of a seated client. Every login reserves
+    /// a seat until it commits.
     vacated: Vec<Op>,
     /// By node, the logins that it had refused and the op that it had applied at its last tick.
     refusals: BTreeMap<u8, (u64, Op)>,
@@ -64,7 +65,7 @@ impl Sessions {
     pub(crate) fn committed(&mut self, header: &PrepareHeader) -> Result<(), Violation> {
         let key = header.client();
         match header.operation() {
-            Operation::Register => _ = self.seated.insert(key),
+            Operation::Register if !self.seated.insert(key) => self.vacated.push(header.op()),
             Operation::Logout if self.seated.remove(&key) => self.vacated.push(header.op()),
             _ => {}
         }
