@@ -42,7 +42,11 @@ fn producers_fill_a_link_and_no_byte_crosses_it_twice() {
 fn the_same_holds_on_slow_fast_near_and_far_links() {
     for nodes in [3, 5] {
         for (megabits, round_trip) in [(10, 100), (10, 100_000), (10_000, 100), (10_000, 100_000)] {
-            fill(nodes, link(megabits, round_trip), 4, 1_000_000, 8 * MB);
+            // Beside a full link the primary gauges its three idle ones once, with up to 1.5 MB of
+            // padding. In a shorter run that alone would take most of the margin.
+            let megabytes = if nodes == 5 && megabits == 10 { 24 } else { 8 };
+            let shape = link(megabits, round_trip);
+            fill(nodes, shape, 4, 1_000_000, megabytes * MB);
         }
     }
 }
