@@ -68,7 +68,7 @@ fn a_damaged_backup_is_replaced_only_by_the_cluster_that_its_remains_show() {
         for s3 in damaged() {
             let before = s3.state().objects.clone();
             let told = ends_with(1, &mut s3.serves(site.backup(place())));
-            assert_says(&told, "nothing was changed");
+            assert_says(&told, "pass --replace to give that backup up");
             assert!(s3.state().objects == before, "the backup has changed");
             succeeds(s3.serves(site.backup(place())).arg("--replace"));
         }
