@@ -166,7 +166,8 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
                 it.witness.is_none() && format!("{:?}", it.mutation) == format!("Core({name})")
             });
         let has_scenario = scenarios.contains(&format!("Mutation::{name}.assert_caught_by("))
-            || staged.contains(&format!("assert_caught(Bug::{name},"));
+            || staged.contains(&format!("assert_caught(Bug::{name},"))
+            || staged.contains(&format!("assert_caught_with(Bug::{name},"));
         assert!(has_budget || has_scenario, "{name} has neither");
     }
     assert!(BUGS.iter().all(|it| it.witness.is_none()));

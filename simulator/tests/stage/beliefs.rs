@@ -14,12 +14,16 @@ const TINY: &[&str] = &["tiny=true"];
 const SMALL_SEGMENTS: (&str, &str) = ("segment_size", "1048576");
 
 /// `by` is a part of the failure with the bug.
-pub(super) fn assert_caught(bug: Bug, by: &str, script: fn(&mut Stage)) {
-    perform_seeds(&[1, 2], 3, TINY, script);
+fn assert_caught(bug: Bug, by: &str, script: fn(&mut Stage)) {
+    assert_caught_with(bug, by, TINY, script);
+}
+
+pub(super) fn assert_caught_with(bug: Bug, by: &str, settings: &[&str], script: fn(&mut Stage)) {
+    perform_seeds(&[1, 2], 3, settings, script);
     if COMPILED_IN {
         let outcome = std::panic::catch_unwind(|| {
             // A race may need several seeds; the first that fails ends the run.
-            perform_seeds(&[1, 2, 3, 4, 5, 6, 7, 8], 3, TINY, |stage| {
+            perform_seeds(&[1, 2, 3, 4, 5, 6, 7, 8], 3, settings, |stage| {
                 bug.activate();
                 script(stage);
             });

@@ -9,8 +9,8 @@ use biplane_wire::{
     OptionalPartition, Verify,
 };
 
-use super::beliefs::assert_caught;
-use super::{ATTEMPTS, FIRST, Stage, partition};
+use super::beliefs::assert_caught_with;
+use super::{FIRST, Stage, partition};
 
 const MESSAGES: u32 = 10;
 /// Turns, of about 50 ms each, that a member works on a message.
@@ -45,16 +45,8 @@ impl Member {
     fn write(&self, stage: &mut Stage, operation: Operation, body: Vec<u8>) {
         stage.logins.insert(self.node, (self.client, self.session));
         let call = stage.call(self.node, operation, body).expect("a login");
-        // As the official clients do, the member repeats a request that a slow disk holds up.
-        let answer = (0..ATTEMPTS).find_map(|_| {
-            let token = stage.play.call(self.node, call.clone());
-            let answer = stage.wait(token);
-            if let Some(Answer::Transient { .. }) = answer {
-                stage.play.run(10);
-                return None;
-            }
-            answer
-        });
+        let token = stage.play.call(self.node, call);
+        let answer = stage.wait(token);
         let is_done = matches!(answer, Some(Answer::Replied { code: 0, .. }));
         stage.expect(is_done, &format!("{operation:?} succeeds: {answer:?}"));
     }
@@ -164,5 +156,8 @@ fn replace_members(stage: &mut Stage) {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn members_that_come_and_go_take_no_work_from_another() {
-    assert_caught(Bug::WorkIsForgotten, "O34", replace_members);
+    // Each message is processed once only while one node leads, and a slow disk would depose it.
+    // The runs with drawn faults check O34 across such changes.
+    let settings = ["tiny=true", "diskslow=0"];
+    assert_caught_with(Bug::WorkIsForgotten, "O34", &settings, replace_members);
 }
