@@ -124,6 +124,8 @@ pub struct Recovered {
     pub(crate) lists_deleted_offsets: bool,
     /// Damaged files that the repairs replace.
     pub(crate) damaged_files: Vec<String>,
+    /// The start drops index entries of the synced segment that are wrong, and not merely blank.
+    pub(super) drops_wrong_entries: bool,
     /// The superblock or the prepare log is given up. The segments stay.
     pub(crate) has_forgotten: bool,
     /// Without peers: messages were written, at least up to this offset, and are gone.
@@ -172,6 +174,7 @@ impl Recovered {
             lacks_ledger: false,
             lists_deleted_offsets: false,
             damaged_files: Vec::new(),
+            drops_wrong_entries: false,
             has_forgotten: false,
             lost_through: None,
             skipped: None,

@@ -42,12 +42,14 @@ impl Folder<'_> {
             .enumerate()
             .filter(|(number, entry)| !entry.is_blank(*number));
         let mut good: Vec<IndexEntry> = written
+            .clone()
             .map(|(_, entry)| *entry)
             .filter(&mut continues)
             .collect();
         if good.len() as u64 == counted / INDEX_ENTRY_BYTES as u64 {
             return Ok(());
         }
+        found.drops_wrong_entries = good.len() < written.count();
         // The end file has a copy of the last entry.
         good.extend(synced.index.last().copied().filter(continues));
         let unmoved = good

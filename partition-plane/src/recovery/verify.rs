@@ -92,11 +92,11 @@ fn verify_segment(
     let is_torn = segment.start >= found.ledger.synced.start
         && check.is_good_as_far_as_written()
         && view.len(&index)?.is_some();
-    if holes.is_empty()
-        && !is_torn
+    let has_wrong_entries = found.drops_wrong_entries && segment.start == found.ledger.synced.start;
+    let is_unusable = !is_torn
         && check.good_bytes() != Some(entries.len().max(segment.index_size as usize) as u64)
-        && !found.repairs.iter().any(is_rebuilt)
-    {
+        && !found.repairs.iter().any(is_rebuilt);
+    if holes.is_empty() && (has_wrong_entries || is_unusable) {
         damage.push(Damage::of_file(spec.group, index.name().to_owned()));
     }
     Ok(damage)
