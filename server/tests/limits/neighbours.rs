@@ -62,6 +62,7 @@ fn waiting_polls_at_a_backup_leave_room_to_forward_a_send() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn waiting_polls_leave_room_for_metrics_and_sends_and_end_with_their_clients() {
     let nodes = Start {
         sections: SMALL_BUDGET,
