@@ -1,6 +1,6 @@
 //! What the host has said about where its partitions come from.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_wire::GroupId;
 
@@ -15,14 +15,20 @@ pub(crate) struct Lineage {
     creations: BTreeMap<GroupId, (u64, u64)>,
     /// The partitions that were there before the id, so that their folders may lack it.
     pub(crate) unnamed: VecDeque<GroupId>,
+    /// The same partitions with their revisions, also once they have left that queue.
+    older_than_id: BTreeSet<(GroupId, u64)>,
 }
 
 impl Lineage {
     pub(crate) fn set_history_id(&mut self, id: Option<u64>) {
         if self.history_id.is_none() && id.is_some() {
             self.unnamed = self.creations.keys().copied().collect();
+            self.older_than_id = (self.creations.iter())
+                .map(|(group, (revision, _))| (*group, *revision))
+                .collect();
         } else if self.history_id != id {
             self.unnamed.clear();
+            self.older_than_id.clear();
         }
         self.history_id = id;
     }
@@ -37,7 +43,17 @@ impl Lineage {
         self.creations.remove(&group);
     }
 
-    /// What the partition's folder must say; `None` if the host names no time of creation.
+    /// What the partition's folder must say when it is opened. A node that has lost its id gets a
+    /// new one while it opens its folders, and judges the last of them as it did the first.
+    pub(crate) fn expected_owner(&self, spec: &GroupSpec) -> Option<Owner> {
+        let mut owner = self.owner(spec)?;
+        if self.older_than_id.contains(&(spec.group, owner.revision)) {
+            owner.history_id = None;
+        }
+        Some(owner)
+    }
+
+    /// What the partition writes into its folder; `None` if the host names no time of creation.
     pub(crate) fn owner(&self, spec: &GroupSpec) -> Option<Owner> {
         let (revision, created_at) = *self.creations.get(&spec.group)?;
         (revision == spec.created_revision).then_some(Owner {
@@ -45,5 +61,40 @@ impl Lineage {
             created_at,
             history_id: self.history_id,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn create(lineage: &mut Lineage, revision: u64) -> GroupSpec {
+        let mut log = Log::new(GroupId(7), revision, Default::default());
+        log.created_at = Some(1_000 + revision);
+        lineage.note(&log);
+        log.into_spec(false)
+    }
+
+    #[test]
+    fn a_new_id_refuses_no_folder_that_has_yet_to_open() {
+        let mut before = Lineage::default();
+        before.set_history_id(Some(1));
+        let spec = create(&mut before, 3);
+        let stored = before.owner(&spec).unwrap();
+        let opens = |lineage: &Lineage| {
+            let expected = lineage.expected_owner(&spec).unwrap();
+            expected.is_same_partition(stored)
+        };
+
+        let mut without_id = Lineage::default();
+        create(&mut without_id, 3);
+        without_id.set_history_id(Some(2));
+        assert!(opens(&without_id));
+        assert_eq!(without_id.owner(&spec).unwrap().history_id, Some(2));
+
+        let mut stranger = Lineage::default();
+        stranger.set_history_id(Some(2));
+        create(&mut stranger, 3);
+        assert!(!opens(&stranger));
     }
 }

@@ -104,7 +104,7 @@ impl PartitionPlane {
     pub fn take_recovery_job(&mut self) -> Option<RecoveryJob> {
         let count = self.unread.len().min(RECOVERY_JOB_GROUPS_MAX);
         let with_owner = |spec| {
-            let owner = self.cx.lineage.owner(&spec);
+            let owner = self.cx.lineage.expected_owner(&spec);
             (spec, owner)
         };
         (count > 0 || self.sweep.is_some()).then(|| RecoveryJob {
