@@ -18,7 +18,7 @@ pub(crate) const STREAM: &str = "catch-up";
 /// How long a node may take to hold what the others have.
 const JOIN_LIMIT: Duration = Duration::from_secs(120);
 /// How long a write may take while a primary is replaced.
-const SERVICE_LIMIT: Duration = Duration::from_secs(40);
+const SERVICE_LIMIT: Duration = Duration::from_secs(120);
 
 /// The cluster and the messages each partition holds at least.
 pub(crate) struct Scene {

@@ -32,8 +32,11 @@ fn logging_node(lines: usize) -> (Nodes, std::io::PipeReader) {
     // Each frame that is no request is a warning.
     let frame = Message::sealed(CommitHeader::new(biplane_wire::Command::Commit), &[]);
     let mut client = Door::tcp(&nodes.all[0]).login();
-    client.more(&frame.to_vec().repeat(lines)).unwrap();
-    client.ping();
+    // In portions, so that the deadline of a ping does not cover the work on all frames.
+    for _ in 0..lines / 200 {
+        client.more(&frame.to_vec().repeat(200)).unwrap();
+        client.ping();
+    }
     (nodes, reader)
 }
 

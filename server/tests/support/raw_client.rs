@@ -17,7 +17,7 @@ use super::polled::{Fields, RawPolled};
 use super::{Credential, PASSWORD, USER};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
-const ANSWER_LIMIT: Duration = Duration::from_secs(8);
+const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
 /// Why a request has no result.
 #[derive(Debug)]

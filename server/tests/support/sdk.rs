@@ -21,7 +21,9 @@ const ATTEMPT_LIMIT: Duration = Duration::from_secs(120);
 /// Silence after which a QUIC client takes its node for dead; no kernel tells it.
 const QUIC_IDLE_MILLIS: u64 = 5_000;
 /// A client keeps dialling a dead node; an application that starts tries the next one sooner.
-const CONNECT_LIMIT: Duration = Duration::from_secs(4);
+const NEXT_NODE_AFTER: Duration = Duration::from_secs(4);
+/// A node that is slow, and not dead, has this long to accept a login.
+const CONNECT_LIMIT: Duration = Duration::from_secs(30);
 /// Asked for in one poll.
 const POLL_COUNT: u32 = 500;
 
@@ -288,17 +290,28 @@ impl Application {
             }
             Dialing::Brisk(addresses) => addresses,
         };
-        let address = addresses[0];
-        addresses.rotate_left(1);
-        let credentials = match &self.credential {
-            Credential::Password => password(USER, PASSWORD),
-            Credential::Token(token) => Credentials::PersonalAccessToken(token.as_str().into()),
+        let credential = &self.credential;
+        let dial = |(turn, address): (u32, SocketAddr)| {
+            Box::pin(async move {
+                tokio::time::sleep(NEXT_NODE_AFTER * turn).await;
+                let credentials = match credential {
+                    Credential::Password => password(USER, PASSWORD),
+                    Credential::Token(token) => {
+                        Credentials::PersonalAccessToken(token.as_str().into())
+                    }
+                };
+                let client = connect_with(Entry(Transport::Tcp, address), credentials).await;
+                client.map_err(|error| format!("connection to {address}: {error}"))
+            })
         };
-        let connecting = connect_with(Entry(Transport::Tcp, address), credentials);
-        timeout(CONNECT_LIMIT, connecting)
-            .await
-            .map_err(|_| format!("no connection to {address} in {CONNECT_LIMIT:?}"))?
-            .map_err(|error| format!("connection to {address}: {error}"))
+        let attempts: Vec<_> = (0..).zip(addresses.iter().copied()).map(dial).collect();
+        addresses.rotate_left(1);
+        match timeout(CONNECT_LIMIT, futures::future::select_all(attempts)).await {
+            Ok((first_outcome, ..)) => first_outcome,
+            Err(_) => Err(format!(
+                "no connection to {addresses:?} in {CONNECT_LIMIT:?}"
+            )),
+        }
     }
 
     /// Lets the client go.

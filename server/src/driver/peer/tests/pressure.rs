@@ -9,7 +9,6 @@ use biplane_wire::ReplicaId;
 
 use super::super::MeshConfig;
 use super::support::*;
-use crate::driver::os::runtime;
 
 /// Frames of one view would take each other's place in the queue.
 fn large(view: u32, bytes: usize) -> biplane_wire::Message {
@@ -21,7 +20,7 @@ fn large(view: u32, bytes: usize) -> biplane_wire::Message {
 fn a_peer_that_does_not_read_blocks_nobody_else() {
     let addresses = addresses();
     let running = Running::start(MeshConfig {
-        queue_bytes_max: 16 << 20,
+        queue_bytes_max: 2 << 20,
         ..config(2, &addresses)
     });
     let mut stuck = Raw::connect(addresses[2]);
@@ -31,13 +30,14 @@ fn a_peer_that_does_not_read_blocks_nobody_else() {
     alive.say(&with(&hello(None), 61, &[1]));
     running.wait_up(1);
 
-    // Enough for the queue and for whatever the kernel buffers.
+    // Enough for the queue and for whatever the kernel buffers. The frames are made beforehand,
+    // because the kernel ends a link whose peer has read nothing for ten seconds.
+    let frames: Vec<_> = (0..100).map(|view| large(view, 100_000)).collect();
     let mut dropped = 0;
-    for view in 0..1_000 {
-        if !running.mesh.send(ReplicaId(0), large(view, 100_000)) {
+    for frame in frames {
+        if !running.mesh.send(ReplicaId(0), frame) {
             dropped += 1;
         }
-        runtime::block_on(runtime::sleep(Duration::from_micros(200)));
     }
     assert!(dropped > 0, "the queue has an end");
     let counted = running.wait_total("dropped_queue_full", 1);
@@ -76,26 +76,28 @@ fn a_burst_leaves_in_a_few_writes_and_in_order() {
     let mut raw = Raw::connect(addresses[2]);
     raw.say(&hello(None));
     running.wait_up(0);
-    for round in 0..20u32 {
-        for index in 0..200 {
-            assert!(running.mesh.send(ReplicaId(0), commit(round * 200 + index)));
-        }
-        for index in 0..200 {
-            assert_eq!(raw.frame()[52..56], (round * 200 + index).to_le_bytes());
-        }
+    // The kernel cannot buffer the first frame, so the writer waits while the burst is queued.
+    let first_body = 8 << 20;
+    assert!(running.mesh.send(ReplicaId(0), large(0, first_body)));
+    for view in 1..200 {
+        assert!(running.mesh.send(ReplicaId(0), commit(view)));
+    }
+    let mut received = vec![0; first_body + 200 * 256];
+    raw.socket.read_exact(&mut received).expect("all frames");
+    for (view, frame) in (1u32..).zip(received[256 + first_body..].chunks(256)) {
+        assert_eq!(frame[52..56], view.to_le_bytes());
     }
     // The last frame may be here before it is counted there.
-    let frames = running.wait_total("frames_out", 4_000);
-    let batches = running.mesh.counters().batches_out.load(Ordering::Relaxed);
-    println!("{frames} frames in {batches} writes");
-    assert_eq!(frames, 4_000);
+    assert_eq!(running.wait_total("frames_out", 200), 200);
+    running.shut_down();
     let link = running.mesh.link_counters(ReplicaId(0));
     let sent = link.expect("a member of the roster").sent.report();
     assert_eq!(
         (sent[0].traffic, sent[0].bytes),
-        ("replication", 4_000 * 256)
+        ("replication", received.len() as u64)
     );
-    assert!(batches * 4 < frames, "{frames} frames in {batches} writes");
+    let writes = running.mesh.counters().batches_out.load(Ordering::Relaxed);
+    assert!(writes <= 3, "200 frames in {writes} writes");
 }
 
 #[test]
