@@ -4,5 +4,7 @@ pub(crate) mod fetch;
 pub(crate) mod hosts;
 pub(crate) mod refusals;
 pub(crate) mod stream;
+#[cfg(test)]
+pub(crate) mod test_ports;
 pub mod tls;
 pub(crate) mod vectored;

@@ -177,6 +177,15 @@ mod tests {
         queue.push(b"last\n");
         lines.take_while(|line| line != "last").for_each(note);
         assert_eq!((written, marked), (6_000 - dropped, dropped));
-        assert!(queue.drain(Duration::from_secs(60)));
+        // A drain gives up on a writer that has not run for `STALL_LIMIT`.
+        let limit = Duration::from_secs(60);
+        let is_writing = |state: &mut State| state.bytes > 0;
+        let mut state = queue.0.state.lock();
+        queue
+            .0
+            .written
+            .wait_while_for(&mut state, is_writing, limit);
+        drop(state);
+        assert!(queue.drain(limit));
     }
 }

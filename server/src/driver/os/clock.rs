@@ -73,7 +73,9 @@ mod tests {
     fn a_long_pause_is_not_served_tick_by_tick() {
         let mut counter = TickCounter::new();
         counter.started -= Duration::from_secs(60);
+        let resumed = Instant::now();
         assert_eq!(counter.due(), CATCH_UP_MAX);
-        assert!(counter.due() <= 1);
+        let due = u128::from(counter.due());
+        assert!(due <= 1 + resumed.elapsed().as_millis() / TICK.as_millis());
     }
 }

@@ -57,9 +57,11 @@ mod tests {
     #[test]
     fn a_flood_becomes_a_few_lines_and_a_number() {
         let budget = LogBudget::new();
+        // The window must outlast the flood, however long that takes.
+        budget.inner.lock().window += Duration::from_secs(3_600);
         let written = (0..1000).filter(|_| budget.line().is_some()).count();
         assert_eq!(written, LINES_MAX as usize);
-        budget.inner.lock().window -= WINDOW;
+        budget.inner.lock().window = Instant::now() - WINDOW;
         assert_eq!(budget.line(), Some(1000 - u64::from(LINES_MAX)));
         assert_eq!(budget.line(), Some(0));
     }

@@ -308,6 +308,8 @@ mod tests {
     fn the_first_link_stays_while_it_is_heard_from() {
         let registry = Registry::new(3);
         let (link, _) = register(&registry, true).expect("no link yet");
+        // Heard from an hour ahead, so that no pause of this thread counts as silence.
+        link.heard.store(3_600_000, Ordering::Relaxed);
         assert!(register(&registry, true).is_none());
         assert!(registry.is_linked(PEER));
         assert!(registry.retire(PEER, &link));

@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_child_is_found() {
-        let mut child = Command::new("sleep").arg("5").spawn().unwrap();
+        let mut child = Command::new("sleep").arg("600").spawn().unwrap();
         let found = children(std::process::id());
         child.kill().unwrap();
         child.wait().unwrap();

@@ -240,6 +240,7 @@ fn check_size(folder: &Path, wanted: u8) -> Result<(), LayoutError> {
 mod tests {
     use super::*;
     use crate::config::{Config, Identity, Variables};
+    use crate::driver::net::test_ports;
 
     fn args(folder: &Path, nodes: u8, base_port: u16) -> DevArgs {
         DevArgs {
@@ -253,23 +254,9 @@ mod tests {
 
     /// A base whose ports are all free, below those the system gives to outgoing connections.
     fn free_base_port() -> u16 {
-        let distances = [CLIENT, WEBSOCKET, HTTP, REPLICA];
-        let is_free = |base: u16| {
-            let ports = distances
-                .iter()
-                .flat_map(|distance| (0..5).map(move |node| base + distance + node));
-            ports
-                .map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)))
-                .all(|bound| bound.is_ok())
-        };
-        for _ in 0..1_000 {
-            let probe = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-            let base = 12_000 + probe.local_addr().unwrap().port() % 18_000;
-            if is_free(base) {
-                return base;
-            }
-        }
-        panic!("no free ports on the loopback");
+        let distances = [CLIENT, WEBSOCKET, HTTP, REPLICA].into_iter();
+        let of_five_nodes: Vec<u16> = distances.flat_map(|first| first..first + 5).collect();
+        test_ports::claim(&of_five_nodes)
     }
 
     #[test]

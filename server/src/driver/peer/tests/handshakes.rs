@@ -94,6 +94,7 @@ fn silence_ends_with_the_budget() {
     let running = Running::start(MeshConfig {
         keys: keys(S1),
         handshakes_max: 1,
+        handshake_grace: BUDGET,
         ..config(2, &addresses)
     });
     let start = Instant::now();
@@ -114,7 +115,7 @@ fn unequal_modes_link_nobody_who_authenticates() {
     for (dialer, acceptor) in [(keys(S1), keys(S2)), (keys(S1), None), (None, keys(S1))] {
         let addresses = addresses();
         let modes = (dialer.is_some(), acceptor.is_some());
-        let low = Running::secured(0, &addresses, dialer, None);
+        let low = Running::impatient(0, &addresses, dialer, None);
         let high = Running::secured(2, &addresses, acceptor, None);
         let dials = low.wait_count(|counters| &counters.dials, 4);
         assert!(dials >= 4, "it keeps trying");

@@ -1,7 +1,7 @@
 //! A mesh on free ports, and a peer made of a plain socket that can say anything.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ use biplane_wire::{
 
 use super::super::{Inbound, Mesh, MeshConfig, MeshCounters, PeerEvent};
 use crate::driver::net::hosts::{Host, Peer};
+use crate::driver::net::test_ports;
 use crate::driver::net::tls::ReplicaTls;
 use crate::driver::os::mailbox::{self, Bell};
 use crate::driver::os::runtime::{self, Receiver};
@@ -24,7 +25,7 @@ pub(super) const S2: &str = "fedcba9876543210fedcba9876543210";
 pub(super) const LIMIT: Duration = Duration::from_secs(60);
 /// A timer of this length outlasts [`LIMIT`], so it cannot be the cause of what a test sees.
 pub(super) const NEVER: Duration = Duration::from_secs(3_600);
-/// The time that a handshake may take.
+/// The time that a handshake may take in a test that waits for its end.
 pub(super) const BUDGET: Duration = Duration::from_secs(2);
 /// How long something is watched that is not to happen.
 pub(super) const WHILE: Duration = Duration::from_millis(300);
@@ -43,20 +44,11 @@ pub(super) fn keys(secret: &str) -> Option<Keys> {
 
 /// Three addresses with free ports, below the range of outgoing connections.
 pub(super) fn addresses() -> Vec<SocketAddr> {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    let base = u64::from(std::process::id()) * 31;
-    let mut found = Vec::new();
-    while found.len() < 3 {
-        let step = base + NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = u16::try_from(11_000 + step % 20_000).expect("below 31,000");
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            found.push((Ipv4Addr::LOCALHOST, port).into());
-        }
-    }
-    found
+    let address = |_| SocketAddr::from((Ipv4Addr::LOCALHOST, test_ports::claim(&[0])));
+    (0..3).map(address).collect()
 }
 
-/// A configuration with short budgets for replica `id`.
+/// A configuration for replica `id`, which dials often and lets no handshake time out.
 pub(super) fn config(id: u8, addresses: &[SocketAddr]) -> MeshConfig {
     let peers = (0..3u8)
         .filter(|peer| *peer != id)
@@ -75,7 +67,7 @@ pub(super) fn config(id: u8, addresses: &[SocketAddr]) -> MeshConfig {
         message_size_max: 64 << 20,
         queue_capacity: 256,
         batch_max: 256,
-        handshake_grace: BUDGET,
+        handshake_grace: NEVER,
         reconnect_period: Duration::from_millis(200),
         close_timeout: Duration::from_secs(2),
         close_grace: Duration::from_secs(1),
@@ -115,6 +107,21 @@ impl Running {
         Self::start(MeshConfig {
             keys,
             tls,
+            ..config(id, addresses)
+        })
+    }
+
+    /// As [`Self::secured`], and a handshake ends after [`BUDGET`].
+    pub(super) fn impatient(
+        id: u8,
+        addresses: &[SocketAddr],
+        keys: Option<Keys>,
+        tls: Option<ReplicaTls>,
+    ) -> Self {
+        Self::start(MeshConfig {
+            keys,
+            tls,
+            handshake_grace: BUDGET,
             ..config(id, addresses)
         })
     }
@@ -208,6 +215,11 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         runtime::block_on(self.mesh.shut_down());
+        // The shutdown gives up after `close_timeout`, and the test may need the port again.
+        let start = Instant::now();
+        while self.mesh.shared.listening.load(Ordering::Relaxed) && start.elapsed() < LIMIT {
+            std::thread::sleep(Duration::from_millis(5));
+        }
     }
 }
 

@@ -8,15 +8,18 @@ use std::thread;
 use std::time::Instant;
 
 use biplane_wire::{Command, CommitHeader, Message, ReplicaId};
+use futures::FutureExt as _;
 use futures_rustls::rustls;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection, StreamOwned};
 
 use super::super::MeshConfig;
+use super::super::handshake::{self, HandshakeError};
 use super::support::*;
 use crate::config::ClusterTls;
 use crate::driver::net::tls::{ReplicaTls, TlsError};
+use crate::driver::os::runtime;
 
 const OWN: &str = "127.0.0.1";
 
@@ -219,7 +222,7 @@ fn one_side_with_tls_and_one_without_are_not_linked() {
     for tls_dials in [true, false] {
         let addresses = addresses();
         let tls = |on: bool| if on { self_signed() } else { None };
-        let low = Running::secured(0, &addresses, keys(S1), tls(tls_dials));
+        let low = Running::impatient(0, &addresses, keys(S1), tls(tls_dials));
         let high = Running::secured(2, &addresses, keys(S1), tls(!tls_dials));
         low.wait_count(|counters| &counters.handshakes_failed, 2);
         high.wait_count(|counters| &counters.handshakes_failed, 2);
@@ -248,7 +251,7 @@ fn strangers_at_a_tls_port_are_gone_at_once_or_with_the_budget() {
     patient.assert_quiet();
     drop(patient);
 
-    let high = Running::secured(2, &addresses, keys(S1), self_signed());
+    let high = Running::impatient(2, &addresses, keys(S1), self_signed());
     let start = Instant::now();
     let mut silent = Raw::connect(addresses[2]);
     let mut half = Raw::connect(addresses[2]);
@@ -262,30 +265,30 @@ fn strangers_at_a_tls_port_are_gone_at_once_or_with_the_budget() {
 /// The session takes most of the budget; what is left of it is for the frames.
 #[test]
 fn the_budget_is_one_for_tls_and_frames() {
-    let addresses = addresses();
-    let high = Running::secured(2, &addresses, keys(S1), self_signed());
+    let settings = MeshConfig {
+        keys: keys(S1),
+        tls: self_signed(),
+        handshake_grace: BUDGET,
+        ..config(2, &addresses())
+    };
+    let listener = TcpListener::bind(settings.listen).expect("a free port");
+    let listener = runtime::TcpListener::new(listener).expect("a listener");
+    let far = TcpStream::connect(settings.listen).expect("a connection");
+    let (near, _) = runtime::block_on(listener.accept()).expect("a connection");
     let start = Instant::now();
-    let waits = |_: &mut ClientConfig| {};
-    let slow = TcpStream::connect(addresses[2]).expect("the mesh listens");
-    thread::sleep(BUDGET / 2);
-    // The budget of this connection ends after that of `slow`, but before one that the session
-    // would have renewed.
-    let mut later = Raw::connect(addresses[2]);
-    thread::sleep(BUDGET / 5);
-    let session = session_over(slow, waits, &[&rustls::version::TLS13]);
-    assert!(session.is_ok() || start.elapsed() >= BUDGET, "no session");
-    later.rest();
-    if let Ok(mut stream) = session {
-        stream.sock.set_nonblocking(true).expect("an option");
-        let mut answer = Vec::new();
-        let ended = stream
-            .read_to_end(&mut answer)
-            .map_err(|error| error.kind());
-        assert_ne!(ended, Err(std::io::ErrorKind::WouldBlock), "still open");
-        assert_eq!(answer, b"");
-    }
-    high.wait_count(|counters| &counters.handshakes_failed, 2);
-    high.assert_quiet();
+    let slow_peer = thread::spawn(move || {
+        thread::sleep(BUDGET * 7 / 10);
+        let session = session_over(far, |_| {}, &[&rustls::version::TLS13]);
+        assert!(session.is_ok() || start.elapsed() >= BUDGET, "no session");
+        session
+    });
+    let mut accepting = Box::pin(handshake::accept(&near, &settings));
+    // This timer starts after the handshake's own, and before one that the session would renew.
+    let ended = runtime::block_on(runtime::timeout(BUDGET, &mut accepting));
+    let ended = ended.or_else(|| accepting.now_or_never());
+    assert!(matches!(ended, Some(Err(HandshakeError::TimedOut))));
+    drop(near);
+    drop(slow_peer.join().expect("no panic"));
 }
 
 /// A man in the middle: one TLS session with each side, and every byte passed on as it is.
