@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::support::deployment::LIMIT;
 use crate::support::ports;
 
 /// A folder with a configuration and perhaps the data of a node that has run.
@@ -104,7 +105,7 @@ impl Scene {
         let id = child.id();
         let (sender, ended) = std::sync::mpsc::channel();
         std::thread::spawn(move || sender.send(child.wait_with_output()));
-        match ended.recv_timeout(Duration::from_secs(30)) {
+        match ended.recv_timeout(LIMIT) {
             Ok(output) => output.expect("the process ends"),
             Err(_) => {
                 let _ = Command::new("kill").args(["-9", &id.to_string()]).status();
@@ -124,8 +125,9 @@ impl Scene {
         let begun = Instant::now();
         let ready = self.path("data/runtime/current_config.toml");
         let superblock = self.path("data/metadata/superblock.a");
-        while !(ready.exists() && superblock.exists()) {
-            assert!(begun.elapsed() < Duration::from_secs(30), "no data is made");
+        let is_written = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 0);
+        while !(is_written(&ready) && is_written(&superblock)) {
+            assert!(begun.elapsed() < LIMIT, "no data is made");
             std::thread::sleep(Duration::from_millis(20));
         }
         child.kill().expect("it can be killed");
@@ -283,10 +285,7 @@ fn data_folders_that_cannot_be_used() {
         .expect("the binary runs");
     let begun = Instant::now();
     while !scene.path("data/runtime/current_config.toml").exists() {
-        assert!(
-            begun.elapsed() < Duration::from_secs(30),
-            "it does not start"
-        );
+        assert!(begun.elapsed() < LIMIT, "it does not start");
         std::thread::sleep(Duration::from_millis(20));
     }
     let output = scene.fails(&Start::default());

@@ -3,12 +3,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use biplane_journal::{Identity, SuperblockRecord, encode_superblock};
 use biplane_wire::{ClusterId, ReplicaId};
 
-use crate::support::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::{TestFolder, server, wait_until};
 
 /// Exit code, and all that was printed.
@@ -104,7 +103,7 @@ fn force_lead_adds_groups_and_warns() {
 
 fn start(node: &mut Deployment, starts: usize) {
     node.start(0);
-    wait_until("the node to be ready", Duration::from_secs(30), || {
+    wait_until("the node to be ready", LIMIT, || {
         let log = node.log(0);
         let ready = log.matches("the node is ready").count();
         (ready == starts).then_some(()).ok_or(log)

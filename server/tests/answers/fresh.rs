@@ -1,13 +1,13 @@
 //! A caller sees what it has just done, and the small fields of replies are right.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use biplane_wire::{Operation, ReplyHeader};
 use iggy::prelude::*;
 use serde_json::{Value, json};
 
 use super::{done, rare_heartbeats, ready};
-use crate::support::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::raw_client::{RawError, send_body};
 use crate::support::sdk::{connect, create_topic, named};
 
@@ -211,15 +211,21 @@ async fn other_messages_under_a_used_request_number_are_refused() {
 #[tokio::test]
 async fn small_fields_of_replies_are_right() {
     let (mut cluster, _) = ready(Setup::new(1), &[]);
-    let stats = connect(cluster.address(0))
-        .await
-        .unwrap()
-        .get_stats()
-        .await
-        .unwrap();
-    assert_eq!(stats.iggy_server_semver, Some(9_000));
-    let threads = std::fs::read_dir(format!("/proc/{}/task", stats.process_id)).unwrap();
-    assert_eq!(stats.threads_count as usize, threads.count());
+    let client = connect(cluster.address(0)).await.unwrap();
+    // Threads of the node start and end, so two counts agree only while it is at rest.
+    let start = Instant::now();
+    loop {
+        let stats = client.get_stats().await.unwrap();
+        assert_eq!(stats.iggy_server_semver, Some(9_000));
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", stats.process_id)).unwrap();
+        let counted = tasks.count();
+        let reported = stats.threads_count as usize;
+        if reported == counted {
+            break;
+        }
+        assert!(start.elapsed() < LIMIT, "{reported} of {counted} threads");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 
     let mut raw = cluster.raw(0);
     raw.post(Operation::Logout, 0, &[]).unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use biplane_wire::{Operation, ReplyHeader};
 use rustix::process::Signal;
 
-use super::client::{REFUSED, message_body};
+use super::client::{Client, REFUSED, message_body};
 use super::record::Source;
 use super::site::Site;
 use crate::support::deployment::{LIMIT, Setup};
@@ -104,6 +104,8 @@ fn a_kill_and_a_new_mount_namespace_are_no_power_cut() {
 
 fn kill_and_restart_by(command: Command) {
     let mut it = Site::start(Setup::new(1), &[]);
+    // A send that timed out would be repeated, and take a second offset.
+    it.client = Client::new(&it.cluster, &it.record, LIMIT);
     it.write(3);
     it.cluster.kill(&[0]);
     it.cluster.start_by(0, command, &[]);

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::support::deployment::LIMIT;
 use crate::support::wait_until;
 use crate::support::web::{WebAnswer, WebRequest, send};
 use crate::support::web_cluster::WebCluster;
@@ -111,7 +112,7 @@ fn run(nodes: usize) {
     let body = r#"{"username":"guest","password":"secret","status":"active","permissions":null}"#;
     let made = cluster.json(0, "POST", "/users", Some(&root), body);
     assert_eq!(made.status, 200, "{}", made.text());
-    let guest = wait_until("the guest on every node", Duration::from_secs(10), || {
+    let guest = wait_until("the guest on every node", LIMIT, || {
         for node in 1..nodes {
             let answer = cluster.get(node, "/users/guest", Some(&root))?;
             if answer.status != 200 {
@@ -156,8 +157,8 @@ fn run(nodes: usize) {
         let what = format!("case {index} at node {node}: {who:?} {method} {target} to be {status}");
         // A follower may be a little behind, and so may a partition that was just made.
         let patient = nodes > 1 || target.contains("/messages") || target.contains("offsets");
-        let limit = if patient { 5 } else { 0 };
-        let answer = wait_until(&what, Duration::from_secs(limit), ask);
+        let limit = if patient { LIMIT } else { Duration::ZERO };
+        let answer = wait_until(&what, limit, ask);
         check_form(case, &answer);
     }
 }

@@ -82,6 +82,8 @@ fn messages_come_back_as_json_says_they_were_sent() {
 fn tokens_are_issued_renewed_and_exchanged() {
     let cluster = WebCluster::start(1, "");
     let root = cluster.root();
+    let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let before = now();
     let renewed = cluster.json(
         0,
         "POST",
@@ -92,11 +94,7 @@ fn tokens_are_issued_renewed_and_exchanged() {
     assert_eq!(renewed.status, 200, "{}", renewed.text());
     let json = renewed.json();
     let expiry = json["access_token"]["expiry"].as_u64().expect("seconds");
-    let now = std::time::UNIX_EPOCH
-        .elapsed()
-        .expect("after 1970")
-        .as_secs();
-    assert!((now + 3590..=now + 3610).contains(&expiry), "{expiry}");
+    assert!((before + 3590..=now() + 3610).contains(&expiry), "{expiry}");
     let fresh = json["access_token"]["token"].as_str().expect("a token");
     assert_ne!(fresh, root);
     for token in [fresh, root.as_str()] {

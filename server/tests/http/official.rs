@@ -1,7 +1,7 @@
 //! The official client's HTTP transport runs its calls, at a node and at a follower of three.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use iggy::prelude::{
     Client, ClusterClient, Consumer, ConsumerGroupClient, ConsumerOffsetClient, HttpClient,
@@ -11,6 +11,7 @@ use iggy::prelude::{
     TopicCreateOptions, TopicUpdateOptions, UserClient, UserStatus, UserUpdateOptions,
 };
 
+use crate::support::deployment::LIMIT;
 use crate::support::sdk::named;
 use crate::support::web_cluster::WebCluster;
 use crate::support::{PASSWORD, USER};
@@ -29,7 +30,8 @@ async fn eventually<T, F>(what: &str, mut look: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<Option<T>, IggyError>>,
 {
-    for _ in 0..100 {
+    let start = Instant::now();
+    while start.elapsed() < LIMIT {
         if let Ok(Some(found)) = look().await {
             return found;
         }
@@ -133,7 +135,8 @@ async fn messages(client: &HttpClient) {
         .collect();
     // The partition may have been made a moment ago.
     let mut sent = None;
-    for _ in 0..100 {
+    let start = Instant::now();
+    while start.elapsed() < LIMIT {
         let partition = Partitioning::partition_id(0);
         match client
             .send_messages(&stream, &topic, &partition, &mut batch)

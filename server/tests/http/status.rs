@@ -3,10 +3,10 @@
 
 use std::process::{Command, Output};
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::support::deployment::LIMIT;
 use crate::support::web_cluster::WebCluster;
 use crate::support::web_tls::Certificate;
 use crate::support::{PASSWORD, TestFolder, USER, wait_until};
@@ -75,7 +75,7 @@ fn it_exits_with_what_is_worst() {
     let nobody = status(&cluster, away, PASSWORD, &[]);
     assert_eq!(nobody.status.code(), Some(1));
     cluster.nodes.start(away);
-    wait_until("the node that was away", Duration::from_secs(30), || {
+    wait_until("the node that was away", LIMIT, || {
         let back = status(&cluster, asked, PASSWORD, &[]);
         match back.status.code() {
             Some(0) => Ok(()),
@@ -92,7 +92,7 @@ fn with_tls_only_the_right_certificate_is_believed() {
     let path = |certificate: &Certificate| certificate.cert.display().to_string();
     let (own_path, other_path) = (path(&own), path(&other));
     let cluster = WebCluster::launch_tls(1, own);
-    wait_until("a node with TLS", Duration::from_secs(30), || {
+    wait_until("a node with TLS", LIMIT, || {
         let told = status(&cluster, 0, PASSWORD, &["--cert-file", &own_path]);
         match told.status.code() {
             Some(0) => Ok(()),
@@ -115,7 +115,7 @@ fn with_tls_only_the_right_certificate_is_believed() {
 
 /// Waits for a 503 of a health route that has a reason of `scope`, and returns that reason.
 fn reason(cluster: &WebCluster, node: usize, route: &str, scope: &str) -> Value {
-    wait_until(route, Duration::from_secs(30), || {
+    wait_until(route, LIMIT, || {
         let answer = cluster.get(node, route, None)?;
         let body = answer.json();
         let mut reasons = body["reasons"].as_array().into_iter().flatten();
@@ -138,7 +138,7 @@ fn a_node_without_a_quorum_is_unready_everywhere_and_says_why() {
     for line in ["biplane_ready 0", "biplane_unready{scope=\"metadata\""] {
         assert!(metrics.text().contains(line), "{}", metrics.text());
     }
-    wait_until("no leader to be named", Duration::from_secs(30), || {
+    wait_until("no leader to be named", LIMIT, || {
         let named = cluster.primary(0, &token);
         named.map_or(Ok(()), |node| Err(format!("node {node}")))
     });
@@ -165,7 +165,7 @@ fn below_the_free_space_minimum_a_node_serves_but_takes_no_messages() {
         reason(&cluster, 0, "/health/ready", "node")["code"],
         "disk_full"
     );
-    wait_until("the node to serve", Duration::from_secs(30), || {
+    wait_until("the node to serve", LIMIT, || {
         let answer = cluster.get(0, "/health/serving", None)?;
         (answer.status == 200).then_some(()).ok_or(answer.text())
     });

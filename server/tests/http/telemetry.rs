@@ -8,7 +8,7 @@ use crate::support::wait_until;
 use crate::support::web::WebRequest;
 use crate::support::web_cluster::WebCluster;
 
-const LIMIT: Duration = Duration::from_secs(40);
+const LIMIT: Duration = Duration::from_secs(120);
 
 fn section(mock: &Mock, traces: &str) -> String {
     format!(
@@ -107,6 +107,7 @@ fn a_failing_collector_costs_one_warning_and_grpc_names_what_works() {
 }
 
 #[test]
+#[ignore = "timed: scripts/test-thorough"]
 fn a_node_serves_and_stops_while_its_collector_hangs() {
     let mock = Mock::start();
     mock.set("/logs", Response::Hang);

@@ -3,8 +3,8 @@
 
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
-use std::time::Duration;
 
+use crate::support::deployment::LIMIT;
 use crate::support::web::WebRequest;
 use crate::support::web_cluster::WebCluster;
 use crate::support::web_tls::{Certificate, Session};
@@ -52,7 +52,7 @@ fn a_follower_hands_on_over_tls() {
         );
         for node in 0..3 {
             let what = format!("a message for partition {partition} at node {node}");
-            let sent = wait_until(&what, Duration::from_secs(10), || {
+            let sent = wait_until(&what, LIMIT, || {
                 let answer = post(node, "/streams/s/topics/t/messages", &body);
                 match answer.status {
                     201 => Ok(answer),

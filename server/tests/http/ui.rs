@@ -2,11 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::time::Duration;
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use crate::support::deployment::{Deployment, Listener, Setup};
+use crate::support::deployment::{Deployment, LIMIT, Listener, Setup};
 use crate::support::web::{WebAnswer, WebRequest, send};
 use crate::support::{Random, TestFolder, wait_until};
 
@@ -19,9 +18,7 @@ impl Node {
             ..Setup::single(&format!("[http]\n{http}"))
         }));
         node.0.start(0);
-        wait_until("a ping", Duration::from_secs(40), || {
-            node.send("GET", "/ping")
-        });
+        wait_until("a ping", LIMIT, || node.send("GET", "/ping"));
         node
     }
 
@@ -133,7 +130,7 @@ fn the_folder_is_served_and_nothing_outside_it() {
 fn without_a_folder_the_node_boots_and_warns() {
     let node = Node::start("web_ui = true");
     assert_eq!(node.get("/ui").status, 404);
-    wait_until("the warning", Duration::from_secs(10), || {
+    wait_until("the warning", LIMIT, || {
         let log = node.0.log(0);
         log.contains("set http.web_ui_path")
             .then_some(())

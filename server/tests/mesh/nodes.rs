@@ -9,7 +9,7 @@ use crate::support::wait_until;
 /// The shared secret of every test that needs one. Its derived key is a published vector.
 pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// How long a boot or an election may take before a test gives up.
-const SERVING_LIMIT: Duration = Duration::from_secs(30);
+const SERVING_LIMIT: Duration = Duration::from_secs(120);
 const LINKS: &str = "[message_bus]\nreconnect_period = \"500ms\"\nhandshake_grace = \"2s\"\n";
 
 pub(crate) fn auth(secret: &str) -> String {

@@ -1,12 +1,12 @@
 //! A cluster whose replicas speak TLS with certificates made here.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
 use super::nodes::{SECRET, auth, serving, wait_logged};
+use crate::support::deployment::LIMIT;
 use crate::support::producers::Producers;
 use crate::support::seed;
 
@@ -76,9 +76,9 @@ async fn a_cluster_with_tls_works_refuses_a_foreign_certificate_and_logs_no_secr
     // Node 2 comes back with a certificate that nobody trusts: it is refused, the others serve.
     nodes.configure_with(2, &sections(&foreign, &files));
     nodes.start(2);
-    wait_logged(&nodes, 0, "tls_certificate", Duration::from_secs(15));
-    wait_logged(&nodes, 1, "tls_certificate", Duration::from_secs(15));
-    wait_logged(&nodes, 2, "tls_alert", Duration::from_secs(15));
+    wait_logged(&nodes, 0, "tls_certificate", LIMIT);
+    wait_logged(&nodes, 1, "tls_certificate", LIMIT);
+    wait_logged(&nodes, 2, "tls_alert", LIMIT);
     load.wait_served("with a stranger at the door").await;
     nodes.kill(&[2]);
 

@@ -145,11 +145,10 @@ async fn assert_messages(plan: Plan, (transport, port): (Transport, u16), count:
 #[test]
 fn a_dev_cluster_says_which_port_is_taken() {
     let folder = TestFolder::new();
-    let base = free_ports()[0];
-    for (taken, purpose) in [
-        (base + 1, "client port of node 1"),
-        (base + 1_002, "replica port"),
-    ] {
+    for (distance, purpose) in [(1, "client port of node 1"), (1_002, "replica port")] {
+        // New ports each time: a child that another test forks may still hold the last listener.
+        let base = free_ports()[0];
+        let taken = base + distance;
         let held = TcpListener::bind((Ipv4Addr::LOCALHOST, taken)).expect("a free port");
         let output = refusal(NODES, base, folder.path());
         let said = text(&output);

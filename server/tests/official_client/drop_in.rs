@@ -6,16 +6,12 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
 
 use iggy::prelude::{ClusterClient, StreamClient};
 
+use crate::support::deployment::LIMIT;
 use crate::support::sdk::{self, connect_as};
 use crate::support::{TestFolder, wait_until};
-
-const START_LIMIT: Duration = Duration::from_secs(20);
-/// Its drain has nothing to do; the limit is that of a slow machine.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 const FILE: &str = "path = \"data\"\n\
     [tcp]\naddress = \"127.0.0.1:0\"\n\
@@ -67,7 +63,7 @@ impl Server {
     /// The configuration it wrote once it accepted.
     fn current(&mut self) -> toml::Table {
         let path = self.data.join("runtime").join("current_config.toml");
-        wait_until("current_config.toml", START_LIMIT, || {
+        wait_until("current_config.toml", LIMIT, || {
             if let Some(status) = self.process.try_wait().expect("a child can be asked") {
                 panic!("it ended: {status}");
             }
@@ -80,7 +76,7 @@ impl Server {
         let id = self.process.id().to_string();
         let asked = Command::new("kill").args(["-TERM", &id]).status();
         assert!(asked.expect("kill runs").success());
-        wait_until("the end after SIGTERM", STOP_LIMIT, || {
+        wait_until("the end after SIGTERM", LIMIT, || {
             let status = self.process.try_wait().expect("a child can be asked");
             status
                 .map(|status| status.code())
@@ -111,7 +107,7 @@ fn prepared() -> TestFolder {
 async fn a_file_the_environment_and_a_service_manager_are_all_it_takes() {
     let folder = prepared();
     let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a socket");
-    socket.set_read_timeout(Some(START_LIMIT)).expect("a limit");
+    socket.set_read_timeout(Some(LIMIT)).expect("a limit");
     fs::write(
         folder.path().join("test.env"),
         "IGGY_ROOT_USERNAME=admin\nIGGY_ROOT_PASSWORD=\"from the file\"\n\
@@ -167,8 +163,14 @@ async fn a_file_the_environment_and_a_service_manager_are_all_it_takes() {
     client.create_stream("kept").await.expect("a stream");
     sdk::end(&client).await;
     let log = server.data.join("logs").join("iggy-server.log");
-    let logged = fs::read_to_string(&log).expect("a log file");
-    assert!(logged.contains("listening"), "{logged}");
+    let logged = wait_until("the line about the listener", LIMIT, || {
+        let text = fs::read_to_string(&log).map_err(|error| error.to_string())?;
+        if text.contains("listening") {
+            Ok(text)
+        } else {
+            Err(text)
+        }
+    });
     assert!(!logged.contains("not shown"), "no secret is logged");
     assert_eq!(server.stop(), Some(0), "a clean end");
     assert!(told().contains("STOPPING=1"));

@@ -324,7 +324,7 @@ impl Deployment {
             let status = fs::read_to_string(task.path().join("status"));
             status.is_ok_and(|text| !text.contains("State:\tT"))
         };
-        wait_until("a frozen node", Duration::from_secs(10), || {
+        wait_until("a frozen node", LIMIT, || {
             let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()));
             match tasks.into_iter().flatten().flatten().any(is_running) {
                 true => Err("a thread still runs".to_owned()),

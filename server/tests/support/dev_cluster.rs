@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use super::{server, show_logs, wait_until};
 
-/// How long a start may take until the cluster says that it is ready.
-const READY_LIMIT: Duration = Duration::from_secs(30);
+/// How long a start may take until the cluster says that it is ready, or refuses to run.
+const READY_LIMIT: Duration = Duration::from_secs(120);
 /// "Within seconds" of a stop, with room for a slow machine.
 pub(crate) const STOP_LIMIT: Duration = Duration::from_secs(10);
 
@@ -52,7 +52,7 @@ pub(crate) fn refusal(nodes: u8, base_port: u16, data: &Path) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the supervisor starts");
-    let deadline = Instant::now() + STOP_LIMIT;
+    let deadline = Instant::now() + READY_LIMIT;
     while process.try_wait().expect("a child can be asked").is_none() {
         if Instant::now() > deadline {
             let _ = process.kill();

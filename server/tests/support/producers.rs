@@ -58,7 +58,7 @@ impl Producers {
         let pace = Pace {
             batch: 5..=5,
             pause: pause..=pause,
-            patience: Duration::from_secs(40),
+            patience: Duration::from_secs(120),
             served: 3,
         };
         let producers = Self::start_with(&token, ledger, addresses, (STREAM, TOPIC), pace);

@@ -40,7 +40,11 @@ impl WebCluster {
 
     /// Starts `count` nodes that speak TLS and waits for nothing.
     pub(crate) fn launch_tls(count: usize, tls: Arc<Certificate>) -> Self {
-        Self::launch_with(count, &tls.section(), Some(tls), |text| text)
+        // The tests of TLS rely on the primary that they have looked up, and stop no node.
+        let without_elections = |text: String| {
+            text.replace("heartbeat_timeout = \"2s\"", "heartbeat_timeout = \"60s\"")
+        };
+        Self::launch_with(count, &tls.section(), Some(tls), without_elections)
     }
 
     fn launch_with(
