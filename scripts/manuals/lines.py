@@ -5,22 +5,20 @@ loopback ports and a temporary folder, https:// becomes http://, and loads are c
 for systemd, Kubernetes and S3 are left to check-deploy, check-chart and check-s3.
 """
 
-import argparse
 import json
-import os
-import signal
 import sys
-import time
 import urllib.request
-from contextlib import ExitStack
 from pathlib import Path
 
+from chapters import parse_arguments, run_chapter
 from sandbox import Broken, Job, Sandbox
 
 CAPTURE = Path(__file__).resolve().parents[2] / "wire/tests/golden/replica-frames.jsonl"
 NODE = "--config /etc/biplane/cluster.toml --replica-id {0} --data /var/lib/biplane/{0}"
 STATUS = "biplane status --address 10.0.0.1:3000"
 PASSWORD = "root-password"
+# The distances of the ports of `biplane dev` from its base port.
+DEV_PORTS = [step + node for step in [0, 100, 200, 300, 1000] for node in range(3)]
 
 
 def configure(box: Sandbox, file: str, nodes: int) -> int:
@@ -77,12 +75,18 @@ def send_and_rewind(box: Sandbox) -> None:
     box.prints("biplane consume shop payments --group billing", "first\nsecond\n")
 
 
-def getting_started(box: Sandbox) -> None:
-    port = box.claim_ports([step + node for step in [0, 100, 200, 300, 1000] for node in range(3)])
+def start_dev(box: Sandbox) -> int:
+    """Returns the base port."""
+    port = box.claim_ports(DEV_PORTS)
     dev = box.start(f"biplane dev --base-port {port}")
     # Its nodes write while they stop, so they must end before the folder goes.
     box.cleanup.callback(dev.stop)
     dev.says("the cluster is ready")
+    return port
+
+
+def getting_started(box: Sandbox) -> None:
+    start_dev(box)
     box.run("echo hello | biplane produce shop orders --create")
     box.prints("biplane consume shop orders", "hello\n")
     send_and_rewind(box)
@@ -340,28 +344,9 @@ CHAPTERS = [
 
 
 def main() -> int:
-    chapters = {chapter.__name__: chapter for chapter in CHAPTERS}
-    parser = argparse.ArgumentParser(prog="check-manuals", description=__doc__)
-    parser.add_argument("biplane", type=Path, help="the binary")
-    parser.add_argument("chapter", nargs="*", help=f"only these of: {', '.join(chapters)}")
-    args = parser.parse_args()
-    if not args.biplane.is_file() or not os.access(args.biplane, os.X_OK):
-        parser.error(f"{args.biplane} is no program")
-    if unknown := set(args.chapter) - set(chapters):
-        parser.error(f"there is no chapter {min(unknown)}")
-    for ending in [signal.SIGTERM, signal.SIGHUP]:
-        signal.signal(ending, lambda number, _frame: sys.exit(128 + number))
-    code = 0
-    for name in args.chapter or chapters:
-        began = time.monotonic()
-        try:
-            with ExitStack() as cleanup:
-                chapters[name](Sandbox(args.biplane.resolve(), cleanup))
-            print(f"ok      {name} ({time.monotonic() - began:.1f} s)", flush=True)
-        except Broken as error:
-            print(f"FAILED  {name}: {error}", flush=True)
-            code = 1
-    return code
+    program, chosen = parse_arguments("check-manuals", __doc__, CHAPTERS)
+    passed = [run_chapter(chapter, program) for chapter in chosen]
+    return 0 if all(passed) else 1
 
 
 if __name__ == "__main__":

@@ -133,12 +133,15 @@ class Sandbox:
                 return base
         raise Broken("no free ports")
 
-    def spawn(self, line: str) -> Job:
+    def localize(self, text: str) -> str:
         for printed, local in self.places.items():
-            line = line.replace(printed, local)
-        if re.search(r"10\.0\.0\.|\.example", line):
-            raise Broken(f"`{line}` names a host that nothing stands for")
-        job = Job(line, self.folder, self.variables)
+            text = text.replace(printed, local)
+        if re.search(r"10\.0\.0\.|\.example|:8[0-3]9\d\b", text):
+            raise Broken(f"`{text}` names an address that nothing stands for")
+        return text
+
+    def spawn(self, line: str) -> Job:
+        job = Job(self.localize(line), self.folder, self.variables)
         self.cleanup.callback(job.kill)
         return job
 
