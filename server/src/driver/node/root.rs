@@ -18,6 +18,8 @@ use crate::driver::node::passwords;
 const USERNAME: &str = "IGGY_ROOT_USERNAME";
 const PASSWORD: &str = "IGGY_ROOT_PASSWORD";
 const DEFAULT: &str = "iggy";
+/// The message of the one log line that holds a secret.
+pub(super) const GENERATED_PASSWORD: &str = "root user created with a random password";
 
 /// Why there is no root user to boot with.
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +141,7 @@ pub(super) fn resolve(
         None if clustered => return Err(RootError::Missing),
         None => {
             let password = random_password().ok_or(RootError::Hash)?;
-            warn!(username = DEFAULT, %password, "root user created with a random password");
+            warn!(username = DEFAULT, %password, "{GENERATED_PASSWORD}");
             (DEFAULT.to_owned(), password)
         }
     };

@@ -12,6 +12,7 @@ use zip::{CompressionMethod, ZipWriter};
 
 use super::Shown;
 use super::facts::Host;
+use crate::driver::node::root::GENERATED_PASSWORD;
 
 /// Bytes of the log file that go into an archive.
 const LOG_BYTES_MAX: u64 = 4 << 20;
@@ -119,7 +120,10 @@ fn last_lines(path: &Path) -> String {
         Ok(bytes.split_off(cut))
     };
     match read() {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        // A user who may only read the server's state must not learn root's password.
+        Ok(bytes) => (String::from_utf8_lossy(&bytes).split_inclusive('\n'))
+            .filter(|line| !line.contains(GENERATED_PASSWORD))
+            .collect(),
         Err(error) => format!("{}: {error}\n", path.display()),
     }
 }
@@ -164,6 +168,14 @@ mod tests {
     use std::io::Read as _;
 
     use super::*;
+
+    #[test]
+    fn the_log_is_packed_without_a_generated_password() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let secret = "WARN root user created with a random password password=sesame";
+        fs::write(log.path(), format!("before\n{secret}\nafter\n")).unwrap();
+        assert_eq!(last_lines(log.path()), "before\nafter\n");
+    }
 
     #[test]
     fn every_compression_holds_every_report() {
