@@ -13,19 +13,17 @@ use biplane_wire::{
 };
 use futures::FutureExt as _;
 use futures::future::join_all;
-use iggy::prelude::{
-    Client as _, IggyClient, IggyMessage, MessageClient, Partitioning, StreamClient,
-};
+use iggy::prelude::{IggyMessage, MessageClient, Partitioning, StreamClient};
 use quinn::ConnectionError;
 
 use crate::support::cluster::Cluster;
 use crate::support::raw_client::RawError;
 use crate::support::raw_quic::{RawQuic, soon};
 use crate::support::sdk::{self, Application, create_topic, named, poll_all};
-use crate::support::ways::Transport;
+use crate::support::ways::{Entry, Transport};
 use crate::support::web_cluster::WebCluster;
 use crate::support::web_tls::Certificate;
-use crate::support::{Credential, PASSWORD, TestFolder, USER, server};
+use crate::support::{Credential, TestFolder, server};
 
 /// One node with `keys` after `[quic]`, and the QUIC port that it tells clients.
 fn boot(keys: &str) -> (WebCluster, u16) {
@@ -221,13 +219,11 @@ fn an_eviction_answers_the_next_request_but_not_a_new_login() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "timed: scripts/test-thorough"]
 async fn frames_larger_than_every_window_pass_within_the_smallest_budget() {
-    // A busy machine may take longer over one such frame than the usual idle timeouts.
-    let site = Site::start("max_idle_timeout = \"0\"\n[node]\nmemory_budget = \"64 MiB\"");
-    let options = "max_idle_timeout=120000&response_buffer_size=67108864";
-    let text = format!("iggy+quic://{USER}:{PASSWORD}@{}?{options}", site.address);
-    let client = IggyClient::from_connection_string(&text).expect("a client");
-    client.connect().await.expect("a connection");
+    let site = Site::start("[node]\nmemory_budget = \"64 MiB\"");
+    let client = Entry(Transport::Quic, site.address).connect().await;
+    let client = client.expect("a client");
     client.create_stream("s").await.expect("a stream");
     create_topic(&client, "s", "t", 1).await.expect("a topic");
     let payload = |seed| crate::support::Random::new(seed).bytes(4_500_000);
