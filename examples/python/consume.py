@@ -5,6 +5,7 @@ Positions are kept by the program: each run starts at the first message.
 
 import argparse
 import asyncio
+import os
 import sys
 
 from apache_iggy import (
@@ -71,3 +72,6 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("address", nargs="?", default="127.0.0.1:8090", help="any node of it")
     asyncio.run(main(parser.parse_args().address))
+    # Client 0.9.0 can abort the process during the shutdown of Python, which this skips.
+    sys.stdout.flush()
+    os._exit(0)

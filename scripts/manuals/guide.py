@@ -10,7 +10,7 @@ from pathlib import Path
 
 from chapters import parse_arguments, run_chapter
 from lines import DEV_PORTS, NODE, configure, serve, start_dev
-from project import Project, blocks
+from project import Project, blocks, write_python
 from sandbox import Broken, Job, Sandbox, wait
 
 PRODUCERS = {"python": ".venv/bin/python producer.py", "rust": "cargo run --bin producer"}
@@ -54,7 +54,7 @@ def readme(box: Sandbox, project: Project) -> None:
     project.install(box)
     box.run("echo hello | biplane produce shop orders --create")
     program = "".join(text for language, text in blocks("README.md") if language == "python")
-    (box.folder / "readme.py").write_text(box.localize(program))
+    write_python(box, "readme.py", program)
     box.prints(".venv/bin/python readme.py", "[b'hello', b'order 1']\n")
 
 

@@ -11,7 +11,7 @@ import urllib.request
 from pathlib import Path
 
 from chapters import parse_arguments, run_chapter
-from sandbox import Broken, Job, Sandbox
+from sandbox import Job, Sandbox
 
 CAPTURE = Path(__file__).resolve().parents[2] / "wire/tests/golden/replica-frames.jsonl"
 NODE = "--config /etc/biplane/cluster.toml --replica-id {0} --data /var/lib/biplane/{0}"

@@ -16,6 +16,13 @@ def blocks(page: str) -> list[tuple[str, str]]:
     return re.findall(r"(?ms)^```(\w*)\n(.*?)^```$", (ROOT / page).read_text(encoding="utf-8"))
 
 
+def write_python(box: Sandbox, name: str, text: str) -> None:
+    """Refuses a program that would fail in only some of its runs."""
+    if "apache_iggy" in text and "os._exit(0)" not in text:
+        raise Broken(f"{name} must end with os._exit(0): the client can abort Python's shutdown")
+    (box.folder / name).write_text(box.localize(text))
+
+
 def run_tool(command: list[str], folder: Path) -> str:
     """Unlike a sandbox, this keeps the caller's variables, which configure pip and cargo."""
     variables = os.environ | {"PIP_NO_CACHE_DIR": "1", "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
@@ -35,7 +42,7 @@ def library_flags(manifest: str) -> list[str]:
     build = "cargo test --workspace --locked --test server --no-run"
     printed = run_tool([*build.split(), "--message-format=json-render-diagnostics"], ROOT)
     libraries = [
-        (message["target"]["name"], message["package_id"], Path(file))
+        (message["target"]["name"], message["package_id"], len(message["features"]), Path(file))
         for message in map(json.loads, printed.splitlines())
         for file in message.get("filenames", [])
         if file.endswith(".rlib")
@@ -44,14 +51,16 @@ def library_flags(manifest: str) -> list[str]:
     for name, wanted in re.findall(r"(?m)^(\S+) = (.*)", manifest.partition("[dependencies]")[2]):
         crate = name.replace("-", "_")
         version = re.search(r'"=?(\d[^"]*)"', wanted)
-        files = [
-            file
-            for library, package, file in libraries
+        builds = [
+            (features, file)
+            for library, package, features, file in libraries
             if library == crate and (not version or f"@{version[1]}." in f"{package}.")
         ]
-        if len(files) != 1:
-            raise Broken(f"the tests are built with {len(files)} libraries for {name} = {wanted}")
-        flags += [f"--extern={crate}={files[0]}", f"-Ldependency={files[0].parent}"]
+        if not builds:
+            raise Broken(f"the tests are not built with {name} = {wanted}")
+        # Cargo also builds a smaller tokio, for code that runs at compile time.
+        _, file = max(builds)
+        flags += [f"--extern={crate}={file}", f"-Ldependency={file.parent}"]
     return flags
 
 
@@ -101,4 +110,4 @@ class Project:
         box.places |= {"cargo run --bin ": "built/", "cargo test --test ": "built/"}
         for name, text in self.files.items():
             if name.endswith(".py"):
-                (box.folder / name).write_text(box.localize(text))
+                write_python(box, name, text)
