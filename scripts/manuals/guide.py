@@ -4,6 +4,7 @@ Only the addresses change, to free loopback ports, and rustc stands in for cargo
 programs with the libraries that `cargo test --workspace` has built.
 """
 
+import shlex
 import sys
 import tempfile
 from pathlib import Path
@@ -15,8 +16,13 @@ from sandbox import Broken, Job, Sandbox, wait
 
 PRODUCERS = {"python": ".venv/bin/python producer.py", "rust": "cargo run --bin producer"}
 WORKERS = {"python": ".venv/bin/python worker.py", "rust": "cargo run --bin worker"}
-# Prints lines such as `rust-3 19` until a file appears. The keys reach every partition.
-ORDERS = "n=0; until [ -e enough ]; do echo {0}-$((n % 16)) $n; n=$((n + 1)); sleep 0.05; done"
+# Prints lines such as `rust-3 19` until a file appears. The keys reach every partition. At most
+# eight orders wait for the workers, so that a starved machine builds up no backlog.
+ORDERS = """n=0; until [ -e enough ]; do
+    finished=$(sort -u {outputs} | grep -c ^{language})
+    if ((n - finished < 8)); then echo {language}-$((n % 16)) $n; n=$((n + 1)); fi
+    sleep 0.05
+done"""
 CERTIFICATES = """
     set -e
     key='-config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
@@ -109,15 +115,15 @@ class Shop:
 
     def __init__(self, box: Sandbox, project: Project) -> None:
         self.box = box
+        self.workers = [box.start(f"env {project.command(work)}") for work in WORKERS.values()]
+        self.outputs = [worker.stdout for worker in self.workers]
         self.inputs = [box.folder / f"{language}.sent" for language in PRODUCERS]
         self.producers: list[Job] = []
         for file in self.inputs:
             file.touch()
             produce = project.command(PRODUCERS[file.stem]).partition("|")[2]
-            orders = ORDERS.format(file.stem)
+            orders = ORDERS.format(language=file.stem, outputs=shlex.join(map(str, self.outputs)))
             self.producers.append(box.spawn(f"{orders} | tee {file.name} | {produce}"))
-        self.workers = [box.start(f"env {project.command(work)}") for work in WORKERS.values()]
-        self.outputs = [worker.stdout for worker in self.workers]
 
     def report(self) -> str:
         return "\n".join(job.report() for job in self.producers + self.workers)
