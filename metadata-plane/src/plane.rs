@@ -25,6 +25,7 @@ mod maintenance;
 mod mark;
 mod open;
 mod outcomes;
+mod overtaken;
 mod removals;
 mod repairing;
 mod reuse;

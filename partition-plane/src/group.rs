@@ -16,28 +16,26 @@ pub(crate) mod recency;
 mod status;
 pub(crate) mod terms;
 mod waking;
+mod writes;
 
 use biplane_vsr::{self as vsr, TransferNotice};
-use biplane_wire::{
-    FrameBuffer, Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed,
-};
+use biplane_wire::{Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed};
 
 pub use self::memory::{Kept, MemoryUse, PollSource};
 use self::recency::Contact;
 use self::waking::Clock;
+use crate::clients::lines::Lines;
 use crate::clients::polls::{Polled, Polls};
-use crate::clients::requests::{Clients, Gate, Submitted};
+use crate::clients::requests::Clients;
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, OWN_TOKEN};
 use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
-use crate::format::status::NOT_ACCEPTED;
 use crate::healing::Healing;
 use crate::log::commit::Next;
 use crate::log::partition::Partition;
-use crate::node::arrears::DiskPace;
 use crate::node::context::Context;
 use crate::node::io::{Output, PollQuery, RoleChange};
 use crate::node::reasons::Halt;
@@ -47,7 +45,6 @@ use crate::repair::{self, Repair, RepairStep};
 use crate::restart::divergence::{self, Inheritance};
 use crate::restart::membership::Membership;
 use crate::restart::older::Older;
-use crate::storage::retention::rule;
 use crate::storage::{Storage, flush};
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::{Pull, Transfer};
@@ -57,6 +54,7 @@ pub(crate) struct Group {
     part: Partition,
     storage: Storage,
     clients: Clients,
+    lines: Lines,
     polls: Polls,
     purge: Purge,
     transfer: Transfer,
@@ -73,42 +71,6 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// A client operation.
-    pub(crate) fn submit(
-        &mut self,
-        token: u64,
-        request: FrameBuffer,
-        terms: Terms,
-        cx: &mut Context,
-    ) {
-        // As it came: what is converted cannot be converted again.
-        if let Some(held) = self.offers.held() {
-            return held.requests.push((token, request, terms));
-        }
-        // Also the replay of a request that cannot commit here: only a refusal moves its client.
-        let is_stalled =
-            cx.disk.pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
-        // Nothing commits before a peer is heard, and a slow clock would stamp it as expired.
-        let lacks_time = cx.clock.is_unchecked() && rule::expiry(&self.part.spec.options).is_some();
-        let accepts = self.accepts_requests()
-            && !lacks_time
-            && !cx.is_cut_off
-            && !is_stalled
-            && !self.storage.flusher.is_overfull(cx);
-        let gate = Gate {
-            refusal: self
-                .meets(&terms, cx)
-                .err()
-                .or((!accepts).then_some(NOT_ACCEPTED)),
-            space: self.storage.log.space(cx),
-            created_after: terms.created_after,
-        };
-        let part = &mut self.part;
-        if self.clients.submit((token, request), gate, part, cx) == Submitted::Proposed {
-            self.settle(cx);
-        }
-    }
-
     fn accepts_requests(&self) -> bool {
         self.part.replica.is_primary()
             && self.purge.allows_offsets(&self.part)
@@ -255,6 +217,9 @@ impl Group {
     /// Follows the consequences of an input until nothing more happens.
     fn settle(&mut self, cx: &mut Context) {
         self.advance_log(cx);
+        if !self.lines.is_empty() {
+            self.advance_lines(cx);
+        }
         if self.repair.requester().has_session() {
             self.step_repair(RepairStep::Advance, cx);
         }
@@ -488,6 +453,7 @@ impl Group {
         self.part.evict_all(cx);
         self.storage.cancel_debt(cx);
         cx.loaded.remove(&self.part.id());
+        self.withdraw(|_| true, cx);
         let held = self.offers.held().map(std::mem::take).unwrap_or_default();
         self.clients.close(held.requests, &self.part, cx);
         self.polls.abandon(cx);

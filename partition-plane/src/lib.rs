@@ -129,6 +129,7 @@ mod node {
     pub(crate) mod queues;
     pub(crate) mod read_index;
     pub(crate) mod reasons;
+    pub(crate) mod refused;
     pub(crate) mod retention_policy;
     pub(crate) mod rows;
     pub(crate) mod script;
@@ -160,6 +161,7 @@ mod storage;
 mod clients {
     mod bookmarks;
     mod confirmations;
+    pub(crate) mod lines;
     mod poll_job;
     pub(crate) mod polls;
     pub(crate) mod requests;

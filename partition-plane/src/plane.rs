@@ -26,6 +26,7 @@ mod slots;
 mod sweep;
 pub(crate) mod usage;
 pub(crate) mod watches;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -198,6 +199,7 @@ impl PartitionPlane {
                         for parked in plane.parking.take(group) {
                             parked.refuse(&mut plane.cx.out);
                         }
+                        plane.cx.is_closed = true;
                     }
                     plane.command(group, Deferred::Flush);
                 }
@@ -219,8 +221,8 @@ impl PartitionPlane {
         std::mem::swap(out, &mut self.cx.out);
     }
 
-    /// Starts the writes of the shared files, and notes the disk requests and elections among the
-    /// outputs from `from` on; how many outputs there are.
+    /// Starts the writes of the shared files, and notes the disk requests, refusals and elections
+    /// among the outputs from `from` on; how many outputs there are.
     fn submit_requests(&mut self, from: usize) -> usize {
         let cx = &mut self.cx;
         cx.files.submit_staged(cx.now, &mut cx.out);
@@ -231,6 +233,11 @@ impl PartitionPlane {
                         *self.outstanding.entry(queues).or_default() += 1;
                     }
                 }
+                Output::Reply {
+                    token,
+                    status: status::NOT_ACCEPTED,
+                    ..
+                } => cx.refused.note(*token),
                 Output::Role(role) if role.primary == cx.identity.replica => {
                     self.handovers.note_elected(role.group, role.primary);
                 }

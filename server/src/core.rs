@@ -53,8 +53,8 @@ use tracing::{debug, info};
 use self::agreement::{Agreement, Feature};
 pub use self::budget::{Pressure, Shares};
 pub(crate) use self::clients::{
-    AS_MANAGER, BEFORE_START, MemberRow, contexts, is_bind, is_cancel, may_read_servers, members,
-    options, send_target, user_of,
+    AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, MemberRow, contexts, is_bind, is_cancel,
+    may_read_servers, members, options, send_target, user_of,
 };
 use self::clients::{Clients, Reads, Sessions, Work};
 use self::disk::Backlog;
@@ -236,6 +236,7 @@ impl Core {
             .agreement
             .conditions(self.own_micros, pace, &self.metadata);
         conditions.delays = delays;
+        conditions.is_closed |= self.stop.is_stopping();
         conditions.is_disk_full = self.is_disk_full;
         conditions.disk_grant = self.backlog.grant();
         conditions.lacks_inodes = self.lacks_inodes;
@@ -350,11 +351,12 @@ impl Core {
                     self.metadata.step(input, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
-                Some(Work::SubmitFor {
-                    created_at,
-                    token,
-                    request,
-                }) => {
+                Some(Work::SubmitOvertaken(after, token, request)) => {
+                    self.metadata
+                        .submit_overtaken(after, token, request, &mut self.metadata_out);
+                    self.route_metadata(out);
+                }
+                Some(Work::SubmitFor(created_at, token, request)) => {
                     self.metadata
                         .submit_for(created_at, token, request, &mut self.metadata_out);
                     self.route_metadata(out);

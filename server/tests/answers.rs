@@ -9,7 +9,9 @@ mod fresh;
 mod input;
 mod members;
 mod moves;
+mod order;
 mod own_writes;
+mod pipeline;
 mod retries;
 #[cfg(target_os = "linux")]
 mod shards;

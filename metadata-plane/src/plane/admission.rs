@@ -54,6 +54,18 @@ impl MetadataPlane {
         created_at: Option<u64>,
         out: &mut Vec<Output>,
     ) {
+        let client = request.header::<RoutedRequestHeader>().client();
+        self.machine.unlogged.remove(&client);
+        self.take_request(token, request, created_at, out);
+    }
+
+    pub(super) fn take_request(
+        &mut self,
+        token: u64,
+        request: FrameBuffer,
+        created_at: Option<u64>,
+        out: &mut Vec<Output>,
+    ) {
         let header = *request.header::<RoutedRequestHeader>();
         if !self.replica.is_primary() || self.is_cut_off() {
             return self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);

@@ -1,11 +1,13 @@
 //! The part of the plane that the consensus core asks, and that committed prepares change: the
 //! metadata, the client table, and the numbers for new partitions.
 
+use std::collections::BTreeMap;
+
 use biplane_vsr::sessions::{Check, ClientTable, Session};
 use biplane_vsr::{Durability, Plane, Promotion, Source};
 use biplane_wire::{
-    ClientId, DecodeError, FrameBuffer, Message, Op, Operation, PrepareHeader, RoutedRequestHeader,
-    v12,
+    ClientId, DecodeError, FrameBuffer, Message, Op, Operation, PrepareHeader, RequestNumber,
+    RoutedRequestHeader, v12,
 };
 
 use super::shares::PLACEHOLDER;
@@ -41,6 +43,8 @@ pub(crate) struct Machine {
     /// With [`Start::keeps_sessions`](super::Start::keeps_sessions): how many logins
     /// have found the table full.
     pub(crate) logins_refused: Option<u64>,
+    /// The latest request of each of these clients is in no op, whatever the table says.
+    pub(crate) unlogged: BTreeMap<ClientId, RequestNumber>,
 }
 
 /// What committing a prepare came to.
@@ -117,12 +121,23 @@ impl Machine {
     /// What the client table says to a request.
     pub(crate) fn check(&self, request: &RoutedRequestHeader) -> Check<'_> {
         let checksum = request.request_checksum();
-        self.table.check(
+        let check = self.table.check(
             request.client(),
             request.session(),
             request.request(),
             checksum,
-        )
+        );
+        let unlogged = self.unlogged.get(&request.client());
+        match check {
+            Check::AlreadyApplied if unlogged == Some(&request.request()) => Check::New,
+            check => check,
+        }
+    }
+
+    pub(crate) fn note_unlogged(&mut self, request: &RoutedRequestHeader) {
+        self.unlogged
+            .retain(|client, _| self.table.get(*client).is_some());
+        self.unlogged.insert(request.client(), request.request());
     }
 
     /// Whether so many more sessions would evict one.
@@ -168,6 +183,7 @@ impl Plane for Machine {
     fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]) {
         // Bodies are final before they are admitted; what is left is to remember the numbers.
         self.numbers.raise_from(header.operation(), body);
+        self.unlogged.remove(&header.client());
         self.registers += usize::from(header.operation() == Operation::Register);
     }
 

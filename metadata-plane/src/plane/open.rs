@@ -124,6 +124,7 @@ impl MetadataPlane {
             table_frontier: Op::ZERO,
             caught_up: false,
             registers: 0,
+            unlogged: std::collections::BTreeMap::new(),
             logins_refused: None,
             op_limit: storage.op_limit(),
             has_room: true,

@@ -9,6 +9,7 @@ use biplane_wire::{
 };
 
 use super::confirmations::{Confirmation, Confirmations, Wait};
+use super::lines::Line;
 use super::retries::{self, Repeat};
 use super::roll::Roller;
 use crate::format::cipher;
@@ -27,6 +28,9 @@ use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::terms::Terms;
 
+/// The writes of one [`Line`] that may be prepared or queued, in depths of the pipeline.
+const ADMITTED_DEPTHS: usize = 3;
+
 /// What became of a submitted request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Submitted {
@@ -40,8 +44,9 @@ pub(crate) enum Submitted {
 pub(crate) struct Gate {
     pub(crate) refusal: Option<u32>,
     pub(crate) space: Option<LogSpace>,
-    /// That of its terms.
+    /// These two are from its terms.
     pub(crate) created_after: Option<u64>,
+    pub(crate) is_unadmitted: bool,
 }
 
 #[derive(Debug)]
@@ -57,6 +62,8 @@ struct Admitted {
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     admitted: VecDeque<Admitted>,
+    /// How many of those came by each [`Line`].
+    places_taken: [usize; 2],
     pub(crate) confirmations: Confirmations,
     /// Keys with an auto-commit under way, and the newest offset that follows it.
     auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
@@ -64,6 +71,11 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
+    pub(crate) fn has_place(&self, line: Line, part: &Partition) -> bool {
+        let depth = usize::from(part.replica.config().limits.prepare_queue);
+        self.places_taken[line as usize] < ADMITTED_DEPTHS * depth
+    }
+
     /// A client operation.
     pub(crate) fn submit(
         &mut self,
@@ -100,8 +112,15 @@ impl Clients {
             },
         };
         let is_used = check == Check::Duplicate;
-        let repeat =
-            is_used.then(|| retries::judge(&header, request.body(), &part.state.dedup, cx));
+        let repeat = is_used.then(|| {
+            retries::judge(
+                &header,
+                request.body(),
+                gate.is_unadmitted,
+                &part.state.dedup,
+                cx,
+            )
+        });
         let check = match repeat {
             None | Some(Repeat::Retry) => check,
             Some(Repeat::New) => admission::check_new(&part.state, &header, request.body(), space),
@@ -109,7 +128,13 @@ impl Clients {
         };
         match check {
             Check::Refuse(status) => reject(token, &header, status, part, cx),
-            Check::Duplicate => self.answer_retry(token, header, part, cx),
+            Check::Duplicate => match retries::place_of(&header, request.body(), &part.state, cx) {
+                Some(place) => self.confirm_copy(token, header, place, part, cx),
+                None => self.answer_retry(token, header, part, cx),
+            },
+            Check::Admit if !self.has_place(Line::of(&header), part) => {
+                reject(token, &header, status::NOT_ACCEPTED, part, cx);
+            }
             Check::Admit => {
                 // Of the plain batch: a retry has the same one, and would get other nonces.
                 let fingerprint = retries::stamp(&mut request, cx);
@@ -129,6 +154,7 @@ impl Clients {
                     Ok(()) => {
                         let dedup = &mut part.state.dedup;
                         dedup.note_admitted(header.client().0, header.request().0, fingerprint);
+                        self.places_taken[Line::of(&header) as usize] += 1;
                         self.admitted.push_back(Admitted {
                             token,
                             header,
@@ -275,7 +301,9 @@ impl Clients {
             .admitted
             .iter()
             .position(|admitted| admitted.token == token)?;
-        self.admitted.remove(at)
+        let admitted = self.admitted.remove(at)?;
+        self.places_taken[Line::of(&admitted.header) as usize] -= 1;
+        Some(admitted)
     }
 
     /// A queued request will not be executed.
@@ -299,6 +327,11 @@ impl Clients {
             let sent = self
                 .take_admitted(token)
                 .map_or(*header, |admitted| admitted.header);
+            // The replica calls all outcomes uncertain when it gives way, but this is in no log.
+            let status = match status {
+                status::NOT_COMMITTED => status::NOT_ACCEPTED,
+                other => other,
+            };
             reject(token, &sent, status, part, cx);
         }
     }
@@ -370,6 +403,7 @@ impl Clients {
         for (token, request, _) in held {
             reject(token, request.header(), status::NOT_ACCEPTED, part, cx);
         }
+        self.places_taken = [0; 2];
         for Admitted { token, header, .. } in self.admitted.drain(..) {
             reject(token, &header, status::NOT_COMMITTED, part, cx);
         }
@@ -475,13 +509,16 @@ fn reject_as_uncertain(
     }
 }
 
-fn reject(
+pub(crate) fn reject(
     token: u64,
     header: &RoutedRequestHeader,
     status: u32,
     part: &Partition,
     cx: &mut Context,
 ) {
+    if status == status::NOT_ACCEPTED {
+        cx.refused.note(token);
+    }
     let message = reply::refused(header, &origin(part, cx), status);
     cx.out.push(Output::reply(token, status, message));
 }

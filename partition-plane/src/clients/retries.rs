@@ -4,16 +4,21 @@
 //! content says which.
 
 use biplane_wire::v12::{self, Producer};
-use biplane_wire::{FrameBuffer, Operation, RoutedRequestHeader};
+use biplane_wire::{FrameBuffer, Operation, PrepareHeader, RoutedRequestHeader};
 
 use crate::format::fingerprint::{Digest, Fingerprint};
 use crate::format::status;
 use crate::log::dedup::Dedup;
+use crate::log::receipts::Place;
+use crate::log::resident::Resident;
+use crate::log::state::LogState;
 use crate::node::context::Context;
 use crate::node::fingerprints::RequestKey;
 
 /// Ticks between two warnings of a request number that was used again.
 const REUSE_WARNING_TICKS: u64 = 100;
+/// The latest ops among which the first copy of a retried send is looked for.
+const SEARCHED_OPS_MAX: usize = 4096;
 
 /// What a request is whose number the deduplication window does not call new.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +73,7 @@ fn canceled_key(header: &RoutedRequestHeader) -> RequestKey {
 pub(super) fn judge(
     header: &RoutedRequestHeader,
     body: &[u8],
+    is_unadmitted: bool,
     dedup: &Dedup,
     cx: &mut Context,
 ) -> Repeat {
@@ -79,7 +85,7 @@ pub(super) fn judge(
     let is_own_number = match is_latest_login {
         // A 0.12 session keeps its numbers over all its logins.
         _ if v12::is_key(header.client()) => is_in_window.then_some(true),
-        true => trail.has_used(number),
+        true => trail.has_used(number).or(is_unadmitted.then_some(false)),
         false => Some(false),
     };
     if is_own_number == Some(false) && is_latest_login && trail.counts_anew {
@@ -98,6 +104,42 @@ pub(super) fn judge(
         (_, Comparison::Forgotten) if !is_in_window => Repeat::New,
         _ => Repeat::Refused(refuse(header, cx)),
     }
+}
+
+/// Where the first copy of a retried send is, if the replica still has it in memory.
+pub(super) fn place_of(
+    header: &RoutedRequestHeader,
+    body: &[u8],
+    state: &LogState,
+    cx: &Context,
+) -> Option<Place> {
+    let operation = header.operation();
+    if operation != Operation::SendMessages {
+        return None;
+    }
+    let sent = Digest::of_request(operation, body).storable(cx.cipher_for(operation))?;
+    let is_copy = |entry: &&Resident| {
+        let prepare = entry.message.header::<PrepareHeader>();
+        // Another login of the client may have used the number for other messages.
+        let content = || match Fingerprint::unpack(prepare.request_checksum()) {
+            Some(fingerprint) => Some(fingerprint.content),
+            None => Digest::recomputed(operation, entry.message.body()),
+        };
+        prepare.client() == header.client()
+            && prepare.request() == header.request()
+            && entry.count() > 0
+            && content() == Some(sent)
+    };
+    let copy = state
+        .resident
+        .iter()
+        .rev()
+        .take(SEARCHED_OPS_MAX)
+        .find(is_copy)?;
+    (copy.op > state.void_through).then_some(Place {
+        op: copy.op,
+        base_offset: copy.base_offset,
+    })
 }
 
 /// Refuses the request of a 0.12 session if its receipt is known to be for other content.
@@ -216,6 +258,7 @@ mod tests {
                 refusal: None,
                 space: None,
                 created_after: None,
+                is_unadmitted: false,
             };
             let submitted = clients.submit((5, frame), gate, part, cx);
             if submitted == Submitted::Proposed {

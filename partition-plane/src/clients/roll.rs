@@ -2,7 +2,6 @@
 
 use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
-use crate::format::status;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::storage::retention::rule::{self, TICK_MICROS};
@@ -82,21 +81,13 @@ impl Roller {
         let filling = self
             .filling
             .get_or_insert_with(|| Filling::of(part, cx.stamp_micros()));
-        let queue = usize::from(part.replica.config().limits.request_queue);
-        let room = queue.saturating_sub(part.replica.status().requests_queued);
         if is_emptied || filling.is_due(part, cx) {
-            // Without room for both, another op could come between the two.
-            if room < 2 {
-                return Err(status::NOT_ACCEPTED);
-            }
             part.propose(OWN_TOKEN, Marker::Roll.frame(part.id()), cx)?;
             self.rolled_at = next;
             filling.bytes = 0;
             filling.began_micros = cx.stamp_micros();
         }
-        if room > 0 {
-            filling.bytes += batch_bytes as u64;
-        }
+        filling.bytes += batch_bytes as u64;
         Ok(())
     }
 }

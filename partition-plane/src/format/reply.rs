@@ -9,6 +9,8 @@ use biplane_wire::{
 
 /// Body of a committed store or delete of a position: an empty result section.
 const OFFSET_OK: [u8; 4] = [0; 4];
+/// Body of a committed send whose offset is not known: a count of zero.
+const NO_CONFIRMATION: [u8; 4] = [0; 4];
 
 /// Confirmations kept to be written over.
 const CONFIRMATIONS_MAX: usize = 64;
@@ -74,7 +76,7 @@ pub(crate) fn committed(
     }
     match base_offset {
         Some(base_offset) => confirmations.message(reply, &confirmed(partition, base_offset)),
-        None => Message::from_parts(reply, &0u32.to_le_bytes()),
+        None => Message::from_parts(reply, &NO_CONFIRMATION),
     }
 }
 
@@ -150,7 +152,7 @@ pub(crate) fn duplicate(request: &RoutedRequestHeader, origin: &Origin) -> Messa
     reply.set_op(origin.commit_max);
     reply.set_commit(origin.commit_max);
     match request.operation() {
-        Operation::SendMessages => Message::from_parts(reply, &[]),
+        Operation::SendMessages => Message::from_parts(reply, &NO_CONFIRMATION),
         _ => Message::from_parts(reply, &OFFSET_OK),
     }
 }
@@ -243,7 +245,7 @@ mod tests {
             commit_max: Op(7),
         };
         for (operation, body) in [
-            (Operation::SendMessages, vec![]),
+            (Operation::SendMessages, vec![0; 4]),
             (Operation::DeleteConsumerOffset, vec![0; 4]),
         ] {
             request.set_operation(operation);

@@ -10,6 +10,7 @@ use biplane_wire::{Op, PrepareHeader};
 use super::Group;
 use super::recency::Contact;
 use super::waking::Clock;
+use crate::clients::lines::Lines;
 use crate::clients::polls::Polls;
 use crate::clients::requests::Clients;
 use crate::config::spec::GroupSpec;
@@ -119,6 +120,7 @@ impl Group {
         let mut group = Self {
             storage,
             clients: Clients::default(),
+            lines: Lines::default(),
             polls: Polls::default(),
             purge: Purge::new(found.applied_generation, &mut part, cx.now),
             transfer: Transfer::new(&part, cx).resume(&mut found),

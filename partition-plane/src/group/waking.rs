@@ -58,6 +58,7 @@ impl Group {
             return wake;
         }
         wake.min(while_busy(self.clients.confirmations.awaits_disk()))
+            .min(while_busy(!self.lines.is_empty()))
             .min(self.polls.wake())
             .min(self.purge.wake())
             .min(self.transfer.wake())

@@ -59,7 +59,8 @@ impl Partition {
             single_in_flight: false,
             limits: vsr::Limits {
                 prepare_queue: depth,
-                request_queue: depth * 2,
+                // Clients have few places in it, and each consumer has one auto-commit at most.
+                request_queue: u16::MAX,
                 view_probe_attempts_max: cx.view_probe_attempts_max,
                 ..vsr::Limits::default()
             },

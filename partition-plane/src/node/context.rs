@@ -22,6 +22,7 @@ use super::lineage::Lineage;
 use super::peers::Peers;
 use super::read_index::ReadIndex;
 use super::reasons::Halt;
+use super::refused::Refused;
 use super::retention_policy::RetentionPolicy;
 use crate::config::cipher::Cipher;
 use crate::config::limits::Limits;
@@ -49,6 +50,9 @@ pub(crate) struct Context {
     pub(crate) options: RecoveryOptions,
     /// The node has heard no quorum for a heartbeat timeout.
     pub(crate) is_cut_off: bool,
+    /// See [`crate::Conditions::is_closed`].
+    pub(crate) is_closed: bool,
+    pub(crate) refused: Refused,
     /// The caller's outputs, for the length of a step.
     pub(crate) out: Outputs,
     /// Ticks since the node started.
@@ -110,6 +114,8 @@ impl Context {
             seed: config.seed,
             options,
             is_cut_off: false,
+            is_closed: false,
+            refused: Refused::default(),
             out: Vec::new(),
             now: 0,
             wall_micros: 0,

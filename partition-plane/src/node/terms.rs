@@ -6,6 +6,15 @@
 pub struct Terms {
     /// Ticks for which the request waits for its group to open.
     pub open_ticks: u64,
+    /// Ticks for which a write waits for a place in a full queue. The host bounds the memory of
+    /// such writes, also while their group opens.
+    pub wait_ticks: u64,
+    /// The token of a write that must be stored first. If that one is not accepted, neither is
+    /// this one. A host that says this never uses a token again.
+    pub follows: Option<u64>,
+    /// No node has admitted an attempt of this write under its login, so it is executed however far
+    /// the login's later writes have come.
+    pub is_unadmitted: bool,
     /// The revision that created the partition, and its purge generation. With others the request
     /// is refused.
     pub incarnation: Option<(u64, u64)>,

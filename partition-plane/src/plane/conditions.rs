@@ -20,6 +20,8 @@ pub struct Conditions {
     pub features: Features,
     /// The disk is too full for messages, so sends are refused.
     pub is_disk_full: bool,
+    /// The host takes no more writes, so those that [wait](crate::Terms::wait_ticks) are refused.
+    pub is_closed: bool,
     /// From the [`DiskRule`](crate::DiskRule) of a host that [coordinates](Coordination::ByHost).
     pub disk_grant: DiskGrant,
     /// So few inodes are left that the first offset of a consumer is refused.
@@ -52,6 +54,7 @@ impl Conditions {
             coordination,
             features: Features::ALL,
             is_disk_full: false,
+            is_closed: false,
             disk_grant: DiskGrant::default(),
             lacks_inodes: false,
             lead: None,

@@ -139,6 +139,7 @@ impl PartitionPlane {
         self.cx.peers.know_sums = features.segment_sums;
         self.cx.peers.eager = features.eager_peers.unwrap_or(self.cx.identity.peers());
         self.amnesia.past_revision = conditions.past_revision;
+        self.cx.is_closed = conditions.is_closed;
         self.cx.disk.lacks_inodes = conditions.lacks_inodes;
         if matches!(conditions.coordination, Coordination::ByHost { .. }) {
             self.cx.disk.renew_grant(conditions.disk_grant);

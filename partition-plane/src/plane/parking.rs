@@ -126,7 +126,9 @@ impl Parking {
         let (count, bytes) = lot.map_or((0, 0), |lot| (lot.frames, lot.bytes));
         let group_is_full = count >= limits.park_frames || bytes >= limits.park_bytes_group;
         let is_full = count > 0 && group_is_full || self.bytes >= limits.park_bytes;
-        if is_full && parked.footprint() > 0 {
+        let is_bounded_by_host =
+            matches!(&parked, Parked::Request(request, _) if request.terms.wait_ticks > 0);
+        if is_full && parked.footprint() > 0 && !is_bounded_by_host {
             return Err(parked);
         }
         self.put_back(group, [parked]);

@@ -168,7 +168,7 @@ impl Retention {
         let below = below.max(drops.applied);
         let marker = Marker::Drop { below }.frame(part.id());
         match part.admit(OWN_TOKEN, marker, cx) {
-            // Under load the queue has room only right after a commit.
+            // A handover may end with this replica still in the lead.
             Admission::Refused { .. } if !cx.is_cut_off => self.due = cx.now,
             Admission::Refused { .. } => self.retry(cx),
             _ => {

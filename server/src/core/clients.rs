@@ -9,12 +9,14 @@
 //! A parked request is dispatched again from the start, with the result attached. So every check
 //! is made against the metadata of the moment in which the request takes effect.
 
+mod attempts;
 mod claims;
 mod codec;
 mod context;
 mod crowding;
 mod crowding_state;
 mod dispatch;
+mod early_sends;
 mod frozen;
 mod groups;
 mod head_starts;
@@ -32,10 +34,12 @@ mod read_state;
 mod reads;
 mod records;
 mod reply;
+mod request;
 mod resolve;
 mod route_views;
 mod seek;
 mod sends;
+mod sequence;
 mod session;
 mod system;
 mod unplaced;
@@ -46,6 +50,7 @@ pub(crate) use self::identity::user_of;
 pub(crate) use self::members::{MemberRow, members};
 pub(crate) use codec::{is_bind, is_cancel};
 pub(super) use context::{Clients, Gate, Work};
+pub(crate) use early_sends::EARLY_SENDS_MAX;
 pub(super) use frozen::Admission;
 pub(super) use read_state::Reads;
 pub(crate) use resolve::contexts;

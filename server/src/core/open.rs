@@ -100,7 +100,11 @@ impl Core {
             network: Network::default(),
             metadata,
             shards,
-            sessions: Sessions::default(),
+            sessions: Sessions::new(
+                setup
+                    .memory
+                    .map_or(usize::MAX, |shares| shares.requests / 4),
+            ),
             reads: Reads::new(
                 setup.memory.map_or(usize::MAX, |it| it.requests / 4),
                 setup.partitions.limits.poll_bytes_max,

@@ -45,6 +45,8 @@ pub(super) enum Input {
         terms: Terms,
         input: plane::Input,
     },
+    /// The client of the writes with these tokens is gone.
+    Withdraw(GroupId, Vec<u64>),
     Ask(u64, Question),
     /// Its end is an answer with this token.
     ReadBarrier(u64, GroupId, Recency),
@@ -259,6 +261,9 @@ impl Shard {
                 self.plane.watch(token, group, query, terms)
             }
             Input::Watch(token, group, None) => self.plane.unwatch(token, group),
+            Input::Withdraw(group, tokens) => {
+                self.plane.withdraw(group, &tokens, &mut self.plane_out)
+            }
             Input::Ask(token, question) => self.questions.push((token, question)),
             Input::ReadBarrier(token, group, recency) => {
                 self.plane

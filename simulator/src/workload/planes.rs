@@ -483,6 +483,13 @@ impl Workload for PlanesWorkload {
                 self.replied(call, *code);
                 Step::Done
             }
+            Answer::Polled {
+                status: groups::NO_MEMBER,
+                ..
+            } => {
+                self.forget_assignment();
+                Step::Done
+            }
             Answer::Polled { status, body } => {
                 if let Call::Poll { group, query, .. } = *call
                     && query.auto_commit

@@ -240,11 +240,10 @@ impl World {
                 let header: &ReplyHeader = message.header();
                 let operation = header.operation_byte();
                 let planes = self.options.machine == MachineKind::Planes;
-                // A repetition that a partition recognised is answered without its op.
+                // A repetition that a partition recognised is answered without its prepare's time.
                 let sent = operation == Operation::SendMessages.as_u8();
-                let repeated = !sent
-                    || message.body().is_empty()
-                    || self.is_of_earlier_start(node, key, header);
+                let repeated =
+                    !sent || header.timestamp() == 0 || self.is_of_earlier_start(node, key, header);
                 let what = Acknowledgement {
                     client: header.client(),
                     request: header.request(),

@@ -10,6 +10,7 @@ fn gate(accepts: bool) -> Gate {
         refusal: (!accepts).then_some(status::NOT_ACCEPTED),
         space: None,
         created_after: None,
+        is_unadmitted: false,
     }
 }
 

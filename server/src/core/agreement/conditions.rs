@@ -40,6 +40,7 @@ impl Agreement {
             false => self.peers.least_pipeline_depth().min(UNREPORTED_DEPTH),
         };
         conditions.past_revision = metadata.past_revision();
+        conditions.is_closed = self.freezing.admission().is_closed();
         conditions.lead = Some(self.lead);
         self.reliance.tell(&mut conditions);
         conditions

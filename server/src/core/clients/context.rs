@@ -7,10 +7,11 @@ use biplane_metadata_plane::{MetadataPlane, io as metadata};
 use biplane_partition_plane::{Recency, Terms};
 use biplane_wire::v12::Context;
 use biplane_wire::{
-    Checksum, ClientId, ErrorCode, EvictionReason, GroupId, Message, Operation, ReplicaId,
-    RoutedRequestHeader,
+    Checksum, ClientId, ErrorCode, EvictionReason, FrameBuffer, GroupId, Message, Op, Operation,
+    ReplicaId, RoutedRequestHeader,
 };
 
+use super::attempts::Ending;
 use super::frozen::Admission;
 use super::read_state::Reads;
 use super::reply::{self, Position};
@@ -26,12 +27,10 @@ use crate::core::shards::Shards;
 /// An input that waits for its plane.
 pub(in crate::core) enum Work {
     Metadata(metadata::Input),
-    /// A metadata write for the incarnation with this `created_at`.
-    SubmitFor {
-        created_at: u64,
-        token: u64,
-        request: biplane_wire::FrameBuffer,
-    },
+    /// A metadata write for the incarnation with this `created_at`, and its token.
+    SubmitFor(u64, u64, FrameBuffer),
+    /// A metadata write that is in no op up to this one, and its token.
+    SubmitOvertaken(Op, u64, FrameBuffer),
     TickMetadata(biplane_metadata_plane::Tick),
     /// Starts a round that shows whether the metadata is current.
     AskPeers,
@@ -132,7 +131,14 @@ impl Clients<'_> {
     fn end(&mut self, origin: &Origin, frame: ClientFrame, is_committed: bool) {
         match origin.protocol {
             Protocol::V12 => self.reply_v12(origin, frame, is_committed),
-            _ => self.sessions.finish(origin, Some(frame), self.out),
+            _ => {
+                if origin.attempt.is_some()
+                    && let Some(session) = self.sessions.get_mut(origin.connection)
+                {
+                    session.end_write(origin, Ending::of(&frame), self.tick);
+                }
+                self.sessions.finish(origin, Some(frame), self.out);
+            }
         }
     }
 
@@ -249,19 +255,20 @@ impl Clients<'_> {
         self.work.push_back(Work::Metadata(input));
     }
 
-    /// Forwards a request to its partition, whose reply ends it. Returns its token, if it went.
+    /// Forwards a request to its partition, whose reply ends it.
     pub(super) fn forward(
         &mut self,
         origin: Origin,
         group: GroupId,
         open_ticks: u64,
         input: impl FnOnce(u64) -> biplane_partition_plane::Input,
-    ) -> Option<u64> {
-        let terms = self.terms(&origin, group, origin.context(), open_ticks);
-        let terms = terms
-            .map_err(|status| self.refuse_with(&origin, status))
-            .ok()?;
-        Some(self.tell_partition(Wait::Partition(origin, group), group, terms, input))
+    ) {
+        match self.terms(&origin, group, origin.context(), open_ticks) {
+            Ok(terms) => {
+                _ = self.tell_partition(Wait::Partition(origin, group), group, terms, input)
+            }
+            Err(status) => self.refuse_with(&origin, status),
+        }
     }
 
     /// `input` gets the token of `wait`, which is also returned.

@@ -27,6 +27,14 @@ use crate::core::spans;
 /// Ticks between two checks of the deadlines of held requests.
 const HELD_TICKS: u64 = 5;
 
+fn is_write(header: &RequestHeader) -> bool {
+    use Operation::{Logout, NonReplicated, Register, Reserved};
+    !matches!(
+        header.operation(),
+        NonReplicated | Register | Logout | Reserved
+    )
+}
+
 impl Clients<'_> {
     pub(in crate::core) fn on_input(&mut self, id: ConnectionId, input: ClientInput) {
         match input {
@@ -70,6 +78,9 @@ impl Clients<'_> {
                     is_ordered: false,
                     messages: 0,
                     protocol: Protocol::Http,
+                    attempt: None,
+                    is_in_sequence: false,
+                    early_bytes: 0,
                 };
                 self.register(origin, user, None);
             }
@@ -81,6 +92,7 @@ impl Clients<'_> {
     pub(in crate::core) fn on_tick(&mut self) {
         if self.tick.is_multiple_of(HELD_TICKS) {
             self.sessions.retry_held();
+            self.sessions.retry_early();
         }
         self.tend_consumer_groups();
         self.check_leases();
@@ -116,13 +128,28 @@ impl Clients<'_> {
 
     fn dispatch(&mut self, mut request: Request) {
         let _span = spans::request(request.origin.connection, &request.origin.header).entered();
-        let Some(session) = self.sessions.get(request.origin.connection) else {
-            return;
+        let Some(session) = self.sessions.get_mut(request.origin.connection) else {
+            return self.sessions.early.note_ended(&request.origin);
         };
         if request.withheld.is_some() {
             return self.await_markers(request);
         }
         request.origin.protocol = session.protocol();
+        if is_write(&request.origin.header) {
+            match (
+                request.origin.protocol,
+                session.has_login_of(&request.origin.header),
+            ) {
+                (Protocol::V11 | Protocol::Http, true) => {
+                    session.note_write(&mut request, self.metadata.commit_min(), self.tick);
+                }
+                // Its number is of another login's count, and would make this login's look old.
+                (Protocol::V11, false) if session.bound.is_some() => {
+                    return self.refuse(&request.origin, ErrorCode::Unauthenticated);
+                }
+                _ => {}
+            }
+        }
         let (origin, mut bound) = (request.origin, session.bound);
         let is_login = origin.header.operation() == Operation::Register;
         // Before the checksum, which is no hash in other versions.

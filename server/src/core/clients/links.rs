@@ -11,10 +11,11 @@ use biplane_wire::v12::{self, BindSession, Secret, status};
 use biplane_wire::{ClientId, Codec as _, ErrorCode};
 use tracing::info;
 
-use super::context::Clients;
+use super::context::{Clients, Work};
 use super::identity::{account_of, user_of};
 use super::session::{Bound, CatchingUp, Origin, Request};
 use crate::core::io::{Account, ConnectionId, Output};
+use crate::core::shard;
 
 /// Links of one session to one node; a further one closes the oldest.
 const LINKS_MAX: usize = 8;
@@ -106,6 +107,11 @@ impl Clients<'_> {
     }
 
     pub(super) fn on_closed(&mut self, id: ConnectionId) {
+        // The memory budget no longer counts them.
+        for (group, tokens) in self.sessions.forwarded_writes(id) {
+            self.work
+                .push_back(Work::Shard(shard::Input::Withdraw(group, tokens)));
+        }
         let bound = self.sessions.close(id);
         self.end_waiting_reads(id, None);
         if let Some(bound) = bound.filter(|it| !v12::is_key(it.client)) {

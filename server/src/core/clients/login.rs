@@ -12,6 +12,7 @@ use biplane_wire::{
 };
 use tracing::{debug, warn};
 
+use super::attempts::Attempts;
 use super::context::{Clients, Gate, has_metadata};
 use super::head_starts::HeadStart;
 use super::links;
@@ -250,17 +251,26 @@ impl Clients<'_> {
         outcome: RegisterOutcome,
     ) {
         match outcome {
-            RegisterOutcome::Registered { session: epoch, .. } => {
+            RegisterOutcome::Registered {
+                session: epoch,
+                watermark,
+            } => {
                 let bound = Bound {
                     user,
                     client,
                     epoch,
                 };
-                match (self.sessions.get(origin.connection), v12::is_key(client)) {
+                match (
+                    self.sessions.get_mut(origin.connection),
+                    v12::is_key(client),
+                ) {
                     (None, true) => return,
                     (None, false) => return self.end_session(client, epoch),
                     (Some(_), true) => self.link(origin, bound),
-                    (Some(_), false) => self.sessions.bind(origin.connection, bound),
+                    (Some(session), false) => {
+                        session.attempts = Attempts::new(watermark);
+                        self.sessions.bind(origin.connection, bound);
+                    }
                 }
                 self.confirm_login(origin, bound);
             }

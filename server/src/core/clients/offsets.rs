@@ -15,6 +15,7 @@ use super::polls::OPEN_TICKS;
 use super::reply;
 use super::resolve::{Ownership, Target};
 use super::seek;
+use super::sequence::WAIT_TICKS;
 use super::session::{Bound, Origin, Protocol, Request};
 
 /// For so long after its start a node may not have learnt the cluster's level.
@@ -96,7 +97,10 @@ impl Clients<'_> {
                 Message::from_parts(header, &body)
             }
         };
-        let token = self.submit_partition(request.origin, target.group, 0, frame.into_unique());
+        let token =
+            self.submit_partition(request.origin, target.group, frame.into_unique(), |terms| {
+                terms.wait_ticks = WAIT_TICKS
+            });
         if let Some((token, offset)) = token.zip(offset) {
             self.sessions
                 .holds

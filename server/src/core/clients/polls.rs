@@ -90,6 +90,13 @@ impl Clients<'_> {
             PollMessages::decode(request.frame.body()).map_err(|_| ErrorCode::InvalidCommand)?;
         let default = default_partition(&wanted.consumer);
         let target = self.resolve(&named(&wanted), bound.user.id, Some(member), default)?;
+        // A node that lags may not have heard of the join.
+        if target.ownership == Ownership::None
+            && !self.has_joined(&named(&wanted), member)
+            && self.metadata.commit_min() >= self.watermark(&origin)
+        {
+            return Err(ErrorCode::ConsumerGroupMemberNotFound);
+        }
         self.follow_assignments();
         let cursor = target.cursor();
         let connected = self.sessions.connected(member);

@@ -131,6 +131,19 @@ impl<'a> Clients<'a> {
         Ok((stream.id, topic))
     }
 
+    /// Whether a client is a member of the consumer group that a request names.
+    pub(super) fn has_joined(&self, named: &GetConsumerOffset<'_>, client: ClientId) -> bool {
+        let topic = self
+            .metadata
+            .state()
+            .streams()
+            .topic(&named.stream, &named.topic);
+        let group = topic
+            .ok()
+            .and_then(|(_, topic)| topic.group(&named.consumer.id));
+        group.is_some_and(|group| group.member_of(client).is_some())
+    }
+
     /// Resolves a consumer's request. `default_partition` answers an absent partition where that
     /// is legal.
     ///

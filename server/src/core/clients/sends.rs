@@ -4,12 +4,13 @@
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::Topic;
-use biplane_partition_plane::Input;
+use biplane_partition_plane::{Input, Terms};
 use biplane_wire::v12::{Producer, status};
 use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Partitioning, SendMessages};
 
 use super::context::{Clients, has_topology, routed};
-use super::session::{Bound, Origin, Protocol, Request};
+use super::sequence::{Ahead, WAIT_TICKS};
+use super::session::{Bound, Origin, Protocol, Request, Wait};
 
 /// Ticks for which a send waits for its partition to open on this node.
 const OPEN_TICKS: u64 = 300;
@@ -41,44 +42,103 @@ fn take_producer(body: &mut [u8]) -> Result<Option<Producer>, u32> {
 
 impl Clients<'_> {
     pub(super) fn send_messages(&mut self, mut request: Request, bound: Bound) {
-        match self.destination(&mut request, bound) {
-            Ok(_) if !self.room.take(request.frame.body().len()) => {
-                self.refuse(&request.origin, ErrorCode::TransientNotAccepted);
+        let group = match self.destination(&mut request, bound) {
+            Ok(group) => group,
+            Err(code) => return self.refuse(&request.origin, code),
+        };
+        let origin = &request.origin;
+        let id = origin.connection;
+        let number = origin.header.request().0;
+        let deadline = *request.deadline.get_or_insert(self.tick + WAIT_TICKS);
+        let session = self.sessions.get_mut(id);
+        let follows = match session.map(|session| session.sequence.aim(number, group, self.tick)) {
+            Some(Ahead::Missing) => return self.keep_early(request, group),
+            Some(Ahead::Forwarded(token)) => Some(token),
+            Some(Ahead::Nothing) | None => None,
+        };
+        if !self.room.take(request.frame.body().len()) {
+            return self.refuse(origin, ErrorCode::TransientNotAccepted);
+        }
+        // The connection's reader gave the frame away, so this moves it without a copy.
+        let mut frame = request.frame.into_message().into_unique();
+        let mut header = routed(origin, bound, group);
+        if origin.protocol == Protocol::V12 {
+            match take_producer(frame.body_mut()) {
+                Ok(None) => {}
+                Ok(Some(producer)) => header.set_request_checksum(producer.pack()),
+                Err(status) => return self.refuse_with(origin, status),
             }
-            Ok(group) => {
-                // The connection's reader gave the frame away, so this moves it without a copy.
-                let mut frame = request.frame.into_message().into_unique();
-                let mut header = routed(&request.origin, bound, group);
-                if request.origin.protocol == Protocol::V12 {
-                    match take_producer(frame.body_mut()) {
-                        Ok(None) => {}
-                        Ok(Some(producer)) => header.set_request_checksum(producer.pack()),
-                        Err(status) => return self.refuse_with(&request.origin, status),
-                    }
-                }
-                frame.set_header(&header);
-                self.submit_partition(request.origin, group, OPEN_TICKS, frame);
-            }
-            Err(code) => self.refuse(&request.origin, code),
+        }
+        frame.set_header(&header);
+        let wait_ticks = deadline.saturating_sub(self.tick);
+        let token = self.submit_partition(*origin, group, frame, |terms| {
+            terms.open_ticks = OPEN_TICKS;
+            terms.wait_ticks = wait_ticks;
+            terms.follows = follows;
+        });
+        if let Some(token) = token.filter(|_| origin.is_in_sequence) {
+            self.sessions.note_forwarded(id, number, token, self.tick);
         }
     }
 
-    /// Forwards a partition write; its connection goes on meanwhile.
+    /// Keeps a send until the one before it has reached the partition.
+    fn keep_early(&mut self, mut request: Request, group: GroupId) {
+        self.let_connection_proceed(&mut request.origin);
+        let origin = request.origin;
+        let is_late = request
+            .deadline
+            .is_some_and(|deadline| self.tick >= deadline);
+        if is_late || self.turns_sends_away(group) {
+            self.refuse(&origin, ErrorCode::TransientNotAccepted);
+        } else if !(origin.is_in_sequence && self.sessions.early.keep(request, self.out)) {
+            let code = match origin.is_unadmitted() {
+                true => ErrorCode::TransientNotAccepted,
+                false => ErrorCode::TransientNotCommitted,
+            };
+            self.refuse(&origin, code);
+        }
+    }
+
+    fn turns_sends_away(&self, group: GroupId) -> bool {
+        let plane = self.shards.plane_of(group);
+        plane.is_some_and(|plane| plane.turns_sends_away(group))
+    }
+
+    fn let_connection_proceed(&mut self, origin: &mut Origin) {
+        if std::mem::take(&mut origin.is_ordered) {
+            self.sessions.proceed(origin.connection);
+        }
+    }
+
+    /// Forwards a partition write; its connection goes on meanwhile. Returns its token, if it went.
     pub(super) fn submit_partition(
         &mut self,
         mut origin: Origin,
         group: GroupId,
-        open_ticks: u64,
         request: FrameBuffer,
+        adjust: impl FnOnce(&mut Terms),
     ) -> Option<u64> {
-        origin.is_ordered = false;
-        self.sessions.proceed(origin.connection);
+        self.let_connection_proceed(&mut origin);
+        let terms = self.terms(&origin, group, origin.context(), 0);
+        let mut terms = terms
+            .map_err(|status| self.refuse_with(&origin, status))
+            .ok()?;
+        terms.is_unadmitted = origin.is_unadmitted();
+        adjust(&mut terms);
         let input = |token| Input::Submit {
             token,
             group,
             request,
         };
-        self.forward(origin, group, open_ticks, input)
+        Some(self.tell_partition(Wait::Partition(origin, group), group, terms, input))
+    }
+
+    /// The partition that a balanced send keeps: its copy may be there, or later sends wait.
+    fn earlier_partition(&self, origin: &Origin) -> Option<u32> {
+        let sequence = &self.sessions.get(origin.connection)?.sequence;
+        let group = sequence.group_of(origin.header.request().0)?;
+        let may_move = origin.is_unadmitted() && self.turns_sends_away(group);
+        Some(group.unpack().filter(|_| !may_move)?.partition)
     }
 
     fn destination(&mut self, request: &mut Request, bound: Bound) -> Result<GroupId, ErrorCode> {
@@ -116,10 +176,13 @@ impl Clients<'_> {
                 nth((request.origin.header.request().0 as u32).checked_rem(count))
             }
             Partitioning::Balanced => {
-                let turn = self.sessions.balance.entry((stream, topic.id)).or_insert(0);
-                let index = turn.checked_rem(count);
-                *turn = turn.wrapping_add(1);
-                nth(index)
+                let earlier = self.earlier_partition(&request.origin);
+                earlier.and_then(|id| topic.partition(id)).or_else(|| {
+                    let turn = self.sessions.balance.entry((stream, topic.id)).or_insert(0);
+                    let index = turn.checked_rem(count);
+                    *turn = turn.wrapping_add(1);
+                    nth(index)
+                })
             }
         };
         partition

@@ -9,21 +9,23 @@ use std::net::SocketAddr;
 use biplane_metadata_plane::Freshness;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{
-    ClientId, GroupId, Message, Op, Operation, ReplicaId, RequestHeader, RequestNumber, Typed, v12,
+    ClientId, GroupId, Op, Operation, ReplicaId, RequestHeader, RequestNumber, Typed, v12,
 };
 
+use super::attempts::{Attempts, Ending};
 use super::claims::Claims;
 use super::crowding_state::Crowding;
+use super::early_sends::EarlySends;
 use super::head_starts::HeadStarts;
 use super::holds::Holds;
 use super::moves::{Connected, Moves};
+pub(super) use super::request::{Origin, Protocol, Request};
 use super::route_views::RouteViews;
+use super::sequence::{Sequence, content_of};
 use super::unplaced::Unplaced;
-use crate::core::io::{
-    Account, ClientFrame, ConnectionId, Credential, JobOwner, JobResult, Output,
-};
+use crate::core::io::{Account, ClientFrame, ConnectionId, Credential, JobOwner, Output};
 use crate::core::monitor::ClientCounts;
-use crate::core::shard::{Answer, Cursor};
+use crate::core::shard::Cursor;
 
 /// Requests queued behind the one being served; further ones get `TransientNotAccepted`.
 const QUEUE_MAX: usize = 1024;
@@ -59,6 +61,8 @@ pub(super) struct Session {
     pub(super) refused: VecDeque<u64>,
     /// Its last request that a freeze has refused.
     pub(super) turned_away: Option<(RequestNumber, Operation)>,
+    pub(super) attempts: Attempts,
+    pub(super) sequence: Sequence,
     pub(super) claims: Claims,
     pub(super) has_read_roster: bool,
     /// The connection ends once all its requests are answered.
@@ -73,17 +77,43 @@ pub(super) struct Session {
     unconfirmed: usize,
 }
 
-/// What a connection speaks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Protocol {
-    /// Also before a login.
-    V11,
-    V12,
-    /// The HTTP listener has no version: it gets the replies of 0.11, and may use what 0.12 adds.
-    Http,
-}
-
 impl Session {
+    /// Whether a header names the connection's present login.
+    pub(super) fn has_login_of(&self, header: &RequestHeader) -> bool {
+        let is_named =
+            |bound: Bound| bound.client == header.client() && bound.epoch == header.session();
+        self.bound.is_some_and(is_named)
+    }
+
+    /// A write of the present login is dispatched, perhaps not for the first time.
+    pub(super) fn note_write(&mut self, request: &mut Request, applied: Op, tick: u64) {
+        let origin = &mut request.origin;
+        let number = origin.header.request().0;
+        if origin.attempt.is_none() {
+            origin.attempt = Some(self.attempts.begin(number, applied));
+            origin.is_in_sequence = origin.protocol == Protocol::V11
+                && origin.header.operation() == Operation::SendMessages
+                && self
+                    .sequence
+                    .enter(number, content_of(request.frame.body()), tick);
+        }
+        if !self.queue.is_empty() {
+            self.sequence.note_clogged(tick);
+        }
+    }
+
+    pub(super) fn end_write(&mut self, origin: &Origin, ending: Ending, tick: u64) {
+        let number = origin.header.request().0;
+        if let Some(attempt) = origin.attempt
+            && self.has_login_of(&origin.header)
+        {
+            self.attempts.end(number, attempt, ending);
+            if origin.is_in_sequence {
+                self.sequence.end(number, ending, tick);
+            }
+        }
+    }
+
     pub(super) fn protocol(&self) -> Protocol {
         match self.bound {
             _ if self.transport == TransportKind::Http => Protocol::Http,
@@ -104,57 +134,6 @@ pub(super) enum Turn {
 /// The transport id (chapter 07 section 2.1); shard 0, so the connection number itself.
 pub(super) fn transport_id(id: ConnectionId) -> ClientId {
     ClientId(u128::from(id))
-}
-
-/// Where the reply to a request goes.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Origin {
-    pub(super) connection: ConnectionId,
-    /// To be echoed.
-    pub(super) header: RequestHeader,
-    /// Bytes of the request.
-    pub(super) size: usize,
-    /// The connection serves nothing else until the reply.
-    pub(super) is_ordered: bool,
-    /// Messages of a send.
-    pub(super) messages: u32,
-    pub(super) protocol: Protocol,
-}
-
-/// A request being served.
-#[derive(Debug)]
-pub(super) struct Request {
-    pub(super) origin: Origin,
-    pub(super) frame: Typed<RequestHeader>,
-    /// Tick at which it is refused, once it has been held.
-    pub(super) deadline: Option<u64>,
-    /// What it was parked for.
-    pub(super) job: Option<JobResult>,
-    pub(super) answer: Option<Answer>,
-    pub(super) freshness: Option<Freshness>,
-    /// The reply to a purge that metadata has committed.
-    pub(super) withheld: Option<Box<Message>>,
-}
-
-impl Request {
-    pub(super) fn new(connection: ConnectionId, frame: Typed<RequestHeader>) -> Self {
-        Self {
-            origin: Origin {
-                connection,
-                header: *frame.header(),
-                size: frame.message().size(),
-                is_ordered: true,
-                messages: 0,
-                protocol: Protocol::V11,
-            },
-            frame,
-            deadline: None,
-            job: None,
-            answer: None,
-            freshness: None,
-            withheld: None,
-        }
-    }
 }
 
 /// The partition that a request was passed to, and when.
@@ -212,6 +191,7 @@ pub(in crate::core) struct Sessions {
     ready: VecDeque<ConnectionId>,
     /// Requests that wait for metadata, and the op at which they were last dispatched.
     held: (Vec<Request>, Op),
+    pub(super) early: EarlySends,
     /// Held requests that are due again.
     due: VecDeque<Request>,
     /// With the round that each waits for and its deadline, oldest first.
@@ -239,6 +219,14 @@ pub(in crate::core) struct Sessions {
 }
 
 impl Sessions {
+    /// Early sends may take so many bytes.
+    pub(in crate::core) fn new(early_bytes: usize) -> Self {
+        Self {
+            early: EarlySends::new(early_bytes),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn open(&mut self, id: ConnectionId, peer: (SocketAddr, TransportKind), tick: u64) {
         let session = Session {
             address: peer.0,
@@ -251,6 +239,8 @@ impl Sessions {
             bind_number: 0,
             refused: VecDeque::new(),
             turned_away: None,
+            attempts: Attempts::default(),
+            sequence: Sequence::default(),
             claims: Claims::default(),
             has_read_roster: false,
             is_closing: false,
@@ -330,6 +320,7 @@ impl Sessions {
         }
         if let Some(session) = self.sessions.get_mut(&id) {
             session.bound = Some(bound);
+            session.sequence = Sequence::default();
             session.attached = None;
             session.watermark = session.watermark.max(Op(bound.epoch));
             self.by_client.insert((bound.client, id));
@@ -495,6 +486,35 @@ impl Sessions {
         self.due.extend(self.held.0.drain(..));
     }
 
+    pub(super) fn retry_early(&mut self) {
+        self.due.extend(self.early.take_all());
+    }
+
+    /// A send of a sequence has gone to its partition, so the next one may follow.
+    pub(super) fn note_forwarded(&mut self, id: ConnectionId, number: u64, token: u64, tick: u64) {
+        if let Some(session) = self.sessions.get_mut(&id)
+            && let Some(next) = session.sequence.note_forwarded(number, token, tick)
+        {
+            self.due.extend(self.early.take(id, next));
+        }
+    }
+
+    /// The tokens of a connection's writes that partitions have yet to answer.
+    pub(super) fn forwarded_writes(&self, id: ConnectionId) -> BTreeMap<GroupId, Vec<u64>> {
+        let mut tokens = BTreeMap::<_, Vec<_>>::new();
+        if self.get(id).is_some_and(|session| session.unanswered > 0) {
+            for (token, wait) in &self.waiting {
+                if let Wait::Partition(origin, group) = &wait.0
+                    && origin.connection == id
+                    && !origin.is_ordered
+                {
+                    tokens.entry(*group).or_default().push(*token);
+                }
+            }
+        }
+        tokens
+    }
+
     /// Sends a frame, and pauses the connection once it may have too much to write.
     pub(super) fn send(&mut self, id: ConnectionId, frame: ClientFrame, out: &mut Vec<Output>) {
         let Some(session) = self.sessions.get_mut(&id) else {
@@ -520,6 +540,7 @@ impl Sessions {
             self.send(id, frame, out);
         }
         out.push(Output::Release(id, origin.size));
+        self.early.note_ended(origin);
         let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };

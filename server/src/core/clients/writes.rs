@@ -196,17 +196,19 @@ impl Clients<'_> {
         let request = Message::from_parts(header, body).into_unique();
         let span = traces::metadata_operation(operation, bound.user.id);
         let token = self.sessions.wait(Wait::Metadata(origin, sequel, span));
-        match origin
+        let context = origin
             .context()
-            .filter(|_| origin.protocol == Protocol::Http)
-        {
-            Some(context) => self.work.push_back(Work::SubmitFor {
-                created_at: context.incarnation,
-                token,
-                request,
-            }),
-            None => self.tell_metadata(Input::Submit { token, request }),
-        }
+            .filter(|_| origin.protocol == Protocol::Http);
+        let absent_through = self.sessions.get(origin.connection).and_then(|session| {
+            session
+                .attempts
+                .absent_through(header.request().0, origin.attempt?)
+        });
+        self.work.push_back(match (context, absent_through) {
+            (Some(context), _) => Work::SubmitFor(context.incarnation, token, request),
+            (None, Some(op)) => Work::SubmitOvertaken(op, token, request),
+            (None, None) => Work::Metadata(Input::Submit { token, request }),
+        });
     }
 
     /// The metadata plane has replied to a write.

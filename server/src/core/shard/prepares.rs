@@ -202,7 +202,10 @@ impl Prepares {
                 ..
             } => {
                 let admits = self.admits_request(*group, request, plane);
-                out.extend((!admits).then_some(Output::Unavailable(*token)));
+                if !admits {
+                    plane.note_refused(*token);
+                    out.push(Output::Unavailable(*token));
+                }
                 admits
             }
             Input::Plane(plane::Input::Frame { frame, .. }) => self.admits_frame(frame, plane),

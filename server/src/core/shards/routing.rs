@@ -96,6 +96,7 @@ impl Shards {
             Input::Recovered(recovered) => return recovered.shard,
             Input::Request { group, .. }
             | Input::Close(group)
+            | Input::Withdraw(group, _)
             | Input::Plane(plane::Input::ForgetOffset { group, .. })
             | Input::Watch(_, group, _)
             | Input::ReadBarrier(_, group, _)

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::requests::Ticket;
 use super::{ClientEvent, ListenerState, Listening, Outgoing};
-use crate::core::{ClientFrame, ClientInput, ConnectionId};
+use crate::core::{ClientFrame, ClientInput, ConnectionId, EARLY_SENDS_MAX};
 use crate::driver::limits::Client;
 use crate::driver::net::vectored::Slices;
 use crate::driver::os::mailbox::Bell;
@@ -169,7 +169,8 @@ pub(super) fn queue(
     let bytes_max = BACKLOG_MAX.min(state.limits.shares.replies / 16);
     let backlog = Arc::new(Backlog {
         client: Arc::clone(client),
-        frames_max: state.outbox_capacity,
+        // Early sends are in flight beside those that the connection's limit counts.
+        frames_max: state.outbox_capacity.saturating_add(EARLY_SENDS_MAX),
         bytes_max: bytes_max.min(transport_max),
         queue: Mutex::default(),
         bell: Bell::default(),

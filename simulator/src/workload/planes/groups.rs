@@ -6,13 +6,15 @@
 use biplane_wire::request::{ConsumerGroupRequest, CreateConsumerGroup};
 use biplane_wire::response::PolledMessages;
 use biplane_wire::{
-    AckLevel, Codec as _, ConsumerKind, Identifier, Operation, PartitionKey, Verify,
+    AckLevel, Codec as _, ConsumerKind, ErrorCode, Identifier, Operation, PartitionKey, Verify,
 };
 
 use super::{PlanesWorkload, group_of};
 use crate::machine::{Call, GroupAddress, PollCall, PollFrom};
 use crate::prng::Prng;
 use crate::requests;
+
+pub(super) const NO_MEMBER: u32 = ErrorCode::ConsumerGroupMemberNotFound.as_u32();
 
 /// Membership in a group, as the client believes.
 #[derive(Debug)]
@@ -103,6 +105,13 @@ impl PlanesWorkload {
             // The node may lag; a client of the server joins again as well.
             (None, _) => self.membership = None,
             _ => {}
+        }
+    }
+
+    /// A node does not know the member, which asks for its partitions again.
+    pub(super) fn forget_assignment(&mut self) {
+        if let Some(membership) = &mut self.membership {
+            membership.assigned = None;
         }
     }
 

@@ -1,0 +1,132 @@
+//! Whether a client's write is admitted now, waits its turn, or is refused.
+
+use biplane_wire::FrameBuffer;
+
+use super::Group;
+use crate::clients::lines::{Line, Write};
+use crate::clients::requests::{Gate, Submitted, reject};
+use crate::format::status::NOT_ACCEPTED;
+use crate::node::arrears::DiskPace;
+use crate::node::context::Context;
+use crate::node::terms::Terms;
+use crate::storage::retention::rule;
+
+impl Group {
+    /// A client operation.
+    pub(crate) fn submit(
+        &mut self,
+        token: u64,
+        request: FrameBuffer,
+        terms: Terms,
+        cx: &mut Context,
+    ) {
+        // As it came: what is converted cannot be converted again.
+        if let Some(held) = self.offers.held() {
+            return held.requests.push((token, request, terms));
+        }
+        let line = Line::of(request.header());
+        let write = Write {
+            token,
+            request,
+            terms,
+            deadline: cx.now.saturating_add(terms.wait_ticks),
+        };
+        if self.lines.first(line).is_some() || self.must_wait(line, &write, cx) {
+            self.lines.push(line, write);
+        } else if self.decide(write, cx) == Submitted::Proposed {
+            self.settle(cx);
+        }
+    }
+
+    /// Admits or refuses the writes that need not wait any more.
+    pub(super) fn advance_lines(&mut self, cx: &mut Context) {
+        for line in [Line::Offsets, Line::Sends] {
+            while (self.lines.first(line)).is_some_and(|first| !self.must_wait(line, first, cx))
+                && let Some(write) = self.lines.pop(line)
+            {
+                if cx.is_closed || self.offers.is_holding() {
+                    self.turn_away(&write, cx);
+                    continue;
+                }
+                // The host may have measured the group's memory since the write arrived.
+                cx.note_loaded(self.part.id(), write.request.size());
+                self.decide(write, cx);
+                self.advance_log(cx);
+            }
+        }
+    }
+
+    /// Refuses the waiting writes whose tokens are meant.
+    pub(crate) fn withdraw(&mut self, is_meant: impl Fn(u64) -> bool, cx: &mut Context) {
+        for write in self.lines.extract(is_meant) {
+            self.turn_away(&write, cx);
+        }
+    }
+
+    fn turn_away(&self, write: &Write, cx: &mut Context) {
+        reject(
+            write.token,
+            write.request.header(),
+            NOT_ACCEPTED,
+            &self.part,
+            cx,
+        );
+    }
+
+    /// Whether load is all that keeps a write out.
+    fn must_wait(&self, line: Line, write: &Write, cx: &Context) -> bool {
+        let size = write.request.size();
+        let space = self.storage.log.space(cx);
+        let flusher = &self.storage.flusher;
+        let is_busy = !self.clients.has_place(line, &self.part)
+            || self.offers.is_holding()
+            || flusher.is_overfull(cx) && flusher.failures() == 0
+            || space.is_some_and(|log| size <= log.frame_bytes_max && size as u64 > log.free_bytes);
+        is_busy
+            && cx.now < write.deadline
+            && self.expects_room(line, cx)
+            && self.refusal(&write.terms, cx).is_none()
+    }
+
+    /// Whether the node means to go on with such writes.
+    pub(crate) fn expects_room(&self, line: Line, cx: &Context) -> bool {
+        !cx.is_closed
+            && !self.part.replica.is_handing_over()
+            && cx.disk.pace != DiskPace::Stalled
+            && (line == Line::Offsets || !cx.disk.is_full)
+    }
+
+    /// The status of a write that no wait would help.
+    pub(crate) fn refusal(&self, terms: &Terms, cx: &Context) -> Option<u32> {
+        // Also the replay of a request that cannot commit here: only a refusal moves its client.
+        let is_stalled =
+            cx.disk.pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
+        // Nothing commits before a peer is heard, and a slow clock would stamp it as expired.
+        let lacks_time = cx.clock.is_unchecked() && rule::expiry(&self.part.spec.options).is_some();
+        let accepts = self.accepts_requests()
+            && !lacks_time
+            && !cx.is_cut_off
+            && !is_stalled
+            && terms
+                .follows
+                .is_none_or(|token| !cx.refused.contains(token));
+        let unmet = self.meets(terms, cx).err();
+        unmet.or((!accepts).then_some(NOT_ACCEPTED))
+    }
+
+    fn decide(&mut self, write: Write, cx: &mut Context) -> Submitted {
+        let overfull = self.storage.flusher.is_overfull(cx).then_some(NOT_ACCEPTED);
+        let gate = Gate {
+            refusal: self.refusal(&write.terms, cx).or(overfull),
+            space: self.storage.log.space(cx),
+            created_after: write.terms.created_after,
+            is_unadmitted: write.terms.is_unadmitted,
+        };
+        // A malformed send gets another status, and its followers must still be refused.
+        if gate.refusal == Some(NOT_ACCEPTED) {
+            cx.refused.note(write.token);
+        }
+        self.clients
+            .submit((write.token, write.request), gate, &mut self.part, cx)
+    }
+}

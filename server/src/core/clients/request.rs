@@ -1,0 +1,86 @@
+//! A client's request while the node serves it.
+
+use biplane_metadata_plane::Freshness;
+use biplane_wire::{Message, RequestHeader, Typed};
+
+use super::attempts::{Attempt, Past};
+use crate::core::io::{ConnectionId, JobResult};
+use crate::core::shard::Answer;
+
+/// What a connection speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    /// Also before a login.
+    V11,
+    V12,
+    /// The HTTP listener has no version: it gets the replies of 0.11, and may use what 0.12 adds.
+    Http,
+}
+
+/// Where the reply to a request goes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) connection: ConnectionId,
+    /// To be echoed.
+    pub(super) header: RequestHeader,
+    /// Bytes of the request.
+    pub(super) size: usize,
+    /// The connection serves nothing else until the reply.
+    pub(super) is_ordered: bool,
+    /// Messages of a send.
+    pub(super) messages: u32,
+    pub(super) protocol: Protocol,
+    /// Of a write, except in protocol 0.12, whose sessions have several connections.
+    pub(super) attempt: Option<Attempt>,
+    /// It is a send with a place in its connection's sequence.
+    pub(super) is_in_sequence: bool,
+    /// What it has taken of the share for early sends.
+    pub(super) early_bytes: usize,
+}
+
+impl Origin {
+    /// Whether it is a write of which no earlier attempt was accepted.
+    pub(super) fn is_unadmitted(&self) -> bool {
+        self.attempt
+            .is_some_and(|attempt| attempt.past == Past::Unadmitted)
+    }
+}
+
+/// A request being served.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) origin: Origin,
+    pub(super) frame: Typed<RequestHeader>,
+    /// Tick at which it is refused, once it has been held.
+    pub(super) deadline: Option<u64>,
+    /// What it was parked for.
+    pub(super) job: Option<JobResult>,
+    pub(super) answer: Option<Answer>,
+    pub(super) freshness: Option<Freshness>,
+    /// The reply to a purge that metadata has committed.
+    pub(super) withheld: Option<Box<Message>>,
+}
+
+impl Request {
+    pub(super) fn new(connection: ConnectionId, frame: Typed<RequestHeader>) -> Self {
+        Self {
+            origin: Origin {
+                connection,
+                header: *frame.header(),
+                size: frame.message().size(),
+                is_ordered: true,
+                messages: 0,
+                protocol: Protocol::V11,
+                attempt: None,
+                is_in_sequence: false,
+                early_bytes: 0,
+            },
+            frame,
+            deadline: None,
+            job: None,
+            answer: None,
+            freshness: None,
+            withheld: None,
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! The order of a 0.11 connection's sends that have no final answer yet.
+//!
+//! A client with many sends in flight repeats a refused one, and sends newer ones meanwhile. Those
+//! for the same partition must stay behind it. A client may also give a refused send up, so the
+//! node waits only so long for the repeat.
+
+use std::collections::VecDeque;
+
+use biplane_partition_plane::batch::BatchHeader;
+use biplane_wire::GroupId;
+
+use super::attempts::{Ending, REFUSED_MAX};
+
+/// Ticks for which a write may wait for its turn.
+pub(super) const WAIT_TICKS: u64 = 2_000;
+/// Ticks for which a repeat is awaited. Clients repeat after 5.
+const REPEAT_TICKS: u64 = 100;
+/// A send that takes longer may keep the node from reading its connection, and so the repeat.
+const SLOW_TICKS: u64 = 25;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The node has it, and its partition does not.
+    Arrived,
+    /// Its partition has it under this token.
+    Forwarded(u64),
+    Refused,
+}
+
+#[derive(Debug)]
+struct Place {
+    number: u64,
+    /// The checksum of its batch.
+    content: Option<u64>,
+    /// A send that was refused before its partition was found precedes those of all partitions.
+    group: Option<GroupId>,
+    stage: Stage,
+    /// The tick at which it reached that stage.
+    since: u64,
+}
+
+impl Place {
+    fn is_slow(&self, tick: u64) -> bool {
+        matches!(self.stage, Stage::Forwarded(_)) && tick > self.since + SLOW_TICKS
+    }
+
+    fn is_given_up(&self, tick: u64, clogged_at: u64) -> bool {
+        let end = (self.since.max(clogged_at) + REPEAT_TICKS).min(self.since + WAIT_TICKS);
+        self.stage == Stage::Refused && tick >= end
+    }
+}
+
+/// What stands before a send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ahead {
+    Nothing,
+    /// A send that the partition has under this token.
+    Forwarded(u64),
+    /// A send that has yet to reach the partition.
+    Missing,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sequence {
+    /// By ascending number.
+    places: VecDeque<Place>,
+    /// The last tick at which a repeat may have been unable to arrive.
+    clogged_at: u64,
+}
+
+impl Sequence {
+    fn find(&self, number: u64) -> Result<usize, usize> {
+        let len = self.places.len();
+        match self.places.back() {
+            Some(last) if last.number == number => Ok(len - 1),
+            Some(last) if last.number > number => self
+                .places
+                .binary_search_by_key(&number, |place| place.number),
+            _ => Err(len),
+        }
+    }
+
+    /// Gives a send its place; false if another attempt of it has that place.
+    pub(super) fn enter(&mut self, number: u64, content: Option<u64>, tick: u64) -> bool {
+        match self.find(number) {
+            Ok(at) if self.places[at].stage != Stage::Refused => return false,
+            Ok(at) => self.places[at].stage = Stage::Arrived,
+            Err(at) => {
+                let place = Place {
+                    number,
+                    content,
+                    group: None,
+                    stage: Stage::Arrived,
+                    since: tick,
+                };
+                self.places.insert(at, place);
+            }
+        }
+        if self.places[0].is_given_up(tick, tick) {
+            self.places.pop_front();
+        }
+        true
+    }
+
+    /// The partition that an earlier attempt went to.
+    pub(super) fn group_of(&self, number: u64) -> Option<GroupId> {
+        self.places[self.find(number).ok()?].group
+    }
+
+    pub(super) fn note_clogged(&mut self, tick: u64) {
+        self.clogged_at = tick;
+    }
+
+    /// Notes the partition of a send, and says what precedes the send there.
+    pub(super) fn aim(&mut self, number: u64, group: GroupId, tick: u64) -> Ahead {
+        let mut content = None;
+        if let Ok(at) = self.find(number) {
+            self.places[at].group = Some(group);
+            content = self.places[at].content;
+        }
+        match self.previous(number, group) {
+            Some(Stage::Refused) => self.forget_given_up(content, tick),
+            stage => return ahead(stage),
+        }
+        ahead(self.previous(number, group))
+    }
+
+    fn previous(&self, number: u64, group: GroupId) -> Option<Stage> {
+        let (Ok(at) | Err(at)) = self.find(number);
+        let is_related = |place: &&Place| place.group.is_none_or(|other| other == group);
+        Some(self.places.range(..at).rfind(is_related)?.stage)
+    }
+
+    /// A refused send whose `content` returns under a new number will not be repeated either.
+    fn forget_given_up(&mut self, content: Option<u64>, tick: u64) {
+        if self.places.iter().any(|place| place.is_slow(tick)) {
+            self.clogged_at = tick;
+        }
+        self.places.retain(|place| {
+            let is_renumbered = place.stage == Stage::Refused && place.content == content;
+            !is_renumbered && !place.is_given_up(tick, self.clogged_at)
+        });
+    }
+
+    /// The partition has a send now. Returns the number of the next send for that partition.
+    pub(super) fn note_forwarded(&mut self, number: u64, token: u64, tick: u64) -> Option<u64> {
+        let at = self.find(number).ok()?;
+        let place = &mut self.places[at];
+        place.stage = Stage::Forwarded(token);
+        place.since = tick;
+        let group = place.group;
+        let next = self.places.range(at + 1..).find(|next| next.group == group);
+        next.map(|next| next.number)
+    }
+
+    pub(super) fn end(&mut self, number: u64, ending: Ending, tick: u64) {
+        let Ok(at) = self.find(number) else {
+            return;
+        };
+        if self.places[at].is_slow(tick) {
+            self.clogged_at = tick;
+        }
+        if ending == Ending::Final {
+            self.places.remove(at);
+            return;
+        }
+        self.places[at].stage = Stage::Refused;
+        self.places[at].since = tick;
+        let is_refused = |place: &Place| place.stage == Stage::Refused;
+        if self.places.len() > REFUSED_MAX
+            && let Some(last) = self.places.iter().rposition(is_refused)
+        {
+            self.places.remove(last);
+        }
+    }
+}
+
+/// The checksum of the batch in the body of a send.
+pub(super) fn content_of(body: &[u8]) -> Option<u64> {
+    let (metadata_len, rest) = body.split_first_chunk()?;
+    let batch = rest.get(u32::from_le_bytes(*metadata_len) as usize..)?;
+    Some(BatchHeader::read(batch)?.checksum)
+}
+
+fn ahead(previous: Option<Stage>) -> Ahead {
+    match previous {
+        None => Ahead::Nothing,
+        Some(Stage::Forwarded(token)) => Ahead::Forwarded(token),
+        Some(Stage::Arrived | Stage::Refused) => Ahead::Missing,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+
+    /// Send 1, with content 10, was refused at tick 0.
+    fn after_a_refusal() -> Sequence {
+        let mut sequence = Sequence::default();
+        sequence.enter(1, Some(10), 0);
+        sequence.aim(1, GROUP, 0);
+        sequence.end(1, Ending::NotAccepted, 0);
+        sequence
+    }
+
+    #[test]
+    fn a_send_follows_the_repeat_for_its_own_partition() {
+        let mut sequence = after_a_refusal();
+        sequence.enter(2, Some(20), 1);
+        assert_eq!(sequence.aim(2, GroupId(2), 1), Ahead::Nothing);
+        sequence.enter(3, Some(30), 1);
+        assert_eq!(sequence.aim(3, GROUP, 1), Ahead::Missing);
+        assert!(sequence.enter(1, Some(10), 5));
+        assert_eq!(sequence.note_forwarded(1, 77, 5), Some(3));
+        assert_eq!(sequence.aim(3, GROUP, 5), Ahead::Forwarded(77));
+    }
+
+    #[test]
+    fn a_renumbered_send_does_not_wait_for_itself() {
+        let mut sequence = after_a_refusal();
+        sequence.enter(2, Some(10), 1);
+        assert_eq!(sequence.aim(2, GROUP, 1), Ahead::Nothing);
+    }
+
+    #[test]
+    fn a_repeat_is_awaited_for_a_time_in_which_it_can_arrive() {
+        let mut sequence = after_a_refusal();
+        sequence.enter(2, Some(20), 1);
+        sequence.note_clogged(50);
+        assert_eq!(sequence.aim(2, GROUP, 49 + REPEAT_TICKS), Ahead::Missing);
+        assert_eq!(sequence.aim(2, GROUP, 50 + REPEAT_TICKS), Ahead::Nothing);
+    }
+}
