@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use biplane_wire::{FrameBuffer, Operation, RoutedRequestHeader};
+use biplane_wire::{FrameBuffer, Operation, RoutedRequestHeader, v12};
 
 use crate::node::terms::Terms;
 
@@ -41,6 +41,32 @@ pub(crate) struct Lines(Option<Box<[VecDeque<Write>; 2]>>);
 impl Lines {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        let writes = self.0.iter().flat_map(|lines| lines.iter().flatten());
+        writes.map(|write| write.request.size()).sum()
+    }
+
+    /// The line for a new write. A 0.12 session stays in one line, because a write that a higher
+    /// number of its session has passed is refused for good.
+    pub(crate) fn choose(&self, header: &RoutedRequestHeader) -> Line {
+        let own = Line::of(header);
+        let other = match own {
+            Line::Sends => Line::Offsets,
+            Line::Offsets => Line::Sends,
+        };
+        let client = header.client();
+        let is_of_session =
+            |write: &Write| write.request.header::<RoutedRequestHeader>().client() == client;
+        match &self.0 {
+            Some(lines)
+                if v12::is_key(client) && lines[other as usize].iter().any(is_of_session) =>
+            {
+                other
+            }
+            _ => own,
+        }
     }
 
     pub(crate) fn first(&self, line: Line) -> Option<&Write> {

@@ -95,10 +95,10 @@ pub(super) fn judge(
         (None | Some(true), Comparison::Different | Comparison::PartlyUnseen) => {
             Repeat::Refused(refuse(header, cx))
         }
+        (_, Comparison::Same) => Repeat::Retry,
         // Its first attempt may have been refused.
         (None, _) => Repeat::Refused(status::NOT_COMMITTED),
         (Some(true), _) => Repeat::Retry,
-        (_, Comparison::Same) => Repeat::Retry,
         (_, Comparison::Different) => Repeat::New,
         // No login begins by retrying what lies a whole window back.
         (_, Comparison::Forgotten) if !is_in_window => Repeat::New,

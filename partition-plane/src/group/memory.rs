@@ -13,6 +13,8 @@ use crate::node::io::PollQuery;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemoryUse {
+    /// Writes that [wait](crate::Terms::wait_ticks) for admission.
+    pub waiting: usize,
     /// Not applied yet.
     pub uncommitted: usize,
     /// Applied, and not in the segments yet.
@@ -75,6 +77,7 @@ impl Group {
         let cached = state.resident_bytes - unflushed - last;
         let oldest = state.resident.front().filter(|_| cached > 0);
         MemoryUse {
+            waiting: self.lines.bytes(),
             uncommitted: replica.unapplied_bytes(),
             unflushed,
             cached,

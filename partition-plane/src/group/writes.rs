@@ -24,14 +24,14 @@ impl Group {
         if let Some(held) = self.offers.held() {
             return held.requests.push((token, request, terms));
         }
-        let line = Line::of(request.header());
+        let line = self.lines.choose(request.header());
         let write = Write {
             token,
             request,
             terms,
             deadline: cx.now.saturating_add(terms.wait_ticks),
         };
-        if self.lines.first(line).is_some() || self.must_wait(line, &write, cx) {
+        if self.lines.first(line).is_some() || self.must_wait(&write, cx) {
             self.lines.push(line, write);
         } else if self.decide(write, cx) == Submitted::Proposed {
             self.settle(cx);
@@ -41,7 +41,7 @@ impl Group {
     /// Admits or refuses the writes that need not wait any more.
     pub(super) fn advance_lines(&mut self, cx: &mut Context) {
         for line in [Line::Offsets, Line::Sends] {
-            while (self.lines.first(line)).is_some_and(|first| !self.must_wait(line, first, cx))
+            while (self.lines.first(line)).is_some_and(|first| !self.must_wait(first, cx))
                 && let Some(write) = self.lines.pop(line)
             {
                 if cx.is_closed || self.offers.is_holding() {
@@ -74,14 +74,16 @@ impl Group {
     }
 
     /// Whether load is all that keeps a write out.
-    fn must_wait(&self, line: Line, write: &Write, cx: &Context) -> bool {
+    fn must_wait(&self, write: &Write, cx: &Context) -> bool {
+        let line = Line::of(write.request.header());
         let size = write.request.size();
         let space = self.storage.log.space(cx);
         let flusher = &self.storage.flusher;
+        let awaits_flush = flusher.is_overfull(cx)
+            || space.is_some_and(|log| size <= log.frame_bytes_max && size as u64 > log.free_bytes);
         let is_busy = !self.clients.has_place(line, &self.part)
             || self.offers.is_holding()
-            || flusher.is_overfull(cx) && flusher.failures() == 0
-            || space.is_some_and(|log| size <= log.frame_bytes_max && size as u64 > log.free_bytes);
+            || awaits_flush && flusher.failures() == 0;
         is_busy
             && cx.now < write.deadline
             && self.expects_room(line, cx)

@@ -85,6 +85,7 @@ pub struct Pressure {
 /// Bytes held, and how often the budget intervened.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MemoryReport {
+    pub(crate) waiting: usize,
     pub(crate) pending: usize,
     pub(crate) cached: usize,
     pub(crate) last: usize,

@@ -72,7 +72,8 @@ impl Core {
     /// Shards that are away come back for the next check of readiness at the latest.
     pub(super) fn recount_room(&mut self) {
         if self.room.needs_count(self.tick) && Planes::of(&self.metadata, &self.shards).is_some() {
-            let bytes = self.memory().pending as u64;
+            let memory = self.memory();
+            let bytes = (memory.waiting + memory.pending) as u64;
             self.room.on_counted(self.tick, bytes);
         }
     }

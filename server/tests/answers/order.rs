@@ -102,6 +102,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn sends_wait_in_their_order_while_the_backups_pause() {
     let mut site = Site::start(3);
     let mut clients = Vec::from_iter((0..4).map(|client| site.pipeline(client)));
@@ -134,6 +135,7 @@ fn sends_wait_in_their_order_while_the_backups_pause() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn eight_full_connections_get_no_refusal() {
     let mut site = Site::start(3);
     let clients = Vec::from_iter((0..8).map(|client| site.pipeline(client)));
@@ -177,6 +179,18 @@ fn two_thousand_producers_on_one_partition_get_no_refusal() {
 }
 
 #[test]
+fn a_ping_passes_a_metadata_write_that_waits() {
+    let mut site = Site::start(3);
+    let mut client = site.pipeline(0);
+    site.signal_backups(Signal::STOP);
+    client.post(1, Operation::DeleteStream, &named("s").encode());
+    client.assert_only_a_ping_is_answered();
+    site.signal_backups(Signal::CONT);
+    client.complete_all_but(0);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_stop_refuses_the_sends_that_wait() {
     let mut site = Site::start(3);
     let mut clients = Vec::from_iter((0..4).map(|client| site.pipeline(client)));
@@ -202,14 +216,15 @@ fn a_refused_send_is_stored_once_however_far_it_was_overtaken() {
     site.run(&["freeze", "--undo"]);
     client.send(2..=140);
     client.complete_all_but(0);
-    client.send([1]);
-    assert_eq!(client.answer(), (1, 0));
-    client.send([1]);
-    assert_eq!(client.answer(), (1, NOT_COMMITTED));
+    for _ in 0..2 {
+        client.send([1]);
+        assert_eq!(client.answer(), (1, 0));
+    }
     assert_eq!(site.stored(0), Vec::from_iter((2..=140).chain([1])));
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn newer_sends_stay_behind_a_refused_one() {
     let mut site = Site::start(3);
     let mut client = site.pipeline(0);

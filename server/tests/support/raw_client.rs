@@ -308,9 +308,13 @@ impl RawClient {
         Ok(self.stream.write_all(bytes)?)
     }
 
-    /// Pings and reads all answers up to the ping's; how many came before it.
+    /// Asks for the roster and reads all answers up to that one; how many came before it.
     pub(crate) fn drain(&mut self) -> Result<usize, RawError> {
-        self.post(Operation::NonReplicated, ClientCode::Ping.as_u32(), &[])?;
+        self.post(
+            Operation::NonReplicated,
+            ClientCode::GetClusterMetadata.as_u32(),
+            &[],
+        )?;
         for before in 0.. {
             let reply = self.answer()?;
             match reply.command() {

@@ -15,7 +15,6 @@ use super::polls::OPEN_TICKS;
 use super::reply;
 use super::resolve::{Ownership, Target};
 use super::seek;
-use super::sequence::WAIT_TICKS;
 use super::session::{Bound, Origin, Protocol, Request};
 
 /// For so long after its start a node may not have learnt the cluster's level.
@@ -99,7 +98,7 @@ impl Clients<'_> {
         };
         let token =
             self.submit_partition(request.origin, target.group, frame.into_unique(), |terms| {
-                terms.wait_ticks = WAIT_TICKS
+                terms.wait_ticks = request.origin.wait_ticks()
             });
         if let Some((token, offset)) = token.zip(offset) {
             self.sessions

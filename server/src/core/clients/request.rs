@@ -4,8 +4,12 @@ use biplane_metadata_plane::Freshness;
 use biplane_wire::{Message, RequestHeader, Typed};
 
 use super::attempts::{Attempt, Past};
+use super::sequence::WAIT_TICKS;
 use crate::core::io::{ConnectionId, JobResult};
 use crate::core::shard::Answer;
+
+/// The HTTP listener gives a write 10 s, and its caller needs the refusal before that.
+const HTTP_WAIT_TICKS: u64 = 800;
 
 /// What a connection speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +43,14 @@ pub(super) struct Origin {
 }
 
 impl Origin {
+    /// For how long a write may wait for its turn.
+    pub(super) fn wait_ticks(&self) -> u64 {
+        match self.protocol {
+            Protocol::Http => HTTP_WAIT_TICKS,
+            Protocol::V11 | Protocol::V12 => WAIT_TICKS,
+        }
+    }
+
     /// Whether it is a write of which no earlier attempt was accepted.
     pub(super) fn is_unadmitted(&self) -> bool {
         self.attempt

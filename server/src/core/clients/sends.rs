@@ -9,7 +9,7 @@ use biplane_wire::v12::{Producer, status};
 use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Partitioning, SendMessages};
 
 use super::context::{Clients, has_topology, routed};
-use super::sequence::{Ahead, WAIT_TICKS};
+use super::sequence::Ahead;
 use super::session::{Bound, Origin, Protocol, Request, Wait};
 
 /// Ticks for which a send waits for its partition to open on this node.
@@ -49,7 +49,9 @@ impl Clients<'_> {
         let origin = &request.origin;
         let id = origin.connection;
         let number = origin.header.request().0;
-        let deadline = *request.deadline.get_or_insert(self.tick + WAIT_TICKS);
+        let deadline = *request
+            .deadline
+            .get_or_insert(self.tick + origin.wait_ticks());
         let session = self.sessions.get_mut(id);
         let follows = match session.map(|session| session.sequence.aim(number, group, self.tick)) {
             Some(Ahead::Missing) => return self.keep_early(request, group),

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use biplane_partition_plane::batch::BatchHeader;
-use biplane_wire::GroupId;
+use biplane_wire::{GroupId, xxh3};
 
 use super::attempts::{Ending, REFUSED_MAX};
 
@@ -30,7 +30,7 @@ enum Stage {
 #[derive(Debug)]
 struct Place {
     number: u64,
-    /// The checksum of its batch.
+    /// See [`content_of`].
     content: Option<u64>,
     /// A send that was refused before its partition was found precedes those of all partitions.
     group: Option<GroupId>,
@@ -82,6 +82,9 @@ impl Sequence {
 
     /// Gives a send its place; false if another attempt of it has that place.
     pub(super) fn enter(&mut self, number: u64, content: Option<u64>, tick: u64) -> bool {
+        if self.is_renumbered(number, content, tick) {
+            self.places.clear();
+        }
         match self.find(number) {
             Ok(at) if self.places[at].stage != Stage::Refused => return false,
             Ok(at) => self.places[at].stage = Stage::Arrived,
@@ -113,13 +116,11 @@ impl Sequence {
 
     /// Notes the partition of a send, and says what precedes the send there.
     pub(super) fn aim(&mut self, number: u64, group: GroupId, tick: u64) -> Ahead {
-        let mut content = None;
         if let Ok(at) = self.find(number) {
             self.places[at].group = Some(group);
-            content = self.places[at].content;
         }
         match self.previous(number, group) {
-            Some(Stage::Refused) => self.forget_given_up(content, tick),
+            Some(Stage::Refused) => self.forget_given_up(tick),
             stage => return ahead(stage),
         }
         ahead(self.previous(number, group))
@@ -131,15 +132,22 @@ impl Sequence {
         Some(self.places.range(..at).rfind(is_related)?.stage)
     }
 
-    /// A refused send whose `content` returns under a new number will not be repeated either.
-    fn forget_given_up(&mut self, content: Option<u64>, tick: u64) {
+    fn forget_given_up(&mut self, tick: u64) {
         if self.places.iter().any(|place| place.is_slow(tick)) {
             self.clogged_at = tick;
         }
-        self.places.retain(|place| {
-            let is_renumbered = place.stage == Stage::Refused && place.content == content;
-            !is_renumbered && !place.is_given_up(tick, self.clogged_at)
-        });
+        self.places
+            .retain(|place| !place.is_given_up(tick, self.clogged_at));
+    }
+
+    /// Whether a client with one send in flight has given its refused send a new number.
+    fn is_renumbered(&self, number: u64, content: Option<u64>, tick: u64) -> bool {
+        let mut places = self.places.iter().rev();
+        let is_same = |last: &Place| {
+            last.stage == Stage::Refused && last.number < number && last.content == content
+        };
+        places.next().is_some_and(is_same)
+            && places.all(|place| place.is_given_up(tick, self.clogged_at))
     }
 
     /// The partition has a send now. Returns the number of the next send for that partition.
@@ -175,11 +183,11 @@ impl Sequence {
     }
 }
 
-/// The checksum of the batch in the body of a send.
+/// A hash of the destination and the batch in the body of a send.
 pub(super) fn content_of(body: &[u8]) -> Option<u64> {
     let (metadata_len, rest) = body.split_first_chunk()?;
-    let batch = rest.get(u32::from_le_bytes(*metadata_len) as usize..)?;
-    Some(BatchHeader::read(batch)?.checksum)
+    let (metadata, batch) = rest.split_at_checked(u32::from_le_bytes(*metadata_len) as usize)?;
+    Some(BatchHeader::read(batch)?.checksum ^ xxh3(metadata))
 }
 
 fn ahead(previous: Option<Stage>) -> Ahead {

@@ -1,7 +1,8 @@
 //! What the node knows of each client connection, and which requests wait.
 //!
 //! A connection is served in order: one request to its reply, then the next. Partition writes
-//! (chapter 07 section 3.3) and waiting reads are the exceptions: the connection goes on.
+//! (chapter 07 section 3.3) and waiting reads are the exceptions: the connection goes on. Pings
+//! pass the queue.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -9,7 +10,8 @@ use std::net::SocketAddr;
 use biplane_metadata_plane::Freshness;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{
-    ClientId, GroupId, Op, Operation, ReplicaId, RequestHeader, RequestNumber, Typed, v12,
+    ClientCode, ClientId, GroupId, Op, Operation, ReplicaId, RequestHeader, RequestNumber, Typed,
+    v12,
 };
 
 use super::attempts::{Attempts, Ending};
@@ -78,6 +80,15 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// A 0.11 client may drop a connection whose ping waits behind a slow request.
+    fn lets_pass(&self, header: &RequestHeader) -> bool {
+        header.operation() == Operation::NonReplicated
+            && header.code() == ClientCode::Ping.as_u32()
+            && self.bound.is_some()
+            && self.protocol() == Protocol::V11
+            && self.unconfirmed < PAUSE_BYTES
+    }
+
     /// Whether a header names the connection's present login.
     pub(super) fn has_login_of(&self, header: &RequestHeader) -> bool {
         let is_named =
@@ -389,6 +400,12 @@ impl Sessions {
         session.unanswered += 1;
         if session.queue.len() >= QUEUE_MAX || self.is_draining {
             return Some(frame);
+        }
+        if session.is_busy && session.lets_pass(frame.header()) {
+            let mut request = Request::new(id, frame);
+            request.origin.is_ordered = false;
+            self.due.push_back(request);
+            return None;
         }
         session.queue.push_back(frame);
         self.ready.push_back(id);

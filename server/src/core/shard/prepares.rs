@@ -428,6 +428,7 @@ impl Prepares {
         report.writes_refused += self.refused;
         report.evictions += self.evictions;
         for held in self.holders.iter().filter_map(|it| plane.memory_use(*it)) {
+            report.waiting += held.waiting;
             report.pending += held.uncommitted + held.unflushed;
             report.cached +=
                 held.cached + PARTS.iter().map(|part| part.counted(&held)).sum::<usize>();
