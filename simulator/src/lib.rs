@@ -52,6 +52,7 @@ pub mod prng;
 pub mod queue;
 pub mod report;
 mod requests;
+mod sdks;
 mod seams;
 pub mod shrink;
 pub mod tape;

@@ -19,6 +19,7 @@ pub mod isolation;
 pub(crate) mod losses;
 pub mod messages;
 pub(crate) mod node;
+pub(crate) mod order;
 pub(crate) mod positions;
 pub mod promises;
 pub(crate) mod removals;

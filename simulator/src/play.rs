@@ -14,6 +14,7 @@ use crate::machine::{Answer, Call, Machine};
 use crate::options::{FaultOptions, MachineKind, Options, Profile};
 use crate::partitions::Cuts;
 use crate::planes::{Mishap, Slip};
+pub use crate::sdks::{Sdk, Task};
 use crate::time::{MILLISECOND, Nanos};
 pub use crate::wire::Shape;
 pub use crate::world::usage::Usage;
@@ -122,6 +123,31 @@ impl Play {
     #[must_use]
     pub fn answer(&self, token: u64) -> Option<&Answer> {
         self.world.script.answers.get(&token)?.as_ref()
+    }
+
+    /// Adds a client that behaves as `sdk` and dials `node` first; returns its index. O35 judges
+    /// its answers, and expects that its partitions stay and that no disk fills up.
+    pub fn add_client(&mut self, sdk: Sdk, node: u8) -> usize {
+        self.world.add_sdk(sdk, node)
+    }
+
+    /// Gives a client a task, which it begins once it has room for another request.
+    ///
+    /// # Panics
+    ///
+    /// When `client` is not from [`Play::add_client`].
+    pub fn assign(&mut self, client: usize, task: Task) {
+        self.world.sdks.clients[client].assign(task);
+    }
+
+    /// How many tasks of a client have neither succeeded nor failed yet.
+    ///
+    /// # Panics
+    ///
+    /// When `client` is not from [`Play::add_client`].
+    #[must_use]
+    pub fn open_tasks(&self, client: usize) -> usize {
+        self.world.sdks.clients[client].open_tasks()
     }
 
     /// Asks a node to stop, as SIGTERM does. It stays down until [`Play::start`].
@@ -297,6 +323,7 @@ impl Play {
 
     /// Something befalls a node for so many milliseconds.
     pub fn suffer(&mut self, node: u8, mishap: Mishap, milliseconds: u64) {
+        self.world.sdks.health.note_mishap(mishap);
         self.world.suffer(node, mishap, milliseconds / 10);
     }
 

@@ -25,6 +25,7 @@ mod outages;
 mod removals;
 mod rot;
 mod script;
+mod sdks;
 mod slips;
 mod slow;
 mod tools;
@@ -84,6 +85,8 @@ pub(crate) enum Event {
     Wake { client: usize },
     /// Something for clients of protocol 0.12.
     Link(v12::LinkEvent),
+    /// Something for the models of the 0.11 SDKs.
+    Sdk(sdks::SdkEvent),
     /// A fault of a class is due.
     Fault(FaultClass),
     /// A node that is down is started.
@@ -132,6 +135,7 @@ pub struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) clients: Vec<Client>,
     v12: v12::Clients,
+    pub(crate) sdks: sdks::Sdks,
     /// Calls under way, by token.
     pub(crate) calls: BTreeMap<u64, calls::UnderWay>,
     pub(crate) next_token: u64,
@@ -220,6 +224,7 @@ impl World {
             chunk_prng: streams.stream("chunks"),
             tool_prng: variation.has_tools.then(|| streams.stream("tools")),
             v12: v12::Clients::new(&options, &variation, &streams),
+            sdks: sdks::Sdks::default(),
             wires: wires::Wires::new(&options, &variation),
             variation,
             transport: transport::Transport::default(),
@@ -365,6 +370,7 @@ impl World {
                 made.insert("O21 permitted losses", self.losses.checked);
                 made.insert("O22 state follows the log", self.positions.checked);
                 made.insert("O23 no message skipped", self.cursors.checked);
+                made.extend(self.sdks.comparisons());
                 made
             },
             frames: self.frames,
@@ -393,6 +399,7 @@ impl World {
             Event::Answer { token, answer } => self.on_answer(token, *answer),
             Event::Wake { client } => self.on_wake(client),
             Event::Link(event) => self.on_link(event),
+            Event::Sdk(event) => self.on_sdk(event),
             Event::Fault(class) => self.on_fault(class),
             Event::Start { node } if self.is_in_core(node) => self.start(node),
             Event::Resume { node } if self.is_in_core(node) => self.resume(node),

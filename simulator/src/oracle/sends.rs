@@ -8,7 +8,7 @@ use crate::machine::Call;
 /// The client, the request number, and the id of the first message.
 pub(crate) type SendKey = (ClientId, RequestNumber, Option<u128>);
 
-pub(super) fn send_of(prepare: &Message) -> SendKey {
+pub(crate) fn send_of(prepare: &Message) -> SendKey {
     let header: &PrepareHeader = prepare.header();
     (header.client(), header.request(), first_id(prepare.body()))
 }

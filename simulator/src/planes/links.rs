@@ -1,4 +1,5 @@
-//! A node's side of the links of 0.12 clients. The world carries their frames as they are.
+//! A node's side of the links of 0.12 clients and SDK models. The world carries their frames as
+//! they are.
 
 use biplane_journal::DiskView;
 use biplane_metadata_plane::MetadataPlane;

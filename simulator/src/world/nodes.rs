@@ -211,6 +211,7 @@ impl World {
         }
         self.connections_lost(node);
         self.links_lost(node);
+        self.reset_sdks(node);
     }
 
     pub(crate) fn on_tick(&mut self, node: u8, boot: u32) {
@@ -331,7 +332,8 @@ impl World {
         self.steps += 1;
         let cause = match arrival {
             Arrival::Cause(cause) => cause,
-            Arrival::Link(order) => return self.step_link(node, *order),
+            Arrival::Link(order) => return self.step_link(*order),
+            Arrival::Sdk(link, segment) => return self.step_sdk(link, *segment),
         };
         if let Cause::Call { token, call } = &cause {
             self.note_arrival(node, *token, call);

@@ -228,7 +228,7 @@ impl World {
     }
 
     /// A node takes what has arrived over a link.
-    pub(super) fn step_link(&mut self, node: u8, order: Order) {
+    pub(super) fn step_link(&mut self, order: Order) {
         let (link, input) = match &order {
             Order::Dial(link) => (
                 *link,
@@ -243,8 +243,14 @@ impl World {
             Order::Close(link) => (*link, ClientInput::Closed),
             Order::Mark(_) => return,
         };
-        self.trace([node.into(), 7, link.id, 0]);
         self.judge_arrival(order);
+        self.feed_link(link, input);
+    }
+
+    /// Gives the node of a link an input of that connection.
+    pub(super) fn feed_link(&mut self, link: Link, input: ClientInput) {
+        let node = link.node;
+        self.trace([node.into(), 7, link.id, 0]);
         let (this, mut effects) = (&mut self.nodes[usize::from(node)], Vec::new());
         let planes = this
             .machine
@@ -264,8 +270,12 @@ impl World {
             .map(|it| it.take_link_replies());
         for (id, reply) in frames.unwrap_or_default() {
             let link = Link { node, id };
-            self.judge_reply(link, reply.as_ref());
-            self.send_to_client(link, reply);
+            if crate::sdks::Client::index_of(link).is_some() {
+                self.reply_to_sdk(link, reply);
+            } else {
+                self.judge_reply(link, reply.as_ref());
+                self.send_to_client(link, reply);
+            }
         }
     }
 

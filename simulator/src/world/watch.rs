@@ -323,6 +323,7 @@ impl World {
                     self.oracles.exactly_once.committed(found.key, header)?;
                 }
                 self.judge_v12_commit(node, key, header);
+                self.judge_sdk_commit(message);
                 let fresh = self.counters.get("node starts") <= u64::from(self.options.replicas)
                     && !self.is_row_evicted(found.key, header);
                 let is_back = self.losses.lost(key, header.frame.checksum()).is_some();

@@ -6,6 +6,7 @@ mod beliefs;
 mod disks;
 mod freeze;
 mod groups;
+mod pipelines;
 
 use std::collections::BTreeMap;
 
@@ -53,9 +54,21 @@ pub(crate) fn perform(replicas: u8, settings: &[&str], script: impl Fn(&mut Stag
 }
 
 fn perform_seeds(seeds: &[u64], replicas: u8, settings: &[&str], script: impl Fn(&mut Stage)) {
+    perform_with(seeds, replicas, settings, |_| (), script);
+}
+
+/// `change` sets the options that no setting reaches.
+fn perform_with(
+    seeds: &[u64],
+    replicas: u8,
+    settings: &[&str],
+    change: impl Fn(&mut biplane_simulator::Options),
+    script: impl Fn(&mut Stage),
+) {
     for &seed in seeds {
         let play = Play::with(seed, replicas, MachineKind::Planes, |options| {
             (options.clients, options.tiny_limits) = (0, false);
+            change(options);
             for setting in settings {
                 overrides::apply(options, setting).expect("a setting");
             }

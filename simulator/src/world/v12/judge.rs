@@ -388,7 +388,7 @@ impl World {
     /// or to the requests behind one that is served in order.
     pub(in crate::world) fn holds_up_link(&mut self, node: u8, group: GroupId) -> bool {
         let planes = self.nodes[usize::from(node)].planes();
-        if planes.is_some_and(|planes| planes.awaits_poll(group)) {
+        if planes.is_some_and(|planes| planes.awaits_poll(group)) || self.sdks.awaits(node, group) {
             return true;
         }
         let own = self
