@@ -64,7 +64,7 @@ fn a_request_that_has_left_the_window_is_neither_confirmed_nor_executed() {
 }
 
 #[test]
-fn a_refused_poll_leaves_the_consumer_offset() {
+fn a_refused_poll_leaves_the_consumer_offset_and_a_full_queue_refuses_none() {
     let limits = Limits {
         prepare_queue_depth: 1,
         ..Limits::tiny()
@@ -83,8 +83,16 @@ fn a_refused_poll_leaves_the_consumer_offset() {
         auto_commit: true,
         ..poll_query(Strategy::Next, 1)
     };
+    world.nodes[primary].conditions.lacks_inodes = true;
+    world.tick_node(primary);
     assert_eq!(world.poll(primary, next).status, REFUSED);
+    world.nodes[primary].conditions.lacks_inodes = false;
+    world.tick_node(primary);
+    assert_eq!(messages(&world.poll(primary, next)), [(0, b"first".into())]);
     world.cut.clear();
     assert!(world.run_until(200, |world| world.answers.len() == 3));
-    assert_eq!(messages(&world.poll(primary, next)), [(0, b"first".into())]);
+    assert_eq!(
+        messages(&world.poll(primary, next)),
+        [(1, b"second".into())]
+    );
 }
