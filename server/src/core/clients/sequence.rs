@@ -15,6 +15,8 @@ use super::attempts::{Ending, REFUSED_MAX};
 pub(super) const WAIT_TICKS: u64 = 2_000;
 /// Ticks for which a repeat is awaited. Clients repeat after 5.
 const REPEAT_TICKS: u64 = 100;
+/// Ticks from its first attempt for which the official clients repeat a send that is not accepted.
+const INSISTING_TICKS: u64 = 200;
 /// A send that takes longer may keep the node from reading its connection, and so the repeat.
 const SLOW_TICKS: u64 = 25;
 
@@ -37,6 +39,10 @@ struct Place {
     stage: Stage,
     /// The tick at which it reached that stage.
     since: u64,
+    /// The tick of its first attempt.
+    began: u64,
+    /// It was last refused too late for its client to repeat it.
+    is_overdue: bool,
 }
 
 impl Place {
@@ -95,6 +101,8 @@ impl Sequence {
                     group: None,
                     stage: Stage::Arrived,
                     since: tick,
+                    began: tick,
+                    is_overdue: false,
                 };
                 self.places.insert(at, place);
             }
@@ -140,13 +148,16 @@ impl Sequence {
             .retain(|place| !place.is_given_up(tick, self.clogged_at));
     }
 
-    /// Whether a client with one send in flight has given its refused send a new number.
+    /// Whether a client with one send in flight repeats its refused send under a new number, now or
+    /// after the send of another task.
     fn is_renumbered(&self, number: u64, content: Option<u64>, tick: u64) -> bool {
         let mut places = self.places.iter().rev();
-        let is_same = |last: &Place| {
-            last.stage == Stage::Refused && last.number < number && last.content == content
+        let is_replaced = |last: &Place| {
+            last.stage == Stage::Refused
+                && last.number < number
+                && (last.content == content || last.is_overdue && self.clogged_at < tick)
         };
-        places.next().is_some_and(is_same)
+        places.next().is_some_and(is_replaced)
             && places.all(|place| place.is_given_up(tick, self.clogged_at))
     }
 
@@ -172,8 +183,10 @@ impl Sequence {
             self.places.remove(at);
             return;
         }
-        self.places[at].stage = Stage::Refused;
-        self.places[at].since = tick;
+        let place = &mut self.places[at];
+        place.stage = Stage::Refused;
+        place.since = tick;
+        place.is_overdue = ending == Ending::NotAccepted && tick >= place.began + INSISTING_TICKS;
         let is_refused = |place: &Place| place.stage == Stage::Refused;
         if self.places.len() > REFUSED_MAX
             && let Some(last) = self.places.iter().rposition(is_refused)

@@ -100,6 +100,9 @@ impl Session {
     pub(super) fn note_write(&mut self, request: &mut Request, applied: Op, tick: u64) {
         let origin = &mut request.origin;
         let number = origin.header.request().0;
+        if !self.queue.is_empty() {
+            self.sequence.note_clogged(tick);
+        }
         if origin.attempt.is_none() {
             origin.attempt = Some(self.attempts.begin(number, applied));
             origin.is_in_sequence = origin.protocol == Protocol::V11
@@ -107,9 +110,6 @@ impl Session {
                 && self
                     .sequence
                     .enter(number, content_of(request.frame.body()), tick);
-        }
-        if !self.queue.is_empty() {
-            self.sequence.note_clogged(tick);
         }
     }
 
