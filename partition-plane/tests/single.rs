@@ -205,7 +205,7 @@ fn a_request_sent_twice_is_executed_once() {
     let mut single = open();
     assert_eq!(single.send(0x77, 5, &texts(0, 2)).base_offset(), Some(0));
     let again = single.send(0x77, 5, &texts(0, 2));
-    assert_eq!((again.status(), again.base_offset()), (0, None));
+    assert_eq!((again.status(), again.base_offset()), (0, Some(0)));
     assert_eq!(single.send(0x77, 4, &texts(2, 1)).base_offset(), Some(2));
     assert_eq!(single.send(0x78, 5, &texts(3, 1)).base_offset(), Some(3));
 }
