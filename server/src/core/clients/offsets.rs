@@ -96,7 +96,10 @@ impl Clients<'_> {
                 Message::from_parts(header, &body)
             }
         };
-        let token = self.submit_partition(request.origin, target.group, 0, frame.into_unique());
+        let token =
+            self.submit_partition(request.origin, target.group, frame.into_unique(), |terms| {
+                terms.wait_ticks = request.origin.wait_ticks()
+            });
         if let Some((token, offset)) = token.zip(offset) {
             self.sessions
                 .holds

@@ -202,7 +202,10 @@ impl Prepares {
                 ..
             } => {
                 let admits = self.admits_request(*group, request, plane);
-                out.extend((!admits).then_some(Output::Unavailable(*token)));
+                if !admits {
+                    plane.note_refused(*token);
+                    out.push(Output::Unavailable(*token));
+                }
                 admits
             }
             Input::Plane(plane::Input::Frame { frame, .. }) => self.admits_frame(frame, plane),
@@ -425,6 +428,7 @@ impl Prepares {
         report.writes_refused += self.refused;
         report.evictions += self.evictions;
         for held in self.holders.iter().filter_map(|it| plane.memory_use(*it)) {
+            report.waiting += held.waiting;
             report.pending += held.uncommitted + held.unflushed;
             report.cached +=
                 held.cached + PARTS.iter().map(|part| part.counted(&held)).sum::<usize>();
