@@ -2,7 +2,7 @@
 #
 # Scrape each cluster as one job whose name contains "biplane". BiplaneDiskFills needs the node
 # exporter: change its mount point to the one that holds the data folder. BiplaneBackupNeverSucceeded
-# needs kube-state-metrics.
+# needs kube-state-metrics, and BiplaneStandbyOld a collector for the gauges of each standby.
 groups:
   - name: biplane
     rules:
@@ -163,6 +163,14 @@ groups:
         annotations:
           summary: "The CronJob {{ $labels.namespace }}/{{ $labels.cronjob }} has never completed a backup"
           description: "The logs or the events of its pods say why."
+      # Set the threshold to what you can afford to lose. It also fires during a long first copy.
+      - alert: BiplaneStandbyOld
+        expr: time() - biplane_standby_current_timestamp_seconds > 30 * 60
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby on {{ $labels.instance }} lacks more than the last 30 minutes"
+          description: "The feed or the standby has stopped, or cannot reach the backup. Their output says why."
       - alert: BiplaneCertificateExpires
         expr: biplane_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }

@@ -355,7 +355,7 @@ def resize(old: Release) -> None:
         told = output_of(feed, f"biplane backup {place} --address {address}")
         expect("It is final" in told, f"the generation is not final: {told}")
         name = told.split("It is generation ")[1].split(";")[0]
-        job = "jobs/biplane-feed-2"
+        job = "jobs/" + old.get("jobs", "batch")["items"][0]["metadata"]["name"]
         old.run_until("the feed's end", lambda: old.get(job, "batch")["status"].get("succeeded"))
         for index in range(3):
             finish = f"biplane restore {place} --generation {name} --replica-id {index}"

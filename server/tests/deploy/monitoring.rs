@@ -1,4 +1,4 @@
-//! The alerts and the dashboard name only series, labels and values that a running node exports.
+//! The alerts and the dashboard name only series, labels and values that a node or a standby exports.
 
 mod alerts;
 mod authorities;
@@ -10,6 +10,8 @@ mod site;
 use serde_json::Value;
 
 use super::deploy;
+use crate::backup::site::{Site, succeeds};
+use crate::support::background::Background;
 use crate::support::deployment::{Deployment, Setup, success};
 
 /// Series of Prometheus itself, of the node exporter and of kube-state-metrics.
@@ -83,6 +85,16 @@ fn dashboard_queries(value: &Value, queries: &mut Vec<String>) {
     }
 }
 
+/// What a standby that has the latest generation of this site writes for a collector.
+fn standby_gauges(site: &Site) -> String {
+    let backup = site.path("backup");
+    succeeds(&mut site.backup(&backup));
+    let target = Site::new(1);
+    let mut follower = Background::start(target.restore(0, &backup).arg("--follow"));
+    follower.wait_for("has generation", 1);
+    std::fs::read_to_string(target.cluster.data(0).join("standby.prom")).unwrap()
+}
+
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn rules_and_dashboard_name_only_what_a_node_exports() {
@@ -105,7 +117,7 @@ fn rules_and_dashboard_name_only_what_a_node_exports() {
         let is_full = page.contains("disk_full");
         is_full.then_some(page).ok_or("it has room".to_owned())
     });
-    let page = page + in_use.as_str();
+    let page = page + in_use.as_str() + standby_gauges(&Site::with_topics(1)).as_str();
 
     let rules = deploy("monitoring/alerts.yaml");
     let lines = rules.lines().map(str::trim);

@@ -17,17 +17,19 @@ spec:
       template: {{- include "biplane.backupPod" (list . $backup false) | nindent 8 }}
 {{- end }}
 {{- if $backup.every }}
+{{- $pod := include "biplane.backupPod" (list . $backup true) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # A Job can neither change nor run again, so each upgrade replaces it.
-  name: {{ $name }}-feed-{{ .Release.Revision }}
+  # A Job can neither change nor run again, so each upgrade replaces it. Under `helm template` the
+  # revision is always 1, and only the hash tells a changed feed from the old one.
+  name: {{ $name | trunc 42 | trimSuffix "-" }}-feed-{{ .Release.Revision }}-{{ sha256sum $pod | trunc 8 }}
   labels:
     {{- include "biplane.labels" . | nindent 4 }}
     app.kubernetes.io/component: feed
 spec:
   # It is complete only after a final generation.
   backoffLimit: 2147483647
-  template: {{- include "biplane.backupPod" (list . $backup true) | nindent 4 }}
+  template: {{- $pod | nindent 4 }}
 {{- end }}

@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::site::{SEGMENT, TOPICS, ensure};
+use super::standby_gauges;
 use crate::agreement::command;
 use crate::backup::site::{Site, succeeds};
 use crate::deploy::deploy;
@@ -296,6 +297,14 @@ fn backups(fired: &mut Fired) {
         "BackupOverdue",
     );
     fired.expect(&[without, Vec::new()], &["TargetsGone"], ".*");
+    let current = standby_gauges(&site);
+    let standby_at = |seconds: f64| {
+        [vec![format!(
+            "biplane_standby_current_timestamp_seconds {seconds}"
+        )]]
+    };
+    fired.expect(&[vec![linted(current)]], &[], "StandbyOld");
+    fired.expect(&standby_at(completed - 6.0 * 3600.0), &["StandbyOld"], ".*");
     assert!(command(&site, 0, &["freeze"]).0);
     fired.expect(&[scrapes(&mut site.cluster)], &["Frozen"], "NotReady");
 
