@@ -1,5 +1,6 @@
 //! `biplane backup`, `restore` and `verify` with real processes, as docs/backup.md describes them.
 
+mod abandoned;
 mod bucket;
 mod bucket_faults;
 mod commands;
@@ -8,6 +9,7 @@ mod costs;
 mod encryption;
 mod feeds;
 mod finals;
+mod full_stores;
 mod generations;
 mod histories;
 mod later_runs;
@@ -16,6 +18,7 @@ mod mock_s3;
 mod new_beginnings;
 mod offsets;
 mod owners;
+mod readers;
 mod refusals;
 mod restores;
 mod retention;

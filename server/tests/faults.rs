@@ -3,7 +3,7 @@
 //! acknowledged may be lost.
 
 mod client;
-mod full_disks;
+pub(crate) mod full_disks;
 mod load;
 mod mix;
 mod record;

@@ -5,6 +5,7 @@
 //!   backup.lock                  marks the place; in a folder it is locked while in use
 //!   pulse.json                   until when `backup --every` has found the cluster unchanged
 //!   generations/NAME.manifest    the manifests of earlier runs that are kept
+//!   superseded/N.manifest        those of the last runs of a feed, for its readers
 //!   metadata/HASH.snapshot       a metadata snapshot without sessions
 //!   messages/S-T-P/….batches     runs of batches, as the nodes store them
 //! ```
@@ -15,7 +16,10 @@
 
 pub(super) mod chunk;
 pub(super) mod generations;
+pub(super) mod merged;
 mod pulse;
+pub(super) mod superseded;
+pub(super) mod sweep;
 pub(super) mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -29,7 +33,8 @@ use serde::{Deserialize, Serialize};
 
 use self::chunk::{Chunk, Flaw};
 use self::generations::Generation;
-use super::store::{Access, Location, MANIFEST, Store, StoreError};
+use self::superseded::Superseded;
+use super::store::{Access, Fetched, Location, MANIFEST, Store, StoreError};
 use crate::core::export::Offsets;
 
 const SNAPSHOT: &str = ".snapshot";
@@ -96,6 +101,9 @@ pub(super) struct Manifest {
     /// It gives way to the next generation, and so pushes out none of those that are kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_interim: bool,
+    /// The generations before it that stay readable by name, beyond those that it keeps.
+    #[serde(default, skip_serializing_if = "Superseded::is_empty")]
+    pub(super) superseded: Superseded,
     /// BLAKE3 of the snapshot.
     pub(super) metadata: String,
     /// By group id. A partition that never had a message is left out.
@@ -170,11 +178,14 @@ pub(super) struct Archive {
     store: Arc<dyn Store>,
     /// The content of [`MANIFEST`].
     latest: Option<Vec<u8>>,
-    /// `None` unless that can be read.
+    /// The store's tag for that content.
+    latest_tag: Option<String>,
+    /// `None` unless that content can be read.
     latest_name: Option<Generation>,
     is_latest_interim: bool,
     /// The newest first.
     earlier: Vec<Generation>,
+    superseded: Superseded,
 }
 
 impl Archive {
@@ -192,18 +203,51 @@ impl Archive {
         store: &dyn Store,
         access: Access,
     ) -> Result<Self, StoreError> {
-        let store = store.open(access)?;
+        let opened = store.open(access)?;
+        let latest = opened.fetch(MANIFEST, None)?;
+        let mut archive = Self::with_latest(location, opened, latest)?;
+        let is_fed = archive.is_latest_interim || !archive.superseded.is_empty();
+        if access == Access::Read && is_fed {
+            // A reader's lock would stop the feed, and with it the standbys.
+            archive.store = store.open(Access::List)?;
+        }
+        Ok(archive)
+    }
+
+    /// The backup as it is now. While it is unchanged, that takes one conditional request.
+    pub(super) fn refreshed(self) -> Result<Self, StoreError> {
+        match self.store.fetch(MANIFEST, self.latest_tag.as_deref())? {
+            Fetched::Unchanged => Ok(self),
+            Fetched::Found { content, .. } if self.latest.as_ref() == Some(&content) => Ok(self),
+            Fetched::NotFound => Self::over(&self.location, &*self.store, Access::List),
+            changed => Self::with_latest(&self.location, self.store, changed),
+        }
+    }
+
+    fn with_latest(
+        location: &Location,
+        store: Arc<dyn Store>,
+        latest: Fetched,
+    ) -> Result<Self, StoreError> {
+        let (latest, latest_tag) = match latest {
+            Fetched::Found { content, tag } => (Some(content), tag),
+            Fetched::Unchanged | Fetched::NotFound => (store.read(MANIFEST)?, None),
+        };
         let mut archive = Self {
             location: location.clone(),
-            latest: store.read(MANIFEST)?,
+            latest,
+            latest_tag,
+            superseded: Superseded::new(),
             latest_name: None,
             is_latest_interim: false,
             earlier: Generation::list(&*store)?,
             store,
         };
-        let latest = archive.manifest(None).ok();
-        archive.is_latest_interim = latest.as_ref().is_some_and(|manifest| manifest.is_interim);
-        archive.latest_name = latest.map(|manifest| manifest.generation());
+        if let Ok(latest) = archive.manifest(None) {
+            archive.is_latest_interim = latest.is_interim;
+            archive.latest_name = Some(latest.generation());
+            archive.superseded = latest.superseded;
+        }
         // A run that was interrupted in its commit has left the latest in both places.
         (archive.earlier).retain(|name| Some(name) != archive.latest_name.as_ref());
         Ok(archive)
@@ -227,12 +271,17 @@ impl Archive {
                 self.decode(MANIFEST, latest.ok_or(ArchiveError::Incomplete(place))?)
             }
             Some(name) if self.earlier.contains(name) => self.earlier_manifest(name),
+            Some(name) if self.superseded.contains_key(&name.number()) => {
+                let found = self.superseded_manifest(name.number())?;
+                (found.filter(|manifest| manifest.generation() == *name))
+                    .ok_or_else(|| ArchiveError::Unknown(place, name.clone()))
+            }
             Some(name) => Err(ArchiveError::Unknown(place, name.clone())),
         }
     }
 
     fn earlier_manifest(&self, name: &Generation) -> Result<Manifest, ArchiveError> {
-        let removed = || ArchiveError::Removed(self.location.to_string(), name.clone());
+        let removed = || self.removed(name);
         let bytes = self.store.read(&name.file())?.ok_or_else(removed)?;
         self.decode(&name.file(), &bytes)
     }
@@ -292,8 +341,8 @@ impl Archive {
         Ok(self.latest.is_some() || !self.earlier.is_empty() || !self.snapshots()?.is_empty())
     }
 
-    /// A missing file is damage only if its generation is still there: a reader of a bucket keeps
-    /// no writer out.
+    /// A missing file is damage only if its generation is still there: a reader may keep no
+    /// writer out.
     pub(super) fn check_kept(&self, name: &Generation) -> Result<(), ArchiveError> {
         if Some(name) == self.latest_name.as_ref() && self.store.read(MANIFEST)? == self.latest {
             return Ok(());
@@ -317,6 +366,10 @@ impl Archive {
     pub(super) fn check(&self, group: GroupId, chunk: &Chunk) -> Result<(), Flaw> {
         let content = self.store.read(&chunk.file(group));
         chunk.read(content, |_, _| ControlFlow::Continue(()))
+    }
+
+    fn removed(&self, name: &Generation) -> ArchiveError {
+        ArchiveError::Removed(self.location.to_string(), name.clone())
     }
 
     fn damaged(&self, file: &str, why: impl ToString) -> ArchiveError {

@@ -11,12 +11,14 @@ mod checks;
 mod client;
 mod copy;
 mod feed;
+mod freeze_watch;
 pub(super) mod history;
 mod list;
 mod merge;
 mod primaries;
 mod report;
 mod run;
+mod space;
 mod stop;
 
 use std::path::PathBuf;
@@ -27,8 +29,9 @@ use biplane_metadata_plane::state::MetadataState;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::client::Client;
+use self::freeze_watch::FreezeWatch;
 use self::run::Plan;
-use super::archive::generations::Sweep;
+use super::archive::sweep::Sweep;
 use super::archive::{Archive, ArchiveError};
 use super::connect;
 use super::deadline::parse_timeout;
@@ -146,8 +149,9 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     let client = Client::connect(args)?;
     let archive = Archive::open(&location, Access::Write, args.timeout)?;
     let plan = Plan::single(args);
-    let outcome = run::run(&client, &archive, &plan)?;
-    outcome.tidy(&archive, Sweep::InTurn);
+    let watch = FreezeWatch::new(&client);
+    let outcome = run::run(&client, &archive, &plan, &watch)?;
+    outcome.tidy(&archive, Sweep::InTurn, &watch);
     report::in_full(&outcome, &location);
     Ok(())
 }

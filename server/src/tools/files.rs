@@ -75,7 +75,8 @@ impl Owner {
         let temporary = path.with_extension("tmp");
         // A killed run of another user may have left it.
         let _ = fs::remove_file(&temporary);
-        write(&temporary, bytes)?;
+        // Half of a file would keep the volume full.
+        write(&temporary, bytes).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
         self.take(&temporary);
         fs::rename(&temporary, path).at(path)?;
         sync_dir(parent(path))

@@ -11,6 +11,7 @@ mod finish;
 mod follow;
 mod history;
 mod metadata;
+mod pursuit;
 mod record;
 mod round;
 mod segments;
@@ -24,6 +25,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::cuts::Piece;
 use self::history::Direction;
+use self::pursuit::Pursuit;
 use self::record::Record;
 use self::round::{AtDamage, Standby};
 use self::target::{State, Target};
@@ -83,6 +85,9 @@ enum RestoreError {
     Store(#[from] StoreError),
     #[error("{0}. Nothing was restored")]
     Unread(String),
+    /// A run has removed the generation while it was read.
+    #[error("{0}. Nothing was restored")]
+    Removed(String),
     #[error("the data folder {} must be a local one", .0.display())]
     NotLocal(PathBuf),
     #[error("{} is not a backup, so {} does not apply", .0.display(), .1)]
@@ -131,6 +136,7 @@ impl RestoreError {
     fn unusable(source: &Source<'_>, finding: &Finding) -> Self {
         let state = match finding.severity {
             Severity::Unread => return Self::Unread(finding.text.clone()),
+            Severity::Removed => return Self::Removed(finding.text.clone()),
             Severity::Incomplete => "incomplete",
             Severity::Data | Severity::Tail | Severity::Bookkeeping => "damaged",
         };
@@ -184,8 +190,35 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         let metrics = args.metrics_file.as_deref();
         return follow::follow(&node, &location, args.choice.timeout, metrics);
     }
-    let record = match State::of(&node)? {
-        State::Taken => return Err(RestoreError::NotEmpty(node.data)),
+    let mut pursuit = Pursuit::default();
+    loop {
+        match attempt(&node, &location, args, &mut pursuit) {
+            Ok(Attempt::Finished) => return Ok(()),
+            Ok(Attempt::Outlasted) => {}
+            Err(RestoreError::Source(error))
+                if error.is_removal()
+                    && args.choice.generation.is_none()
+                    && pursuit.goes_on(u64::MAX) => {}
+            Err(error) => return Err(error),
+        }
+        words::say("A run has removed the generation meanwhile. Going on with the latest.");
+    }
+}
+
+enum Attempt {
+    Finished,
+    /// The generation is gone, and the folder keeps what it has for the next one.
+    Outlasted,
+}
+
+fn attempt(
+    node: &Node,
+    location: &Location,
+    args: &RestoreArgs,
+    pursuit: &mut Pursuit,
+) -> Result<Attempt, RestoreError> {
+    let record = match State::of(node)? {
+        State::Taken => return Err(RestoreError::NotEmpty(node.data.clone())),
         _ => target::read_record(&node.data)?,
     };
     // A standby's backup is still being fed, and its finish reads little.
@@ -193,10 +226,10 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         true => Access::List,
         false => Access::Read,
     };
-    Source::with(&location, &args.choice, access, |source| {
-        check_order(&node, record, &source, args)?;
-        let target = Target::lock(&node, location.folder(), Some(args.choice.timeout))?;
-        complete(Standby::open(target)?, &node, &source, args)
+    Source::with(location, &args.choice, access, |source| {
+        check_order(node, record, &source, args)?;
+        let target = Target::lock(node, location.folder(), Some(args.choice.timeout))?;
+        complete(Standby::open(target)?, node, &source, args, pursuit)
     })?
 }
 
@@ -251,7 +284,8 @@ fn complete(
     node: &Node,
     source: &Source<'_>,
     args: &RestoreArgs,
-) -> Result<(), RestoreError> {
+    pursuit: &mut Pursuit,
+) -> Result<Attempt, RestoreError> {
     let state = standby.target.state;
     check_generation(node, state, &standby.record, source, args)?;
     // Of a plain restore that was interrupted, nobody expects anything.
@@ -280,6 +314,17 @@ fn complete(
             let forecast = finish::finish(&standby, node, source, outcome.contents)?;
             Ok((outcome.copied_bytes, forecast))
         });
+    if let (Err(RestoreError::Removed(_)), None) = (&finished, &args.choice.generation) {
+        let held = standby.record.all_pieces().map(|piece| piece.size).sum();
+        if pursuit.goes_on(
+            source
+                .manifest()
+                .map_or(0, Manifest::bytes)
+                .saturating_sub(held),
+        ) {
+            return Ok(Attempt::Outlasted);
+        }
+    }
     if finished.is_err() {
         let _ = match is_kept {
             true => standby.target.give_back(),
@@ -306,7 +351,7 @@ fn complete(
     ));
     forecast.tell();
     tell_next_steps(node, source);
-    Ok(())
+    Ok(Attempt::Finished)
 }
 
 fn tell_next_steps(node: &Node, source: &Source<'_>) {

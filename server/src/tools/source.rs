@@ -14,6 +14,7 @@ use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_wire::GroupId;
 
+pub(super) use self::backup::Checked;
 use super::archive::generations::Generation;
 use super::archive::{Archive, ArchiveError, Manifest};
 use super::deadline::parse_timeout;
@@ -58,6 +59,11 @@ pub(super) enum SourceError {
 }
 
 impl SourceError {
+    /// Whether a run has removed the generation since the backup was opened.
+    pub(super) fn is_removal(&self) -> bool {
+        matches!(self, Self::Archive(ArchiveError::Removed(..)))
+    }
+
     /// Whether the directory is the right one, and is damaged or incomplete.
     pub(super) fn is_damage(&self) -> bool {
         match self {
@@ -80,6 +86,8 @@ pub(super) enum Severity {
     Incomplete,
     /// A bucket has not given a file, for a reason that is no damage.
     Unread,
+    /// A run has removed the generation and these messages while they were read.
+    Removed,
 }
 
 /// Something that is wrong in a directory.
@@ -174,6 +182,8 @@ impl Source<'_> {
             };
         }
         let archive = Archive::open(location, access, choice.timeout)?;
+        // A reader of a named generation cannot go on with the latest.
+        let _pin = choice.generation.as_ref().and_then(|_| archive.pin());
         Source::with_backup(&archive, choice.generation.as_ref(), work)
     }
 
@@ -183,13 +193,15 @@ impl Source<'_> {
         generation: Option<&Generation>,
         work: impl FnOnce(Source<'_>) -> T,
     ) -> Result<T, SourceError> {
-        backup::with(archive, generation, &backup::Checked::default(), work)
+        backup::with(archive, generation, &Checked::default(), work)
     }
 
-    /// The same for all generations in turn unless one is chosen, until `work` breaks.
+    /// The same for all generations in turn unless one is chosen, until `work` breaks. Their checks
+    /// leave out the chunks that are `checked`.
     pub(super) fn with_each(
         location: &Location,
         choice: &Choice,
+        checked: &Checked,
         mut work: impl FnMut(Result<Source<'_>, SourceError>) -> ControlFlow<()>,
     ) -> Result<(), SourceError> {
         if choice.generation.is_some() || location.other_folder().is_some() {
@@ -197,9 +209,8 @@ impl Source<'_> {
             return Source::with(location, choice, Access::Read, work).map(drop);
         }
         let archive = Archive::open(location, Access::Read, choice.timeout)?;
-        let checked = backup::Checked::default();
         for generation in archive.generations() {
-            let flow = backup::with(&archive, generation, &checked, |source| work(Ok(source)));
+            let flow = backup::with(&archive, generation, checked, |source| work(Ok(source)));
             if flow.unwrap_or_else(|error| work(Err(error))).is_break() {
                 break;
             }

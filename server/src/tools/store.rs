@@ -29,6 +29,9 @@ pub(super) enum StoreError {
     Setting(String),
     #[error("{0}: {1}")]
     Request(String, String),
+    /// A bucket has reached its quota, or its server has no space.
+    #[error("{0}: {1}")]
+    Full(String, String),
     /// A request has failed for the whole timeout, in ways that may pass.
     #[error("{0}: {1}")]
     Unavailable(String, String),
@@ -43,6 +46,17 @@ pub(super) enum StoreError {
 }
 
 impl StoreError {
+    /// Whether removing files may help.
+    pub(super) fn is_full(&self) -> bool {
+        match self {
+            Self::File(error) => matches!(
+                error.source.kind(),
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+            ),
+            other => matches!(other, Self::Full(..)),
+        }
+    }
+
     /// Whether the same command may succeed later, with nothing changed on this side.
     pub(super) fn is_passing(&self) -> bool {
         match self {
@@ -57,6 +71,7 @@ impl StoreError {
             Self::Address(..)
             | Self::Setting(_)
             | Self::Request(..)
+            | Self::Full(..)
             | Self::Foreign(_)
             | Self::NoBackup(_) => false,
         }
@@ -80,6 +95,17 @@ pub(super) struct Entry {
     pub(super) bytes: u64,
 }
 
+/// The answer to [`Store::fetch`].
+pub(super) enum Fetched {
+    Found {
+        content: Vec<u8>,
+        tag: Option<String>,
+    },
+    Unchanged,
+    /// A gateway may say that of a file that exists.
+    NotFound,
+}
+
 /// Whole files by name. Names are relative to the backup, with `/` between their parts.
 pub(super) trait Store: Send + Sync {
     /// The same place over the same connections. It has this access until it is dropped, and waits
@@ -88,6 +114,12 @@ pub(super) trait Store: Send + Sync {
 
     /// `None` when there is no such file.
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError>;
+
+    /// Reads a file with one request, unless it still has the tag that an earlier call gave.
+    fn fetch(&self, name: &str, _known_tag: Option<&str>) -> Result<Fetched, StoreError> {
+        let found = |content| Fetched::Found { content, tag: None };
+        Ok(self.read(name)?.map_or(Fetched::NotFound, found))
+    }
 
     /// Creates or replaces a file, atomically and durably.
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError>;

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use super::progress::Progress;
-use super::source::{Choice, Finding, Origin, Severity, Source, SourceError};
+use super::source::{Checked, Choice, Finding, Origin, Severity, Source, SourceError};
 use super::store::Location;
 use super::words;
 
@@ -20,6 +20,19 @@ const INTACT: u8 = 0;
 const FAILED: u8 = 1;
 /// Not 2, with which a wrong command line ends.
 const DAMAGED: u8 = 3;
+
+/// Times that the generations of a backup are listed and checked. No intact file is read twice.
+const PASSES_MAX: usize = 2;
+
+/// What a check does at messages that a run has removed meanwhile.
+#[derive(Clone, Copy)]
+enum AtRemoval {
+    Fail,
+    /// It leaves the generation without a verdict, and another pass follows.
+    Leave,
+    /// It checks the rest, so that it ends however fast retention is.
+    Skip,
+}
 
 #[derive(Debug, Args)]
 struct VerifyArgs {
@@ -46,16 +59,38 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 /// Damage in any generation decides the exit code.
 fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
-    let mut worst = INTACT;
-    Source::with_each(&Location::parse(&args.directory)?, &args.choice, |source| {
-        let code = source.map_or_else(refuse, verify);
-        worst = worst.max(code);
-        match code {
-            FAILED => ControlFlow::Break(()),
-            _ => ControlFlow::Continue(()),
+    let location = Location::parse(&args.directory)?;
+    let checked = Checked::default();
+    let mut worst = None;
+    for pass in 1..=PASSES_MAX {
+        let at_removal = match (&args.choice.generation, pass) {
+            (Some(_), _) => AtRemoval::Fail,
+            (None, PASSES_MAX) => AtRemoval::Skip,
+            (None, _) => AtRemoval::Leave,
+        };
+        let mut is_outlasted = false;
+        Source::with_each(&location, &args.choice, &checked, |source| {
+            let code = match source {
+                Ok(source) => verify(source, at_removal),
+                Err(error) if error.is_removal() => None,
+                Err(error) => Some(refuse(error)),
+            };
+            is_outlasted |= code.is_none();
+            worst = worst.max(code);
+            match code {
+                Some(FAILED) => ControlFlow::Break(()),
+                _ => ControlFlow::Continue(()),
+            }
+        })?;
+        if !is_outlasted || worst > Some(INTACT) || pass == PASSES_MAX {
+            break;
         }
-    })?;
-    Ok(worst)
+        words::say("A run has removed a generation meanwhile. Going on with the latest.");
+    }
+    Ok(worst.unwrap_or_else(|| {
+        words::complain("runs have removed each generation before it could be opened");
+        FAILED
+    }))
 }
 
 fn refuse(error: SourceError) -> u8 {
@@ -63,7 +98,7 @@ fn refuse(error: SourceError) -> u8 {
     if error.is_damage() { DAMAGED } else { FAILED }
 }
 
-fn verify(source: Source<'_>) -> u8 {
+fn verify(source: Source<'_>, at_removal: AtRemoval) -> Option<u8> {
     let specs = source.specs();
     let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
     let progress = Progress::start("Verifying", total, words::bytes);
@@ -71,7 +106,9 @@ fn verify(source: Source<'_>) -> u8 {
     let mut report = |finding: &Finding| {
         let (label, count) = match finding.severity {
             Severity::Data | Severity::Tail | Severity::Bookkeeping => ("damaged", &mut damaged),
-            Severity::Incomplete | Severity::Unread => ("incomplete", &mut incomplete),
+            Severity::Incomplete | Severity::Unread | Severity::Removed => {
+                ("incomplete", &mut incomplete)
+            }
         };
         *count += 1;
         progress.clear();
@@ -79,17 +116,31 @@ fn verify(source: Source<'_>) -> u8 {
         words::say(format_args!("{label}: {text}"));
     };
     source.findings.iter().for_each(&mut report);
+    let mut skipped = 0;
     for spec in &specs {
         for finding in source.partitions.check(spec, &progress) {
-            if finding.severity == Severity::Unread {
-                progress.clear();
-                words::complain(format_args!("{}. The rest is not checked", finding.text));
-                return FAILED;
+            match (finding.severity, at_removal) {
+                (Severity::Removed, AtRemoval::Skip) => skipped += 1,
+                (Severity::Removed, AtRemoval::Leave) => {
+                    progress.clear();
+                    return None;
+                }
+                (Severity::Removed | Severity::Unread, _) => {
+                    progress.clear();
+                    words::complain(format_args!("{}. The rest is not checked", finding.text));
+                    return Some(FAILED);
+                }
+                _ => report(&finding),
             }
-            report(&finding);
         }
     }
     progress.finish();
+    if skipped > 0 {
+        let files = words::counted(skipped, "file");
+        words::say(format_args!(
+            "Left out {files} that later runs have removed."
+        ));
+    }
 
     let (title, total) = (&source.title, words::bytes(total));
     let partitions = words::counted(specs.len() as u64, "partition");
@@ -97,7 +148,7 @@ fn verify(source: Source<'_>) -> u8 {
         words::say(format_args!(
             "The {title} is intact: {partitions}, {total}."
         ));
-        return INTACT;
+        return Some(INTACT);
     }
     let problems = words::counted(damaged + incomplete, "problem");
     words::say(format_args!(
@@ -119,5 +170,5 @@ fn verify(source: Source<'_>) -> u8 {
              `biplane recover accept-damage STREAM/TOPIC/PARTITION`."
         }
     });
-    DAMAGED
+    Some(DAMAGED)
 }

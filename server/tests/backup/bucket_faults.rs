@@ -228,7 +228,9 @@ fn a_run_that_was_taken_for_dead_commits_nothing() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_generation_that_goes_while_it_is_read_is_not_called_damaged() {
     let (site, s3) = two_generations();
-    let verify = held_at(&s3, ("GET", ".batches"), 1, program("verify", place()));
+    let mut verify = program("verify", place());
+    verify.args(["--generation", &whole(&s3)[0]]);
+    let verify = held_at(&s3, ("GET", ".batches"), 1, verify);
     s3.wait_held(2);
     s3.heal();
     succeeds(s3.serves(site.backup(place())).args(["--keep", "1"]));

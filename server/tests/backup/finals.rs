@@ -11,7 +11,7 @@ use crate::support::{PASSWORD, USER, server, wait_until};
 
 const FINAL: &str = "It is final";
 
-fn freeze(site: &Site, flags: &[&str]) {
+pub(super) fn freeze(site: &Site, flags: &[&str]) {
     let mut command = server::program();
     let address = site.cluster.ports(site.cluster.running()[0]).http.address;
     command.args(["freeze", "--address", &address.to_string()]);

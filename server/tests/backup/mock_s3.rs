@@ -76,6 +76,10 @@ pub(crate) struct State {
     pub(crate) clock: i64,
     /// Method and key of each request that was served.
     pub(crate) served: Vec<(String, String)>,
+    /// The conditional gets that were answered without the object.
+    pub(crate) unchanged: usize,
+    /// For the bytes of all objects.
+    pub(crate) quota: Option<usize>,
     pub(crate) lacks_conditions: bool,
     pub(crate) checksums: Checksums,
     /// What STS accepts.
@@ -334,6 +338,10 @@ impl Request {
         self.method == method && self.key.ends_with(ending)
     }
 
+    pub(crate) fn is_conditional(&self) -> bool {
+        self.headers.contains_key("if-match") || self.headers.contains_key("if-none-match")
+    }
+
     fn parameter(&self, name: &str) -> &str {
         self.query.get(name).map_or("", String::as_str)
     }
@@ -371,9 +379,24 @@ impl State {
         (self.served).push((request.method.clone(), request.key.clone()));
         let stored = self.objects.get(&request.key).map(|object| &object.0);
         let if_match = request.headers.get("if-match");
-        let must_be_new = request.headers.contains_key("if-none-match");
+        let if_none_match = request.headers.get("if-none-match");
+        let must_be_new = if_none_match.is_some();
+        let used = || {
+            self.objects
+                .values()
+                .map(|object| object.0.len())
+                .sum::<usize>()
+        };
         match request.method.as_str() {
             "GET" if request.key.is_empty() => (200, self.page(request).into_bytes()),
+            "GET"
+                if stored
+                    .zip(if_none_match)
+                    .is_some_and(|(bytes, known)| tag(bytes) == *known) =>
+            {
+                self.unchanged += 1;
+                (304, Vec::new())
+            }
             "GET" => stored.map_or(error(404, "NoSuchKey"), |bytes| (200, bytes.clone())),
             "PUT" if self.lacks_conditions && (must_be_new || if_match.is_some()) => {
                 error(501, "NotImplemented")
@@ -381,6 +404,13 @@ impl State {
             "PUT" if must_be_new && stored.is_some() => error(412, "PreconditionFailed"),
             "PUT" if if_match.is_some() && if_match != stored.map(|bytes| tag(bytes)).as_ref() => {
                 error(412, "PreconditionFailed")
+            }
+            "PUT"
+                if self
+                    .quota
+                    .is_some_and(|quota| used() + request.body.len() > quota) =>
+            {
+                error(403, "QuotaExceeded")
             }
             "PUT" => {
                 self.objects

@@ -53,3 +53,19 @@ fn an_upload_that_keeps_failing_ends_the_run_with_the_reason_of_the_store() {
         assert_eq!(s3.keys("backup.manifest"), [""; 0]);
     }
 }
+
+#[test]
+fn a_conflict_of_conditional_writes_is_repeated_with_its_condition() {
+    let site = Site::with_topics(1);
+    let s3 = MockS3::start();
+    // The first manifest must be absent, and the second must replace a known one.
+    for _ in 0..2 {
+        let mut conflict = Some(Fault::Status(409, "ConditionalRequestConflict"));
+        s3.inject(move |request| match request.is("PUT", "backup.manifest") {
+            true if request.is_conditional() => conflict.take().unwrap_or(Fault::None),
+            true => Fault::Status(403, "ConditionMissing"),
+            false => Fault::None,
+        });
+        succeeds(&mut s3.serves(site.backup(place())));
+    }
+}

@@ -22,13 +22,13 @@ const PLACE: Place = Place {
 const MESSAGE: u64 = 1_500_000;
 
 /// A small file system over a folder, in the mount namespace of a process that only waits.
-struct SmallDisk {
+pub(crate) struct SmallDisk {
     holder: Child,
     folder: PathBuf,
 }
 
 impl SmallDisk {
-    fn mount(folder: PathBuf) -> Self {
+    pub(crate) fn mount(folder: PathBuf) -> Self {
         fs::create_dir(&folder).expect("a folder");
         let holder = Command::new("unshare")
             .args(["--map-root-user", "--mount", "sh", "-c"])
@@ -56,7 +56,7 @@ impl SmallDisk {
     }
 
     /// A file of it, as this process reaches it.
-    fn file(&self, name: &str) -> String {
+    pub(crate) fn file(&self, name: &str) -> String {
         format!(
             "/proc/{}/root{}/{name}",
             self.holder.id(),

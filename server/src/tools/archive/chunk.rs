@@ -70,6 +70,18 @@ impl Chunk {
         u64::from_le_bytes(*self.hash.as_bytes().first_chunk().expect("32 bytes"))
     }
 
+    /// Its bytes in the file of a chunk that it was merged into.
+    pub(super) fn within<'a>(&self, mut merged: &'a [u8]) -> Option<&'a [u8]> {
+        loop {
+            let header = batch::verify_first(merged).ok()?;
+            if header.base_offset >= self.first {
+                let bytes = merged.get(..self.bytes as usize)?;
+                return (blake3::hash(bytes) == self.hash).then_some(bytes);
+            }
+            merged = &merged[header.length as usize..];
+        }
+    }
+
     /// Gives `take` the batches that the store has returned for its file, until it breaks. It gets
     /// none of a file that has changed since it was written.
     pub(in crate::tools) fn read(

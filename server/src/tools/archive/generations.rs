@@ -1,22 +1,14 @@
-//! The generations of a backup: their names, the step to a new one, and the removal of old ones.
+//! The generations of a backup: their names, and the step to a new one.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::fmt;
 
-use biplane_wire::GroupId;
-
-use super::{Archive, ArchiveError, MESSAGES, METADATA, Manifest, SNAPSHOT, chunk, snapshot_name};
+use super::{Archive, ArchiveError, Manifest, snapshot_name, superseded};
 use crate::tools::store::{MANIFEST, Store, StoreError};
 use crate::tools::words;
 
-const FOLDER: &str = "generations";
-const SUFFIX: &str = ".manifest";
-/// Of a file that a killed run was writing to a folder.
-const UNFINISHED: &str = ".tmp";
-/// Finding the unused files takes every kept manifest. With more than so many, only some runs look
-/// for them, so that this is the average.
-const MANIFESTS_PER_RUN: usize = 16;
+pub(super) const FOLDER: &str = "generations";
+pub(super) const SUFFIX: &str = ".manifest";
 
 /// The name of what one run copied, such as `20270131T020000Z-7`. The number gives the order,
 /// whatever the clocks said.
@@ -44,6 +36,10 @@ impl Generation {
             .ok_or_else(|| "not a name that `biplane backup --list` shows".to_owned())
     }
 
+    pub(super) fn number(&self) -> u64 {
+        self.number
+    }
+
     /// Where its manifest is once it is no longer the latest.
     pub(super) fn file(&self) -> String {
         format!("{FOLDER}/{self}{SUFFIX}")
@@ -68,15 +64,6 @@ impl fmt::Display for Generation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}-{}", self.time, self.number)
     }
-}
-
-/// When a run looks for the files that no generation names.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::tools) enum Sweep {
-    /// By the number of the run, as [`MANIFESTS_PER_RUN`] says.
-    InTurn,
-    Now,
-    Later,
 }
 
 impl Archive {
@@ -114,61 +101,11 @@ impl Archive {
         {
             self.store.write(&name.file(), text)?;
         }
+        if let (Some(name), Some(text)) = (&self.latest_name, &self.latest)
+            && manifest.superseded.contains_key(&name.number)
+        {
+            self.store.write(&superseded::file(name.number), text)?;
+        }
         (self.store).replace(MANIFEST, self.latest.as_deref(), &manifest.encode())
-    }
-
-    /// Removes the generations beyond those that the committed `latest` keeps, and then the files
-    /// that none names.
-    pub(in crate::tools) fn remove_unused(
-        &self,
-        latest: &Manifest,
-        sweep: Sweep,
-    ) -> Result<(), ArchiveError> {
-        let has_added = latest.keep > 1 && !self.is_latest_interim;
-        if sweep == Sweep::Later && self.earlier.len() + usize::from(has_added) < latest.keep {
-            return Ok(());
-        }
-        let mut kept = Generation::list(&*self.store)?;
-        let surplus = kept.split_off(kept.len().min(latest.keep - 1));
-        let surplus: Vec<String> = surplus.iter().map(Generation::file).collect();
-        self.store.remove(&surplus)?;
-        let period = kept.len().div_ceil(MANIFESTS_PER_RUN).max(1) as u64;
-        let keeps_fewer = surplus.len() > 1;
-        let is_due = match sweep {
-            Sweep::InTurn => latest.number.is_multiple_of(period) || keeps_fewer,
-            Sweep::Now => true,
-            Sweep::Later => false,
-        };
-        if !is_due {
-            return Ok(());
-        }
-
-        let mut unused = BTreeSet::new();
-        for (folder, depth, suffix) in [
-            (MESSAGES, 2, chunk::SUFFIX),
-            (METADATA, 1, SNAPSHOT),
-            (FOLDER, 1, UNFINISHED),
-        ] {
-            let names = self.store.list(folder)?.into_iter().map(|entry| entry.name);
-            unused.extend(names.filter(|name| {
-                name.matches('/').count() == depth
-                    && (name.ends_with(suffix) || name.ends_with(UNFINISHED))
-            }));
-        }
-        spare(latest, &mut unused);
-        // One that cannot be read may name any file, so all stay until it is too old to be kept.
-        for generation in &kept {
-            spare(&self.earlier_manifest(generation)?, &mut unused);
-        }
-        Ok(self.store.remove(&Vec::from_iter(unused))?)
-    }
-}
-
-fn spare(manifest: &Manifest, unused: &mut BTreeSet<String>) {
-    unused.remove(&snapshot_name(&manifest.metadata));
-    for (group, part) in &manifest.partitions {
-        for chunk in &part.chunks {
-            unused.remove(&chunk.file(GroupId(*group)));
-        }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Archive, Manifest};
-use crate::tools::store::{Access, Store, StoreError};
+use crate::tools::store::{Access, Fetched, Store, StoreError};
 
 const FILE: &str = "pulse.json";
 
@@ -39,7 +39,10 @@ impl Manifest {
 impl Archive {
     /// The time up to which a generation has all that was acknowledged.
     pub(in crate::tools) fn current_at(&self, manifest: &Manifest) -> Result<u64, StoreError> {
-        let content = self.store.read(FILE)?.unwrap_or_default();
+        let content = match self.store.fetch(FILE, None)? {
+            Fetched::Found { content, .. } => content,
+            Fetched::Unchanged | Fetched::NotFound => Vec::new(),
+        };
         let pulse = serde_json::from_slice::<Pulse>(&content).ok();
         let pulse = pulse.filter(|pulse| {
             (&pulse.cluster, &pulse.restores) == (&manifest.cluster, &manifest.restores)

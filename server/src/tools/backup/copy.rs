@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::checks::{Checks, Share};
 use super::client::{Client, Failure};
+use super::freeze_watch::FreezeWatch;
 use super::history::Earlier;
 use super::merge::{self, Outcome};
 use super::primaries::{Primary, Retry};
@@ -37,6 +38,8 @@ pub(super) enum Effort {
     /// It follows a complete run of this process. The store has what the manifest names, and a
     /// partition that has not grown has the same messages.
     Light,
+    /// As thorough, in a store that was full: it writes only what the generation needs.
+    Frugal,
 }
 
 pub(super) struct Copier<'a> {
@@ -46,6 +49,7 @@ pub(super) struct Copier<'a> {
     plan: &'a Plan,
     /// Applications wait for the run, and no later one makes up for a mistake.
     is_frozen: bool,
+    watch: &'a FreezeWatch<'a>,
     /// The chunks that the run has found in the store, by folder.
     stored: BTreeMap<String, HashSet<Chunk>>,
     share: Share,
@@ -70,6 +74,7 @@ impl<'a> Copier<'a> {
         plan: &'a Plan,
         share: Share,
         is_frozen: bool,
+        watch: &'a FreezeWatch<'a>,
     ) -> Result<Self, StoreError> {
         let named = earlier.parts.iter().map(|(group, part)| {
             let chunks = part.chunks.iter().copied().collect();
@@ -78,9 +83,9 @@ impl<'a> Copier<'a> {
         // A listing would make the pause of the applications grow with the backup.
         let is_hurried = is_frozen && earlier.snapshot.is_some() && plan.checks != Checks::All;
         Ok(Self {
-            stored: match plan.effort == Effort::Light || is_hurried {
-                true => named.collect(),
-                false => archive.chunks()?,
+            stored: match (plan.effort, is_hurried) {
+                (Effort::Light, _) | (Effort::Thorough, true) => named.collect(),
+                (Effort::Frugal, _) | (Effort::Thorough, false) => archive.chunks()?,
             },
             share,
             client,
@@ -88,6 +93,7 @@ impl<'a> Copier<'a> {
             earlier,
             plan,
             is_frozen,
+            watch,
             copied_bytes: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
         })
@@ -330,7 +336,8 @@ impl<'a> Job<'a> {
                 others.push(*chunk);
             }
         }
-        let rows = (!self.copier.is_frozen).then(|| merge::rows(&listed));
+        let may_merge = !self.copier.is_frozen && self.copier.plan.effort != Effort::Frugal;
+        let rows = may_merge.then(|| merge::rows(&listed));
         for row in rows.unwrap_or_default() {
             let end = row[row.len() - 1].end;
             let covers = |chunk: &Chunk| chunk.first == row[0].first && chunk.end == end;
@@ -345,13 +352,20 @@ impl<'a> Job<'a> {
     fn merge(&mut self, row: &[Chunk]) -> Result<Option<Chunk>, Interruption> {
         self.check_wanted()?;
         let group = GroupId(self.partition.group);
-        let outcome = merge::join(self.copier.archive, self.uploads, group, row);
+        let outcome = merge::join(
+            self.copier.archive,
+            self.uploads,
+            group,
+            row,
+            self.copier.watch,
+        );
         match outcome.map_err(Interruption::Store)? {
             Outcome::Merged(chunk) => {
                 self.stored.insert(chunk);
                 self.intact.insert(chunk);
                 Ok(Some(chunk))
             }
+            Outcome::Abandoned => Ok(None),
             Outcome::Damaged(chunks) => {
                 self.stored.retain(|chunk| !chunks.contains(chunk));
                 Ok(None)
@@ -378,9 +392,19 @@ impl<'a> Job<'a> {
             && end == Some(self.primary.lead.end)
     }
 
+    /// Whether a freeze ends the routine check of a chunk of the earlier run.
+    fn skips_check(&self, chunk: &Chunk) -> bool {
+        let place = self.listed.partition_point(|known| known.end < chunk.end);
+        self.copier.plan.checks != Checks::All
+            && self.listed.get(place) == Some(chunk)
+            && self.copier.watch.has_seen_freeze()
+    }
+
     fn is_intact(&mut self, chunk: &Chunk) -> Result<bool, Interruption> {
         let is_quick = self.copier.plan.checks == Checks::Lengths;
-        if self.stored.contains(chunk) && (is_quick || self.intact.contains(chunk)) {
+        if self.stored.contains(chunk)
+            && (is_quick || self.intact.contains(chunk) || self.skips_check(chunk))
+        {
             return Ok(true);
         }
         self.check_wanted()?;

@@ -3,6 +3,7 @@
 //! What costs in proportion to the whole backup is done seldom: a listing of its files, and the
 //! search for unused ones. Between runs it holds no lease.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,18 +11,17 @@ use std::time::{Duration, Instant};
 use super::checks::Checks;
 use super::client::{Client, Failure};
 use super::copy::Effort;
+use super::freeze_watch::{ASK_EVERY, FreezeWatch};
 use super::run::{self, Outcome, Plan};
 use super::{BackupArgs, BackupError, incarnations, report, stop};
 use crate::core::export::Incarnation;
 use crate::driver::os::clock;
-use crate::tools::archive::generations::Sweep;
+use crate::tools::archive::sweep::Sweep;
 use crate::tools::archive::{Archive, ArchiveError, Part};
 use crate::tools::progress::Progress;
 use crate::tools::store::{Access, Location, Store, StoreError};
 use crate::tools::words;
 
-/// How often it asks for a freeze between runs.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The least pause between runs, unless the interval is shorter. Another command needs its turn.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
@@ -39,8 +39,8 @@ struct Feed<'a> {
     last: Option<Outcome>,
     /// `None` while a run may have left files that no manifest names.
     thorough_at: Option<Instant>,
-    /// Since the last sweep.
-    files_dropped: usize,
+    /// How many files await a sweep, by the number of the last generation that names them.
+    files_dropped: BTreeMap<u64, usize>,
 }
 
 pub(super) fn feed(
@@ -67,7 +67,7 @@ fn repeat(args: &BackupArgs, location: &Location, interval: Duration) -> Result<
         store: location.connect(args.timeout)?,
         last: None,
         thorough_at: None,
-        files_dropped: 0,
+        files_dropped: BTreeMap::new(),
     };
     let mut complained_at: Option<Instant> = None;
     loop {
@@ -107,7 +107,7 @@ fn rest(pause: Duration, client: Option<&Client>) -> Result<(), BackupError> {
         if began.elapsed() >= pause || client.is_some_and(Client::is_frozen) {
             return Ok(());
         }
-        thread::sleep(LOOK_EVERY.min(pause.saturating_sub(began.elapsed())));
+        thread::sleep(ASK_EVERY.min(pause.saturating_sub(began.elapsed())));
     }
 }
 
@@ -123,12 +123,13 @@ impl Feed<'_> {
             return Ok(());
         }
         let archive = Archive::over(self.location, &*self.store, Access::Write)?;
-        let outcome = run::run(client, &archive, &self.plan(effort))?;
+        let watch = FreezeWatch::new(client);
+        let outcome = run::run(client, &archive, &self.plan(effort), &watch)?;
         match self.last.is_none() || outcome.manifest.is_final() {
             true => report::in_full(&outcome, self.location),
             false => report::in_brief(&outcome),
         }
-        outcome.tidy(&archive, self.sweep_after(&outcome, effort));
+        outcome.tidy(&archive, self.sweep_after(&outcome, effort), &watch);
         if effort == Effort::Thorough {
             self.thorough_at = Some(Instant::now());
         }
@@ -152,8 +153,6 @@ impl Feed<'_> {
                 true => Progress::start,
                 false => Progress::start_quietly,
             },
-            // Otherwise the generations of nightly runs would be gone in minutes.
-            is_interim: single.keep.is_none(),
             ..single
         }
     }
@@ -162,12 +161,19 @@ impl Feed<'_> {
         let manifest = &outcome.manifest;
         let parts = manifest.partitions.values();
         let named = manifest.keep * parts.map(|part| part.chunks.len()).sum::<usize>();
-        self.files_dropped += outcome.files_dropped;
-        let is_worth = self.files_dropped >= UNUSED_MIN.max(named / FILES_PER_UNUSED);
+        self.files_dropped
+            .insert(manifest.number - 1, outcome.files_dropped);
+        let is_readable = |number: &u64| manifest.superseded.contains_key(number);
+        let unused = self
+            .files_dropped
+            .iter()
+            .filter(|(number, _)| !is_readable(number));
+        let unused: usize = unused.map(|(_, files)| files).sum();
+        let is_worth = unused >= UNUSED_MIN.max(named / FILES_PER_UNUSED);
         if !is_worth && effort == Effort::Light {
             return Sweep::Later;
         }
-        self.files_dropped = 0;
+        self.files_dropped.retain(|number, _| is_readable(number));
         Sweep::Now
     }
 

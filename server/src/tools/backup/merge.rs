@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 
 use biplane_wire::GroupId;
 
+use super::freeze_watch::FreezeWatch;
 use crate::tools::archive::Archive;
 use crate::tools::archive::chunk::{CHUNK_BYTES_MAX, Chunk, Flaw};
 use crate::tools::archive::transfers::{Downloads, Uploads};
@@ -24,6 +25,8 @@ pub(super) enum Outcome {
     Merged(Chunk),
     /// These must be copied again first.
     Damaged(Vec<Chunk>),
+    /// A freeze has begun.
+    Abandoned,
 }
 
 /// The rows of consecutive chunks that are worth merging. `chunks` ascend.
@@ -58,11 +61,15 @@ pub(super) fn join(
     uploads: &Uploads<'_>,
     group: GroupId,
     row: &[Chunk],
+    watch: &FreezeWatch<'_>,
 ) -> Result<Outcome, StoreError> {
     let mut downloads = Downloads::new(archive, row.iter().map(|chunk| (group, *chunk)).collect());
     let mut builder = uploads.builder(row[0].first);
     let mut damaged = Vec::new();
     for chunk in row {
+        if watch.has_seen_freeze() {
+            return Ok(Outcome::Abandoned);
+        }
         let read = chunk.read(downloads.take(group, chunk), |header, bytes| {
             builder.append(header, bytes);
             ControlFlow::Continue(())

@@ -8,11 +8,13 @@ use biplane_metadata_plane::state::MetadataState;
 use super::checks::{Checks, Share};
 use super::client::Client;
 use super::copy::{Copier, Effort};
+use super::freeze_watch::FreezeWatch;
 use super::history::{Earlier, follows};
-use super::{BackupArgs, BackupError, changes, incarnations};
+use super::{BackupArgs, BackupError, changes, incarnations, space, stop};
 use crate::core::export::Incarnation;
 use crate::driver::os::clock;
-use crate::tools::archive::generations::Sweep;
+use crate::tools::archive::superseded::Superseded;
+use crate::tools::archive::sweep::Sweep;
 use crate::tools::archive::{Archive, Manifest, Part};
 use crate::tools::progress::Progress;
 use crate::tools::words;
@@ -32,12 +34,12 @@ pub(super) struct Plan {
     pub(super) checks: Checks,
     pub(super) effort: Effort,
     pub(super) start_progress: StartProgress,
-    /// Unless it turns out final.
-    pub(super) is_interim: bool,
+    /// It is a run of `--every`.
+    pub(super) is_feed: bool,
 }
 
 impl Plan {
-    /// Without `--every`.
+    /// For a run that follows no other of this process.
     pub(super) fn single(args: &BackupArgs) -> Self {
         Self {
             replace: args.replace,
@@ -49,7 +51,7 @@ impl Plan {
             },
             effort: Effort::Thorough,
             start_progress: Progress::start,
-            is_interim: false,
+            is_feed: args.every.is_some(),
         }
     }
 }
@@ -68,13 +70,14 @@ pub(super) struct Outcome {
 
 impl Outcome {
     /// Removes what is no longer kept. The backup is complete without that.
-    pub(super) fn tidy(&self, archive: &Archive, sweep: Sweep) {
+    pub(super) fn tidy(&self, archive: &Archive, sweep: Sweep, watch: &FreezeWatch<'_>) {
         // Applications wait for the end of a final run.
         let sweep = match self.manifest.is_final() {
             true => Sweep::Later,
             false => sweep,
         };
-        if let Err(error) = archive.remove_unused(&self.manifest, sweep) {
+        let must_end = || stop::check().is_err() || watch.has_seen_freeze();
+        if let Err(error) = archive.remove_unused(&self.manifest, sweep, &must_end) {
             words::complain(format_args!("files of an earlier run remain: {error}"));
         }
     }
@@ -87,7 +90,31 @@ struct Content {
     parts: BTreeMap<Incarnation, Part>,
 }
 
-pub(super) fn run(client: &Client, archive: &Archive, plan: &Plan) -> Result<Outcome, BackupError> {
+pub(super) fn run(
+    client: &Client,
+    archive: &Archive,
+    plan: &Plan,
+    watch: &FreezeWatch<'_>,
+) -> Result<Outcome, BackupError> {
+    match attempt(client, archive, plan, watch) {
+        Err(BackupError::Store(error)) if error.is_full() => {
+            space::free(client, archive, plan)?;
+            let frugal = Plan {
+                effort: Effort::Frugal,
+                ..*plan
+            };
+            attempt(client, archive, &frugal, watch)
+        }
+        outcome => outcome,
+    }
+}
+
+fn attempt(
+    client: &Client,
+    archive: &Archive,
+    plan: &Plan,
+    watch: &FreezeWatch<'_>,
+) -> Result<Outcome, BackupError> {
     let began_at = clock::wall_micros();
     let keep = plan.keep.map_or_else(|| archive.keep(), Ok)?;
     let freeze = client.freeze();
@@ -102,7 +129,15 @@ pub(super) fn run(client: &Client, archive: &Archive, plan: &Plan) -> Result<Out
         Checks::ByNumber => Share::by_number(archive.next_number(), &earlier.parts),
         Checks::ByTime => Share::by_time(earlier.began_at, began_at),
     };
-    let copier = Copier::new(client, archive, &earlier, plan, share, freeze.is_some())?;
+    let copier = Copier::new(
+        client,
+        archive,
+        &earlier,
+        plan,
+        share,
+        freeze.is_some(),
+        watch,
+    )?;
     let Content {
         payload,
         snapshot,
@@ -127,7 +162,12 @@ pub(super) fn run(client: &Client, archive: &Archive, plan: &Plan) -> Result<Out
         key_fingerprint: client.key_fingerprint().map(str::to_owned),
         restores: &earlier.restores | &client.restores(),
         history: client.history().id,
-        is_interim: plan.is_interim && freeze.is_none(),
+        // Otherwise the generations of nightly runs would be gone in minutes.
+        is_interim: plan.is_feed && plan.keep.is_none() && freeze.is_none(),
+        superseded: match plan.replace || plan.effort == Effort::Frugal {
+            true => Superseded::new(),
+            false => archive.next_superseded(clock::wall_micros(), plan.is_feed),
+        },
         freeze,
         metadata: match same_snapshot {
             Some((hash, _)) => hash.clone(),

@@ -65,13 +65,17 @@ pub(super) fn follow(
     follower.publish()?;
     let began = Instant::now();
     let mut has_been_there = false;
+    let mut known: Option<Archive> = None;
     loop {
         let looked_at = Instant::now();
-        let archive = Archive::over(location, &*store, Access::List);
+        let archive = match known.take() {
+            Some(archive) => archive.refreshed(),
+            None => Archive::over(location, &*store, Access::List),
+        };
         let mut pause = (looked_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         has_been_there |= archive.is_ok();
         let archive = archive.map_err(RestoreError::from);
-        match archive.and_then(|archive| follower.look(&archive)) {
+        match archive.and_then(|archive| follower.look(known.insert(archive))) {
             Ok(()) => follower.trouble = None,
             // A wrong address or key must not look like a standby that works.
             Err(error) if !has_been_there && (began.elapsed() > timeout || !is_absence(&error)) => {
@@ -169,6 +173,7 @@ impl Follower<'_> {
             RestoreError::Source(SourceError::Store(_))
             | RestoreError::Store(_)
             | RestoreError::Unread(_)
+            | RestoreError::Removed(_)
             | RestoreError::Unusable(..) => true,
             _ => false,
         }
@@ -176,7 +181,7 @@ impl Follower<'_> {
 
     fn note_trouble(&mut self, error: &RestoreError) {
         let text = match error {
-            RestoreError::Unread(text) => text.clone(),
+            RestoreError::Unread(text) | RestoreError::Removed(text) => text.clone(),
             RestoreError::Unusable(_, state, text, _) => format!("the backup is {state}: {text}"),
             other => other.to_string(),
         };

@@ -12,18 +12,20 @@ use super::{Finding, Origin, Partitions, Severity, Source, SourceError};
 use crate::core::group_specs;
 use crate::tools::archive::chunk::{Chunk, Flaw};
 use crate::tools::archive::generations::Generation;
+use crate::tools::archive::merged::Merged;
 use crate::tools::archive::transfers::Downloads;
-use crate::tools::archive::{Archive, Manifest, Part};
+use crate::tools::archive::{Archive, ArchiveError, Manifest, Part};
 use crate::tools::progress::Progress;
 use crate::tools::words;
 
 /// The chunks that a check has found intact. Generations share most of theirs.
-pub(super) type Checked = RefCell<HashSet<(GroupId, Chunk)>>;
+pub(in crate::tools) type Checked = RefCell<HashSet<(GroupId, Chunk)>>;
 
 struct Backup<'a> {
     archive: &'a Archive,
     manifest: &'a Manifest,
     downloads: RefCell<Downloads>,
+    merged: RefCell<Merged>,
     checked: &'a Checked,
 }
 
@@ -62,6 +64,7 @@ pub(super) fn with<T>(
             archive,
             manifest: &manifest,
             downloads,
+            merged: RefCell::default(),
             checked,
         },
     }))
@@ -92,10 +95,17 @@ impl Backup<'_> {
         sink: &mut Sink<'_>,
     ) -> Result<(), Finding> {
         let unread = |why: String| Finding::new(Severity::Unread, None, why);
-        let content = self.downloads.borrow_mut().take(group, chunk);
+        let mut content = self.downloads.borrow_mut().take(group, chunk);
         if let Ok(None) = content {
-            let kept = self.archive.check_kept(&self.manifest.generation());
-            kept.map_err(|error| unread(error.to_string()))?;
+            let generation = self.manifest.generation();
+            let found = self
+                .merged
+                .borrow_mut()
+                .find(self.archive, &generation, group, chunk);
+            content = Ok(found.map_err(|error| match error {
+                ArchiveError::Removed(..) => Finding::new(Severity::Removed, None, error),
+                other => unread(other.to_string()),
+            })?);
         }
         chunk.read(content, sink).map_err(|flaw| match flaw {
             Flaw::Unread(error) => unread(error.to_string()),

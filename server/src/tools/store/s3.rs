@@ -16,7 +16,7 @@ use self::lease::Lease;
 use self::objects::{Condition, Objects, Put};
 use self::retry::Patience;
 use self::settings::Settings;
-use super::{Access, Entry, MANIFEST, MARKER, Store, StoreError, TRANSFERS};
+use super::{Access, Entry, Fetched, MANIFEST, MARKER, Store, StoreError, TRANSFERS};
 
 /// S3 allows keys of 1,024 bytes, and the names of a backup take up to 250.
 const PREFIX_BYTES_MAX: usize = 700;
@@ -118,6 +118,10 @@ impl Store for Bucket {
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(self.objects.find(name)?.map(|object| object.body))
+    }
+
+    fn fetch(&self, name: &str, known_tag: Option<&str>) -> Result<Fetched, StoreError> {
+        self.objects.fetch(name, known_tag)
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {

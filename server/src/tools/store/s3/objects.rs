@@ -14,7 +14,7 @@ use super::Address;
 use super::identity::Identity;
 use super::retry::{Answer, CHECKSUM, Patience, Retries, Trouble, field};
 use super::settings::Settings;
-use crate::tools::store::{Entry, StoreError};
+use crate::tools::store::{Entry, Fetched, StoreError};
 
 /// How long a signature is good, which is also how far this clock may be behind the store's.
 const SIGNATURE_SECONDS: u64 = 900;
@@ -69,6 +69,8 @@ struct Upload<'a> {
 
 enum Request<'a> {
     Get(&'a str),
+    /// A get unless the object has this tag.
+    GetChanged(&'a str, &'a str),
     /// A get that keeps only the hash of the object.
     Hash(&'a str, &'a mut blake3::Hasher),
     Put(&'a str, Upload<'a>),
@@ -113,6 +115,30 @@ impl Objects {
         })
     }
 
+    pub(super) fn fetch(&self, name: &str, known_tag: Option<&str>) -> Result<Fetched, StoreError> {
+        let mut condition = known_tag;
+        self.repeat(name, Patience::Full, || {
+            let request =
+                condition.map_or(Request::Get(name), |tag| Request::GetChanged(name, tag));
+            let answer = self.send(request)?;
+            match answer.status {
+                200 if answer.is_success() => Ok(Fetched::Found {
+                    content: answer.body,
+                    tag: answer.tag,
+                }),
+                304 if condition.is_some() => Ok(Fetched::Unchanged),
+                _ if is_absent(&answer) => Ok(Fetched::NotFound),
+                _ if condition.is_some() && may_refuse_header(&answer) => {
+                    condition = None;
+                    Err(Trouble::Passing(
+                        "the server knows no conditions".to_owned(),
+                    ))
+                }
+                _ => Err(answer.trouble()),
+            }
+        })
+    }
+
     /// A get that takes an object for absent only if the listing agrees. Gateways answer 404 for
     /// reasons of their own.
     pub(super) fn find(&self, name: &str) -> Result<Option<Answer>, StoreError> {
@@ -152,9 +178,9 @@ impl Objects {
             let answer = self.send(Request::Put(name, upload))?;
             if !answer.is_success() {
                 return match (answer.status, answer.trouble()) {
-                    (400 | 409 | 412 | 501, Trouble::Lasting(_)) if is_conditional => {
-                        Ok(Put::Declined)
-                    }
+                    // Another write of the object is under way, and either may win.
+                    (409, Trouble::Lasting(why)) if is_conditional => Err(Trouble::Passing(why)),
+                    (400 | 412 | 501, Trouble::Lasting(_)) if is_conditional => Ok(Put::Declined),
                     (_, Trouble::Lasting(why)) if has_checksum && may_refuse_header(&answer) => {
                         self.sends_checksums.store(false, Ordering::Relaxed);
                         Err(Trouble::Passing(why))
@@ -282,7 +308,9 @@ impl Objects {
     fn send(&self, request: Request<'_>) -> Result<Answer, Trouble> {
         let object = |name| (self.bucket).object_url(&format!("{}{name}", self.address.prefix));
         let (method, url, query) = match request {
-            Request::Get(name) | Request::Hash(name, _) => (Method::Get, object(name), &[][..]),
+            Request::Get(name) | Request::GetChanged(name, _) | Request::Hash(name, _) => {
+                (Method::Get, object(name), &[][..])
+            }
             Request::Put(name, ..) => (Method::Put, object(name), &[][..]),
             Request::Delete(name) => (Method::Delete, object(name), &[][..]),
             Request::List(query) => (Method::Get, self.bucket.base_url().clone(), query),
@@ -308,6 +336,11 @@ impl Objects {
             Request::Get(_) | Request::Hash(..) | Request::List(_) => {
                 self.agent.get(url.as_str()).call()
             }
+            Request::GetChanged(_, tag) => self
+                .agent
+                .get(url.as_str())
+                .header("if-none-match", tag)
+                .call(),
             Request::Delete(_) => self.agent.delete(url.as_str()).call(),
             Request::Put(_, upload) => {
                 let condition = match upload.condition {
@@ -335,7 +368,7 @@ impl Objects {
     }
 }
 
-/// Whether a store that does not know the header of the checksum could answer like this.
+/// Whether a store that does not know a header of the request could answer like this.
 fn may_refuse_header(answer: &Answer) -> bool {
     let code = answer.detail("Code");
     answer.status == 501 || ["InvalidArgument", "InvalidRequest"].contains(&code.as_str())

@@ -34,6 +34,8 @@ pub(super) enum Trouble {
     /// No connection came about. Until the server has answered once, the address is likely wrong.
     Unreachable(String),
     Lasting(String),
+    /// The store has no space for the object.
+    Full(String),
     /// What the attempt depends on has failed.
     Other(StoreError),
 }
@@ -119,6 +121,8 @@ impl Answer {
         match self.status {
             408 | 429 | 500 | 502..=504 => Trouble::Passing(text),
             _ if passing.contains(&code.as_str()) => Trouble::Passing(text),
+            507 => Trouble::Full(text),
+            _ if code.ends_with("QuotaExceeded") => Trouble::Full(text),
             _ => Trouble::Lasting(text),
         }
     }
@@ -176,6 +180,7 @@ impl Retries {
                 Ok(outcome) => return Ok(outcome),
                 Err(Trouble::Other(error)) => return Err(error),
                 Err(Trouble::Lasting(why)) => return Err(failure(why)),
+                Err(Trouble::Full(why)) => return Err(StoreError::Full(subject.to_owned(), why)),
                 Err(Trouble::Unreachable(why)) if has_tried && !is_known => {
                     return Err(failure(why));
                 }

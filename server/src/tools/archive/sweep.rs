@@ -1,0 +1,159 @@
+//! Removes the generations that are no longer kept, and the files that no generation names.
+
+use std::collections::BTreeSet;
+use std::fs::{File, TryLockError};
+
+use biplane_wire::GroupId;
+
+use super::generations::{self, Generation};
+use super::{
+    Archive, ArchiveError, MESSAGES, METADATA, Manifest, SNAPSHOT, chunk, snapshot_name, superseded,
+};
+use crate::tools::files::Lock;
+use crate::tools::store::{StoreError, TRANSFERS};
+
+/// Of a file that a killed run was writing to a folder.
+const UNFINISHED: &str = ".tmp";
+/// Finding the unused files takes every kept manifest. With more than so many, only some runs look
+/// for them, so that this is the average.
+const MANIFESTS_PER_RUN: usize = 16;
+/// A sweep can be abandoned after so many files.
+const REMOVALS_PER_STEP: usize = 2 * TRANSFERS;
+
+/// When a run looks for the files that no generation names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::tools) enum Sweep {
+    /// By the number of the run, as [`MANIFESTS_PER_RUN`] says.
+    InTurn,
+    Now,
+    Later,
+}
+
+impl Archive {
+    /// Removes the generations beyond those that the committed `latest` keeps, and then the files
+    /// that none names. It leaves the rest to a later run once `must_end` says so.
+    pub(in crate::tools) fn remove_unused(
+        &self,
+        latest: &Manifest,
+        sweep: Sweep,
+        must_end: &dyn Fn() -> bool,
+    ) -> Result<(), ArchiveError> {
+        let has_added = latest.keep > 1 && !self.is_latest_interim;
+        if sweep == Sweep::Later && self.earlier.len() + usize::from(has_added) < latest.keep {
+            return Ok(());
+        }
+        let mut kept = Generation::list(&*self.store)?;
+        let keeps_fewer = kept.len() > latest.keep;
+        self.remove_surplus(&mut kept, latest.keep)?;
+        let period = kept.len().div_ceil(MANIFESTS_PER_RUN).max(1) as u64;
+        let is_due = match sweep {
+            Sweep::InTurn => latest.number.is_multiple_of(period) || keeps_fewer,
+            Sweep::Now => true,
+            Sweep::Later => false,
+        };
+        if !is_due || must_end() || self.is_pinned() {
+            return Ok(());
+        }
+
+        let mut unused = self.removable()?;
+        spare(latest, &mut unused);
+        // One that cannot be read may name any file, so all stay until it is too old to be kept.
+        for generation in &kept {
+            if must_end() {
+                return Ok(());
+            }
+            spare(&self.earlier_manifest(generation)?, &mut unused);
+        }
+        for number in latest.superseded.keys() {
+            if must_end() {
+                return Ok(());
+            }
+            match self.superseded_manifest(*number) {
+                Ok(Some(manifest)) => {
+                    unused.remove(&superseded::file(*number));
+                    spare(&manifest, &mut unused);
+                }
+                Err(error) if !error.is_damage() => return Err(error),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        let unused = Vec::from_iter(unused);
+        let mut steps = unused.chunks(REMOVALS_PER_STEP).take_while(|_| !must_end());
+        Ok(steps.try_for_each(|names| self.store.remove(names))?)
+    }
+
+    /// For a run that has found the store full: removes all but the newest `keep` generations and
+    /// the files that the run can reuse. The superseded generations go too.
+    pub(in crate::tools) fn free_space(
+        &self,
+        keep: usize,
+        reusable: &BTreeSet<String>,
+    ) -> Result<(), ArchiveError> {
+        let mut unused = &self.removable()? - reusable;
+        let mut kept = self.earlier.clone();
+        match self.read(None) {
+            Ok(_) => self.remove_surplus(&mut kept, keep)?,
+            // The next run compares the cluster with these snapshots.
+            Err(error) if error.is_damage() => unused.retain(|name| !name.ends_with(SNAPSHOT)),
+            Err(error) => return Err(error),
+        }
+        if let Ok(latest) = self.manifest(None) {
+            spare(&latest, &mut unused);
+        }
+        for generation in &kept {
+            spare(&self.earlier_manifest(generation)?, &mut unused);
+        }
+        let (manifests, files): (Vec<_>, Vec<_>) =
+            (unused.into_iter()).partition(|name| name.starts_with(superseded::FOLDER));
+        self.store.remove(&manifests)?;
+        Ok(self.store.remove(&files)?)
+    }
+
+    /// Makes runs leave the unused files of a folder in place, unless its volume is full. That
+    /// takes no right to write.
+    pub(in crate::tools) fn pin(&self) -> Option<Lock> {
+        Lock::shared(self.location.folder()?).ok()?
+    }
+
+    fn is_pinned(&self) -> bool {
+        let folder = self
+            .location
+            .folder()
+            .and_then(|path| File::open(path).ok());
+        folder.is_some_and(|folder| matches!(folder.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
+    /// `keep` counts the latest generation, which is not among the `earlier` ones.
+    fn remove_surplus(&self, earlier: &mut Vec<Generation>, keep: usize) -> Result<(), StoreError> {
+        let surplus = earlier.split_off(earlier.len().min(keep - 1));
+        let files: Vec<String> = surplus.iter().map(Generation::file).collect();
+        self.store.remove(&files)
+    }
+
+    /// The files that runs have written, and that stay only while a manifest names them.
+    fn removable(&self) -> Result<BTreeSet<String>, StoreError> {
+        let mut found = BTreeSet::new();
+        for (folder, depth, suffix) in [
+            (MESSAGES, 2, chunk::SUFFIX),
+            (METADATA, 1, SNAPSHOT),
+            (generations::FOLDER, 1, UNFINISHED),
+            (superseded::FOLDER, 1, generations::SUFFIX),
+        ] {
+            let names = self.store.list(folder)?.into_iter().map(|entry| entry.name);
+            found.extend(names.filter(|name| {
+                name.matches('/').count() == depth
+                    && (name.ends_with(suffix) || name.ends_with(UNFINISHED))
+            }));
+        }
+        Ok(found)
+    }
+}
+
+fn spare(manifest: &Manifest, unused: &mut BTreeSet<String>) {
+    unused.remove(&snapshot_name(&manifest.metadata));
+    for (group, part) in &manifest.partitions {
+        for chunk in &part.chunks {
+            unused.remove(&chunk.file(GroupId(*group)));
+        }
+    }
+}

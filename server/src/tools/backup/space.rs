@@ -1,0 +1,56 @@
+//! Frees space in a full store, where the files of failed runs would block every later run.
+
+use std::collections::BTreeSet;
+
+use biplane_wire::GroupId;
+
+use super::client::Client;
+use super::history::Earlier;
+use super::run::Plan;
+use super::{BackupError, incarnations};
+use crate::tools::archive::{self, Archive};
+use crate::tools::words;
+
+/// Removes what no kept generation names and a run cannot reuse. It removes nothing unless the
+/// cluster continues the backup.
+pub(super) fn free(client: &Client, archive: &Archive, plan: &Plan) -> Result<(), BackupError> {
+    let (_, snapshot) = client.metadata()?;
+    let earlier = Earlier::read(archive, plan.replace, client, &snapshot)?;
+    let stored = archive.chunks()?;
+    let mut reusable = BTreeSet::new();
+    for (partition, primary) in client.primaries(&snapshot, &incarnations(&snapshot.state))? {
+        let group = GroupId(partition.group);
+        let last = (earlier.parts.get(&group.0)).and_then(|part| part.chunks.last());
+        let mut copied_end = 0;
+        if let Some(last) = last.filter(|last| primary.lead.first < last.end) {
+            if client.has_end_of(last, partition, &primary)? {
+                copied_end = last.end;
+            } else if earlier.continued.contains(&partition) {
+                // Retention may have overtaken the survey.
+                let now = client.primaries(&snapshot, &[partition])?;
+                if now.values().any(|primary| primary.lead.first < last.end) {
+                    let name = words::partition(&snapshot.state, group);
+                    let why = format!("it has messages of {name} that the cluster has lost");
+                    return Err(BackupError::OtherHistory(why));
+                }
+            }
+        }
+        for chunk in stored
+            .get(&archive::folder_name(group))
+            .into_iter()
+            .flatten()
+        {
+            if chunk.end > copied_end && client.has_end_of(chunk, partition, &primary)? {
+                reusable.insert(chunk.file(group));
+            }
+        }
+    }
+    let keep = plan.keep.map_or_else(|| archive.keep(), Ok)?;
+    match archive.free_space(keep, &reusable) {
+        Err(error) if error.is_damage() => {
+            words::complain(format_args!("files of an earlier run remain: {error}"));
+            Ok(())
+        }
+        freed => Ok(freed?),
+    }
+}
