@@ -13,6 +13,8 @@ mod sync;
 mod table;
 pub(crate) mod wal;
 
+use biplane_wire::Op;
+
 use self::checkpoints::Checkpoints;
 use self::flush::Flusher;
 use self::offsets::OffsetWriter;
@@ -24,8 +26,11 @@ use self::superblock::Superblock;
 use self::sync::Syncer;
 use self::wal::PrepareLog;
 use crate::log::partition::Partition;
-use crate::node::arrears::{Debt, earlier};
+use crate::node::arrears::{Debt, DiskPace, earlier};
 use crate::node::context::{Context, while_busy};
+
+/// Failures in a row from which on a write or a sync is not expected to succeed soon.
+const FAILURES_MAX: u32 = 3;
 
 /// The writers of one partition folder. While a purge or an install moves files, the group starts
 /// none of them.
@@ -94,6 +99,37 @@ impl Storage {
             && !self.checkpoints.owes_stop()
             && self.receipts == ReceiptWriter::Idle
             && !self.syncer.holds_stop(&self.superblock)
+    }
+
+    /// Whether a power cut leaves the applied `op` and the messages below `end`. If not, the next
+    /// write or sync that they need begins without its delay.
+    pub(crate) fn sync_through(
+        &mut self,
+        op: Op,
+        end: u64,
+        part: &Partition,
+        cx: &Context,
+    ) -> bool {
+        if part.segments.next_offset() < end {
+            self.flusher.force();
+            return false;
+        }
+        // The checkpoint follows with the next tick.
+        if self.checkpoints.written_op(part) < op || !self.superblock.has_files() {
+            return false;
+        }
+        let is_synced = part.ledger.synced.next >= end
+            && (part.witnesses_flushes(cx) || self.syncer.has_synced(op, part));
+        if !is_synced {
+            self.syncer.hasten_for(op, part, cx);
+        }
+        is_synced
+    }
+
+    /// Whether the disk hangs, or refuses this group's writes or syncs.
+    pub(crate) fn is_failing(&self, cx: &Context) -> bool {
+        cx.disk.pace == DiskPace::Stalled
+            || self.flusher.failures().max(self.syncer.failures()) >= FAILURES_MAX
     }
 
     /// The node is about to stop: what only memory has is saved once the messages are written.

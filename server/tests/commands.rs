@@ -12,7 +12,7 @@ mod lasting;
 mod manual;
 mod messages;
 mod ranges;
-mod reach;
+pub(crate) mod reach;
 mod rewinds;
 mod rights;
 mod site;

@@ -32,20 +32,69 @@ pub struct Extent {
     pub end: u64,
     /// Offsets that were skipped after a possible loss. No batch has them.
     pub skips: Vec<Range<u64>>,
+    /// Offsets of the messages that are damaged on this replica.
+    pub holes: Vec<Range<u64>>,
     /// Consumer offsets, ascending by key.
     pub offsets: Vec<(ConsumerKey, u64)>,
 }
 
+/// The answer of [`PartitionPlane::sync_through`](crate::PartitionPlane::sync_through).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SyncProgress {
+    /// The replica has yet to apply, write or sync the op.
+    Pending,
+    /// The op is in synced files of this replica, or in the prepare logs of a quorum.
+    Synced,
+    /// The disk is stalled, or refuses the writes or syncs.
+    Failing,
+}
+
 impl Group {
+    /// Whether the replica has all messages of the ops that it applied, in this purge generation.
+    fn is_whole(&self, generation: u64) -> bool {
+        !self.is_unreliable()
+            && !self.may_lack_messages()
+            && self.purge.applied() == generation
+            && !self.purge.is_running()
+    }
+
+    /// Only a replica that still works in `view` confirms. Every later election then finds the op
+    /// in its files.
+    pub(crate) fn sync_through(
+        &mut self,
+        generation: u64,
+        (view, op, end): (View, Op, u64),
+        cx: &mut Context,
+    ) -> SyncProgress {
+        // With a prepare log an op commits only once a quorum has synced it.
+        if self.part.state.is_persisted() {
+            return SyncProgress::Synced;
+        }
+        let replica = &self.part.replica;
+        let has_applied = self.is_whole(generation)
+            && replica.is_normal()
+            && replica.view() == view
+            && replica.commit_min() >= op
+            && self.part.state.committed_next >= end;
+        if has_applied {
+            if self.storage.sync_through(op, end, &self.part, cx) {
+                return SyncProgress::Synced;
+            }
+            self.settle(cx);
+        }
+        match self.storage.is_failing(cx) {
+            true => SyncProgress::Failing,
+            false => SyncProgress::Pending,
+        }
+    }
+
     /// `None` for a replica that may have forgotten a view.
     pub(crate) fn export_standing(&self, generation: u64, cx: &Context) -> Option<Standing> {
         let part = &self.part;
         let is_complete = part.replica.is_primary()
-            && !self.is_unreliable()
-            && !self.may_lack_messages()
-            && part.faults.lost_offsets.is_empty()
-            && self.purge.applied() == generation
-            && !self.purge.is_running();
+            && self.is_whole(generation)
+            && part.faults.lost_offsets.is_empty();
         let segments = &part.segments;
         // A single node acknowledges and serves only what it has written.
         let end = match cx.is_replicated() {
@@ -61,6 +110,7 @@ impl Group {
                 first: first.min(end),
                 end,
                 skips: part.gaps().collect(),
+                holes: Vec::from_iter(part.faults.holes.iter().map(|hole| hole.offsets.clone())),
                 offsets: part.state.offsets.committed_all(),
             }),
         })

@@ -92,6 +92,16 @@ impl Group {
 
     /// Why this replica does not have its data and a primary now.
     pub(crate) fn unready(&self) -> Option<Unready> {
+        let damage = self.damage_reason();
+        let lasting = damage.filter(|reason| reason.needs_operator());
+        lasting.or(self.unready_without_damage()).or(damage)
+    }
+
+    pub(crate) fn is_only_damaged(&self) -> bool {
+        self.damage_reason().is_some() && self.unready_without_damage().is_none()
+    }
+
+    fn unready_without_damage(&self) -> Option<Unready> {
         let reasons = [
             (self.storage.log.no_room().is_some(), Unready::DiskFull),
             (self.part.state.history.is_diverged(), Unready::Diverged),
@@ -108,8 +118,7 @@ impl Group {
             .replica
             .unready()
             .filter(|_| !self.part.state.history.is_diverged());
-        let (other, damage) = (core.or(own.map(|(_, reason)| reason)), self.damage_reason());
-        damage.filter(|it| it.needs_operator()).or(other).or(damage)
+        core.or(own.map(|(_, reason)| reason))
     }
 
     /// Whether a backup has waited too long for its first files. The frames that would tell it how

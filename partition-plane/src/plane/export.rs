@@ -1,12 +1,12 @@
 //! Reads for `biplane backup`: how far a partition reaches, and its batches as they are stored.
 
-use biplane_wire::{GroupId, View};
+use biplane_wire::{GroupId, Op, View};
 
 use super::PartitionPlane;
 use crate::format::gap;
 use crate::format::poll::Strategy;
 use crate::group::Group;
-use crate::group::export::Standing;
+use crate::group::export::{Standing, SyncProgress};
 use crate::node::io::{Outputs, PollQuery};
 use crate::node::terms::Terms;
 
@@ -28,6 +28,33 @@ impl PartitionPlane {
             });
         });
         standing.flatten()
+    }
+
+    /// Hastens the write and the sync of a partition up to `goal`: the view, the applied op and the
+    /// end from a primary's [standing](Self::standing). The host repeats the call until it is done.
+    /// `None` when the partition does not run here.
+    pub fn sync_through(
+        &mut self,
+        group: GroupId,
+        (created_revision, purge_generation): (u64, u64),
+        goal: (View, Op, u64),
+        out: &mut Outputs,
+    ) -> Option<SyncProgress> {
+        let is_wanted = |group: &&Group| group.part().spec.created_revision == created_revision;
+        self.running(group).filter(is_wanted)?;
+        let mut progress = None;
+        self.act(out, |plane| {
+            progress = plane.visit(group, |group, cx| {
+                group.sync_through(purge_generation, goal, cx)
+            });
+        });
+        progress
+    }
+
+    /// Whether damaged files are all that keeps this replica from being ready.
+    #[doc(hidden)]
+    pub fn is_only_damaged(&self, group: GroupId) -> bool {
+        self.running(group).is_some_and(Group::is_only_damaged)
     }
 
     /// Writes and syncs all that is committed without the usual delays, for a node that goes on

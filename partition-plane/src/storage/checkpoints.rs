@@ -70,6 +70,12 @@ impl Checkpoints {
         while_busy(self.unwritten.is_some() || self.state.as_deref().is_some_and(is_behind))
     }
 
+    /// The op of the checkpoint. Where there is none, the applied op.
+    pub(super) fn written_op(&self, part: &Partition) -> Op {
+        let state = self.state.as_ref();
+        state.map_or(part.replica.commit_min(), |state| state.op)
+    }
+
     /// Whether no request is under way.
     pub(super) fn is_idle(&self) -> bool {
         self.file.is_idle()

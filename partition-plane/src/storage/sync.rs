@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use biplane_journal::retry::Backoff;
 use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
+use biplane_wire::{Op, View};
 
 use super::checkpoints::Checkpoints;
 use super::superblock::Superblock;
@@ -43,6 +44,21 @@ impl Unsynced {
     }
 }
 
+/// How far the files had followed the log when a round began.
+#[derive(Debug, Clone, Copy)]
+struct Reach {
+    view: View,
+    epoch: u64,
+    op: Op,
+}
+
+impl Reach {
+    /// In another view, or after an install, the same number may name another op.
+    fn includes(self, op: Op, part: &Partition) -> bool {
+        (self.view, self.epoch) == (part.replica.view(), part.ledger.epoch) && self.op >= op
+    }
+}
+
 /// Files that were written and not synced since.
 #[derive(Debug, Default)]
 pub(crate) struct Syncer {
@@ -60,6 +76,8 @@ pub(crate) struct Syncer {
     /// The numbers of the last round that has begun, and of the last that has succeeded.
     begun: u64,
     closed: u64,
+    /// Of the last round that has succeeded.
+    durable: Option<Reach>,
     backoff: Backoff,
     /// The node is about to stop: nothing waits for its tick.
     is_forced: bool,
@@ -71,7 +89,7 @@ struct Round {
     stage: Stage,
     /// Where the bytes that are being read for a rewrite begin.
     position: u64,
-    epoch: u64,
+    reach: Reach,
     waiting: Vec<u64>,
     has_failed: bool,
     /// The active segment when the round began, if the end file is behind.
@@ -176,6 +194,25 @@ impl Syncer {
         self.closed >= round
     }
 
+    /// Whether the effect of `op`, which is written, is synced too.
+    pub(super) fn has_synced(&self, op: Op, part: &Partition) -> bool {
+        let owes_nothing = self.due.is_none() && self.round.is_none();
+        owes_nothing || self.durable.is_some_and(|reach| reach.includes(op, part))
+    }
+
+    /// Hastens a round for `op`, which is written, unless the round under way covers it.
+    pub(super) fn hasten_for(&mut self, op: Op, part: &Partition, cx: &Context) {
+        let running = self.round.as_ref();
+        if !running.is_some_and(|round| round.reach.includes(op, part)) {
+            self.hasten(cx);
+        }
+    }
+
+    /// Rounds in a row that had to be repeated.
+    pub(super) fn failures(&self) -> u32 {
+        self.backoff.failures()
+    }
+
     /// In the second quarter of the delay, which leaves the round half of it. The groups of a node
     /// choose among the same few ticks, so that their rounds can share syncs.
     pub(crate) fn schedule(&mut self, part: &Partition, cx: &Context) {
@@ -217,7 +254,11 @@ impl Syncer {
         let mut round = Box::new(Round {
             stage: Stage::Syncing,
             position: 0,
-            epoch: part.ledger.epoch,
+            reach: Reach {
+                view: part.replica.view(),
+                epoch: part.ledger.epoch,
+                op: checkpoints.written_op(part),
+            },
             waiting: Vec::new(),
             has_failed: false,
             end: (has_segment || table.is_some()).then(|| part.segments.active().summary()),
@@ -264,7 +305,7 @@ impl Syncer {
                     part.ledger.note_failed_sync();
                 }
             }
-            Ok(DiskReply::Data(bytes)) if !is_locked && round.epoch == part.ledger.epoch => {
+            Ok(DiskReply::Data(bytes)) if !is_locked && round.reach.epoch == part.ledger.epoch => {
                 round.write_back(bytes.as_bytes(), part, cx);
             }
             _ => {}
@@ -283,7 +324,7 @@ impl Syncer {
                 }
             }
             // The sync of a flush may have been given the error in place of this round's.
-            let is_void = round.epoch != part.ledger.epoch || part.ledger.needs_rewrite;
+            let is_void = round.reach.epoch != part.ledger.epoch || part.ledger.needs_rewrite;
             let lacks_checkpoint = round.stage == Stage::Checkpointing && checkpoints.is_broken();
             if round.has_failed || is_void || lacks_checkpoint {
                 return self.repeat(&round, part, cx);
@@ -303,6 +344,7 @@ impl Syncer {
                     part.ledger.is_end_unsynced = false;
                     checkpoints.on_round_closed();
                     self.closed = self.begun;
+                    self.durable = Some(round.reach);
                     part.ledger.table = round.table.map_or(part.ledger.table, |table| table.1);
                     return self.backoff = Backoff::default();
                 }
@@ -312,7 +354,7 @@ impl Syncer {
     }
 
     fn repeat(&mut self, round: &Round, part: &mut Partition, cx: &Context) {
-        if round.epoch == part.ledger.epoch {
+        if round.reach.epoch == part.ledger.epoch {
             part.ledger.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
             // Their files are written again, and synced by the round after that.
             for key in round.offsets.iter().filter(|_| round.is_of_data()) {

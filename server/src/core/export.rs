@@ -13,7 +13,7 @@ use biplane_wire::{ErrorCode, GroupId, View};
 use super::clients::Work;
 pub(crate) use super::shard::export::{
     Incarnation, Lead, Offsets, Query, READ_BYTES_MAX, ReadQuery, Reply, Standing, Survey,
-    SurveyQuery,
+    SurveyQuery, SyncGoal, SyncState,
 };
 use super::shard::export::{TOKEN_BIT, Task};
 use super::{Account, Core, Export, Exported, Output, shard, user_of};
@@ -32,6 +32,7 @@ impl Export {
             query: Query::Survey(SurveyQuery {
                 op: metadata.commit_min().0,
                 partitions: partitions.collect(),
+                sync: Vec::new(),
             }),
         }
     }
@@ -75,7 +76,10 @@ impl Core {
                 let payload = encode_snapshot(self.wall_micros, op, metadata.state(), &table);
                 return answer(Ok(Reply::Metadata(payload)));
             }
-            Query::Survey(query) if query.partitions.len() > SURVEY_PARTITIONS_MAX => {
+            Query::Survey(query)
+                if query.partitions.len() > SURVEY_PARTITIONS_MAX
+                    || query.sync.len() > query.partitions.len() =>
+            {
                 return answer(Err(ErrorCode::InvalidCommand));
             }
             Query::Survey(query) => {
@@ -94,9 +98,10 @@ impl Core {
                     freeze: self.completed_freeze(),
                     metadata: metadata_standing(metadata),
                     partitions: query.partitions.iter().map(standing).collect(),
+                    syncs: vec![SyncState::Pending; query.sync.len()],
                 };
                 Task::Survey {
-                    partitions: query.partitions,
+                    query,
                     survey: Box::new(survey),
                     offsets: 0,
                 }

@@ -14,6 +14,10 @@ use serde::{Deserialize, Serialize};
 use super::checked_json;
 
 const FILE: &str = "roster.freeze";
+/// The reason that HTTP gives for a refused request. Commands recognise a freeze by it.
+pub(crate) const REFUSAL: &str = "An operator has frozen the cluster; retry";
+/// The id of every freeze that stands in for a damaged file. Any other id names one freeze.
+pub(crate) const UNREADABLE_ID: &str = "0000000000000000";
 
 /// In the order in which they follow each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ mod changes;
 mod checks;
 mod client;
 mod copy;
+mod durable;
 mod feed;
 pub(super) mod history;
 mod list;

@@ -14,6 +14,7 @@
 mod access;
 mod address;
 mod error;
+mod frozen;
 pub(super) mod home;
 mod http;
 pub(super) mod link;
@@ -169,11 +170,12 @@ impl Cluster {
         let request = Request::change(method, target, &body);
         let attempt = |address| block_on(self.at(address, request));
         let mut answer = self.patiently(PATIENCE, || self.at_each_address(attempt));
-        if let Err(Error::Refused {
-            status: 503,
-            reason,
-            ..
-        }) = &mut answer
+        if !answer.as_ref().is_err_and(Error::is_frozen)
+            && let Err(Error::Refused {
+                status: 503,
+                reason,
+                ..
+            }) = &mut answer
             && self.is_primary_relayed()
         {
             reason.push_str(

@@ -24,6 +24,9 @@ const SILENCE: Duration = Duration::from_secs(2);
 
 const UNDO_WARNING: &str = "warning: if a successor of this cluster is serving, the two now go \
                             apart. No generation of a backup is final any more";
+const FEED_ADVICE: &str = "A feed (`biplane backup --every`) ends at a freeze and must be started \
+                           again. Until then its standbys fall behind, and still report a final \
+                           generation.";
 
 #[derive(Args)]
 struct FreezeArgs {
@@ -61,7 +64,10 @@ fn order(args: &FreezeArgs) -> Outcome<String> {
         }
         words::complain(UNDO_WARNING);
         insist(&cluster, "DELETE", FreezeState::Open)?;
-        return Ok(format!("{} serves applications.", cluster.title()));
+        return Ok(format!(
+            "{} serves applications.\n{FEED_ADVICE}",
+            cluster.title()
+        ));
     }
     let report = insist(&cluster, "PUT", FreezeState::Frozen)?;
     Ok(format!(

@@ -9,9 +9,9 @@ use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::{PASSWORD, USER, server, wait_until};
 
-const FINAL: &str = "It is final";
+pub(super) const FINAL: &str = "It is final";
 
-fn freeze(site: &Site, flags: &[&str]) {
+pub(super) fn freeze(site: &Site, flags: &[&str]) {
     let mut command = server::program();
     let address = site.cluster.ports(site.cluster.running()[0]).http.address;
     command.args(["freeze", "--address", &address.to_string()]);

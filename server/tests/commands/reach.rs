@@ -14,14 +14,14 @@ use crate::support::wait_until;
 /// Forwards one port. In what comes back, the nodes' host becomes one where none of them listens,
 /// as their addresses are out of reach from behind `kubectl port-forward`.
 /// Several nodes get the connections in turn.
-pub(super) fn forward_only(nodes: Vec<SocketAddr>) -> String {
+pub(crate) fn forward_only(nodes: Vec<SocketAddr>) -> String {
     let mut turns = nodes.into_iter().cycle();
     let hosts = ("\"127.0.0.1\"".to_owned(), "\"127.0.0.9\"".to_owned());
     forward(move || turns.next().unwrap(), vec![hosts])
 }
 
 /// Forwards each connection to the `next` address, and swaps texts for others of their length.
-pub(super) fn forward(
+pub(crate) fn forward(
     mut next: impl FnMut() -> SocketAddr + Send + 'static,
     swaps: Vec<(String, String)>,
 ) -> String {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use biplane_partition_plane::{self as plane, BodyPart, ConsumerKey, PartitionPlane};
-use biplane_wire::{GroupId, View};
+use biplane_wire::{GroupId, Op, View};
 use serde::{Deserialize, Serialize};
 
 /// Consumer offsets after which a survey leaves out the extents of further partitions.
@@ -37,11 +37,41 @@ pub(crate) struct Incarnation {
     pub(crate) purge_generation: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SurveyQuery {
     /// The metadata op at which the partitions existed.
     pub(crate) op: u64,
     pub(crate) partitions: Vec<Incarnation>,
+    /// How far the node is to sync each of the partitions, if at all. 0.3.0 ignores it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) sync: Vec<SyncGoal>,
+}
+
+/// What a primary had committed when a run fixed the end of its partition.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct SyncGoal {
+    view: u32,
+    op: u64,
+    end: u64,
+}
+
+impl SyncGoal {
+    pub(crate) fn of(lead: &Lead) -> Self {
+        Self {
+            view: lead.view,
+            op: lead.applied,
+            end: lead.end,
+        }
+    }
+}
+
+/// How far a replica is with a [`SyncGoal`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SyncState {
+    Pending,
+    Synced,
+    Failing,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -83,6 +113,9 @@ pub(crate) struct Survey {
     pub(crate) metadata: Standing,
     /// In the order of the query.
     pub(crate) partitions: Vec<Standing>,
+    /// One for each goal of the query. 0.3.0 gives none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) syncs: Vec<SyncState>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -97,6 +130,16 @@ pub(crate) enum Standing {
     Leads(Lead),
 }
 
+impl Standing {
+    /// Whether the replica is known to have taken part in no view after `last`.
+    pub(crate) fn is_within(&self, last: u32) -> bool {
+        match self {
+            Self::InView(view) | Self::Leads(Lead { view, .. }) => *view <= last,
+            Self::Unknown | Self::Superseded => false,
+        }
+    }
+}
+
 /// What a primary has committed. The metadata group has no messages and no offsets.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Lead {
@@ -109,6 +152,9 @@ pub(crate) struct Lead {
     pub(crate) skips: Vec<Range<u64>>,
     /// Those, and the offsets of gap batches. 0.2.0 does not tell.
     pub(crate) gaps: Option<Vec<Range<u64>>>,
+    /// Offsets whose batches are damaged on this node. 0.3.0 does not tell.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) holes: Vec<Range<u64>>,
     pub(crate) offsets: Offsets,
 }
 
@@ -155,7 +201,7 @@ impl Offsets {
 pub(in crate::core) enum Task {
     /// Each shard in turn fills in the standings of its groups.
     Survey {
-        partitions: Vec<Incarnation>,
+        query: SurveyQuery,
         survey: Box<Survey>,
         /// Consumer offsets in the survey so far.
         offsets: usize,
@@ -189,11 +235,11 @@ impl Task {
     ) -> Option<Box<Self>> {
         match &mut *self {
             Self::Survey {
-                partitions,
+                query,
                 survey,
                 offsets,
             } => {
-                for (it, standing) in partitions.iter().zip(&mut survey.partitions) {
+                for (it, standing) in query.partitions.iter().zip(&mut survey.partitions) {
                     let incarnation = (it.created_revision, it.purge_generation);
                     if matches!(standing, Standing::Unknown)
                         && let Some(found) = plane.standing(GroupId(it.group), incarnation, out)
@@ -202,6 +248,7 @@ impl Task {
                             partition_standing(found, plane.gaps(GroupId(it.group)), offsets);
                     }
                 }
+                sync(query, &mut survey.syncs, plane, out);
                 Some(self)
             }
             Self::Read(query) => {
@@ -213,6 +260,24 @@ impl Task {
                 );
                 None
             }
+        }
+    }
+}
+
+/// Works towards the goals of the partitions that this plane has, and notes their `states`.
+fn sync(
+    query: &SurveyQuery,
+    states: &mut [SyncState],
+    plane: &mut PartitionPlane,
+    out: &mut Vec<plane::Output>,
+) {
+    for ((partition, goal), state) in query.partitions.iter().zip(&query.sync).zip(states) {
+        let incarnation = (partition.created_revision, partition.purge_generation);
+        let goal = (View(goal.view), Op(goal.op), goal.end);
+        match plane.sync_through(GroupId(partition.group), incarnation, goal, out) {
+            Some(plane::SyncProgress::Synced) => *state = SyncState::Synced,
+            Some(plane::SyncProgress::Failing) => *state = SyncState::Failing,
+            _ => {}
         }
     }
 }
@@ -235,6 +300,7 @@ fn partition_standing(
         end: extent.end,
         skips: extent.skips,
         gaps: Some(gaps),
+        holes: extent.holes,
         offsets: Offsets::new(&extent.offsets),
     })
 }

@@ -3,6 +3,8 @@
 use biplane_wire::ErrorCode;
 use serde::{Deserialize, Serialize};
 
+use crate::core::freeze::REFUSAL;
+
 const JSON: &str = "application/json";
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -162,8 +164,7 @@ impl Answer {
     /// The refusal of an application under `biplane freeze`.
     pub(crate) fn frozen() -> Self {
         let code = ErrorCode::TransientNotAccepted;
-        let reason = "An operator has frozen the cluster; retry";
-        Self::failure(503, code.as_u32(), code.name(), reason, None)
+        Self::failure(503, code.as_u32(), code.name(), REFUSAL, None)
     }
 
     /// True when the request may be repeated elsewhere: 503 with error 58.

@@ -70,6 +70,9 @@ pub(crate) struct NodeList {
     /// This node lets a user who may only send or poll look that stream and topic up.
     #[serde(default)]
     pub(crate) narrow_lookups: bool,
+    /// This node refuses applications because of `biplane freeze`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) frozen: bool,
     pub(crate) nodes: Vec<NodeEntry>,
 }
 
@@ -160,6 +163,7 @@ impl Web {
             tcp_tls: self.client_port.has_tls,
             request_size_max: self.message_size_max,
             narrow_lookups: true,
+            frozen: self.status.is_frozen(),
             nodes: self.identity.roster.iter().map(entry).collect(),
         })
     }

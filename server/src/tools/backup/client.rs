@@ -14,6 +14,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use super::durable::is_durable;
 use super::primaries::are_enough;
 use super::{BackupArgs, BackupError};
 use crate::core::export::{READ_BYTES_MAX, ReadQuery, Survey, SurveyQuery};
@@ -99,8 +100,7 @@ impl Client {
         // A read may end with a batch of the largest size.
         let answer_max = FRAME_SIZE_MAX_LIMIT as usize + 2 * READ_BYTES_MAX;
         let connection = opened.with_limits(answer_max, args.timeout);
-        let (op, partitions) = (0, Vec::new());
-        let query = body(&SurveyQuery { op, partitions });
+        let query = body(&SurveyQuery::default());
         let own = connection.patiently(args.timeout, || {
             connection.learn()?;
             let request = Request::query(SURVEY, &query);
@@ -156,13 +156,17 @@ impl Client {
     /// Asks all nodes at once. Applications wait under a freeze, so a node that is not needed is
     /// then not waited for.
     pub(super) fn survey(&self, query: &SurveyQuery) -> Vec<Result<Survey, Failure>> {
-        let (query, count) = (body(query), query.partitions.len());
+        let count = query.partitions.len();
+        let suffice = |surveys: &[Result<Survey, Failure>]| {
+            are_enough(surveys, count) && (0..query.sync.len()).all(|at| is_durable(surveys, at))
+        };
+        let query = body(query);
         let nodes = &self.list.nodes;
         let silence = |node: &Node| Err(Failure::NoAnswer(node.name.clone()));
         let mut surveys: Vec<_> = nodes.iter().map(silence).collect();
         let ask = |index| (self.survey_of(index, &query, count)).map(move |found| (index, found));
         let mut answers: FuturesUnordered<_> = (0..nodes.len()).map(ask).collect();
-        while !are_enough(&surveys, count)
+        while !suffice(&surveys)
             && let Some((index, survey)) = runtime::block_on(answers.next())
         {
             surveys[index] = survey;

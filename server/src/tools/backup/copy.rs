@@ -15,7 +15,7 @@ use super::history::Earlier;
 use super::merge::{self, Outcome};
 use super::primaries::{Primary, Retry};
 use super::run::Plan;
-use super::{BackupError, stop};
+use super::{BackupError, durable, stop};
 use crate::core::export::{Incarnation, READ_BYTES_MAX, ReadQuery};
 use crate::tools::archive::chunk::{Chunk, ChunkBuilder, Flaw};
 use crate::tools::archive::transfers::Uploads;
@@ -106,7 +106,12 @@ impl<'a> Copier<'a> {
         // Consumer offsets come from the first survey, the ends of partitions from the second.
         let client = self.client;
         let first = client.primaries(snapshot, wanted)?;
-        let second = client.primaries(snapshot, &first.keys().copied().collect::<Vec<_>>())?;
+        let mut second = client.primaries(snapshot, &first.keys().copied().collect::<Vec<_>>())?;
+        let changed = (second.iter())
+            .filter(|(partition, primary)| self.earlier.differs(partition, &primary.lead))
+            .map(|(partition, _)| *partition)
+            .collect();
+        durable::secure(client, snapshot, &mut second, changed)?;
         let leads = second.values().map(|primary| &primary.lead);
         let total = leads.map(|lead| lead.count(lead.first..lead.end)).sum();
         let progress = (self.plan.start_progress)("Backing up", total, words::messages);
@@ -218,7 +223,12 @@ impl<'a> Job<'a> {
             };
             // Only a survey after the read tells a failover, retention and a loss apart.
             let client = self.copier.client;
-            match client.primaries(snapshot, &[self.partition])?.pop_first() {
+            let mut found = client.primaries(snapshot, &[self.partition])?;
+            if found.values().any(|now| now.lead.first > part.first) {
+                // The goal is about to move to this end.
+                durable::secure(client, snapshot, &mut found, vec![self.partition])?;
+            }
+            match found.pop_first() {
                 Some((_, primary)) => self.primary = primary,
                 None => return Ok(None),
             }
@@ -364,6 +374,13 @@ impl<'a> Job<'a> {
         if self.is_trusted() && self.listed.last() == Some(chunk) {
             return Ok(true);
         }
+        // A damaged batch cannot be compared, and the backup may have its only good copy.
+        if self.primary.is_damaged_at(chunk.last_batch.0)
+            && self.copier.earlier.continued.contains(&self.partition)
+            && self.listed.contains(chunk)
+        {
+            return Ok(self.primary.may_have_end_of(chunk));
+        }
         let found = (self.copier.client).has_end_of(chunk, self.partition, &self.primary);
         found.map_err(|failure| failed_at(chunk.last_batch.0, &failure))
     }
@@ -458,7 +475,10 @@ impl<'a> Job<'a> {
             bytes,
         };
         let page = self.copier.client.batches(self.primary.node, &query);
-        page.map_err(|failure| failed_at(from, &failure))
+        page.map_err(|failure| match self.primary.is_damaged_at(from) {
+            true => unreadable(from),
+            false => failed_at(from, &failure),
+        })
     }
 
     fn reach(&mut self, offset: u64) {

@@ -12,7 +12,7 @@ use biplane_wire::GroupId;
 
 use super::client::Client;
 use super::{BackupError, incarnations};
-use crate::core::export::Incarnation;
+use crate::core::export::{Incarnation, Lead};
 use crate::tools::archive::{self, Archive, Manifest, Part};
 use crate::tools::words;
 
@@ -29,6 +29,15 @@ pub(super) struct Earlier {
 }
 
 impl Earlier {
+    /// Whether a partition has another end or other consumer offsets than in that run.
+    pub(super) fn differs(&self, partition: &Incarnation, now: &Lead) -> bool {
+        let unused = Part::default();
+        let then = self.parts.get(&partition.group);
+        let then = then.filter(|_| self.continued.contains(partition));
+        let then = then.unwrap_or(&unused);
+        (then.end, &then.offsets) != (now.end, &now.offsets)
+    }
+
     pub(super) fn read(
         archive: &Archive,
         replace: bool,

@@ -33,6 +33,10 @@ pub(super) struct Primary {
 }
 
 impl Primary {
+    pub(super) fn is_damaged_at(&self, offset: u64) -> bool {
+        self.lead.holes.iter().any(|hole| hole.contains(&offset))
+    }
+
     /// As far as the offsets tell.
     pub(super) fn may_have_end_of(&self, chunk: &Chunk) -> bool {
         let lead = &self.lead;
@@ -59,6 +63,11 @@ impl Retry {
 
     pub(super) fn progressed(&mut self) {
         *self = Self::new(self.timeout);
+    }
+
+    /// Time that was spent on something else does not count.
+    pub(super) fn extend(&mut self, time: Duration) {
+        self.since += time;
     }
 
     /// Waits before the next attempt. `trouble` says why the last one failed.
@@ -93,10 +102,7 @@ impl Search {
         let (node, lead) = leads.max_by_key(|(_, lead)| lead.view)?;
         let seen = self.seen.filter(|(view, _)| *view == lead.view);
         let (_, head) = *self.seen.insert(seen.unwrap_or((lead.view, lead.head)));
-        let not_later = standings.iter().filter(|standing| match standing {
-            Standing::InView(view) | Standing::Leads(Lead { view, .. }) => *view <= lead.view,
-            Standing::Unknown | Standing::Superseded => false,
-        });
+        let not_later = standings.iter().filter(|node| node.is_within(lead.view));
         let is_current = not_later.count() > standings.len() / 2;
         (is_current && lead.applied >= head.min(lead.head)).then(|| Primary {
             node,
@@ -126,8 +132,7 @@ impl Client {
 
     /// By node.
     fn freezes(&self) -> Vec<Option<String>> {
-        let (op, partitions) = (0, Vec::new());
-        let surveys = self.survey(&SurveyQuery { op, partitions });
+        let surveys = self.survey(&SurveyQuery::default());
         let freeze = |survey: Result<Survey, Failure>| survey.ok()?.freeze;
         surveys.into_iter().map(freeze).collect()
     }
@@ -136,8 +141,7 @@ impl Client {
     pub(super) fn metadata(&self) -> Result<(Vec<u8>, Snapshot), BackupError> {
         let (mut search, mut retry) = (Search::default(), Retry::new(self.timeout));
         loop {
-            let (op, partitions) = (0, Vec::new());
-            let surveys = self.survey(&SurveyQuery { op, partitions });
+            let surveys = self.survey(&SurveyQuery::default());
             let trouble = match search.judge(&standings(&surveys, |it| &it.metadata)) {
                 None => no_primary("the metadata", &surveys),
                 Some(primary) => match self.snapshot_of(&primary) {
@@ -195,8 +199,11 @@ impl Client {
             let mut trouble = None;
             let asked: Vec<Incarnation> = open.keys().copied().collect();
             for page in asked.chunks(SURVEY_PARTITIONS_MAX) {
-                let (op, partitions) = (snapshot.op.0, page.to_vec());
-                let surveys = self.survey(&SurveyQuery { op, partitions });
+                let surveys = self.survey(&SurveyQuery {
+                    op: snapshot.op.0,
+                    partitions: page.to_vec(),
+                    sync: Vec::new(),
+                });
                 for (at, partition) in page.iter().enumerate() {
                     let standings = standings(&surveys, |it| &it.partitions[at]);
                     let primary = open.entry(*partition).or_default().judge(&standings);
@@ -234,7 +241,7 @@ fn of_majority(freezes: &[Option<String>]) -> Option<&String> {
     ids().find(|id| ids().filter(|other| other == id).count() > freezes.len() / 2)
 }
 
-fn standings<'a>(
+pub(super) fn standings<'a>(
     surveys: &'a [Result<Survey, Failure>],
     pick: impl Fn(&'a Survey) -> &'a Standing,
 ) -> Vec<&'a Standing> {
@@ -295,6 +302,7 @@ mod tests {
                 freeze: freeze.map(String::from),
                 metadata,
                 partitions: vec![partition],
+                syncs: Vec::new(),
             })
         };
         let suffice = |freeze, metadata, partition| {

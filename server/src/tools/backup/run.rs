@@ -11,6 +11,7 @@ use super::copy::{Copier, Effort};
 use super::history::{Earlier, follows};
 use super::{BackupArgs, BackupError, changes, incarnations};
 use crate::core::export::Incarnation;
+use crate::core::freeze::UNREADABLE_ID;
 use crate::driver::os::clock;
 use crate::tools::archive::generations::Sweep;
 use crate::tools::archive::{Archive, Manifest, Part};
@@ -135,21 +136,26 @@ pub(super) fn run(client: &Client, archive: &Archive, plan: &Plan) -> Result<Out
         },
         partitions: partitions.collect(),
     };
-    let changes = earlier.snapshot.as_ref().map(|(_, then)| {
+    let mut changes = earlier.snapshot.as_ref().map(|(_, then)| {
         changes::between(
             (&then.state, &earlier.parts),
             (&snapshot.state, &manifest.partitions),
             |hash| client.is_first_root_hash(hash),
         )
     });
+    // Within one freeze only the cluster itself changes anything, as when a session ends.
+    let names_one_freeze = manifest.freeze.as_deref() != Some(UNREADABLE_ID);
     let may_stay = manifest.is_final()
         && copier.copied_bytes() == 0
-        && changes.as_ref().is_some_and(Vec::is_empty)
+        && (names_one_freeze || changes.as_ref().is_some_and(Vec::is_empty))
         && plan.checks != Checks::All
         && !plan.replace;
     let standing = may_stay.then(|| standing_final(archive, &manifest));
     match standing.flatten() {
-        Some(latest) => manifest = latest,
+        Some(latest) => {
+            manifest = latest;
+            changes = Some(Vec::new());
+        }
         None => archive.commit(&manifest, same_snapshot.is_none().then_some(&payload[..]))?,
     }
     client.announce_completion();

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use biplane_wire::v12::status;
 use biplane_wire::{DecodeError, ErrorCode, EvictionReason};
 
+use crate::core::freeze::REFUSAL;
 use crate::driver::net::tls::TlsError;
 use crate::tools::files::FileError;
 
@@ -88,6 +89,10 @@ impl Error {
 
     pub(in crate::tools) fn has_status(&self, wanted: u16) -> bool {
         matches!(self, Self::Refused { status, .. } if *status == wanted)
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        matches!(self, Self::Refused { reason, .. } if reason == REFUSAL)
     }
 
     pub(super) fn is_other_cluster(&self) -> bool {

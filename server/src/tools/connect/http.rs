@@ -12,7 +12,7 @@ use futures_rustls::rustls::ClientConfig;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::{Credential, Error, Outcome, Settings, parsed};
+use super::{Credential, Error, Outcome, Settings, frozen, parsed};
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::tls::{self, TlsError};
 use crate::driver::os::runtime;
@@ -249,6 +249,9 @@ impl Web {
             return Ok(body);
         }
         let refusal = refusal(address, status, &body);
+        if refusal.is_frozen() {
+            frozen::announce();
+        }
         let is_open =
             matches!(status, 502 | 504) || refusal.code() == Some(ErrorCode::TransientNotCommitted);
         match is_open && !request.is_repeatable {

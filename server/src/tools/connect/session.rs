@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use biplane_wire::v12::{self, Context, GetRoute, Route, code};
-use biplane_wire::{ClientCode, Codec as _, Identifier, Message, Operation};
+use biplane_wire::{ClientCode, Codec as _, ErrorCode, Identifier, Message, Operation};
 
 use super::link::{Client, Link, payload};
 use super::trail::Trail;
-use super::{Cluster, Error, Outcome};
+use super::{Cluster, Error, Outcome, frozen};
 
 /// How long a session goes on without any progress.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -198,10 +198,18 @@ impl<'a> Session<'a> {
             let cause = is_refusal.then(|| self.cluster.learn().err()).flatten();
             return Err(cause.filter(|cause| cause.has_status(401)).unwrap_or(error));
         }
+        // The client protocol has one status for a freeze and for an election.
+        let is_frozen =
+            error.code() == Some(ErrorCode::TransientNotAccepted) && self.cluster.list().frozen;
+        if is_frozen {
+            frozen::announce();
+        }
         if attempts.began.elapsed() >= PATIENCE {
-            return Err(
-                format!("no progress for {PATIENCE:?}: {error}; see `biplane status`").into(),
-            );
+            let cause = match is_frozen {
+                true => frozen::NOTICE.to_owned(),
+                false => format!("{error}; see `biplane status`"),
+            };
+            return Err(format!("no progress for {PATIENCE:?}: {cause}").into());
         }
         std::thread::sleep(attempts.pause);
         attempts.pause = PAUSE_MAX.min(2 * attempts.pause);

@@ -29,9 +29,11 @@ impl Rest {
         let metadata = planes.metadata;
         let groups = metadata.state().topology().map(|spec| spec.group);
         let partitions = groups.map(|group| (group, planes.partitions.of(group).replica(group)));
+        // Damage changes no op, and may never be repaired here while a backup has a good copy.
+        let is_only_damaged = |group| planes.partitions.of(group).is_only_damaged(group);
         let mut is_applied = metadata.unready().is_none()
             && metadata.is_topology_settled()
-            && planes.partitions.unready().next().is_none();
+            && (planes.partitions.unready()).all(|(group, _)| is_only_damaged(group));
         let mut digest = 0_u64;
         for (group, replica) in partitions.chain([(GroupId::METADATA, Some(metadata.replica()))]) {
             match replica {

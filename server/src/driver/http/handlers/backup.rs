@@ -22,10 +22,7 @@ const BYTES: &str = "application/octet-stream";
 impl Web {
     /// Notes for the metrics that a backup is complete. An empty survey checks the caller's rights.
     pub(super) async fn note_backup(&self, caller: &Caller) -> Served {
-        let survey = SurveyQuery {
-            op: 0,
-            partitions: Vec::new(),
-        };
+        let survey = SurveyQuery::default();
         let answer = self.export(caller, Query::Survey(survey)).await?;
         (self.status.backed_up_at).store(clock::wall_micros(), Ordering::Relaxed);
         Ok(answer)

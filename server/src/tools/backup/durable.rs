@@ -1,0 +1,140 @@
+//! Has a majority of the nodes sync a partition as far as a run is going to copy it.
+//!
+//! A `replicated` topic acknowledges messages that a crash of most nodes can take back. A cluster
+//! that has lost a copied message no longer continues its backup, and every later run refuses it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use biplane_metadata_plane::snapshot::Snapshot;
+use parking_lot::Mutex;
+
+use super::BackupError;
+use super::client::{Client, Failure};
+use super::primaries::{Primary, Retry, standings};
+use crate::core::export::{
+    Incarnation, Lead, SURVEY_PARTITIONS_MAX, Standing, Survey, SurveyQuery, SyncGoal, SyncState,
+};
+use crate::tools::words;
+
+/// How often a feed repeats the warning that it copies unsynced messages.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+
+/// What the answers to one survey mean for a partition.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Durable,
+    Pending,
+    /// The primary or its majority is gone, and the end may be lost with it.
+    Outdated,
+    /// No majority can sync, for these reasons.
+    Impossible(Vec<String>),
+}
+
+/// Waits until no crash can take back the ends of the `changed` partitions, or warns that one can.
+/// After a failover a partition gets its new primary and end. A deleted or purged one is removed.
+pub(super) fn secure(
+    client: &Client,
+    snapshot: &Snapshot,
+    primaries: &mut BTreeMap<Incarnation, Primary>,
+    mut changed: Vec<Incarnation>,
+) -> Result<(), BackupError> {
+    let patience = client.timeout / 2;
+    let mut retry = Retry::new(patience);
+    let mut obstacles = BTreeSet::new();
+    loop {
+        let mut pending = Vec::new();
+        let mut outdated = Vec::new();
+        for page in changed.chunks(SURVEY_PARTITIONS_MAX) {
+            let goal = |partition| SyncGoal::of(&primaries[partition].lead);
+            let surveys = client.survey(&SurveyQuery {
+                op: snapshot.op.0,
+                partitions: page.to_vec(),
+                sync: page.iter().map(goal).collect(),
+            });
+            for (at, partition) in page.iter().enumerate() {
+                match judge(&surveys, at, &primaries[partition]) {
+                    Verdict::Durable => retry.progressed(),
+                    Verdict::Pending => pending.push(*partition),
+                    Verdict::Outdated => outdated.push(*partition),
+                    Verdict::Impossible(reasons) => obstacles.extend(reasons),
+                }
+            }
+        }
+        let searching_since = Instant::now();
+        let successors = client.primaries(snapshot, &outdated)?;
+        retry.extend(searching_since.elapsed());
+        for partition in &outdated {
+            primaries.remove(partition);
+        }
+        pending.extend(successors.keys());
+        primaries.extend(successors);
+        changed = pending;
+        if changed.is_empty() {
+            break;
+        }
+        match retry.wait(String::new) {
+            Err(BackupError::Stalled(_)) => {
+                obstacles.insert(format!("no majority has synced within {patience:?}"));
+                break;
+            }
+            waited => waited?,
+        }
+    }
+    warn(obstacles);
+    Ok(())
+}
+
+/// Whether a majority of the roster has synced the partition at this place of the query.
+pub(super) fn is_durable(surveys: &[Result<Survey, Failure>], at: usize) -> bool {
+    count(surveys, at, SyncState::Synced) > surveys.len() / 2
+}
+
+fn count(surveys: &[Result<Survey, Failure>], at: usize, wanted: SyncState) -> usize {
+    let is_wanted = |survey: &&Survey| survey.syncs.get(at) == Some(&wanted);
+    surveys.iter().flatten().filter(is_wanted).count()
+}
+
+fn judge(surveys: &[Result<Survey, Failure>], at: usize, primary: &Primary) -> Verdict {
+    let fixed = &primary.lead;
+    let standings = standings(surveys, |survey| &survey.partitions[at]);
+    let not_later = standings.iter().filter(|node| node.is_within(fixed.view));
+    // A single node stays in its view across a restart, but counts its ops anew.
+    let continues = |lead: &Lead| lead.applied >= fixed.applied && lead.end >= fixed.end;
+    let has_primary = match standings[primary.node] {
+        Standing::Leads(lead) => lead.view == fixed.view && continues(lead),
+        other => other.is_within(fixed.view),
+    };
+    let able = count(surveys, at, SyncState::Synced) + count(surveys, at, SyncState::Pending);
+    let obstacle = |survey: &Survey| match survey.syncs.get(at) {
+        None => Some(format!("node {:?} runs an earlier release", survey.node)),
+        Some(SyncState::Failing) => Some(format!(
+            "the disk of node {:?} is full, failing or stalled",
+            survey.node
+        )),
+        Some(SyncState::Pending | SyncState::Synced) => None,
+    };
+    if is_durable(surveys, at) {
+        Verdict::Durable
+    } else if !has_primary || not_later.count() <= surveys.len() / 2 {
+        Verdict::Outdated
+    } else if able > surveys.len() / 2 {
+        Verdict::Pending
+    } else {
+        Verdict::Impossible(surveys.iter().flatten().filter_map(obstacle).collect())
+    }
+}
+
+fn warn(obstacles: BTreeSet<String>) {
+    let mut warned_at = WARNED_AT.lock();
+    if !obstacles.is_empty() && warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+        *warned_at = Some(Instant::now());
+        words::complain(format_args!(
+            "warning: this run copies messages that may not be synced yet: {}. If a crash takes \
+             them from the cluster, the next run needs --replace",
+            Vec::from_iter(obstacles).join("; ")
+        ));
+    }
+}
