@@ -9,7 +9,7 @@ use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::{PASSWORD, USER, server, wait_until};
 
-const FINAL: &str = "It is final";
+pub(super) const FINAL: &str = "It is final";
 
 pub(super) fn freeze(site: &Site, flags: &[&str]) {
     let mut command = server::program();
