@@ -183,6 +183,7 @@ pub(super) struct Archive {
     /// `None` unless that content can be read.
     latest_name: Option<Generation>,
     is_latest_interim: bool,
+    latest_freeze: Option<String>,
     /// The newest first.
     earlier: Vec<Generation>,
     superseded: Superseded,
@@ -240,6 +241,7 @@ impl Archive {
             superseded: Superseded::new(),
             latest_name: None,
             is_latest_interim: false,
+            latest_freeze: None,
             earlier: Generation::list(&*store)?,
             store,
         };
@@ -247,6 +249,7 @@ impl Archive {
             archive.is_latest_interim = latest.is_interim;
             archive.latest_name = Some(latest.generation());
             archive.superseded = latest.superseded;
+            archive.latest_freeze = latest.freeze;
         }
         // A run that was interrupted in its commit has left the latest in both places.
         (archive.earlier).retain(|name| Some(name) != archive.latest_name.as_ref());

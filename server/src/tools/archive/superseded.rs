@@ -31,7 +31,9 @@ impl Archive {
             return Superseded::new();
         }
         let mut superseded = self.superseded.clone();
+        // A finish with the name of a final generation must fail once its freeze is undone.
         if let Some(latest) = &self.latest_name
+            && self.latest_freeze.is_none()
             && (is_feed || self.is_latest_interim)
         {
             superseded.insert(latest.number(), now);

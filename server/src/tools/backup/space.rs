@@ -8,6 +8,7 @@ use super::client::Client;
 use super::history::Earlier;
 use super::run::Plan;
 use super::{BackupError, incarnations};
+use crate::tools::archive::chunk::Chunk;
 use crate::tools::archive::{self, Archive};
 use crate::tools::words;
 
@@ -21,9 +22,14 @@ pub(super) fn free(client: &Client, archive: &Archive, plan: &Plan) -> Result<()
     for (partition, primary) in client.primaries(&snapshot, &incarnations(&snapshot.state))? {
         let group = GroupId(partition.group);
         let last = (earlier.parts.get(&group.0)).and_then(|part| part.chunks.last());
+        // A damaged batch cannot be compared, and the backup may have its only good copy.
+        let is_on_primary = |chunk: &Chunk| match primary.is_damaged_at(chunk.last_batch.0) {
+            true => Ok(primary.may_have_end_of(chunk)),
+            false => client.has_end_of(chunk, partition, &primary),
+        };
         let mut copied_end = 0;
         if let Some(last) = last.filter(|last| primary.lead.first < last.end) {
-            if client.has_end_of(last, partition, &primary)? {
+            if is_on_primary(last)? {
                 copied_end = last.end;
             } else if earlier.continued.contains(&partition) {
                 // Retention may have overtaken the survey.
@@ -40,7 +46,7 @@ pub(super) fn free(client: &Client, archive: &Archive, plan: &Plan) -> Result<()
             .into_iter()
             .flatten()
         {
-            if chunk.end > copied_end && client.has_end_of(chunk, partition, &primary)? {
+            if chunk.end > copied_end && is_on_primary(chunk)? {
                 reusable.insert(chunk.file(group));
             }
         }

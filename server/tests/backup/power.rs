@@ -1,0 +1,52 @@
+//! Power cuts for real processes without root, by way of `power.c`. A cut takes every byte that was
+//! not synced, and leaves the names of files as they are.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use super::site::{files, succeeds};
+use crate::support::TestFolder;
+
+pub(super) struct Power {
+    state: TestFolder,
+}
+
+impl Power {
+    pub(super) fn new() -> Self {
+        let state = TestFolder::new();
+        let mut compiler = Command::new(std::env::var_os("CC").unwrap_or("cc".into()));
+        compiler.args(["-shared", "-fPIC", "-Wall", "-pthread", "-o"]);
+        compiler.arg(state.path().join("power.so"));
+        succeeds(compiler.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/power.c")));
+        Self { state }
+    }
+
+    /// Every process that writes to `folder` before a cut needs these.
+    pub(super) fn variables(&self, folder: &Path) -> [(&'static str, String); 3] {
+        let text = |path: &Path| path.display().to_string();
+        [
+            ("LD_PRELOAD", text(&self.state.path().join("power.so"))),
+            ("POWER_STATE", text(self.state.path())),
+            ("POWER_DATA", text(folder)),
+        ]
+    }
+
+    /// The process that writes to `folder` must have been killed.
+    pub(super) fn cut(&self, folder: &Path) {
+        for (path, content) in files(folder) {
+            let inode = fs::metadata(&path).expect("a file").ino();
+            let synced = fs::read(self.state.path().join(inode.to_string())).unwrap_or_default();
+            if synced != content {
+                fs::write(path, synced).expect("a file");
+            }
+        }
+        // Without its lock file a node takes the next start for one after a power cut.
+        let lock = folder.join("biplane.lock");
+        if let Ok(found) = fs::metadata(&lock) {
+            let moved = self.state.path().join(format!("{}.lock", found.ino()));
+            fs::rename(lock, moved).expect("a file");
+        }
+    }
+}
