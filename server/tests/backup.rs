@@ -21,5 +21,7 @@ mod restores;
 mod retention;
 pub(crate) mod site;
 mod standby;
+mod standby_alone;
+mod standby_care;
 mod standby_starts;
 mod uploads;

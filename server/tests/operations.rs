@@ -116,6 +116,7 @@ cases! {
     upgrade::a_single_node_of_23503f6_opens: Never,
     #[ignore = "slow: scripts/test-thorough"]
     upgrade::a_standby_of_23503f6_follows_its_upgraded_cluster: Never,
+    upgrade::a_standby_of_23503f6_is_whole_after_one_round: Never,
     #[ignore = "slow: scripts/test-thorough"]
     upgrade::standbys_of_23503f6_form_a_cluster_with_a_new_restore: Never,
     upgrade::a_single_node_of_19b5dbe_opens: Never,

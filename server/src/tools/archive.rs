@@ -70,7 +70,7 @@ impl ArchiveError {
 }
 
 /// What one complete run copied.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Manifest {
     pub(super) cluster: String,
     /// When the run began, in microseconds since the epoch.

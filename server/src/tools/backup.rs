@@ -78,6 +78,8 @@ struct BackupArgs {
 
 #[derive(Debug, thiserror::Error)]
 enum BackupError {
+    #[error(transparent)]
+    Standby(#[from] super::restore::held::HeldError),
     #[error(
         "a backup needs an administrator's login: set BIPLANE_USERNAME and BIPLANE_PASSWORD, or \
          BIPLANE_TOKEN"

@@ -1,20 +1,27 @@
-//! `biplane restore`: builds the data folder of one node from a backup, or from the copy of a
-//! stopped node.
+//! `biplane restore`: builds the data folder of one node from a backup, a standby, or the copy of
+//! a stopped node.
 //!
 //! A restore is a `round` and then a `finish`, and a standby is a folder on which rounds
 //! have run before. The result depends only on the source and on the node's identity. So nodes that
 //! are restored from one source start like a cluster that was stopped with nothing in flight.
 
+mod alone;
 mod cuts;
 mod expiry;
 mod finish;
 mod follow;
+mod gauges;
+pub(super) mod held;
 mod history;
 mod metadata;
 mod record;
 mod round;
+mod scrub;
 mod segments;
+mod space;
+mod sweep;
 mod target;
+mod whole;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -23,11 +30,14 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::cuts::Piece;
+use self::held::{Finished, Held, HeldError};
 use self::history::Direction;
 use self::record::Record;
-use self::round::{AtDamage, Standby};
+use self::round::{Run, Standby};
+use self::space::Budget;
 use self::target::{State, Target};
 use super::archive::Manifest;
+use super::archive::generations::Generation;
 use super::files::FileError;
 use super::progress::Progress;
 use super::source::{Choice, Finding, Origin, Severity, Source, SourceError};
@@ -40,7 +50,8 @@ pub const NAME: &str = "restore";
 
 #[derive(Debug, Args)]
 struct RestoreArgs {
-    /// Directory or s3://BUCKET/PREFIX of a backup, or copy of a stopped node's data folder
+    /// Directory or s3://BUCKET/PREFIX of a backup, folder of a standby, or copy of a stopped
+    /// node's data folder
     #[arg(value_name = "SOURCE")]
     source: PathBuf,
     /// The node's replica_id in [[cluster.nodes]]; mandatory when clustering is on
@@ -64,7 +75,7 @@ struct RestoreArgs {
     /// this one, and makes the folder ready to serve
     #[arg(long, conflicts_with_all = ["generation", "accept_damage", "drop_damaged_tails"])]
     follow: bool,
-    /// Where a standby writes its age for Prometheus [default: standby.prom in the data folder]
+    /// Where a standby writes its age for Prometheus, besides standby.prom in the data folder
     #[arg(long, value_name = "FILE", requires = "follow")]
     metrics_file: Option<PathBuf>,
     #[command(flatten)]
@@ -109,12 +120,23 @@ enum RestoreError {
          the right backup, or an empty folder with --data"
     )]
     OtherHistory(String),
+    #[error(transparent)]
+    Held(#[from] HeldError),
     #[error(
-        "the record of the restore in {} is damaged, or needs a newer release: move the folder \
-         away, or name another one with --data",
-        .0.display()
+        "{0}. This standby holds generation {1}: finish all nodes with that one, or name the \
+         folder of a standby that holds the other as the source"
     )]
-    UnreadableRecord(PathBuf),
+    NotHeld(Box<RestoreError>, Generation),
+    #[error(
+        "the freeze of generation {0} was undone, and the backup has replaced it with {1}. To \
+         finish with it all the same, name the standby's own folder as the source"
+    )]
+    Undone(Generation, Generation),
+    #[error(
+        "the copy does not fit into {}: {}. Make room, and run the command again",
+        .0.display(), .1
+    )]
+    NoSpace(PathBuf, String),
     #[error("{0}. The standby stops, and keeps what it has")]
     Stopped(Box<RestoreError>),
 }
@@ -188,22 +210,45 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         State::Taken => return Err(RestoreError::NotEmpty(node.data)),
         _ => target::read_record(&node.data)?,
     };
+    match record.whole.filter(|_| record.is_followed) {
+        Some(whole) => alone::finish(&node, &location, whole, args),
+        None => from_source(&node, &location, args),
+    }
+}
+
+/// Copies what the folder lacks from the place that the command names, and finishes the folder.
+fn from_source(node: &Node, location: &Location, args: &RestoreArgs) -> Result<(), RestoreError> {
+    let record = target::read_record(&node.data)?;
+    let held = Held::open(
+        location,
+        args.choice.generation.as_ref(),
+        Finished::AsGeneration,
+    )?;
+    let budget = match (record.is_followed, &held) {
+        (true, _) => Budget::whole_disk,
+        (false, Some(_)) => Budget::beside_node,
+        (false, None) => Budget::unlimited,
+    };
     // A standby's backup is still being fed, and its finish reads little.
     let access = match record.is_followed {
         true => Access::List,
         false => Access::Read,
     };
-    Source::with(&location, &args.choice, access, |source| {
-        check_order(&node, record, &source, args)?;
-        let target = Target::lock(&node, location.folder(), Some(args.choice.timeout))?;
-        complete(Standby::open(target)?, &node, &source, args)
-    })?
+    let work = |source: Source<'_>| {
+        check_order(node, record, &source, args)?;
+        let target = Target::lock(node, location.folder(), Some(args.choice.timeout))?;
+        complete(Standby::open(target, budget(node))?, node, &source, args)
+    };
+    match &held {
+        Some(held) => work(held.source()?),
+        None => Source::with(location, &args.choice, access, work)?,
+    }
 }
 
 /// Refuses what can be refused before a follower is disturbed, or a folder made.
 fn check_order(
     node: &Node,
-    record: Record,
+    mut record: Record,
     source: &Source<'_>,
     args: &RestoreArgs,
 ) -> Result<(), RestoreError> {
@@ -218,6 +263,7 @@ fn check_order(
     }
     check_generation(node, State::of(node)?, &record, source, args)?;
     if record.is_followed {
+        record.aim_at(source.manifest());
         history::check_metadata(&record, source, Direction::Either)?;
     }
     Ok(())
@@ -256,6 +302,10 @@ fn complete(
     check_generation(node, state, &standby.record, source, args)?;
     // Of a plain restore that was interrupted, nobody expects anything.
     let is_kept = standby.record.is_followed;
+    match is_kept {
+        true => standby.record.aim_at(source.manifest()),
+        false => standby.record.whole = None,
+    }
     match history::check(&standby.target, &standby.record, source, Direction::Either) {
         Err(RestoreError::OtherHistory(_)) if !is_kept => standby.record = Record::default(),
         checked => checked?,
@@ -276,7 +326,7 @@ fn complete(
     };
     let progress = |total| Progress::start("Restoring", total, words::bytes);
     let finished =
-        (standby.round(node, source, AtDamage::Ask(&mut accept), progress)).and_then(|outcome| {
+        (standby.round(node, source, Run::Finish(&mut accept), progress)).and_then(|outcome| {
             let forecast = finish::finish(&standby, node, source, outcome.contents)?;
             Ok((outcome.copied_bytes, forecast))
         });

@@ -139,6 +139,7 @@ pub(super) trait Partitions {
 
 /// The kind of a source.
 pub(super) enum Origin<'a> {
+    /// A generation, in a backup or in the folder of a standby.
     Backup {
         manifest: &'a Manifest,
         /// Name and freeze of the latest generation, if that is another one.

@@ -1,5 +1,5 @@
-//! `biplane verify`: reads every byte of a stopped node's data folder, or of a backup, and lists
-//! the damage. It changes nothing.
+//! `biplane verify`: reads every byte of a stopped node's data folder, a standby or a backup, and
+//! lists the damage. It changes nothing.
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use super::progress::Progress;
+use super::restore::held::{Finished, Held, HeldError};
 use super::source::{Choice, Finding, Origin, Severity, Source, SourceError};
 use super::store::Location;
 use super::words;
@@ -21,9 +22,16 @@ const FAILED: u8 = 1;
 /// Not 2, with which a wrong command line ends.
 const DAMAGED: u8 = 3;
 
+const REPAIR_BACKUP: &str = "Run `biplane backup` into it with --check-all, which copies the \
+    damaged files of the latest generation again. `biplane restore --accept-damage` does without \
+    them.";
+const REPAIR_STANDBY: &str = "`biplane restore --follow` copies damaged files from the backup \
+    again when its scrub meets them. To scrub now, restart it with IGGY_PARTITION_SCRUB_RATE=1GiB. \
+    Without the backup, restore another standby into an empty folder.";
+
 #[derive(Debug, Args)]
 struct VerifyArgs {
-    /// Data folder of a stopped node, or directory or s3://BUCKET/PREFIX of a backup
+    /// Data folder of a stopped node or a standby, or directory or s3://BUCKET/PREFIX of a backup
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     #[command(flatten)]
@@ -33,8 +41,8 @@ struct VerifyArgs {
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
     VerifyArgs::augment_args(clap::Command::new(NAME)).about(
-        "Check a stopped node's data folder, or all generations of a backup, and list the damage. \
-         Exit code 0: intact; 1: it cannot be checked; 3: damaged or incomplete",
+        "Check a stopped node's data folder, a standby, or all generations of a backup, and list \
+         the damage. Exit code 0: intact; 1: it cannot be checked; 3: damaged or incomplete",
     )
 }
 
@@ -46,9 +54,13 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 /// Damage in any generation decides the exit code.
 fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
+    let location = Location::parse(&args.directory)?;
+    if let Some(code) = verify_standby(&location, &args.choice) {
+        return Ok(code);
+    }
     let mut worst = INTACT;
-    Source::with_each(&Location::parse(&args.directory)?, &args.choice, |source| {
-        let code = source.map_or_else(refuse, verify);
+    Source::with_each(&location, &args.choice, |source| {
+        let code = source.map_or_else(refuse, |source| verify(source, REPAIR_BACKUP));
         worst = worst.max(code);
         match code {
             FAILED => ControlFlow::Break(()),
@@ -58,12 +70,23 @@ fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
     Ok(worst)
 }
 
+/// `None` unless the place is a standby.
+fn verify_standby(location: &Location, choice: &Choice) -> Option<u8> {
+    let held = Held::open(location, choice.generation.as_ref(), Finished::AsNode).transpose()?;
+    let code = held.and_then(|held| Ok(verify(held.source()?, REPAIR_STANDBY)));
+    Some(code.unwrap_or_else(|error: HeldError| {
+        words::complain(&error);
+        if error.is_damage() { DAMAGED } else { FAILED }
+    }))
+}
+
 fn refuse(error: SourceError) -> u8 {
     words::complain(&error);
     if error.is_damage() { DAMAGED } else { FAILED }
 }
 
-fn verify(source: Source<'_>) -> u8 {
+/// `repair` is the advice for a damaged generation.
+fn verify(source: Source<'_>, repair: &str) -> u8 {
     let specs = source.specs();
     let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
     let progress = Progress::start("Verifying", total, words::bytes);
@@ -107,10 +130,7 @@ fn verify(source: Source<'_>) -> u8 {
         words::say("Only the partitions that the readable metadata names were checked.");
     }
     words::say(match (&source.origin, damaged) {
-        (Origin::Backup { .. }, _) => {
-            "Run `biplane backup` into it with --check-all, which copies the damaged files of the \
-             latest generation again. `biplane restore --accept-damage` does without them."
-        }
+        (Origin::Backup { .. }, _) => repair,
         (Origin::Node(_), 0) => "Start the node: it fetches the rest from its peers.",
         (Origin::Node(_), _) => {
             "In a cluster, start the node: it repairs itself from its peers when a poll or the \

@@ -45,7 +45,7 @@ impl Follower {
         self.wait_for(&format!("has generation {generation},"))
     }
 
-    fn exit_code(&mut self) -> Option<i32> {
+    pub(super) fn exit_code(&mut self) -> Option<i32> {
         let ended = || self.child.try_wait().unwrap().ok_or("it runs".to_owned());
         wait_until("the follower's end", LIMIT, ended).code()
     }
@@ -82,7 +82,7 @@ fn image(site: &Site) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[track_caller]
-fn assert_equal(one: &Site, other: &Site) {
+pub(super) fn assert_equal(one: &Site, other: &Site) {
     let [one, other] = [one, other].map(image);
     assert_eq!(Vec::from_iter(one.keys()), Vec::from_iter(other.keys()));
     for (path, bytes) in &one {
@@ -90,7 +90,7 @@ fn assert_equal(one: &Site, other: &Site) {
     }
 }
 
-fn limit_size(site: &mut Site, topic: &str, bytes: u64) {
+pub(super) fn limit_size(site: &mut Site, topic: &str, bytes: u64) {
     let body = json!({
         "name": topic, "compression_algorithm": "none", "message_expiry": 0,
         "max_topic_size": bytes,
@@ -98,7 +98,7 @@ fn limit_size(site: &mut Site, topic: &str, bytes: u64) {
     site.call("PUT", &format!("/streams/{STREAM}/topics/{topic}"), body);
 }
 
-fn wait_for_removal(site: &mut Site, topic: &str, offset: u64) {
+pub(super) fn wait_for_removal(site: &mut Site, topic: &str, offset: u64) {
     let target = format!("/streams/{STREAM}/topics/{topic}/messages?partition_id=0&kind=first");
     wait_until("retention", LIMIT, || {
         let polled = site.get(0, &format!("{target}&count=1"));

@@ -264,6 +264,20 @@ pub(crate) fn a_standby_of_23503f6_follows_its_upgraded_cluster(_: Variation) {
     assert_content(&mut site.cluster, &TOPICS, 0, 1);
 }
 
+pub(crate) fn a_standby_of_23503f6_is_whole_after_one_round(_: Variation) {
+    let site = with_standbys(3);
+    let backup = site.path("backup");
+    let name = listed(&mut program("backup", &backup)).remove(0);
+    let mut follower = Background::start(site.restore(0, &backup).arg("--follow"));
+    follower.wait_for("Copied: 0 B", 1);
+    drop(follower);
+    std::fs::remove_dir_all(&backup).expect("a folder");
+    succeeds(&mut program("verify", &site.cluster.data(0)));
+    succeeds(site.restore(0, &backup).args(["--generation", &name]));
+    let origin = |node| std::fs::read(site.cluster.data(node).join("restore.origin"));
+    assert_eq!(origin(0).expect("a file"), origin(1).expect("a file"));
+}
+
 pub(crate) fn an_old_topic_keeps_its_rule_until_its_retention_is_set(_: Variation) {
     let mut site = Site::new(3);
     unpack("cluster-bd87ee8.tar.gz", &site.cluster);

@@ -33,7 +33,7 @@ const FORMATS: [Format; 2] = [
 ];
 
 /// Missing when a build without feature levels has run since this one.
-pub(super) const LEVELS_MARKER: &str = "levels";
+pub(crate) const LEVELS_MARKER: &str = "levels";
 
 /// The files of the runtime folder that a start keeps.
 pub(crate) fn markers() -> Vec<&'static str> {

@@ -1,14 +1,19 @@
-//! `biplane backup --list`: the generations of a backup, one on each line.
+//! `biplane backup --list`: the generations of a backup or a standby, one on each line.
 
 use std::time::Duration;
 
 use super::BackupError;
-use crate::tools::archive::{Archive, ArchiveError};
+use crate::tools::archive::{Archive, ArchiveError, Manifest};
+use crate::tools::restore::held::{Finished, Held};
 use crate::tools::store::{Access, Location};
 use crate::tools::words;
 
 /// Shows all that can be read, and then fails if one cannot.
 pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupError> {
+    if let Some(held) = Held::open(location, None, Finished::AsGeneration)? {
+        show(held.manifest(), held.is_final());
+        return Ok(());
+    }
     let archive = Archive::open(location, Access::List, timeout)?;
     let mut failure = None;
     // Of the newest generation that can be read.
@@ -17,19 +22,7 @@ pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupE
         match archive.manifest(generation) {
             Ok(manifest) => {
                 let last = last_freeze.get_or_insert_with(|| manifest.freeze.clone());
-                let mark = match (manifest.is_final(), manifest.freeze == *last) {
-                    (false, _) => "",
-                    (true, true) => ", final",
-                    (true, false) => ", its freeze was undone",
-                };
-                words::say(format_args!(
-                    "{}  {}  cluster {:?}, {}, {}{mark}",
-                    manifest.generation(),
-                    words::time(manifest.began_at),
-                    manifest.cluster,
-                    words::messages(manifest.messages()),
-                    words::bytes(manifest.bytes()),
-                ));
+                show(&manifest, manifest.freeze == *last);
             }
             Err(ArchiveError::Removed(..)) => {}
             Err(error) if error.is_damage() => {
@@ -41,4 +34,20 @@ pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupE
         }
     }
     failure.map_or(Ok(()), |error| Err(error.into()))
+}
+
+fn show(manifest: &Manifest, is_still_frozen: bool) {
+    let mark = match (manifest.is_final(), is_still_frozen) {
+        (false, _) => "",
+        (true, true) => ", final",
+        (true, false) => ", its freeze was undone",
+    };
+    words::say(format_args!(
+        "{}  {}  cluster {:?}, {}, {}{mark}",
+        manifest.generation(),
+        words::time(manifest.began_at),
+        manifest.cluster,
+        words::messages(manifest.messages()),
+        words::bytes(manifest.bytes()),
+    ));
 }

@@ -79,6 +79,9 @@ pub(super) struct Piece {
     pub(super) last: LastBatch,
     /// Offset, timestamp and position.
     last_entry: Option<[u64; 3]>,
+    /// Its files are known to be wrong, so the next round copies it again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_damaged: bool,
 }
 
 impl Piece {

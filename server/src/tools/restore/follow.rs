@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
+use super::gauges::Gauges;
 use super::history::{self, Direction};
-use super::record::Reached;
-use super::round::{AtDamage, Standby};
-use super::target::{self, HANDOVER_PERIOD, METRICS, State, Target};
+use super::round::{Outcome, Run, Standby};
+use super::scrub::Scrub;
+use super::space::Budget;
+use super::target::{self, HANDOVER_PERIOD, State, Target};
 use super::{Node, RestoreError};
 use crate::driver::os::clock;
 use crate::driver::os::signals::Interruption;
@@ -25,7 +27,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 20;
 /// After so long the age, or the same trouble, is told again.
 const REMINDER: Duration = Duration::from_secs(60);
-const METRICS_PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) fn follow(
     node: &Node,
@@ -47,22 +48,20 @@ pub(super) fn follow(
         return Ok(());
     }
     end_on_request(node.data.clone(), interruption);
-    let mut standby = Standby::open(target)?;
+    let mut standby = Standby::open(target, Budget::beside_node(node))?;
     standby.target.begin(node)?;
     standby.record.is_followed = true;
     standby.commit()?;
     let mut follower = Follower {
         node,
         standby,
-        metrics: metrics.map_or_else(|| node.data.join(METRICS), Path::to_owned),
+        gauges: Gauges::new(&node.data, metrics),
+        scrub: Scrub::new(&node.config),
         generation: None,
-        current_at: 0,
-        checked_at: 0,
         told_at: Instant::now(),
-        published_at: Instant::now(),
         trouble: None,
     };
-    follower.publish()?;
+    follower.gauges.publish(&follower.standby.record)?;
     let began = Instant::now();
     let mut has_been_there = false;
     loop {
@@ -86,7 +85,8 @@ pub(super) fn follow(
             Err(error) => return Err(RestoreError::Stopped(Box::new(error))),
         }
         follower.report();
-        thread::sleep(pause);
+        let rested = follower.rest(pause);
+        rested.map_err(|error| RestoreError::Stopped(Box::new(error.into())))?;
     }
 }
 
@@ -113,15 +113,12 @@ fn is_absence(error: &RestoreError) -> bool {
 struct Follower<'a> {
     node: &'a Node,
     standby: Standby,
-    metrics: PathBuf,
-    /// Name and metadata of the generation that this process has copied last.
+    gauges: Gauges,
+    scrub: Scrub,
+    /// Name and metadata of the generation that this process has copied last. `None` makes the
+    /// next look run a round.
     generation: Option<(String, String)>,
-    /// The folder has all that was acknowledged before this time, in microseconds since the epoch.
-    current_at: u64,
-    /// When it last had the latest generation.
-    checked_at: u64,
     told_at: Instant,
-    published_at: Instant,
     trouble: Option<(String, Instant)>,
 }
 
@@ -134,26 +131,46 @@ impl Follower<'_> {
         drop(manifest);
         let mut copied = None;
         if self.generation.as_ref() != Some(&generation) {
-            let (node, standby) = (self.node, &mut self.standby);
-            let outcome = Source::with_backup(archive, None, |source| {
-                history::check(
-                    &standby.target,
-                    &standby.record,
-                    &source,
-                    Direction::Forward,
-                )?;
-                let progress = |total| Progress::start_quietly("Copying", total, words::bytes);
-                standby.round(node, &source, AtDamage::GoOn, progress)
-            })??;
+            let outcome = Source::with_backup(archive, None, |source| self.copy(&source))??;
             copied = Some(outcome.copied_bytes);
             self.generation = Some(generation);
         }
-        self.current_at = current_at;
-        self.checked_at = clock::wall_micros();
+        self.gauges.confirm(current_at);
         if let Some(bytes) = copied {
-            self.publish_or_complain();
+            self.gauges.publish_or_complain(&self.standby.record);
             self.tell(&format!(" Copied: {}.", words::bytes(bytes)));
         }
+        Ok(())
+    }
+
+    fn copy(&mut self, source: &Source<'_>) -> Result<Outcome, RestoreError> {
+        let standby = &mut self.standby;
+        history::check(&standby.target, &standby.record, source, Direction::Forward)?;
+        if let Some((whole, latest)) = standby.record.whole.as_mut().zip(source.manifest()) {
+            let was_final = whole.is_final();
+            whole.note_latest(latest);
+            // The round may take long, or never end.
+            if was_final && !whole.is_final() {
+                standby.commit()?;
+                self.gauges.publish_or_complain(&standby.record);
+                words::say(
+                    "The freeze was undone, so the standby's generation is no longer final.",
+                );
+            }
+        }
+        let progress = |total| Progress::start_quietly("Copying", total, words::bytes);
+        standby.round(self.node, source, Run::Follower(&self.gauges), progress)
+    }
+
+    /// Uses the time until the next look for removals that were put off, and for the scrub.
+    fn rest(&mut self, pause: Duration) -> Result<(), FileError> {
+        self.standby.sweep_for(&Run::Follower(&self.gauges))?;
+        let end = Instant::now() + pause;
+        if self.scrub.run_until(&mut self.standby, end)? {
+            self.generation = None;
+            self.gauges.publish_or_complain(&self.standby.record);
+        }
+        thread::sleep(end.saturating_duration_since(Instant::now()));
         Ok(())
     }
 
@@ -188,74 +205,38 @@ impl Follower<'_> {
     }
 
     fn report(&mut self) {
-        if self.published_at.elapsed() >= METRICS_PERIOD {
-            self.publish_or_complain();
+        if self.gauges.is_due() {
+            self.gauges.publish_or_complain(&self.standby.record);
         }
         if self.told_at.elapsed() >= REMINDER {
             self.tell("");
         }
     }
 
-    /// With the time up to which it has all.
-    fn reached(&self) -> Option<(&Reached, u64)> {
-        let reached = self.standby.record.reached.as_ref()?;
-        Some((reached, reached.began_at.max(self.current_at)))
-    }
-
     fn tell(&mut self, more: &str) {
         self.told_at = Instant::now();
-        let Some((reached, current_at)) = self.reached() else {
+        let record = &self.standby.record;
+        let Some(whole) = record.intact() else {
             return words::say("The standby has no complete generation yet.");
         };
-        let age = clock::wall_micros().saturating_sub(current_at) / 1_000_000;
-        let (messages, bytes) = (self.standby.record.all_pieces()).fold((0, 0), |sum, piece| {
+        let age = clock::wall_micros().saturating_sub(self.gauges.current_at(whole)) / 1_000_000;
+        let pieces = record
+            .settled()
+            .values()
+            .flat_map(|holding| &holding.pieces);
+        let (messages, bytes) = pieces.fold((0, 0), |sum, piece| {
             (sum.0 + piece.messages(), sum.1 + piece.size)
         });
         words::say(format_args!(
             "The standby has generation {}, which is {age} s old: {}, {}.{more}{}",
-            reached.generation,
+            whole.manifest.generation(),
             words::messages(messages),
             words::bytes(bytes),
-            if reached.is_final {
-                " It is final."
+            if whole.is_final() {
+                " It is final. If the freeze is undone, start the feed again."
             } else {
                 ""
             },
         ));
-    }
-
-    /// A monitor's folder that is full or gone is no reason to stop copying.
-    fn publish_or_complain(&mut self) {
-        if let Err(error) = self.publish() {
-            words::complain(error);
-        }
-    }
-
-    /// Writes the text format of Prometheus.
-    fn publish(&mut self) -> Result<(), FileError> {
-        self.published_at = Instant::now();
-        let reached = self.reached();
-        let gauges = [
-            (
-                "current_timestamp_seconds",
-                "The standby has all that was acknowledged before this time.",
-                reached.map_or(0, |(_, current_at)| current_at / 1_000_000),
-            ),
-            (
-                "checked_timestamp_seconds",
-                "When the standby last had the latest generation.",
-                self.checked_at / 1_000_000,
-            ),
-            (
-                "final",
-                "1 if the standby has a final generation.",
-                reached.is_some_and(|(reached, _)| reached.is_final).into(),
-            ),
-        ];
-        let text = gauges.map(|(name, help, value)| {
-            let name = format!("biplane_standby_{name}");
-            format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}\n")
-        });
-        target::replace_unsynced(&self.metrics, text.concat().as_bytes())
     }
 }

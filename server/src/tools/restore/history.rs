@@ -81,8 +81,9 @@ pub(super) fn check(
             continue;
         };
         let part = part(manifest, &spec);
+        let folder = || Folder::of(target.root(), spec.group, holding);
         let is_shared = match part.end < holding.end {
-            true => is_earlier && holds_end_of(part, holding, &target.folder(spec.group))?,
+            true => is_earlier && holds_end_of(part, holding, &folder())?,
             false => has_end_of(holding, part, source, &spec)?,
         };
         if !is_shared {

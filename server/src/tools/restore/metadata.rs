@@ -15,6 +15,7 @@ use super::target::Target;
 use crate::tools::files::FileError;
 
 pub(super) const SUPERBLOCK: &str = "metadata/superblock.a";
+pub(super) const JOURNAL: &str = "metadata/journal.wal";
 
 /// Releases that do not know the marker of an unfinished restore refuse a superblock whose snapshot
 /// is missing.
@@ -82,10 +83,7 @@ impl Restored {
         if let Some(root) = &self.root {
             target.write("metadata/root.user", root.as_bytes())?;
         }
-        target.write(
-            "metadata/journal.wal",
-            &self.checkpoint_prepare(node).to_vec(),
-        )?;
+        target.write(JOURNAL, &self.checkpoint_prepare(node).to_vec())?;
         let snapshot = [&self.payload[..], &snapshot_trailer(&self.payload)].concat();
         target.write("metadata/snapshot.bin", &snapshot)
     }

@@ -4,6 +4,8 @@
 //!   biplane-restore FORMAT BLAKE3 | line feed | JSON | line feed | the metadata of the basis
 //! ```
 //!
+//! During a round the metadata of the [complete generation](super::whole) follows.
+//!
 //! It names only bytes that were durable before it was written, and no file goes while it names it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,23 +13,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::cuts::{Cuts, Piece};
+use super::whole::Whole;
+use crate::tools::archive::Manifest;
 
-const MAGIC: &str = "biplane-restore 1";
+const MAGIC: &str = "biplane-restore";
+const FORMAT: u32 = 2;
+/// It has no complete generation, and no partition aside.
+const FIRST_FORMAT: u32 = 1;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// By group id.
+pub(super) type Holdings = BTreeMap<u64, Holding>;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Record {
     /// `--follow` has run on the folder, so no failure gives its content up.
     pub(super) is_followed: bool,
     /// `None` before the first round, and for the copy of a node.
     pub(super) basis: Option<Basis>,
-    /// The last generation that the folder had whole.
-    pub(super) reached: Option<Reached>,
-    /// By group id.
-    pub(super) partitions: BTreeMap<u64, Holding>,
+    /// `None` before the first round has ended, and while a round has had to delete first.
+    pub(super) whole: Option<Whole>,
+    /// What the folder has of the basis.
+    pub(super) partitions: Holdings,
 }
 
 /// The generation of the last round, whether that has ended or not.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Basis {
     pub(super) cluster: String,
     pub(super) number: u64,
@@ -39,11 +49,18 @@ pub(super) struct Basis {
     pub(super) snapshot: Vec<u8>,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Reached {
-    pub(super) generation: String,
-    pub(super) began_at: u64,
-    pub(super) is_final: bool,
+impl Basis {
+    pub(super) fn of(manifest: &Manifest, snapshot: Vec<u8>) -> Self {
+        Self {
+            cluster: manifest.cluster.clone(),
+            number: manifest.number,
+            began_at: manifest.began_at,
+            key_fingerprint: manifest.key_fingerprint.clone(),
+            restores: manifest.restores.clone(),
+            history: manifest.history,
+            snapshot,
+        }
+    }
 }
 
 /// What the folder has of one partition.
@@ -60,12 +77,29 @@ pub(super) struct Holding {
     pub(super) pieces: Vec<Piece>,
 }
 
+impl Holding {
+    /// Within one incarnation an offset always means the same message.
+    pub(super) fn incarnation(&self) -> (u64, u64) {
+        (self.created_revision, self.purge_generation)
+    }
+
+    /// The index of the piece that begins at this offset.
+    pub(super) fn position(&self, start: u64) -> Option<usize> {
+        (self
+            .pieces
+            .binary_search_by_key(&start, |piece| piece.start))
+        .ok()
+    }
+}
+
 impl Record {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut body = serde_json::to_vec(self).expect("its keys are numbers");
         body.push(b'\n');
         body.extend(self.basis.iter().flat_map(|basis| &basis.snapshot));
-        [first_line(&body).as_bytes(), b"\n", &body].concat()
+        let kept = self.whole.iter().flat_map(|whole| &whole.kept);
+        body.extend(kept.flat_map(|kept| &kept.snapshot));
+        [first_line(FORMAT, &body).as_bytes(), b"\n", &body].concat()
     }
 
     /// `None` if it is damaged, or of a later format. A restore begins with an empty one.
@@ -74,8 +108,16 @@ impl Record {
             return Some(Self::default());
         }
         let (head, body) = split_line(bytes)?;
-        let (json, snapshot) = split_line(body).filter(|_| head == first_line(body).as_bytes())?;
+        let is_intact = (FIRST_FORMAT..=FORMAT)
+            .rev()
+            .any(|format| head == first_line(format, body).as_bytes());
+        let (json, mut snapshot) = split_line(body).filter(|_| is_intact)?;
         let mut record: Self = serde_json::from_slice(json).ok()?;
+        if let Some(kept) = record.whole.as_mut().and_then(|whole| whole.kept.as_mut()) {
+            let start = snapshot.len().checked_sub(kept.snapshot_bytes)?;
+            kept.snapshot = snapshot[start..].to_vec();
+            snapshot = &snapshot[..start];
+        }
         if let Some(basis) = &mut record.basis {
             basis.snapshot = snapshot.to_vec();
         }
@@ -92,8 +134,8 @@ impl Record {
     }
 }
 
-fn first_line(body: &[u8]) -> String {
-    format!("{MAGIC} {}", blake3::hash(body))
+fn first_line(format: u32, body: &[u8]) -> String {
+    format!("{MAGIC} {format} {}", blake3::hash(body))
 }
 
 fn split_line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {

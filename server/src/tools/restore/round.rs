@@ -1,7 +1,7 @@
 //! One round: makes the folder's segments those of a generation, at the cost of the difference.
 //!
-//! It first gives up what the generation no longer has, which needs no download, and then copies
-//! the offsets that the folder lacks. A plain restore is one round on an empty folder.
+//! It copies the offsets that the folder lacks, and only then removes what the generation no longer
+//! has. A plain restore is one round on an empty folder.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -12,13 +12,19 @@ use biplane_partition_plane::{GroupSpec, gap};
 use biplane_wire::GroupId;
 
 use super::cuts::{Cuts, Piece};
-use super::record::{Basis, Holding, Reached, Record};
+use super::gauges::Gauges;
+use super::record::{Basis, Holding, Record};
 use super::segments::{Folder, Writer, first_batch};
-use super::target::{Target, read_record};
+use super::space::{Budget, PARTITION_OVERHEAD};
+use super::sweep::Untidy;
+use super::target::{Target, create_dirs_unsynced, read_record};
+use super::whole::{Whole, surplus};
 use super::{Node, RestoreError, history};
+use crate::tools::archive::Manifest;
+use crate::tools::archive::chunk::Chunk;
 use crate::tools::files::FileError;
 use crate::tools::progress::Progress;
-use crate::tools::source::{Finding, Severity, Source};
+use crate::tools::source::{Finding, Origin, Severity, Source};
 use crate::tools::words;
 
 /// What a kill makes the next round copy again, unless the record is large.
@@ -26,12 +32,12 @@ const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 /// A large record is written after so many times its size in messages.
 const RECORD_FACTOR: u64 = 32;
 
-/// What a round does at damage in the source.
-pub(super) enum AtDamage<'a> {
-    /// It ends, unless this agrees to leave the damage out.
-    Ask(&'a mut dyn FnMut(&Finding) -> bool),
-    /// It copies the other partitions, and then fails.
-    GoOn,
+/// Who runs a round.
+pub(super) enum Run<'a> {
+    /// It ends at damage in the source, unless this agrees to leave the damage out.
+    Finish(&'a mut dyn FnMut(&Finding) -> bool),
+    /// At damage it copies the other partitions, and then fails. Its removals wait for readers.
+    Follower(&'a Gauges),
 }
 
 /// What a complete round has done.
@@ -47,8 +53,8 @@ pub(super) struct Standby {
     pub(super) record: Record,
     record_bytes: u64,
     uncommitted_bytes: u64,
-    /// The folder has been cleared of what a killed run has left.
-    is_swept: bool,
+    budget: Budget,
+    untidy: Untidy,
 }
 
 /// Offsets of one partition that the folder lacks.
@@ -60,25 +66,22 @@ struct Want<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
-    /// They replace the first segment.
-    Front,
+    /// They replace the segment that begins at this offset.
+    Instead(u64),
     Back,
 }
 
 impl Standby {
-    pub(super) fn open(target: Target) -> Result<Self, RestoreError> {
+    pub(super) fn open(target: Target, budget: Budget) -> Result<Self, RestoreError> {
         let mut record = read_record(target.root())?;
-        // Somebody may have made room on the disk.
-        let is_whole = |group: &u64, holding: &mut Holding| {
-            target.folder(GroupId(*group)).has(&holding.pieces)
-        };
-        record.partitions.retain(is_whole);
+        record.mark_missing(target.root());
         Ok(Self {
             target,
             record,
             record_bytes: 0,
             uncommitted_bytes: 0,
-            is_swept: false,
+            budget,
+            untidy: Untidy::Everywhere,
         })
     }
 
@@ -94,14 +97,20 @@ impl Standby {
         &mut self,
         node: &Node,
         source: &Source<'_>,
-        mut at_damage: AtDamage<'_>,
+        mut run: Run<'_>,
         start_progress: fn(u64) -> Progress,
     ) -> Result<Outcome, RestoreError> {
         let specs = source.specs();
-        self.give_up(node, source, &specs)?;
-        let wants: Vec<Want<'_>> = (specs.iter())
-            .flat_map(|spec| self.wants(source, spec))
-            .collect();
+        self.take_basis(node, source, &specs)?;
+        if matches!(self.untidy, Untidy::Everywhere) || self.record.whole.is_none() {
+            self.commit()?;
+            self.sweep_for(&run)?;
+        }
+        self.make_space(source, &specs, &run)?;
+        for spec in &specs {
+            self.cut_front(spec.group, offsets(source, spec).start)?;
+        }
+        let wants = self.wants(source, &specs);
         let progress = start_progress(wants.iter().map(|want| want.bytes(source)).sum());
         let plan = |wants: &[Want<'_>]| {
             let mut reads = (wants.iter()).map(|want| (want.spec.group, want.offsets.clone()));
@@ -111,100 +120,193 @@ impl Standby {
         let mut outcome = Outcome::default();
         let mut failure = None;
         for (index, want) in wants.iter().enumerate() {
-            let Err(finding) = self.copy(source, want, &mut at_damage, &progress, &mut outcome)?
-            else {
+            let Err(finding) = self.copy(source, want, &mut run, &progress, &mut outcome)? else {
                 continue;
             };
             failure = Some(RestoreError::unusable(source, &finding));
-            match (&at_damage, finding.severity) {
-                (AtDamage::GoOn, Severity::Data) => plan(&wants[index + 1..]),
+            match (&run, finding.severity) {
+                (Run::Follower(_), Severity::Data) => plan(&wants[index + 1..]),
                 _ => break,
             }
         }
         plan(&[]);
         if failure.is_none() {
-            self.record.reached = source.manifest().map(|manifest| Reached {
-                generation: manifest.generation().to_string(),
-                began_at: manifest.began_at,
-                is_final: manifest.is_final(),
-            });
+            self.release_whole();
+            if let Origin::Backup { manifest, later } = &source.origin {
+                self.record.whole = Some(Whole {
+                    manifest: Manifest::clone(manifest),
+                    later: (later.clone()).map(|(name, freeze)| (name.to_string(), freeze)),
+                    kept: None,
+                });
+            }
         }
         self.commit()?;
-        let fronts = wants.iter().filter(|want| want.place == Place::Front);
-        self.tidy(fronts.map(|want| want.spec.group.0))?;
+        self.sweep_for(&run)?;
         failure.map_or(Ok(()), Err)?;
         progress.finish();
         Ok(outcome)
     }
 
-    /// Takes the source as the basis, and removes what it does not have.
-    fn give_up(
+    /// Takes the source as the basis. It changes only the record in memory.
+    fn take_basis(
         &mut self,
         node: &Node,
         source: &Source<'_>,
         specs: &[GroupSpec],
     ) -> Result<(), FileError> {
         let metadata = &source.metadata;
-        let mut earlier = std::mem::take(&mut self.record.partitions);
+        self.record.keep_whole();
+        let earlier = std::mem::take(&mut self.record.partitions);
         let is_continued = self.record.basis.is_some();
-        let mut shrunk = Vec::new();
         for spec in specs {
             let pass = node.config.data_maintenance.messages.interval.0;
             let cuts = Cuts::of(spec, &metadata.state, pass);
             let offsets = offsets(source, spec);
-            let held = earlier.remove(&spec.group.0);
-            let before = held.as_ref().and_then(Holding::extent);
+            let held = earlier.get(&spec.group.0);
             let held = held.filter(|held| is_continued && held.is_of(spec) && !held.lacks_messages);
-            if before.is_some() && held.as_ref().is_some_and(|held| held.cuts != cuts) {
+            if held.is_some_and(|held| held.cuts != cuts && !held.pieces.is_empty()) {
                 let name = words::partition(&metadata.state, spec.group);
                 words::say(format_args!(
                     "{name} has another retention, and is copied again."
                 ));
             }
-            let held = held.filter(|held| held.cuts == cuts);
+            let held = held.filter(|held| held.cuts == cuts).cloned();
             let mut holding = held.unwrap_or_else(|| Holding::empty(spec, cuts));
-            holding.keep_only(&offsets, &self.target.folder(spec.group))?;
-            shrunk.extend((holding.extent() != before).then_some(spec.group.0));
+            let folder = Folder::of(self.target.root(), spec.group, &holding);
+            holding.keep_only(&offsets, &folder)?;
             self.record.partitions.insert(spec.group.0, holding);
         }
-        shrunk.extend(earlier.keys());
-        self.record.basis = source.manifest().map(|manifest| Basis {
-            cluster: manifest.cluster.clone(),
-            number: manifest.number,
-            began_at: manifest.began_at,
-            key_fingerprint: manifest.key_fingerprint.clone(),
-            restores: manifest.restores.clone(),
-            history: manifest.history,
-            snapshot: encode_snapshot(0, metadata.op, &metadata.state, &TableImage::default()),
+        let shrunk = surplus(&earlier, &self.record.partitions);
+        self.untidy.add(shrunk.into_iter().map(|(group, _)| group));
+        self.record.basis = source.manifest().map(|manifest| {
+            let table = TableImage::default();
+            let snapshot =
+                encode_snapshot(metadata.created_at, metadata.op, &metadata.state, &table);
+            Basis::of(manifest, snapshot)
         });
-        if !self.is_swept || !shrunk.is_empty() {
-            self.commit()?;
-        }
-        match std::mem::replace(&mut self.is_swept, true) {
-            true => self.tidy(shrunk.into_iter()),
-            false => self.target.sweep(&self.record),
-        }
+        Ok(())
     }
 
-    fn tidy(&self, mut groups: impl Iterator<Item = u64>) -> Result<(), FileError> {
-        groups.try_for_each(|group| {
-            (self.target.folder(GroupId(group))).tidy(self.record.pieces(group))
-        })
+    /// Gives up the complete generation only if the next one fits without it, and not beside it.
+    fn make_space(
+        &mut self,
+        source: &Source<'_>,
+        specs: &[GroupSpec],
+        run: &Run<'_>,
+    ) -> Result<(), RestoreError> {
+        let wants = self.wants(source, specs).into_iter();
+        let wants = wants.filter(|want| !want.offsets.is_empty());
+        let needed = wants
+            .map(|want| want.bytes(source) + PARTITION_OVERHEAD)
+            .sum();
+        if self.budget.check(needed, 0).is_ok() {
+            return Ok(());
+        }
+        self.commit()?;
+        self.sweep()?;
+        if self.budget.check(needed, 0).is_ok() {
+            return Ok(());
+        }
+        let freed = surplus(self.record.settled(), &self.record.partitions);
+        self.budget
+            .check(needed, freed.iter().map(|(_, bytes)| bytes).sum())?;
+        match run {
+            Run::Follower(gauges) => gauges.withdraw()?,
+            Run::Finish(_) => Gauges::new(self.target.root(), None).withdraw()?,
+        }
+        words::complain(
+            "the disk has no space for two generations, so the standby deletes first. Until this \
+             round ends, it cannot be finished without the backup",
+        );
+        self.release_whole();
+        self.commit()?;
+        Ok(self.sweep()?)
     }
 
-    fn wants<'a>(&self, source: &Source<'_>, spec: &'a GroupSpec) -> Vec<Want<'a>> {
-        let holding = &self.record.partitions[&spec.group.0];
-        let Range { start, end } = offsets(source, spec);
-        let oldest = holding.pieces.first();
-        let outdated = oldest.filter(|oldest| start < holding.first || oldest.start < start);
-        let front = outdated.map(|oldest| (start..oldest.next, Place::Front));
-        (front.into_iter().chain([(holding.end..end, Place::Back)]))
-            .map(|(offsets, place)| Want {
-                spec,
-                offsets,
-                place,
-            })
-            .collect()
+    fn release_whole(&mut self) {
+        let shrunk = surplus(self.record.settled(), &self.record.partitions);
+        self.untidy.add(shrunk.into_iter().map(|(group, _)| group));
+        self.record.whole = None;
+    }
+
+    /// The record must be committed.
+    fn sweep(&mut self) -> Result<(), FileError> {
+        self.untidy.sweep(self.target.root(), &self.record)
+    }
+
+    /// The same, unless a follower has to leave the files to a reader.
+    pub(super) fn sweep_for(&mut self, run: &Run<'_>) -> Result<(), FileError> {
+        if self.untidy.is_empty() || matches!(run, Run::Follower(_)) && self.target.has_readers()? {
+            return Ok(());
+        }
+        self.sweep()
+    }
+
+    /// Writes the segment in which the oldest message now lies anew, from the folder's own copy. If
+    /// that is damaged, the segment stays and is wanted from the source.
+    fn cut_front(&mut self, group: GroupId, first: u64) -> Result<(), FileError> {
+        let holding = &self.record.partitions[&group.0];
+        let Some(oldest) = holding.pieces.first().filter(|piece| piece.start < first) else {
+            return Ok(());
+        };
+        let folder = Folder::of(self.target.root(), group, holding);
+        let mut writer = Writer::new(&folder, holding.cuts);
+        let mut rest = Vec::new();
+        let mut written = Ok(());
+        let entry = folder.last_entry(oldest, |entry| entry.offset <= first)?;
+        let is_intact = folder.replay(oldest, entry, &mut |header, bytes| {
+            if header.base_offset >= first && written.is_ok() {
+                written = writer.append(&mut rest, header, bytes);
+            }
+            ControlFlow::Continue(())
+        })?;
+        written.and_then(|()| writer.close())?;
+        if is_intact {
+            self.holding(group).pieces.splice(..1, rest);
+        }
+        self.untidy.add([group.0]);
+        Ok(())
+    }
+
+    fn wants<'a>(&self, source: &Source<'_>, specs: &'a [GroupSpec]) -> Vec<Want<'a>> {
+        let mut wants = Vec::new();
+        for spec in specs {
+            let holding = &self.record.partitions[&spec.group.0];
+            let Range { start, end } = offsets(source, spec);
+            let mut want = |offsets, place| {
+                wants.push(Want {
+                    spec,
+                    offsets,
+                    place,
+                })
+            };
+            for (index, piece) in holding.pieces.iter().enumerate() {
+                if index == 0 && (start < holding.first || piece.start < start) {
+                    want(start..piece.next, Place::Instead(piece.start));
+                } else if piece.is_damaged {
+                    want(piece.start..piece.next, Place::Instead(piece.start));
+                }
+            }
+            want(holding.end..end, Place::Back);
+        }
+        wants
+    }
+
+    /// Where the batches go. A partition begins aside if another incarnation may use its directory.
+    fn folder_for(&mut self, want: &Want<'_>) -> Result<Folder, FileError> {
+        let group = want.spec.group;
+        let root = self.target.root();
+        let holding = &self.record.partitions[&group.0];
+        let kept = self.record.settled().get(&group.0);
+        let is_taken = || match kept.filter(|kept| !kept.pieces.is_empty()) {
+            Some(kept) => !kept.is_of(want.spec),
+            None => Folder::home(root, group).path().exists(),
+        };
+        if holding.pieces.is_empty() && !want.offsets.is_empty() && is_taken() {
+            create_dirs_unsynced(Folder::aside(root, group, holding).path())?;
+            self.untidy.add([group.0]);
+        }
+        Ok(Folder::of(root, group, holding))
     }
 
     /// The inner error is the source's.
@@ -212,25 +314,30 @@ impl Standby {
         &mut self,
         source: &Source<'_>,
         want: &Want<'_>,
-        at_damage: &mut AtDamage<'_>,
+        run: &mut Run<'_>,
         progress: &Progress,
         outcome: &mut Outcome,
-    ) -> Result<Result<(), Finding>, FileError> {
+    ) -> Result<Result<(), Finding>, RestoreError> {
         let group = want.spec.group;
-        let folder = self.target.folder(group);
+        let folder = self.folder_for(want)?;
         let mut writer = Writer::new(&folder, self.holding(group).cuts);
-        let mut front = Vec::new();
+        let mut replacement = Vec::new();
         let has_left_out = std::cell::Cell::new(false);
         let mut accept = |finding: &Finding| {
             progress.clear();
-            let is_accepted = at_damage.accepts(finding);
+            let is_accepted = run.accepts(finding);
             has_left_out.set(has_left_out.get() || is_accepted);
             is_accepted
         };
         let mut written = Ok(());
+        let mut fits = Ok(());
         let offsets = want.offsets.clone();
         let read =
             (source.partitions).read(want.spec, offsets, &mut accept, &mut |header, bytes| {
+                fits = self.budget.spend(header.length);
+                if fits.is_err() {
+                    return ControlFlow::Break(());
+                }
                 progress.add(header.length);
                 outcome.copied_bytes += header.length;
                 self.uncommitted_bytes += header.length;
@@ -239,7 +346,7 @@ impl Standby {
                 written = match want.place {
                     // The next message, or the end, leaves a gap without bytes.
                     _ if gap::is_gap(bytes) => Ok(()),
-                    Place::Front => writer.append(&mut front, header, bytes),
+                    Place::Instead(_) => writer.append(&mut replacement, header, bytes),
                     Place::Back => {
                         holding.end = header.meta().next_offset();
                         writer.append(&mut holding.pieces, header, bytes)
@@ -256,12 +363,19 @@ impl Standby {
             });
         written?;
         writer.close()?;
+        if let Err(error) = fits {
+            self.commit()?;
+            return Err(error);
+        }
+        self.untidy
+            .add((want.place != Place::Back).then_some(group.0));
         let holding = self.holding(group);
         holding.lacks_messages |= has_left_out.get();
         Ok(read.map(|contents| match want.place {
-            Place::Front => {
-                holding.first = want.offsets.start;
-                holding.pieces.splice(..1, front);
+            Place::Instead(start) => {
+                let index = holding.position(start).expect("a piece is wanted once");
+                holding.first = holding.first.min(want.offsets.start);
+                holding.pieces.splice(index..=index, replacement);
             }
             Place::Back => {
                 holding.end = contents.end;
@@ -276,11 +390,11 @@ impl Standby {
     }
 }
 
-impl AtDamage<'_> {
+impl Run<'_> {
     fn accepts(&mut self, finding: &Finding) -> bool {
         match self {
-            Self::Ask(accept) => accept(finding),
-            Self::GoOn => false,
+            Self::Finish(accept) => accept(finding),
+            Self::Follower(_) => false,
         }
     }
 }
@@ -292,12 +406,18 @@ fn offsets(source: &Source<'_>, spec: &GroupSpec) -> Range<u64> {
 }
 
 impl Want<'_> {
+    /// An estimate, since a chunk does not say where its messages lie.
     fn bytes(&self, source: &Source<'_>) -> u64 {
         let Some(manifest) = source.manifest() else {
             return source.partitions.bytes(self.spec);
         };
         let chunks = history::part(manifest, self.spec).chunks_at(&self.offsets);
-        chunks.iter().map(|chunk| chunk.bytes).sum()
+        let share = |chunk: &Chunk| {
+            let wanted = chunk.end.min(self.offsets.end) - chunk.first.max(self.offsets.start);
+            let all = chunk.end - chunk.first;
+            (u128::from(chunk.bytes) * u128::from(wanted) / u128::from(all)) as u64
+        };
+        chunks.iter().map(share).sum()
     }
 }
 
@@ -314,17 +434,14 @@ impl Holding {
         }
     }
 
-    fn extent(&self) -> Option<Range<u64>> {
-        Some(self.pieces.first()?.start..self.pieces.last()?.next)
-    }
-
-    /// Gives up the batches that begin outside these offsets. The copy mends a damaged segment.
+    /// Gives up the segments before these offsets, and the batches behind them.
     fn keep_only(&mut self, offsets: &Range<u64>, folder: &Folder) -> Result<(), FileError> {
         (self.pieces).retain(|piece| offsets.start < piece.next && piece.start < offsets.end);
         self.first = self.first.max(offsets.start);
         self.end = self.end.min(offsets.end);
         if let Some(long) = self.pieces.pop_if(|piece| piece.next > offsets.end) {
             let mut short = Piece::empty(long.start);
+            short.is_damaged = long.is_damaged;
             folder.replay(&long, first_batch(&long), &mut |header, _| {
                 if header.base_offset >= offsets.end {
                     return ControlFlow::Break(());
@@ -335,22 +452,6 @@ impl Holding {
             self.end = short.next;
             self.pieces
                 .extend((short.next > offsets.start && short.size > 0).then_some(short));
-        }
-        if let Some(oldest) = (self.pieces.first()).filter(|piece| piece.start < offsets.start) {
-            let mut writer = Writer::new(folder, self.cuts);
-            let mut rest = Vec::new();
-            let mut written = Ok(());
-            let entry = folder.last_entry(oldest, |entry| entry.offset <= offsets.start)?;
-            let is_intact = folder.replay(oldest, entry, &mut |header, bytes| {
-                if header.base_offset >= offsets.start && written.is_ok() {
-                    written = writer.append(&mut rest, header, bytes);
-                }
-                ControlFlow::Continue(())
-            })?;
-            written.and_then(|()| writer.close())?;
-            if is_intact {
-                self.pieces.splice(..1, rest);
-            }
         }
         if self.pieces.is_empty() {
             (self.first, self.end) = (offsets.start, offsets.start);

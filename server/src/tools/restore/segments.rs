@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
+use std::ops::{ControlFlow, Range};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -11,39 +12,99 @@ use biplane_partition_plane::batch::{self, BATCH_HEADER, BatchHeader};
 use biplane_partition_plane::offline::Sink;
 use biplane_partition_plane::segments::{IndexEntry, index_name, log_name};
 use biplane_wire::GroupId;
+use rustix::io::Errno;
 
 use super::cuts::{Cuts, Piece};
+use super::record::Holding;
 use super::target::{create_dirs_unsynced, remove, shorten};
 use crate::tools::files::{self, At as _, FileError};
 
 const WRITE_BYTES: usize = 1 << 20;
 const READ_BYTES: usize = 64 << 10;
 
+/// A purged or recreated partition reuses the file names of its predecessor. So it is copied into a
+/// directory below this one, and moves when the predecessor goes. That is inside `streams`, which
+/// may be a file system of its own.
+pub(super) const ASIDE: &str = "streams/restore.aside";
+
+/// A file of a segment that does not have what the record says.
+#[derive(Debug, thiserror::Error)]
+#[error("{} is damaged or missing", file.display())]
+pub(super) struct Damage {
+    pub(super) file: PathBuf,
+    /// `None` for an index.
+    pub(super) offsets: Option<Range<u64>>,
+}
+
 /// The directory of a partition.
+#[derive(PartialEq, Eq)]
 pub(super) struct Folder(PathBuf);
 
 impl Folder {
-    pub(super) fn new(root: &Path, group: GroupId) -> Self {
+    /// Where a node expects the partition.
+    pub(super) fn home(root: &Path, group: GroupId) -> Self {
         Self(root.join(files::partition_folder(group)))
+    }
+
+    pub(super) fn aside(root: &Path, group: GroupId, holding: &Holding) -> Self {
+        let (revision, purges) = holding.incarnation();
+        Self(root.join(format!("{ASIDE}/{}-{revision}-{purges}", group.0)))
+    }
+
+    /// Where the files of `holding` are now. The record does not say, so one rename moves them.
+    pub(super) fn of(root: &Path, group: GroupId, holding: &Holding) -> Self {
+        let aside = Self::aside(root, group, holding);
+        match aside.0.exists() {
+            true => aside,
+            false => Self::home(root, group),
+        }
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Whether the files are as long as `pieces` say.
-    pub(super) fn has(&self, pieces: &[Piece]) -> bool {
-        let mut lengths = pieces.iter().flat_map(lengths);
-        lengths
+    /// Whether the files are as long as `piece` says.
+    pub(super) fn has(&self, piece: &Piece) -> bool {
+        (lengths(piece).into_iter())
             .all(|(name, len)| fs::metadata(self.0.join(name)).is_ok_and(|file| file.len() >= len))
     }
 
-    /// Removes all that is not part of `pieces`.
-    pub(super) fn tidy(&self, pieces: &[Piece]) -> Result<(), FileError> {
-        if pieces.is_empty() {
-            return remove(&self.0);
+    /// Reads every byte of a segment and of its index.
+    pub(super) fn check(&self, piece: &Piece) -> Result<Option<Damage>, FileError> {
+        let mut found = Piece::empty(piece.start);
+        let mut index = Vec::new();
+        let is_intact = self.replay(piece, first_batch(piece), &mut |header, _| {
+            index.extend(
+                found
+                    .append(header)
+                    .into_iter()
+                    .flat_map(|entry| entry.encode()),
+            );
+            ControlFlow::Continue(())
+        })?;
+        let (name, offsets) = match is_intact {
+            false => (log_name(piece.start), Some(found.next..piece.next)),
+            true if found.sum != piece.sum => {
+                (log_name(piece.start), Some(piece.start..piece.next))
+            }
+            true if self.index(piece)? != index => (index_name(piece.start), None),
+            true => return Ok(None),
+        };
+        let file = self.0.join(name);
+        Ok(Some(Damage { file, offsets }))
+    }
+
+    /// Removes all that is not part of `pieces`, of which two may share a file.
+    pub(super) fn tidy<'a>(
+        &self,
+        pieces: impl Iterator<Item = &'a Piece>,
+    ) -> Result<(), FileError> {
+        let mut wanted: BTreeMap<String, u64> = BTreeMap::new();
+        for (name, len) in pieces.flat_map(lengths) {
+            let longest = wanted.entry(name).or_default();
+            *longest = len.max(*longest);
         }
-        let wanted: BTreeMap<String, u64> = pieces.iter().flat_map(lengths).collect();
         for name in files::list(&self.0)? {
             let path = self.0.join(&name);
             match wanted.get(&name) {
@@ -54,17 +115,31 @@ impl Folder {
         Ok(())
     }
 
+    fn index(&self, piece: &Piece) -> Result<Vec<u8>, FileError> {
+        let path = self.0.join(index_name(piece.start));
+        let mut bytes = unless_lost(fs::read(&path).at(&path))?;
+        bytes.truncate(piece.index_size as usize);
+        Ok(bytes)
+    }
+
+    /// The entries of a segment's index, which have no checksum.
+    pub(super) fn entries(&self, piece: &Piece) -> Result<Vec<IndexEntry>, FileError> {
+        let entries = IndexEntry::decode_all(&self.index(piece)?).into_iter();
+        let is_inside = |entry: &IndexEntry| (piece.start..piece.next).contains(&entry.offset);
+        Ok(entries.filter(is_inside).collect())
+    }
+
     /// The last entry of the index that `is_before` a place, or else the first batch.
     pub(super) fn last_entry(
         &self,
         piece: &Piece,
         is_before: impl Fn(&IndexEntry) -> bool,
     ) -> Result<IndexEntry, FileError> {
-        let mut bytes = files::read(&self.0.join(index_name(piece.start)))?.unwrap_or_default();
-        bytes.truncate(piece.index_size as usize);
-        let entries = IndexEntry::decode_all(&bytes).into_iter();
-        let is_inside = |entry: &IndexEntry| (piece.start..piece.next).contains(&entry.offset);
-        let last = entries.filter(is_inside).take_while(is_before).last();
+        let last = self
+            .entries(piece)?
+            .into_iter()
+            .take_while(is_before)
+            .last();
         Ok(last.unwrap_or(first_batch(piece)))
     }
 
@@ -76,7 +151,9 @@ impl Folder {
         sink: &mut Sink<'_>,
     ) -> Result<bool, FileError> {
         let path = self.0.join(log_name(piece.start));
-        let mut file = File::open(&path).at(&path)?;
+        let Some(mut file) = unless_lost(File::open(&path).map(Some).at(&path))? else {
+            return Ok(false);
+        };
         let left = piece.size.saturating_sub(from.position);
         file.seek(SeekFrom::Start(piece.size - left)).at(&path)?;
         let mut file = BufReader::with_capacity(READ_BYTES, file.take(left));
@@ -84,14 +161,18 @@ impl Folder {
         let mut next = from.offset;
         while next < piece.next {
             let mut read_more = |bytes: &mut Vec<u8>, count: u64| {
-                file.by_ref().take(count).read_to_end(bytes).at(&path)
+                unless_lost(file.by_ref().take(count).read_to_end(bytes).at(&path))
             };
             bytes.clear();
             read_more(&mut bytes, BATCH_HEADER as u64)?;
             let length = BatchHeader::read(&bytes).map_or(0, |header| header.length);
             read_more(&mut bytes, length.saturating_sub(BATCH_HEADER as u64))?;
             let header = batch::verify_first(&bytes).ok();
-            let Some(header) = header.filter(|header| header.base_offset == next) else {
+            let is_expected = |header: &BatchHeader| {
+                let is_last = header.meta().next_offset() >= piece.next;
+                header.base_offset == next && (!is_last || header.checksum == piece.last.checksum)
+            };
+            let Some(header) = header.filter(is_expected) else {
                 return Ok(false);
             };
             if sink(&header, &bytes).is_break() {
@@ -101,6 +182,14 @@ impl Folder {
         }
         Ok(true)
     }
+}
+
+/// A missing file or an unreadable block reads as nothing, which makes it damage.
+fn unless_lost<T: Default>(read: Result<T, FileError>) -> Result<T, FileError> {
+    read.or_else(|error| match Errno::from_io_error(&error.source) {
+        Some(Errno::NOENT | Errno::IO) => Ok(T::default()),
+        _ => Err(error),
+    })
 }
 
 pub(super) fn first_batch(piece: &Piece) -> IndexEntry {

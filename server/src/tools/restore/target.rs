@@ -4,20 +4,21 @@
 //! there, and it proves that all else in the folder is an unfinished restore. Files are written
 //! without a sync of their own: one sync of the file system precedes each change of the marker.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use biplane_partition_plane::REGISTRY_FILE;
-use biplane_wire::GroupId;
+use biplane_wire::{GroupId, HEADER_SIZE};
 
-use super::metadata::{SUPERBLOCK, superblock_without_snapshot};
+use super::held::HeldError;
+use super::metadata::{JOURNAL, SUPERBLOCK, superblock_without_snapshot};
 use super::record::Record;
 use super::segments::Folder;
 use super::{Node, RestoreError};
+use crate::core::boot::formats::LEVELS_MARKER;
 use crate::core::boot::{CLEAN_STOP, Origin, RESTORING, UNUSED};
 use crate::driver::os::platform;
 use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
@@ -28,12 +29,20 @@ use crate::tools::files::{self, At as _, FileError, Lock, Owner};
 pub(super) const METRICS: &str = "standby.prom";
 /// Locked by a run that waits for a follower to end.
 const HANDOVER: &str = "restore.handover";
+/// Commands that read the folder of a standby share a lock on it.
+const READERS: &str = "restore.readers";
 /// How often both sides of a handover look.
 pub(super) const HANDOVER_PERIOD: Duration = Duration::from_millis(20);
 /// What a finish writes beside `metadata` and `streams`.
 const MARKS: [&str; 4] = [CLEAN_STOP, FINGERPRINT, RESTORE_ID, Origin::FILE];
-/// Levels from `streams` down to the directory of a partition.
-const PARTITION_DEPTH: usize = 5;
+/// What a start that has failed may have noted about the identity and the generation of its finish.
+const START_NOTES: [&str; 5] = [
+    REGISTRY_FILE,
+    "partitions.view",
+    "roster.history",
+    "roster.level",
+    "roster.progress",
+];
 
 /// What a data folder holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,8 +59,11 @@ impl State {
     pub(super) fn of(node: &Node) -> Result<Self, FileError> {
         let names = files::list(&node.data)?;
         let has = |name: &str| node.data.join(name).exists();
-        // Older releases leave the file of an unused folder.
-        let has_run = has(&node.config.runtime.path) || has(REGISTRY_FILE);
+        // Releases without this marker leave the file of an unused folder when they run. Later
+        // ones leave it only if their start fails.
+        let runtime = &node.config.runtime.path;
+        let is_older = !has(&format!("{runtime}/{LEVELS_MARKER}"));
+        let has_run = is_older && (has(runtime) || has(REGISTRY_FILE)) || has_served(&node.data);
         Ok(if has(RESTORING) {
             Self::Unfinished
         } else if has(UNUSED) && !has_run {
@@ -64,12 +76,28 @@ impl State {
     }
 }
 
+/// Whether the metadata log has more than a finish writes. Each login adds to it.
+pub(super) fn has_served(root: &Path) -> bool {
+    fs::metadata(root.join(JOURNAL)).is_ok_and(|log| log.len() > HEADER_SIZE as u64)
+}
+
+/// Makes a follower keep the files of any record that is read from now on.
+pub(super) fn join_readers(root: &Path) -> Result<Lock, FileError> {
+    loop {
+        if let Some(lock) = Lock::shared(&root.join(READERS))? {
+            return Ok(lock);
+        }
+        // The follower holds it only to see whether it can.
+        std::thread::sleep(HANDOVER_PERIOD);
+    }
+}
+
 /// The record in a folder, which need not be locked.
-pub(super) fn read_record(root: &Path) -> Result<Record, RestoreError> {
+pub(super) fn read_record(root: &Path) -> Result<Record, HeldError> {
     let marker = files::read(&root.join(RESTORING))?;
     let bytes = marker.map_or_else(|| files::read(&root.join(UNUSED)), |bytes| Ok(Some(bytes)))?;
     Record::decode(&bytes.unwrap_or_default())
-        .ok_or_else(|| RestoreError::UnreadableRecord(root.to_owned()))
+        .ok_or_else(|| HeldError::UnreadableRecord(root.to_owned()))
 }
 
 /// Whether another run waits for the folder.
@@ -136,11 +164,17 @@ impl Target {
         &self.root
     }
 
-    pub(super) fn folder(&self, group: GroupId) -> Folder {
-        Folder::new(&self.root, group)
+    pub(super) fn has_readers(&self) -> Result<bool, FileError> {
+        Ok(Lock::exclusive(&self.root.join(READERS))?.is_none())
     }
 
-    /// Keeps nodes out, and takes back what an earlier finish has written outside the partitions.
+    /// Where a partition is after the last round of a restore.
+    pub(super) fn folder(&self, group: GroupId) -> Folder {
+        Folder::home(&self.root, group)
+    }
+
+    /// Keeps nodes out, and takes back what an earlier finish, or a start that failed, has written
+    /// outside the partitions.
     pub(super) fn begin(&self, node: &Node) -> Result<(), FileError> {
         let marker = self.root.join(RESTORING);
         match self.state {
@@ -156,6 +190,8 @@ impl Target {
         let stale = files::list(metadata)?.into_iter();
         let stale = stale.map(|name| metadata.join(name));
         (stale.chain(MARKS.map(|name| self.root.join(name))))
+            .chain(START_NOTES.map(|name| self.root.join(name)))
+            .chain([self.root.join(&node.config.runtime.path)])
             .filter(|path| *path != superblock)
             .try_for_each(|path| remove(&path))
     }
@@ -179,42 +215,13 @@ impl Target {
         Ok(bytes.len() as u64)
     }
 
-    /// Removes all below `streams` that the committed `record` does not name.
-    pub(super) fn sweep(&self, record: &Record) -> Result<(), FileError> {
-        let groups = record.partitions.keys().copied();
-        let known = groups.map(|group| (self.folder(GroupId(group)).path().to_owned(), group));
-        let known: BTreeMap<PathBuf, u64> = known.collect();
-        self.sweep_below(
-            &self.root.join("streams"),
-            PARTITION_DEPTH,
-            (record, &known),
-        )
-    }
-
-    fn sweep_below(
-        &self,
-        path: &Path,
-        depth: usize,
-        (record, known): (&Record, &BTreeMap<PathBuf, u64>),
-    ) -> Result<(), FileError> {
-        if let Some(group) = known.get(path) {
-            return self.folder(GroupId(*group)).tidy(record.pieces(*group));
-        }
-        if depth == 0 || !path.is_dir() {
-            return remove(path);
-        }
-        for name in files::list(path)? {
-            self.sweep_below(&path.join(name), depth - 1, (record, known))?;
-        }
-        // Fails unless it is empty.
-        let _ = fs::remove_dir(path);
-        Ok(())
-    }
-
     /// A restore may run as root, and the node or a follower as the owner of the folder.
     pub(super) fn give_back(&self) -> Result<(), FileError> {
         give_to_owner(&self.root, &MARKS)?;
-        give_to_owner(&self.root, &[LOCK, RESTORING, "streams", "metadata"])
+        give_to_owner(
+            &self.root,
+            &[LOCK, READERS, RESTORING, "streams", "metadata"],
+        )
     }
 
     /// Lets a node start on the folder.
@@ -224,7 +231,7 @@ impl Target {
         self.write(RESTORE_ID, format!("{id:016x}\n").as_bytes())?;
         // Otherwise the first start would report that messages may have been lost.
         self.write(CLEAN_STOP, b"")?;
-        for name in [METRICS, HANDOVER] {
+        for name in [METRICS, HANDOVER, READERS] {
             remove(&self.root.join(name))?;
         }
         self.give_back()?;
@@ -251,11 +258,14 @@ pub(super) fn create_dirs_unsynced(path: &Path) -> Result<(), FileError> {
     (DirBuilder::new().recursive(true).mode(0o700).create(path)).at(path)
 }
 
-/// A reader never sees half of the file, and other users may read it.
+/// A reader never sees half of the file, and other users may read it whatever the umask.
 pub(super) fn replace_unsynced(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
-    (fs::write(&temporary, bytes).and_then(|()| fs::rename(&temporary, path))).at(path)
+    fs::write(&temporary, bytes).at(path)?;
+    // Some file systems have no modes.
+    let _ = fs::set_permissions(&temporary, fs::Permissions::from_mode(0o644));
+    fs::rename(&temporary, path).at(path)
 }
 
 /// Cuts a file that is longer than this.

@@ -94,6 +94,24 @@ impl Usage {
     }
 }
 
+/// A file system as another writer than the node sees it, in bytes.
+pub(crate) struct Headroom {
+    pub(crate) free: u64,
+    /// What a node needs to take messages, and the default minimum once more for those messages.
+    pub(crate) for_node: u64,
+}
+
+impl Headroom {
+    /// `min_free` is `partition.min_free_space`. `None` if the file system does not tell its size.
+    pub(crate) fn of(folder: &Path, min_free: Option<u64>) -> Option<Self> {
+        let usage = Usage::of(folder).filter(|usage| usage.total > 0)?;
+        Some(Self {
+            free: usage.free,
+            for_node: (usage.min_free(min_free)).saturating_add(usage.min_free(None)),
+        })
+    }
+}
+
 /// A boot and the `recover` commands write before anything watches the space.
 pub(super) fn release_if_full(folder: &Path) {
     let usage = Usage::of(folder);

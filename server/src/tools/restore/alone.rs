@@ -1,0 +1,132 @@
+//! The finish of a standby from its own folder, which must work when the backup is lost.
+//!
+//! The backup is only asked whether it has moved on. Another thread asks, because even a path hangs
+//! if it leads to a file server of the lost site.
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use super::held::Held;
+use super::round::Standby;
+use super::space::Budget;
+use super::target::{State, Target};
+use super::whole::Whole;
+use super::{Node, RestoreArgs, RestoreError, complete, from_source};
+use crate::tools::archive::{Archive, ArchiveError, Manifest};
+use crate::tools::store::{Access, Location};
+use crate::tools::words;
+
+/// How long the backup has to name its latest generation.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// The same for a final generation, where the answer may show that the freeze was undone.
+const FINAL_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+struct Answer {
+    latest: Manifest,
+    /// The backup no longer has the standby's generation.
+    has_dropped: bool,
+}
+
+/// What a finish does if the folder's own copy is known to be damaged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OwnDamage {
+    LeaveToSource,
+    Read,
+}
+
+/// Finishes a standby that holds `whole`. It reads the source only for what the folder lacks.
+pub(super) fn finish(
+    node: &Node,
+    location: &Location,
+    mut whole: Whole,
+    args: &RestoreArgs,
+) -> Result<(), RestoreError> {
+    let held = whole.manifest.generation();
+    let Some(wanted) = &args.choice.generation else {
+        if State::of(node)? == State::Unused {
+            return Err(RestoreError::NotEmpty(node.data.clone()));
+        }
+        let latest = ask(location, &whole).map(|answer| answer.latest.generation());
+        let latest = latest.map_or(String::new(), |name| format!("; the latest is {name}"));
+        let names = format!("; it holds {held}{latest}");
+        return Err(RestoreError::NeedsGeneration(node.data.clone(), names));
+    };
+    if *wanted != held {
+        return from_source(node, location, args).map_err(|error| match error {
+            RestoreError::Source(_) => RestoreError::NotHeld(Box::new(error), held),
+            other => other,
+        });
+    }
+    let answer = ask(location, &whole);
+    if let Some(Answer {
+        latest,
+        has_dropped,
+    }) = &answer
+    {
+        if latest.generation() == held && !whole.is(latest) {
+            return from_source(node, location, args);
+        }
+        whole.note_latest(latest);
+        if *has_dropped && whole.manifest.is_final() && !whole.is_final() {
+            return Err(RestoreError::Undone(held, latest.generation()));
+        }
+    }
+    let latest = answer.map(|answer| answer.latest);
+    if from_folder(node, args, latest.as_ref(), OwnDamage::LeaveToSource)? {
+        return Ok(());
+    }
+    match from_source(node, location, args) {
+        Err(error @ (RestoreError::Source(_) | RestoreError::InsideSource(_))) => {
+            words::complain(format_args!("the standby cannot be repaired: {error}"));
+            let is_finished = from_folder(node, args, latest.as_ref(), OwnDamage::Read)?;
+            is_finished.then_some(()).ok_or(error)
+        }
+        other => other,
+    }
+}
+
+/// Whether it has finished the folder. The follower may have moved on before it ended.
+fn from_folder(
+    node: &Node,
+    args: &RestoreArgs,
+    latest: Option<&Manifest>,
+    own_damage: OwnDamage,
+) -> Result<bool, RestoreError> {
+    let target = Target::lock(node, None, Some(args.choice.timeout))?;
+    let mut standby = Standby::open(target, Budget::whole_disk(node))?;
+    let record = &mut standby.record;
+    let is_usable = own_damage == OwnDamage::Read || record.intact().is_some();
+    if !is_usable || record.generation() != args.choice.generation {
+        return Ok(false);
+    }
+    if let Some((whole, latest)) = record.whole.as_mut().zip(latest) {
+        whole.note_latest(latest);
+    }
+    let held = Held::of(&node.data, record.clone(), None)?;
+    complete(standby, node, &held.source()?, args)?;
+    Ok(true)
+}
+
+/// `None` unless the place is a backup that answers in time.
+fn ask(location: &Location, whole: &Whole) -> Option<Answer> {
+    let timeout = match whole.manifest.is_final() {
+        true => FINAL_ANSWER_TIMEOUT,
+        false => ANSWER_TIMEOUT,
+    };
+    let location = location.clone();
+    let name = whole.manifest.generation();
+    let read = move || {
+        let archive = Archive::open(&location, Access::List, timeout).ok()?;
+        Some(Answer {
+            latest: archive.manifest(None).ok()?,
+            has_dropped: matches!(
+                archive.manifest(Some(&name)),
+                Err(ArchiveError::Unknown(..))
+            ),
+        })
+    };
+    let (sender, answers) = mpsc::channel();
+    thread::spawn(move || drop(sender.send(read())));
+    answers.recv_timeout(timeout).ok()?
+}

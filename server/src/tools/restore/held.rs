@@ -1,0 +1,292 @@
+//! The complete generation in a standby's folder, as a source for `restore` and `verify`.
+//!
+//! A reader changes nothing there. It holds a shared lock, under which the follower goes on copying
+//! and puts its removals off.
+
+use std::collections::BTreeSet;
+use std::ops::{ControlFlow, Range};
+use std::path::{Path, PathBuf};
+
+use biplane_metadata_plane::snapshot::decode_snapshot;
+use biplane_partition_plane::GroupSpec;
+use biplane_partition_plane::offline::{Contents, Sink};
+use biplane_partition_plane::segments::log_name;
+use biplane_wire::GroupId;
+
+use super::cuts::Piece;
+use super::record::{Holding, Record};
+use super::segments::{Damage, Folder, first_batch};
+use super::whole::Whole;
+use super::{history, target};
+use crate::core::boot::{RESTORING, UNUSED};
+use crate::tools::archive::Manifest;
+use crate::tools::archive::generations::Generation;
+use crate::tools::files::{FileError, Lock};
+use crate::tools::progress::Progress;
+use crate::tools::source::{Finding, Origin, Partitions, Severity, Source};
+use crate::tools::store::Location;
+
+/// Why a standby's folder cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::tools) enum HeldError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(
+        "the record of the restore in {} is damaged, or needs a newer release: move the folder \
+         away, or name another one",
+        .0.display()
+    )]
+    UnreadableRecord(PathBuf),
+    #[error(
+        "the standby in {} has no complete generation: let `biplane restore --follow` copy one",
+        .0.display()
+    )]
+    Incomplete(PathBuf),
+    #[error("{} holds generation {}, not {}", .0.display(), .1, .2)]
+    OtherGeneration(PathBuf, Generation, Generation),
+}
+
+impl HeldError {
+    pub(in crate::tools) fn is_damage(&self) -> bool {
+        matches!(self, Self::UnreadableRecord(_) | Self::Incomplete(_))
+    }
+}
+
+/// How a command reads a finished restore on which no node has started.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::tools) enum Finished {
+    AsGeneration,
+    /// As the folder of a stopped node, unless the command names a generation.
+    AsNode,
+}
+
+pub(in crate::tools) struct Held {
+    root: PathBuf,
+    whole: Whole,
+    record: Record,
+    /// The partitions that may still move to their own directory.
+    aside: BTreeSet<u64>,
+    _lock: Option<Lock>,
+}
+
+impl Held {
+    /// `None` if the place is a backup, the folder of a node, or anything else.
+    pub(in crate::tools) fn open(
+        location: &Location,
+        generation: Option<&Generation>,
+        finished: Finished,
+    ) -> Result<Option<Self>, HeldError> {
+        let Some(root) = location.other_folder() else {
+            return Ok(None);
+        };
+        let is_unfinished = root.join(RESTORING).exists();
+        let takes_finished = finished == Finished::AsGeneration || generation.is_some();
+        let is_unused = root.join(UNUSED).exists() && !target::has_served(root);
+        if !(is_unfinished || takes_finished && is_unused) {
+            return Ok(None);
+        }
+        let lock = target::join_readers(root)?;
+        let record = target::read_record(root)?;
+        let is_source = match is_unfinished {
+            true => record.is_followed,
+            false => record.whole.is_some(),
+        };
+        if !is_source {
+            return Ok(None);
+        }
+        if let Some((held, wanted)) = record.generation().zip(generation)
+            && held != *wanted
+        {
+            return Err(HeldError::OtherGeneration(
+                root.to_owned(),
+                held,
+                wanted.clone(),
+            ));
+        }
+        Self::of(root, record, Some(lock)).map(Some)
+    }
+
+    /// A run that has locked the folder itself needs no `lock`.
+    pub(super) fn of(
+        root: &Path,
+        mut record: Record,
+        lock: Option<Lock>,
+    ) -> Result<Self, HeldError> {
+        record.return_to_whole();
+        let is_aside = |(group, holding): &(&u64, &Holding)| {
+            Folder::aside(root, GroupId(**group), holding)
+                .path()
+                .exists()
+        };
+        let aside = record.partitions.iter().filter(is_aside);
+        Ok(Self {
+            root: root.to_owned(),
+            aside: aside.map(|(group, _)| *group).collect(),
+            whole: (record.whole.take()).ok_or_else(|| HeldError::Incomplete(root.to_owned()))?,
+            record,
+            _lock: lock,
+        })
+    }
+
+    pub(in crate::tools) fn manifest(&self) -> &Manifest {
+        &self.whole.manifest
+    }
+
+    pub(in crate::tools) fn is_final(&self) -> bool {
+        self.whole.is_final()
+    }
+
+    pub(in crate::tools) fn source(&self) -> Result<Source<'_>, HeldError> {
+        let manifest = self.manifest();
+        let basis = self.record.basis.as_ref();
+        let metadata = basis.and_then(|basis| decode_snapshot(&basis.snapshot).ok());
+        let later = (self.whole.later.clone())
+            .and_then(|(name, freeze)| Some((Generation::parse(&name).ok()?, freeze)));
+        Ok(Source {
+            title: format!(
+                "standby of cluster {:?} (generation {})",
+                manifest.cluster,
+                manifest.generation()
+            ),
+            origin: Origin::Backup { manifest, later },
+            metadata: metadata.ok_or_else(|| HeldError::UnreadableRecord(self.root.clone()))?,
+            findings: Vec::new(),
+            partitions: self,
+        })
+    }
+
+    fn folder(&self, group: GroupId) -> Folder {
+        match self.aside.contains(&group.0) {
+            true => Folder::of(&self.root, group, &self.record.partitions[&group.0]),
+            false => Folder::home(&self.root, group),
+        }
+    }
+
+    /// A follower that lacks disk space does not wait for readers, and neither does a finish. So a
+    /// flaw is damage only if the folder still counts on the segment.
+    fn finding(&self, spec: &GroupSpec, piece: &Piece, damage: Damage) -> Finding {
+        let is_dropped = target::read_record(&self.root).is_ok_and(|now| {
+            let holding = (now.settled().get(&spec.group.0)).filter(|holding| holding.is_of(spec));
+            holding.is_none_or(|holding| holding.position(piece.start).is_none())
+        });
+        if is_dropped {
+            let name = self.manifest().generation();
+            let root = self.root.display();
+            return unread(format!("{root} has given up generation {name} meanwhile"));
+        }
+        Finding {
+            severity: Severity::Data,
+            group: Some(spec.group),
+            text: damage.to_string(),
+            offsets: damage.offsets,
+        }
+    }
+
+    fn left_out(&self, spec: &GroupSpec) -> Option<Finding> {
+        let holding = self.record.partitions.get(&spec.group.0)?;
+        holding.lacks_messages.then(|| Finding {
+            severity: Severity::Data,
+            group: Some(spec.group),
+            offsets: None,
+            text: "an earlier restore with --accept-damage has left messages out".to_owned(),
+        })
+    }
+
+    /// As [`Partitions::read`], for one segment. Behind damage it resumes at the next index entry.
+    fn read_piece(
+        &self,
+        (spec, piece): (&GroupSpec, &Piece),
+        offsets: &Range<u64>,
+        accept: &mut dyn FnMut(&Finding) -> bool,
+        sink: &mut Sink<'_>,
+    ) -> Result<ControlFlow<()>, Finding> {
+        let folder = self.folder(spec.group);
+        let entries = folder.entries(piece).map_err(unread)?;
+        let mut next = offsets.start.max(piece.start);
+        let end = offsets.end.min(piece.next);
+        let mut flow = ControlFlow::Continue(());
+        let mut replay = |from, next: &mut u64| {
+            let replayed = folder.replay(piece, from, &mut |header, bytes| {
+                if (*next..end).contains(&header.base_offset) {
+                    flow = sink(header, bytes);
+                }
+                *next = header.meta().next_offset().max(*next);
+                if *next < end {
+                    flow
+                } else {
+                    ControlFlow::Break(())
+                }
+            });
+            replayed.map_err(unread)
+        };
+        while next < end {
+            let indexed = entries.iter().rfind(|entry| entry.offset <= next);
+            // Only the index may be wrong.
+            if replay(indexed.copied().unwrap_or(first_batch(piece)), &mut next)?
+                || replay(first_batch(piece), &mut next)?
+            {
+                break;
+            }
+            let behind = entries.iter().find(|entry| entry.offset > next);
+            let resumed = behind.map_or(end, |entry| entry.offset.min(end));
+            let damage = Damage {
+                file: folder.path().join(log_name(piece.start)),
+                offsets: Some(next..resumed),
+            };
+            let finding = self.finding(spec, piece, damage);
+            if finding.severity != Severity::Data || !accept(&finding) {
+                return Err(finding);
+            }
+            next = resumed;
+        }
+        Ok(flow)
+    }
+}
+
+fn unread(why: impl ToString) -> Finding {
+    Finding {
+        severity: Severity::Unread,
+        group: None,
+        offsets: None,
+        text: why.to_string(),
+    }
+}
+
+impl Partitions for Held {
+    fn bytes(&self, spec: &GroupSpec) -> u64 {
+        let pieces = self.record.pieces(spec.group.0);
+        pieces.iter().map(|piece| piece.size).sum()
+    }
+
+    fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding> {
+        let mut findings = Vec::from_iter(self.left_out(spec));
+        for piece in self.record.pieces(spec.group.0) {
+            findings.extend(match self.folder(spec.group).check(piece) {
+                Ok(damage) => damage.map(|damage| self.finding(spec, piece, damage)),
+                Err(error) => Some(unread(error)),
+            });
+            progress.add(piece.size);
+        }
+        findings
+    }
+
+    fn read(
+        &self,
+        spec: &GroupSpec,
+        offsets: Range<u64>,
+        accept: &mut dyn FnMut(&Finding) -> bool,
+        sink: &mut Sink<'_>,
+    ) -> Result<Contents, Finding> {
+        if let Some(finding) = self.left_out(spec).filter(|finding| !accept(finding)) {
+            return Err(finding);
+        }
+        let is_wanted = |piece: &&Piece| offsets.start < piece.next && piece.start < offsets.end;
+        for piece in self.record.pieces(spec.group.0).iter().filter(is_wanted) {
+            if (self.read_piece((spec, piece), &offsets, accept, sink)?).is_break() {
+                break;
+            }
+        }
+        let part = history::part(self.manifest(), spec);
+        Ok(Contents::new(part.end, part.offsets.by_key()))
+    }
+}

@@ -1,0 +1,89 @@
+//! How much of its disk a restore may fill. A standby often shares it with a node that serves.
+
+use std::path::PathBuf;
+
+use super::{Node, RestoreError};
+use crate::driver::storage::file_disk::space::Headroom;
+use crate::tools::words;
+
+/// What a directory and the ends of two files take beyond the messages in them.
+pub(super) const PARTITION_OVERHEAD: u64 = 12 << 10;
+/// A copy measures the disk again after so many bytes, since other processes write to it too.
+const MEASURE_EVERY: u64 = 1 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Limit {
+    None,
+    WholeDisk,
+    BesideNode,
+}
+
+pub(super) struct Budget {
+    root: PathBuf,
+    /// `partition.min_free_space`.
+    min_free: Option<u64>,
+    limit: Limit,
+    unmeasured: u64,
+}
+
+impl Budget {
+    /// For a restore with nothing to lose. The file system may compress what seems not to fit.
+    pub(super) fn unlimited(node: &Node) -> Self {
+        Self::new(node, Limit::None)
+    }
+
+    /// For the finish of a standby, which applications wait for.
+    pub(super) fn whole_disk(node: &Node) -> Self {
+        Self::new(node, Limit::WholeDisk)
+    }
+
+    /// For a follower or a rehearsal.
+    pub(super) fn beside_node(node: &Node) -> Self {
+        Self::new(node, Limit::BesideNode)
+    }
+
+    fn new(node: &Node, limit: Limit) -> Self {
+        let min_free = node.config.safety().min_free_space.map(|size| size.0);
+        Self {
+            root: node.data.clone(),
+            min_free,
+            limit: if min_free == Some(0) {
+                Limit::None
+            } else {
+                limit
+            },
+            unmeasured: 0,
+        }
+    }
+
+    /// Whether `needed` bytes fit once `freed` bytes are deleted.
+    pub(super) fn check(&self, needed: u64, freed: u64) -> Result<(), RestoreError> {
+        let Some(Headroom { free, for_node }) = Headroom::of(&self.root, self.min_free) else {
+            return Ok(());
+        };
+        let spared = match self.limit {
+            Limit::None => return Ok(()),
+            Limit::WholeDisk => 0,
+            Limit::BesideNode => for_node,
+        };
+        if needed <= free.saturating_add(freed).saturating_sub(spared) {
+            return Ok(());
+        }
+        let [needed, free, spared] = [needed, free, spared].map(words::bytes);
+        let amounts = format!(
+            "it needs another {needed}, and the disk has {free} of free space, of which {spared} \
+             stay free for a node (partition.min_free_space and a margin)"
+        );
+        Err(RestoreError::NoSpace(self.root.clone(), amounts))
+    }
+
+    /// Must precede a write of so many bytes.
+    pub(super) fn spend(&mut self, bytes: u64) -> Result<(), RestoreError> {
+        self.unmeasured += bytes;
+        if self.unmeasured < MEASURE_EVERY {
+            return Ok(());
+        }
+        self.unmeasured = 0;
+        self.check(bytes, 0)
+    }
+}
