@@ -7,7 +7,7 @@
 # The commands of step $1 in the manual, for replica $2.
 step() {
     local commands
-    commands=$(sed -n '/^## Resize a cluster/,/^## Verify/p' "$root/docs/backup.md" |
+    commands=$(sed -n '/^## Resize a cluster/,/^## Rehearse/p' "$root/docs/backup.md" |
         awk -v step="$1." '/^[0-9]\. /{ here = $1 == step } /^ *```/{ code = !code; next } here && code')
     [[ -n $commands ]] || fail "step $1 of the manual has no commands"
     sed -E "s,(@|next-|--replica-id |/biplane/)0\b,\1${2:-0},g" <<<"$commands"

@@ -15,6 +15,7 @@ import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
+from procedures import Procedure, Units
 from sandbox import Broken, Job, Sandbox
 
 CAPTURE = Path(__file__).resolve().parents[2] / "wire/tests/golden/replica-frames.jsonl"
@@ -308,6 +309,66 @@ def resize(box: Sandbox) -> None:
     box.prints("biplane consume shop orders", "hello\n")
 
 
+def with_standbys(box: Sandbox, count: int) -> tuple[Job, Units]:
+    """A node with one message, and the standbys of its successor."""
+    old = single_node(box)
+    box.variables["BACKUP"] = "backups/next"
+    box.variables["BACKUP_FLAGS"] = f"--address {box.variables['BIPLANE_ADDRESS']}"
+    box.places["/run/biplane"] = "run/biplane"
+    box.run("echo BACKUP=$BACKUP > /etc/biplane/backup.env")
+    configure(box, "next.toml", count)
+    units = Units(box)
+    send_and_follow(units, "first")
+    for replica in range(count):
+        box.run(f"cp /etc/biplane/next.toml /etc/biplane/next-{replica}.toml")
+        units.start(f"biplane-standby@{replica}").says("has generation")
+    return old, units
+
+
+def send_and_follow(units: Units, message: str) -> None:
+    units.box.run(f"echo {message} | biplane produce shop orders --create $BACKUP_FLAGS")
+    units.box.run("biplane backup $BACKUP $BACKUP_FLAGS")
+    name = units.box.run("biplane backup $BACKUP --list").split()[0]
+    for standby in units.running.values():
+        standby.says(f"has generation {name},")
+
+
+def rehearsal(box: Sandbox) -> None:
+    _, units = with_standbys(box, 1)
+    port = box.claim_ports(range(2))
+    box.places |= {":4090": f":{port}", ":4000": f":{port + 1}"}
+    steps = Procedure(units, "Rehearse the loss of a site")
+    for step in [1, 2, 3]:
+        steps.run(step)
+    node = box.start(steps.text(4))
+    box.until("biplane status --address 127.0.0.1:4000")
+    if not (printed := steps.run(5)).endswith("first\n"):
+        raise Broken(f"the rehearsal serves {printed!r}")
+    node.stop()
+    steps.run(6)
+    steps.check_done()
+    send_and_follow(units, "second")
+
+
+def lost_site(box: Sandbox) -> None:
+    old, units = with_standbys(box, 3)
+    units.stop("biplane-standby@2")
+    send_and_follow(units, "second")
+    old.kill()
+    box.run("mv $BACKUP lost-backup && mv /var/lib/biplane/0 lost-node")
+    steps = Procedure(units, "Serve after the loss of a site")
+    names = [steps.run(2, replica).split()[0] for replica in range(3)]
+    latest = max(names, key=lambda name: int(name.split("-")[1]))
+    box.places |= {"--generation NAME": f"--generation {latest}", "/mnt/ahead": "data/next-0"}
+    for replica, name in enumerate(names):
+        steps.run(3 if name == latest else 4, replica)
+    for replica in range(3):
+        steps.run(5, replica)
+    box.until(steps.text(6))
+    steps.check_done()
+    box.prints("biplane consume shop orders", "first\nsecond\n")
+
+
 def performance(box: Sandbox) -> None:
     port = configure(box, "cluster.toml", 1)
     [node] = serve(box, 0)
@@ -335,6 +396,8 @@ CHAPTERS = [
     operations,
     backup,
     resize,
+    rehearsal,
+    lost_site,
     performance,
 ]
 
