@@ -75,7 +75,7 @@ impl ArchiveError {
 }
 
 /// What one complete run copied.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Manifest {
     pub(super) cluster: String,
     /// When the run began, in microseconds since the epoch.
@@ -182,11 +182,10 @@ pub(super) struct Archive {
     latest_tag: Option<String>,
     /// `None` unless that content can be read.
     latest_name: Option<Generation>,
-    is_latest_interim: bool,
-    latest_freeze: Option<String>,
+    /// The latest manifest without its partitions.
+    head: Option<Manifest>,
     /// The newest first.
     earlier: Vec<Generation>,
-    superseded: Superseded,
 }
 
 impl Archive {
@@ -207,7 +206,8 @@ impl Archive {
         let opened = store.open(access)?;
         let latest = opened.fetch(MANIFEST, None)?;
         let mut archive = Self::with_latest(location, opened, latest)?;
-        let is_fed = archive.is_latest_interim || !archive.superseded.is_empty();
+        let is_fed = (archive.head.as_ref())
+            .is_some_and(|head| head.is_interim || !head.superseded.is_empty());
         if access == Access::Read && is_fed {
             // A reader's lock would stop the feed, and with it the standbys.
             archive.store = store.open(Access::List)?;
@@ -238,19 +238,16 @@ impl Archive {
             location: location.clone(),
             latest,
             latest_tag,
-            superseded: Superseded::new(),
             latest_name: None,
-            is_latest_interim: false,
-            latest_freeze: None,
+            head: None,
             earlier: Generation::list(&*store)?,
             store,
         };
-        if let Ok(latest) = archive.manifest(None) {
-            archive.is_latest_interim = latest.is_interim;
-            archive.latest_name = Some(latest.generation());
-            archive.superseded = latest.superseded;
-            archive.latest_freeze = latest.freeze;
-        }
+        archive.head = archive.manifest(None).ok().map(|latest| Manifest {
+            partitions: BTreeMap::new(),
+            ..latest
+        });
+        archive.latest_name = archive.head.as_ref().map(Manifest::generation);
         // A run that was interrupted in its commit has left the latest in both places.
         (archive.earlier).retain(|name| Some(name) != archive.latest_name.as_ref());
         Ok(archive)
@@ -258,6 +255,15 @@ impl Archive {
 
     pub(super) fn location(&self) -> &Location {
         &self.location
+    }
+
+    /// The latest manifest without its partitions, at a cost that does not grow with the backup.
+    pub(super) fn head(&self) -> Result<Manifest, ArchiveError> {
+        self.head.clone().map_or_else(|| self.manifest(None), Ok)
+    }
+
+    fn is_latest_interim(&self) -> bool {
+        self.head.as_ref().is_some_and(|head| head.is_interim)
     }
 
     /// What [`Self::read`] takes, the newest first.
@@ -274,7 +280,7 @@ impl Archive {
                 self.decode(MANIFEST, latest.ok_or(ArchiveError::Incomplete(place))?)
             }
             Some(name) if self.earlier.contains(name) => self.earlier_manifest(name),
-            Some(name) if self.superseded.contains_key(&name.number()) => {
+            Some(name) if self.superseded().contains_key(&name.number()) => {
                 let found = self.superseded_manifest(name.number())?;
                 (found.filter(|manifest| manifest.generation() == *name))
                     .ok_or_else(|| ArchiveError::Unknown(place, name.clone()))

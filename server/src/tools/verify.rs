@@ -1,5 +1,5 @@
-//! `biplane verify`: reads every byte of a stopped node's data folder, or of a backup, and lists
-//! the damage. It changes nothing.
+//! `biplane verify`: reads every byte of a stopped node's data folder, a standby or a backup, and
+//! lists the damage. It changes nothing.
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use super::progress::Progress;
+use super::restore::held::{Finished, Held, HeldError};
 use super::source::{Checked, Choice, Finding, Origin, Severity, Source, SourceError};
 use super::store::Location;
 use super::words;
@@ -34,9 +35,16 @@ enum AtRemoval {
     Skip,
 }
 
+const REPAIR_BACKUP: &str = "Run `biplane backup` into it with --check-all, which copies the \
+    damaged files of the latest generation again. `biplane restore --accept-damage` does without \
+    them.";
+const REPAIR_STANDBY: &str = "`biplane restore --follow` copies damaged files from the backup \
+    again when its scrub meets them. To scrub now, restart it with IGGY_PARTITION_SCRUB_RATE=1GiB. \
+    Without the backup, restore another standby into an empty folder.";
+
 #[derive(Debug, Args)]
 struct VerifyArgs {
-    /// Data folder of a stopped node, or directory or s3://BUCKET/PREFIX of a backup
+    /// Data folder of a stopped node or a standby, or directory or s3://BUCKET/PREFIX of a backup
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     #[command(flatten)]
@@ -46,8 +54,8 @@ struct VerifyArgs {
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
     VerifyArgs::augment_args(clap::Command::new(NAME)).about(
-        "Check a stopped node's data folder, or all generations of a backup, and list the damage. \
-         Exit code 0: intact; 1: it cannot be checked; 3: damaged or incomplete",
+        "Check a stopped node's data folder, a standby, or all generations of a backup, and list \
+         the damage. Exit code 0: intact; 1: it cannot be checked; 3: damaged or incomplete",
     )
 }
 
@@ -60,6 +68,9 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 /// Damage in any generation decides the exit code.
 fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
     let location = Location::parse(&args.directory)?;
+    if let Some(code) = verify_standby(&location, &args.choice) {
+        return Ok(code);
+    }
     let checked = Checked::default();
     let mut worst = None;
     for pass in 1..=PASSES_MAX {
@@ -71,7 +82,7 @@ fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
         let mut is_outlasted = false;
         Source::with_each(&location, &args.choice, &checked, |source| {
             let code = match source {
-                Ok(source) => verify(source, at_removal),
+                Ok(source) => verify(source, REPAIR_BACKUP, at_removal),
                 Err(error) if error.is_removal() => None,
                 Err(error) => Some(refuse(error)),
             };
@@ -93,12 +104,25 @@ fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
     }))
 }
 
+/// `None` unless the place is a standby.
+fn verify_standby(location: &Location, choice: &Choice) -> Option<u8> {
+    let held = Held::open(location, choice.generation.as_ref(), Finished::AsNode).transpose()?;
+    let code = held.and_then(|held| {
+        Ok(verify(held.source()?, REPAIR_STANDBY, AtRemoval::Fail).unwrap_or(FAILED))
+    });
+    Some(code.unwrap_or_else(|error: HeldError| {
+        words::complain(&error);
+        if error.is_damage() { DAMAGED } else { FAILED }
+    }))
+}
+
 fn refuse(error: SourceError) -> u8 {
     words::complain(&error);
     if error.is_damage() { DAMAGED } else { FAILED }
 }
 
-fn verify(source: Source<'_>, at_removal: AtRemoval) -> Option<u8> {
+/// `repair` is the advice for a damaged generation. `None` means [`AtRemoval::Leave`].
+fn verify(source: Source<'_>, repair: &str, at_removal: AtRemoval) -> Option<u8> {
     let specs = source.specs();
     let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
     let progress = Progress::start("Verifying", total, words::bytes);
@@ -158,10 +182,7 @@ fn verify(source: Source<'_>, at_removal: AtRemoval) -> Option<u8> {
         words::say("Only the partitions that the readable metadata names were checked.");
     }
     words::say(match (&source.origin, damaged) {
-        (Origin::Backup { .. }, _) => {
-            "Run `biplane backup` into it with --check-all, which copies the damaged files of the \
-             latest generation again. `biplane restore --accept-damage` does without them."
-        }
+        (Origin::Backup { .. }, _) => repair,
         (Origin::Node(_), 0) => "Start the node: it fetches the rest from its peers.",
         (Origin::Node(_), _) => {
             "In a cluster, start the node: it repairs itself from its peers when a poll or the \

@@ -97,7 +97,7 @@ impl Archive {
             (self.store).write(&snapshot_name(&manifest.metadata), snapshot)?;
         }
         if let (Some(name), Some(text), 2..) = (&self.latest_name, &self.latest, manifest.keep)
-            && !self.is_latest_interim
+            && !self.is_latest_interim()
         {
             self.store.write(&name.file(), text)?;
         }

@@ -25,18 +25,22 @@ pub(super) fn file(number: u64) -> String {
 }
 
 impl Archive {
+    pub(super) fn superseded(&self) -> Superseded {
+        (self.head.as_ref()).map_or_else(Superseded::new, |head| head.superseded.clone())
+    }
+
     /// The generations that stay readable after a run that ends `now`.
     pub(in crate::tools) fn next_superseded(&self, now: u64, is_feed: bool) -> Superseded {
         if self.location.folder().is_some_and(is_short_of_space) {
             return Superseded::new();
         }
-        let mut superseded = self.superseded.clone();
+        let mut superseded = self.superseded();
         // A finish with the name of a final generation must fail once its freeze is undone.
-        if let Some(latest) = &self.latest_name
-            && self.latest_freeze.is_none()
-            && (is_feed || self.is_latest_interim)
+        if let Some(latest) = &self.head
+            && !latest.is_final()
+            && (is_feed || latest.is_interim)
         {
-            superseded.insert(latest.number(), now);
+            superseded.insert(latest.number, now);
         }
         let oldest = self.next_number().saturating_sub(SUPERSEDED_MAX);
         superseded.retain(|number, at| *number >= oldest && now.abs_diff(*at) < AGE_MAX_MICROS);

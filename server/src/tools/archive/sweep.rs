@@ -38,7 +38,7 @@ impl Archive {
         sweep: Sweep,
         must_end: &dyn Fn() -> bool,
     ) -> Result<(), ArchiveError> {
-        let has_added = latest.keep > 1 && !self.is_latest_interim;
+        let has_added = latest.keep > 1 && !self.is_latest_interim();
         if sweep == Sweep::Later && self.earlier.len() + usize::from(has_added) < latest.keep {
             return Ok(());
         }
