@@ -70,6 +70,9 @@ pub enum BenchError {
     Credentials,
     /// The server refused a request.
     #[error("the server answered with error {}", match biplane_wire::ErrorCode::from_u32(*.0) {
+        Some(code @ biplane_wire::ErrorCode::TransientNotAccepted) => {
+            format!("{code}; `biplane status` shows whether the cluster is frozen or not ready")
+        }
         Some(code) => code.to_string(),
         None => format!("{} {}", biplane_wire::v12::status::name(*.0).unwrap_or("code"), .0),
     })]
