@@ -90,7 +90,7 @@ fn a_round_that_never_ends_leaves_the_last_generation_and_a_peer_has_the_next() 
     site.create_topic(TOPICS[0]);
     site.send((TOPICS[0], 0), 5, 20);
     site.send((TOPICS[0], 2), 1, 20);
-    site.send((TOPICS[1], 0), 30, 30_000);
+    site.send((TOPICS[1], 0), 50, 30_000);
     site.send((TOPICS[1], 1), 2, 20);
     wait_for_removal(&mut site, TOPICS[1], 0);
     let second = back_up(|| site.backup(&backup));

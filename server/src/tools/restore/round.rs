@@ -236,10 +236,13 @@ impl Standby {
 
     /// The same, unless a follower has to leave the files to a reader.
     pub(super) fn sweep_for(&mut self, run: &Run<'_>) -> Result<(), FileError> {
-        if self.untidy.is_empty() || matches!(run, Run::Follower(_)) && self.target.has_readers()? {
-            return Ok(());
+        match run {
+            _ if self.untidy.is_empty() => Ok(()),
+            Run::Finish(_) => self.sweep(),
+            Run::Follower(_) => {
+                (self.target.exclude_readers()?).map_or(Ok(()), |_lock| self.sweep())
+            }
         }
-        self.sweep()
     }
 
     /// Writes the segment in which the oldest message now lies anew, from the folder's own copy. If

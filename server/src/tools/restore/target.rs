@@ -36,7 +36,8 @@ pub(super) const HANDOVER_PERIOD: Duration = Duration::from_millis(20);
 /// What a finish writes beside `metadata` and `streams`.
 const MARKS: [&str; 4] = [CLEAN_STOP, FINGERPRINT, RESTORE_ID, Origin::FILE];
 /// What a start that has failed may have noted about the identity and the generation of its finish.
-const START_NOTES: [&str; 5] = [
+const START_NOTES: [&str; 6] = [
+    "commits",
     REGISTRY_FILE,
     "partitions.view",
     "roster.history",
@@ -87,7 +88,7 @@ pub(super) fn join_readers(root: &Path) -> Result<Lock, FileError> {
         if let Some(lock) = Lock::shared(&root.join(READERS))? {
             return Ok(lock);
         }
-        // The follower holds it only to see whether it can.
+        // The follower holds it only while it removes and moves files.
         std::thread::sleep(HANDOVER_PERIOD);
     }
 }
@@ -164,8 +165,9 @@ impl Target {
         &self.root
     }
 
-    pub(super) fn has_readers(&self) -> Result<bool, FileError> {
-        Ok(Lock::exclusive(&self.root.join(READERS))?.is_none())
+    /// `None` while a command reads the folder.
+    pub(super) fn exclude_readers(&self) -> Result<Option<Lock>, FileError> {
+        Lock::exclusive(&self.root.join(READERS))
     }
 
     /// Where a partition is after the last round of a restore.

@@ -16,7 +16,7 @@ use crate::tools::archive::generations::Generation;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Whole {
     pub(super) manifest: Manifest,
-    /// Name and freeze of the latest generation that was seen in the backup, if that is a later one.
+    /// Name and freeze of the latest generation seen in the backup, if that is a later one.
     pub(super) later: Option<(String, Option<String>)>,
     /// `None` until the next round begins: the record's own basis and partitions describe it.
     pub(super) kept: Option<Kept>,
