@@ -183,8 +183,7 @@ impl Source<'_> {
             };
         }
         let archive = Archive::open(location, access, choice.timeout)?;
-        // A reader of a named generation cannot go on with the latest.
-        let _pin = choice.generation.as_ref().and_then(|_| archive.pin());
+        let _pin = archive.pin();
         Source::with_backup(&archive, choice.generation.as_ref(), work)
     }
 
@@ -210,6 +209,7 @@ impl Source<'_> {
             return Source::with(location, choice, Access::Read, work).map(drop);
         }
         let archive = Archive::open(location, Access::Read, choice.timeout)?;
+        let _pin = archive.pin();
         for generation in archive.generations() {
             let flow = backup::with(&archive, generation, checked, |source| work(Ok(source)));
             if flow.unwrap_or_else(|error| work(Err(error))).is_break() {

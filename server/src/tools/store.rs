@@ -60,7 +60,7 @@ impl StoreError {
     /// Whether the same command may succeed later, with nothing changed on this side.
     pub(super) fn is_passing(&self) -> bool {
         match self {
-            Self::Unavailable(..) | Self::InUse(_) | Self::Overtaken(_) => true,
+            Self::Unavailable(..) | Self::Full(..) | Self::InUse(_) | Self::Overtaken(_) => true,
             Self::File(error) => matches!(
                 error.source.kind(),
                 ErrorKind::StorageFull
@@ -71,7 +71,6 @@ impl StoreError {
             Self::Address(..)
             | Self::Setting(_)
             | Self::Request(..)
-            | Self::Full(..)
             | Self::Foreign(_)
             | Self::NoBackup(_) => false,
         }

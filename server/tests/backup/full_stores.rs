@@ -73,5 +73,11 @@ fn superseded_generations_give_way_to_a_new_one() {
     feed.wait_for("partitions, 0 messages", 1);
     site.send((TOPICS[1], 0), 2, 300_000);
     feed.wait_for("partitions, 2 messages", 1);
+
+    // The feed outlasts a cluster that does not fit.
+    site.send((TOPICS[0], 0), 1, 600_000);
+    feed.wait_for("QuotaExceeded", 1);
+    site.purge(TOPICS[0]);
+    feed.wait_for("up to date again", 1);
     succeeds(&mut s3.serves(program("verify", place())));
 }
