@@ -1,4 +1,4 @@
-//! The alerts and the dashboard name only series, labels and values that a node or a standby exports.
+//! The alerts and the dashboard name only series, labels and values of nodes and standbys.
 
 mod alerts;
 mod authorities;
