@@ -94,7 +94,8 @@ fn from_folder(
     own_damage: OwnDamage,
 ) -> Result<bool, RestoreError> {
     let target = Target::lock(node, None, Some(args.choice.timeout))?;
-    let mut standby = Standby::open(target, Budget::whole_disk(node))?;
+    // A round that deleted first would delete its own source.
+    let mut standby = Standby::open(target, Budget::unlimited(node))?;
     let record = &mut standby.record;
     let is_usable = own_damage == OwnDamage::Read || record.intact().is_some();
     if !is_usable || record.generation() != args.choice.generation {

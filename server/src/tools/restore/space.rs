@@ -27,7 +27,7 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// For a restore with nothing to lose. The file system may compress what seems not to fit.
+    /// Never deletes first, and fails only when a write does.
     pub(super) fn unlimited(node: &Node) -> Self {
         Self::new(node, Limit::None)
     }
