@@ -1,25 +1,34 @@
 //! `biplane backup`, `restore` and `verify` with real processes, as docs/backup.md describes them.
 
+mod abandoned;
 mod bucket;
 mod bucket_faults;
 mod commands;
 mod copies;
 mod costs;
+mod crashes;
 mod encryption;
 mod feeds;
 mod finals;
+mod freezes;
+mod full_stores;
 mod generations;
 mod histories;
 mod later_runs;
 mod losses;
+mod lost_site;
 mod mock_s3;
 mod new_beginnings;
 mod offsets;
 mod owners;
+mod power;
+mod readers;
 mod refusals;
 mod restores;
 mod retention;
 pub(crate) mod site;
 mod standby;
+mod standby_alone;
+mod standby_care;
 mod standby_starts;
 mod uploads;

@@ -1,5 +1,5 @@
-//! `biplane verify`: reads every byte of a stopped node's data folder, or of a backup, and lists
-//! the damage. It changes nothing.
+//! `biplane verify`: reads every byte of a stopped node's data folder, a standby or a backup, and
+//! lists the damage. It changes nothing.
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use super::progress::Progress;
-use super::source::{Choice, Finding, Origin, Severity, Source, SourceError};
+use super::restore::held::{Finished, Held, HeldError};
+use super::source::{Checked, Choice, Finding, Origin, Severity, Source, SourceError};
 use super::store::Location;
 use super::words;
 
@@ -21,9 +22,29 @@ const FAILED: u8 = 1;
 /// Not 2, with which a wrong command line ends.
 const DAMAGED: u8 = 3;
 
+/// Times that the generations of a backup are listed and checked. No intact file is read twice.
+const PASSES_MAX: usize = 2;
+
+/// What a check does at messages that a run has removed meanwhile.
+#[derive(Clone, Copy)]
+enum AtRemoval {
+    Fail,
+    /// It leaves the generation without a verdict, and another pass follows.
+    Leave,
+    /// It checks the rest, so that it ends however fast retention is.
+    Skip,
+}
+
+const REPAIR_BACKUP: &str = "Run `biplane backup` into it with --check-all, which copies the \
+    damaged files of the latest generation again. `biplane restore --accept-damage` does without \
+    them.";
+const REPAIR_STANDBY: &str = "`biplane restore --follow` copies damaged files from the backup \
+    again when its scrub meets them. To scrub now, restart it with IGGY_PARTITION_SCRUB_RATE=1GiB. \
+    Without the backup, restore another standby into an empty folder.";
+
 #[derive(Debug, Args)]
 struct VerifyArgs {
-    /// Data folder of a stopped node, or directory or s3://BUCKET/PREFIX of a backup
+    /// Data folder of a stopped node or a standby, or directory or s3://BUCKET/PREFIX of a backup
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     #[command(flatten)]
@@ -33,8 +54,8 @@ struct VerifyArgs {
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
     VerifyArgs::augment_args(clap::Command::new(NAME)).about(
-        "Check a stopped node's data folder, or all generations of a backup, and list the damage. \
-         Exit code 0: intact; 1: it cannot be checked; 3: damaged or incomplete",
+        "Check a stopped node's data folder, a standby, or all generations of a backup, and list \
+         the damage. Exit code 0: intact; 1: it cannot be checked; 3: damaged or incomplete",
     )
 }
 
@@ -46,16 +67,53 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 /// Damage in any generation decides the exit code.
 fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
-    let mut worst = INTACT;
-    Source::with_each(&Location::parse(&args.directory)?, &args.choice, |source| {
-        let code = source.map_or_else(refuse, verify);
-        worst = worst.max(code);
-        match code {
-            FAILED => ControlFlow::Break(()),
-            _ => ControlFlow::Continue(()),
+    let location = Location::parse(&args.directory)?;
+    if let Some(code) = verify_standby(&location, &args.choice) {
+        return Ok(code);
+    }
+    let checked = Checked::default();
+    let mut worst = None;
+    for pass in 1..=PASSES_MAX {
+        let at_removal = match (&args.choice.generation, pass) {
+            (Some(_), _) => AtRemoval::Fail,
+            (None, PASSES_MAX) => AtRemoval::Skip,
+            (None, _) => AtRemoval::Leave,
+        };
+        let mut is_outlasted = false;
+        Source::with_each(&location, &args.choice, &checked, |source| {
+            let code = match source {
+                Ok(source) => verify(source, REPAIR_BACKUP, at_removal),
+                Err(error) if error.is_removal() => None,
+                Err(error) => Some(refuse(error)),
+            };
+            is_outlasted |= code.is_none();
+            worst = worst.max(code);
+            match code {
+                Some(FAILED) => ControlFlow::Break(()),
+                _ => ControlFlow::Continue(()),
+            }
+        })?;
+        if !is_outlasted || worst > Some(INTACT) || pass == PASSES_MAX {
+            break;
         }
-    })?;
-    Ok(worst)
+        words::say("A run has removed a generation meanwhile. Going on with the latest.");
+    }
+    Ok(worst.unwrap_or_else(|| {
+        words::complain("runs have removed each generation before it could be opened");
+        FAILED
+    }))
+}
+
+/// `None` unless the place is a standby.
+fn verify_standby(location: &Location, choice: &Choice) -> Option<u8> {
+    let held = Held::open(location, choice.generation.as_ref(), Finished::AsNode).transpose()?;
+    let code = held.and_then(|held| {
+        Ok(verify(held.source()?, REPAIR_STANDBY, AtRemoval::Fail).unwrap_or(FAILED))
+    });
+    Some(code.unwrap_or_else(|error: HeldError| {
+        words::complain(&error);
+        if error.is_damage() { DAMAGED } else { FAILED }
+    }))
 }
 
 fn refuse(error: SourceError) -> u8 {
@@ -63,7 +121,8 @@ fn refuse(error: SourceError) -> u8 {
     if error.is_damage() { DAMAGED } else { FAILED }
 }
 
-fn verify(source: Source<'_>) -> u8 {
+/// `repair` is the advice for a damaged generation. `None` means [`AtRemoval::Leave`].
+fn verify(source: Source<'_>, repair: &str, at_removal: AtRemoval) -> Option<u8> {
     let specs = source.specs();
     let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
     let progress = Progress::start("Verifying", total, words::bytes);
@@ -71,7 +130,9 @@ fn verify(source: Source<'_>) -> u8 {
     let mut report = |finding: &Finding| {
         let (label, count) = match finding.severity {
             Severity::Data | Severity::Tail | Severity::Bookkeeping => ("damaged", &mut damaged),
-            Severity::Incomplete | Severity::Unread => ("incomplete", &mut incomplete),
+            Severity::Incomplete | Severity::Unread | Severity::Removed => {
+                ("incomplete", &mut incomplete)
+            }
         };
         *count += 1;
         progress.clear();
@@ -79,17 +140,31 @@ fn verify(source: Source<'_>) -> u8 {
         words::say(format_args!("{label}: {text}"));
     };
     source.findings.iter().for_each(&mut report);
+    let mut skipped = 0;
     for spec in &specs {
         for finding in source.partitions.check(spec, &progress) {
-            if finding.severity == Severity::Unread {
-                progress.clear();
-                words::complain(format_args!("{}. The rest is not checked", finding.text));
-                return FAILED;
+            match (finding.severity, at_removal) {
+                (Severity::Removed, AtRemoval::Skip) => skipped += 1,
+                (Severity::Removed, AtRemoval::Leave) => {
+                    progress.clear();
+                    return None;
+                }
+                (Severity::Removed | Severity::Unread, _) => {
+                    progress.clear();
+                    words::complain(format_args!("{}. The rest is not checked", finding.text));
+                    return Some(FAILED);
+                }
+                _ => report(&finding),
             }
-            report(&finding);
         }
     }
     progress.finish();
+    if skipped > 0 {
+        let files = words::counted(skipped, "file");
+        words::say(format_args!(
+            "Left out {files} that later runs have removed."
+        ));
+    }
 
     let (title, total) = (&source.title, words::bytes(total));
     let partitions = words::counted(specs.len() as u64, "partition");
@@ -97,7 +172,7 @@ fn verify(source: Source<'_>) -> u8 {
         words::say(format_args!(
             "The {title} is intact: {partitions}, {total}."
         ));
-        return INTACT;
+        return Some(INTACT);
     }
     let problems = words::counted(damaged + incomplete, "problem");
     words::say(format_args!(
@@ -107,10 +182,7 @@ fn verify(source: Source<'_>) -> u8 {
         words::say("Only the partitions that the readable metadata names were checked.");
     }
     words::say(match (&source.origin, damaged) {
-        (Origin::Backup { .. }, _) => {
-            "Run `biplane backup` into it with --check-all, which copies the damaged files of the \
-             latest generation again. `biplane restore --accept-damage` does without them."
-        }
+        (Origin::Backup { .. }, _) => repair,
         (Origin::Node(_), 0) => "Start the node: it fetches the rest from its peers.",
         (Origin::Node(_), _) => {
             "In a cluster, start the node: it repairs itself from its peers when a poll or the \
@@ -119,5 +191,5 @@ fn verify(source: Source<'_>) -> u8 {
              `biplane recover accept-damage STREAM/TOPIC/PARTITION`."
         }
     });
-    DAMAGED
+    Some(DAMAGED)
 }

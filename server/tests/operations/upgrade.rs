@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::scenario::Scenario;
 use super::variation::Variation;
 use super::workload::{RUNTIME, call};
-use crate::backup::site::{Site, assert_says, listed, program, succeeds};
+use crate::backup::site::{Site, assert_says, files, listed, program, succeeds};
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError};
@@ -255,13 +255,31 @@ pub(crate) fn a_standby_of_23503f6_follows_its_upgraded_cluster(_: Variation) {
     let backup = site.path("backup");
     let mut follower = Background::start(site.restore(0, &backup).arg("--follow"));
     follower.wait_for("has generation", 1);
-    succeeds(&mut source.backup(&backup));
+    let chunks = files(&backup.join("messages"));
+    let told = succeeds(&mut source.backup(&backup));
+    assert!(!told.contains("copying it again"), "{told}");
+    let now = files(&backup.join("messages"));
+    assert!(chunks.keys().all(|chunk| now.contains_key(chunk)), "{told}");
     let name = listed(&mut program("backup", &backup)).remove(0);
     follower.wait_for(&format!("has generation {name},"), 1);
     succeeds(site.restore(0, &backup).args(["--generation", &name]));
     follower.ends_with(0);
     site.start();
     assert_content(&mut site.cluster, &TOPICS, 0, 1);
+}
+
+pub(crate) fn a_standby_of_23503f6_is_whole_after_one_round(_: Variation) {
+    let site = with_standbys(3);
+    let backup = site.path("backup");
+    let name = listed(&mut program("backup", &backup)).remove(0);
+    let mut follower = Background::start(site.restore(0, &backup).arg("--follow"));
+    follower.wait_for("Copied: 0 B", 1);
+    drop(follower);
+    std::fs::remove_dir_all(&backup).expect("a folder");
+    succeeds(&mut program("verify", &site.cluster.data(0)));
+    succeeds(site.restore(0, &backup).args(["--generation", &name]));
+    let origin = |node| std::fs::read(site.cluster.data(node).join("restore.origin"));
+    assert_eq!(origin(0).expect("a file"), origin(1).expect("a file"));
 }
 
 pub(crate) fn an_old_topic_keeps_its_rule_until_its_retention_is_set(_: Variation) {
