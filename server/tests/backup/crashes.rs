@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::site::{Site, TOPICS, assert_says, messages, program, succeeds};
+use super::site::{Site, TOPICS, assert_says, ends_with, messages, program, succeeds};
 use crate::commands::reach::forward;
 use crate::support::background::Background;
 use crate::support::shim::Shim;
@@ -109,6 +109,12 @@ fn a_run_copies_from_a_node_that_ignores_the_request_to_sync_and_warns() {
     assert_says(&told, "runs an earlier release");
     assert_says(&told, "2 messages");
     assert!(!succeeds(&mut backup).contains(WARNING));
+
+    // The partition loses all its messages, which must not pass for retention.
+    cut_power(&mut site);
+    site.start();
+    site.send(REPLICATED, 1, 100);
+    assert_says(&ends_with(1, &mut backup), "that the cluster has lost");
 }
 
 fn start_feed(site: &Site) -> Background {

@@ -233,7 +233,7 @@ impl<'a> Job<'a> {
                 None => return Ok(None),
             }
             let lead = &self.primary.lead;
-            if lacking.is_some_and(|end| lead.first < end) {
+            if lacking.is_some_and(|end| !self.primary.has_expired_below(end)) {
                 let why = format!("it has messages of {name} that the cluster has lost");
                 return Err(BackupError::OtherHistory(why));
             }
@@ -313,7 +313,7 @@ impl<'a> Job<'a> {
     fn check_continues_earlier(&self) -> Result<(), Interruption> {
         if self.copier.earlier.continued.contains(&self.partition)
             && let Some(last) = self.listed.last()
-            && self.primary.lead.first < last.end
+            && !self.primary.has_expired_below(last.end)
             && !self.is_on_primary(last)?
         {
             return Err(Interruption::Lacks(last.end));

@@ -33,6 +33,13 @@ pub(super) struct Primary {
 }
 
 impl Primary {
+    /// Whether retention explains that the messages below `end` are gone. A partition that a crash
+    /// has emptied begins later too, but behind skipped offsets.
+    pub(super) fn has_expired_below(&self, end: u64) -> bool {
+        let mut skips = self.lead.skips.iter();
+        end <= self.lead.first && !skips.any(|skip| skip.start < end && end <= skip.end)
+    }
+
     pub(super) fn is_damaged_at(&self, offset: u64) -> bool {
         self.lead.holes.iter().any(|hole| hole.contains(&offset))
     }
