@@ -14,7 +14,6 @@ use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::durable::is_durable;
 use super::primaries::are_enough;
 use super::{BackupArgs, BackupError};
 use crate::core::export::{READ_BYTES_MAX, ReadQuery, Survey, SurveyQuery};
@@ -157,9 +156,18 @@ impl Client {
     /// then not waited for.
     pub(super) fn survey(&self, query: &SurveyQuery) -> Vec<Result<Survey, Failure>> {
         let count = query.partitions.len();
-        let suffice = |surveys: &[Result<Survey, Failure>]| {
-            are_enough(surveys, count) && (0..query.sync.len()).all(|at| is_durable(surveys, at))
-        };
+        let surveys = self.survey_until(query, |surveys| are_enough(surveys, count));
+        *self.have_answered.lock() = surveys.iter().map(Result::is_ok).collect();
+        surveys
+    }
+
+    /// Asks all nodes at once, and waits for no further node when the answers suffice.
+    pub(super) fn survey_until(
+        &self,
+        query: &SurveyQuery,
+        suffice: impl Fn(&[Result<Survey, Failure>]) -> bool,
+    ) -> Vec<Result<Survey, Failure>> {
+        let count = query.partitions.len();
         let query = body(query);
         let nodes = &self.list.nodes;
         let silence = |node: &Node| Err(Failure::NoAnswer(node.name.clone()));
@@ -171,7 +179,6 @@ impl Client {
         {
             surveys[index] = survey;
         }
-        *self.have_answered.lock() = surveys.iter().map(Result::is_ok).collect();
         surveys
     }
 

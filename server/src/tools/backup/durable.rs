@@ -49,10 +49,13 @@ pub(super) fn secure(
         let mut outdated = Vec::new();
         for page in changed.chunks(SURVEY_PARTITIONS_MAX) {
             let goal = |partition| SyncGoal::of(&primaries[partition].lead);
-            let surveys = client.survey(&SurveyQuery {
+            let query = SurveyQuery {
                 op: snapshot.op.0,
                 partitions: page.to_vec(),
                 sync: page.iter().map(goal).collect(),
+            };
+            let surveys = client.survey_until(&query, |surveys| {
+                (0..page.len()).all(|at| is_durable(surveys, at))
             });
             for (at, partition) in page.iter().enumerate() {
                 match judge(&surveys, at, &primaries[partition]) {
@@ -88,7 +91,7 @@ pub(super) fn secure(
 }
 
 /// Whether a majority of the roster has synced the partition at this place of the query.
-pub(super) fn is_durable(surveys: &[Result<Survey, Failure>], at: usize) -> bool {
+fn is_durable(surveys: &[Result<Survey, Failure>], at: usize) -> bool {
     count(surveys, at, SyncState::Synced) > surveys.len() / 2
 }
 

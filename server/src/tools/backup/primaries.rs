@@ -134,7 +134,14 @@ impl Client {
 
     /// The same question, without a wait for nodes that lag.
     pub(super) fn is_frozen(&self) -> bool {
-        of_majority(&self.freezes()).is_some()
+        let majority_says = |surveys: &[Result<Survey, Failure>], is_frozen: bool| {
+            let agrees = |survey: &&Survey| survey.freeze.is_some() == is_frozen;
+            surveys.iter().flatten().filter(agrees).count() > surveys.len() / 2
+        };
+        let surveys = self.survey_until(&SurveyQuery::default(), |surveys| {
+            majority_says(surveys, true) || majority_says(surveys, false)
+        });
+        majority_says(&surveys, true)
     }
 
     /// By node.
