@@ -293,6 +293,16 @@ fn a_retry_gets_the_original_confirmation() {
 }
 
 #[test]
+fn a_second_login_on_one_connection_may_write() {
+    let mut site = Site::start(1);
+    let mut raw = site.raw();
+    raw.login_again().unwrap();
+    raw.write(Operation::DeleteStream, &named("s").encode())
+        .unwrap();
+    assert!(raw.streams().unwrap().is_empty());
+}
+
+#[test]
 fn a_write_under_a_former_login_is_refused() {
     let mut site = Site::start(1);
     let mut former = site.raw();

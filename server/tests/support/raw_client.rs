@@ -153,6 +153,13 @@ impl RawClient {
         Ok(Self { request, ..raw })
     }
 
+    /// Logs in again without a logout, and with a new client id.
+    pub(crate) fn login_again(&mut self) -> Result<(), RawError> {
+        self.client += 1;
+        self.session = 0;
+        self.register(&[USER, PASSWORD])
+    }
+
     /// On a socket that somebody else has connected.
     pub(crate) fn over(stream: TcpStream) -> Self {
         Self {
