@@ -12,7 +12,7 @@ from pathlib import Path
 
 from chapters import parse_arguments, run_chapter
 from procedures import Procedure, Units
-from sandbox import Job, Sandbox
+from sandbox import Broken, Job, Sandbox
 
 CAPTURE = Path(__file__).resolve().parents[2] / "wire/tests/golden/replica-frames.jsonl"
 NODE = "--config /etc/biplane/cluster.toml --replica-id {0} --data /var/lib/biplane/{0}"
