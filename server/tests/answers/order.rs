@@ -303,6 +303,23 @@ fn a_second_login_on_one_connection_may_write() {
 }
 
 #[test]
+fn an_overtaken_send_of_a_second_login_is_stored() {
+    let mut site = Site::start(1);
+    let mut raw = site.raw();
+    raw.login_again().unwrap();
+    let mut client = Pipeline::new(raw, 0);
+    site.run(&["freeze"]);
+    client.send([1]);
+    assert_eq!(client.answer(), (1, NOT_ACCEPTED));
+    site.run(&["freeze", "--undo"]);
+    for number in [200, 1] {
+        client.send([number]);
+        client.complete_all_but(0);
+    }
+    assert_eq!(site.stored(0), [200, 1]);
+}
+
+#[test]
 fn a_write_under_a_former_login_is_refused() {
     let mut site = Site::start(1);
     let mut former = site.raw();

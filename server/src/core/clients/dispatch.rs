@@ -136,7 +136,6 @@ impl Clients<'_> {
         }
         request.origin.protocol = session.protocol();
         if is_write(&request.origin.header) {
-            let named_epoch = request.origin.header.session();
             match (
                 request.origin.protocol,
                 session.has_login_of(&request.origin.header),
@@ -145,12 +144,7 @@ impl Clients<'_> {
                     session.note_write(&mut request, self.metadata.commit_min(), self.tick);
                 }
                 // Its number is of another login's count, and would make this login's look old.
-                // The client id alone may differ, since a second login keeps the first one's.
-                (Protocol::V11, false)
-                    if session
-                        .bound
-                        .is_some_and(|bound| bound.epoch != named_epoch) =>
-                {
+                (Protocol::V11, false) if session.bound.is_some() => {
                     return self.refuse(&request.origin, ErrorCode::Unauthenticated);
                 }
                 _ => {}

@@ -89,11 +89,11 @@ impl Session {
             && self.unconfirmed < PAUSE_BYTES
     }
 
-    /// Whether a header names the connection's present login.
+    /// Whether a header names the connection's present login. The client id may differ, since a
+    /// second login keeps the first one's.
     pub(super) fn has_login_of(&self, header: &RequestHeader) -> bool {
-        let is_named =
-            |bound: Bound| bound.client == header.client() && bound.epoch == header.session();
-        self.bound.is_some_and(is_named)
+        self.bound
+            .is_some_and(|bound| bound.epoch == header.session())
     }
 
     /// A write of the present login is dispatched, perhaps not for the first time.
