@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use biplane_wire::{FrameBuffer, Operation, RoutedRequestHeader, v12};
 
+use crate::node::refused::Refused;
 use crate::node::terms::Terms;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,18 +84,63 @@ impl Lines {
         write
     }
 
-    /// Takes out the writes whose tokens are meant.
-    pub(crate) fn extract(&mut self, is_meant: impl Fn(u64) -> bool) -> Vec<Write> {
+    /// Takes out the writes that are meant. It asks about those of a line in their order.
+    pub(crate) fn extract(&mut self, mut is_meant: impl FnMut(&Write) -> bool) -> Vec<Write> {
         let mut taken = Vec::new();
         for line in self.0.iter_mut().flat_map(|lines| lines.iter_mut()) {
-            for at in (0..line.len()).rev() {
-                if is_meant(line[at].token) {
+            let mut at = 0;
+            while at < line.len() {
+                if is_meant(&line[at]) {
                     taken.extend(line.remove(at));
+                } else {
+                    at += 1;
                 }
             }
         }
         self.0.take_if(|lines| lines.iter().all(VecDeque::is_empty));
-        taken.reverse();
         taken
+    }
+
+    /// Takes out the writes whose time is over, and those that follow a refused one.
+    pub(crate) fn take_lapsed(&mut self, now: u64, refused: &mut Refused) -> Vec<Write> {
+        self.extract(|write| {
+            let follows = write.terms.follows;
+            let has_lapsed =
+                now >= write.deadline || follows.is_some_and(|token| refused.contains(token));
+            if has_lapsed {
+                refused.note(write.token);
+            }
+            has_lapsed
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::batch_request;
+
+    #[test]
+    fn a_write_lapses_with_its_followers_behind_one_that_waits_longer() {
+        let mut lines = Lines::default();
+        let mut refused = Refused::default();
+        for (token, deadline, follows) in [(1, 20, None), (2, 8, None), (3, 20, Some(2))] {
+            let write = Write {
+                token,
+                request: batch_request(token),
+                terms: Terms {
+                    follows,
+                    ..Terms::default()
+                },
+                deadline,
+            };
+            lines.push(Line::Sends, write);
+        }
+        for (now, expected) in [(7, vec![]), (8, vec![2, 3]), (20, vec![1])] {
+            let lapsed = lines.take_lapsed(now, &mut refused);
+            let tokens = lapsed.iter().map(|write| write.token);
+            assert!(tokens.eq::<Vec<u64>>(expected), "at tick {now}");
+        }
+        assert!(lines.is_empty());
     }
 }

@@ -206,6 +206,7 @@ impl Group {
         }
         self.tick_catch_up(cx);
         self.settle(cx);
+        self.tick_lines(cx);
     }
 
     /// The primary's node last vouched for it `age` ticks ago.

@@ -58,7 +58,14 @@ impl Group {
 
     /// Refuses the waiting writes whose tokens are meant.
     pub(crate) fn withdraw(&mut self, is_meant: impl Fn(u64) -> bool, cx: &mut Context) {
-        for write in self.lines.extract(is_meant) {
+        for write in self.lines.extract(|write| is_meant(write.token)) {
+            self.turn_away(&write, cx);
+        }
+    }
+
+    /// The time of a write may end before that of the writes ahead of it.
+    pub(super) fn tick_lines(&mut self, cx: &mut Context) {
+        for write in self.lines.take_lapsed(cx.now, &mut cx.refused) {
             self.turn_away(&write, cx);
         }
     }
