@@ -64,10 +64,8 @@ fn order(args: &FreezeArgs) -> Outcome<String> {
         }
         words::complain(UNDO_WARNING);
         insist(&cluster, "DELETE", FreezeState::Open)?;
-        return Ok(format!(
-            "{} serves applications.\n{FEED_ADVICE}",
-            cluster.title()
-        ));
+        words::say(format_args!("{} serves applications.", cluster.title()));
+        return Ok(FEED_ADVICE.to_owned());
     }
     let report = insist(&cluster, "PUT", FreezeState::Frozen)?;
     Ok(format!(

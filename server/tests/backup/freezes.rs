@@ -122,5 +122,6 @@ fn an_undo_says_that_the_feed_has_to_be_started_again() {
     freeze(&site, &[]);
     let (is_done, told) = command(&site, 0, &["freeze", "--undo"]);
     assert!(is_done, "{told}");
+    assert_says(&told, "serves applications.\nA feed");
     assert_says(&told, "must be started again");
 }
