@@ -427,6 +427,10 @@ impl Clients {
         }
         if vsr::mutated!(OffsetRaisedBeforeRefusal) {
             part.state.offsets.raise_eager(key, offset);
+            // The true refusals below are too rare for a search to meet.
+            if part.replica.status().requests_queued > 0 {
+                return Err(status::NOT_ACCEPTED);
+            }
         }
         if part.replica.is_primary() {
             if !may_propose || lacks_file(key, part, cx) {
