@@ -293,22 +293,21 @@ fn consume(stage: &mut Stage, node: u8) -> Option<Vec<u64>> {
 
 #[test]
 fn auto_commit_poll_that_is_refused_skips_no_message() {
-    perform(3, &["depth=1"], |stage| {
+    perform(1, &["budget=65536"], |stage| {
         stage.create_topic("replicated");
         stage.write(3);
-        let primary = stage.play.primary(partition());
-        let backups = [1, 2].map(|step| (primary + step) % 3);
-        backups.into_iter().for_each(|node| stage.play.pause(node));
-        // One prepare and two queued requests are all that the primary takes.
-        for _ in 0..3 {
-            let (_, call) = stage.send_to(primary);
-            stage.play.call(primary, call);
-        }
-        let refused = consume(stage, primary);
+        // A send shows the node that its disk is full. A consumer's first offset needs a file.
+        stage.play.fill_disk(0, true);
+        let (_, call) = stage.send_to(0);
+        stage.play.call(0, call);
+        stage.play.run(500);
+        let plain = stage.poll(0, PollFrom::Offset(0), 1);
+        stage.expect(plain.is_some(), "a poll without auto-commit is served");
+        let refused = consume(stage, 0);
         stage.expect(refused.is_none(), "the poll is refused");
-        backups.into_iter().for_each(|node| stage.play.resume(node));
-        stage.play.run(100);
-        let next = consume(stage, primary);
+        stage.play.fill_disk(0, false);
+        stage.play.run(1_500);
+        let next = consume(stage, 0);
         stage.expect(
             next == Some(vec![0]),
             &format!("offset 0 is next, and not {next:?}"),
