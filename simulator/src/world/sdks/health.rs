@@ -63,7 +63,9 @@ impl World {
         let view = self.led_view(node, group)?;
         let has_order = self.has_mishap() || self.sdks.health.is_frozen;
         let primary = &self.nodes[usize::from(node)];
-        let has_fault = has_order || primary.paused || primary.stopping;
+        // The order of a handover is over long before a busy group has followed it.
+        let gives_up_lead = self.replica(node, group)?.is_handing_over();
+        let has_fault = has_order || gives_up_lead || primary.paused || primary.stopping;
         let nodes = self.options.replicas;
         let backups = (0..nodes).filter(|&peer| peer != node && self.follows(peer, node, group));
         (!has_fault && backups.count() + 1 >= replication_quorum(nodes)).then_some(view)
