@@ -7,11 +7,11 @@ use std::time::Duration;
 use biplane_wire::{Operation, ReplyHeader};
 use rustix::process::Signal;
 
-use super::client::{Client, REFUSED, message_body};
+use super::client::{Client, message_body};
 use super::record::Source;
 use super::site::Site;
 use crate::support::deployment::{LIMIT, Setup};
-use crate::support::raw_client::{RawClient, RawError};
+use crate::support::raw_client::RawClient;
 use crate::support::server;
 
 #[test]
@@ -58,7 +58,7 @@ fn a_single_node_confirms_a_duplicate_only_once_the_message_is_written() {
 
 #[test]
 #[ignore = "timed: scripts/test-thorough"]
-fn a_refused_poll_with_auto_commit_skips_no_message() {
+fn a_poll_with_auto_commit_passes_a_full_queue_and_skips_no_message() {
     let setup = Setup {
         timers: "heartbeat_timeout = \"60s\"\n",
         ..Setup::new(3)
@@ -70,22 +70,22 @@ fn a_refused_poll_with_auto_commit_skips_no_message() {
     backups(&it, Signal::STOP);
     // For the signals to arrive.
     thread::sleep(Duration::from_millis(100));
-    // One is prepared, two are queued, and the answer to the last says that no more fit.
+    // One is prepared, two are queued, and the last waits for a place.
     for _ in 0..4 {
         let body = message_body(place, it.record.new_id(10));
         let posted = producer.post(Operation::SendMessages, 0, &body);
         posted.expect("it is sent");
     }
-    let reply = producer.answer().expect("a refusal");
-    assert_eq!(reply.header::<ReplyHeader>().status(), REFUSED);
-    let refusal = it.client.at(0).next(place);
-    assert!(
-        matches!(refusal, Err(RawError::Status(REFUSED))),
-        "{refusal:?}"
-    );
+    producer.ping().expect("the node has read the sends");
+    let first = it.client.at(0).next(place).expect("messages");
+    assert_eq!(first[0].offset, 0);
     backups(&it, Signal::CONT);
-    let messages = it.until("a poll", |client| client.at(0).next(place));
-    assert_eq!(messages[0].offset, 0);
+    for _ in 0..4 {
+        let reply = producer.answer().expect("a confirmation");
+        assert_eq!(reply.header::<ReplyHeader>().status(), 0);
+    }
+    let second = it.until("a poll", |client| client.at(0).next(place));
+    assert_eq!(second[0].offset, first.len() as u64);
 }
 
 #[test]
