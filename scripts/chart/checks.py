@@ -26,7 +26,9 @@ from release import PASSWORD, SHARED_SECRET, Release
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = "deploy/helm/biplane"
-RELEASED_COMMIT = "bd87ee8"
+# The first chart records less about a release than later ones do.
+FIRST_RELEASE = "bd87ee8"
+LAST_RELEASE = "23503f6"
 
 KEY = base64.b64encode(b"a" * 32).decode()
 OTHER_KEY = base64.b64encode(b"b" * 32).decode()
@@ -47,9 +49,18 @@ def shared_secrets(current: str, previous: str) -> str:
     return f"auth.sharedSecret={current},auth.previousSharedSecret={previous}"
 
 
+def chart_of(release: Release, commit: str) -> Path:
+    """Unpacks the chart of a commit into the folder of this check."""
+    folder = release.kubelet.folder / commit
+    folder.mkdir()
+    archive = subprocess.check_output(["git", "archive", commit, CHART], cwd=ROOT)
+    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+    return folder / CHART
+
+
 def reinstall(release: Release) -> None:
     """An install over volumes takes only their secrets, whichever chart has left them."""
-    release.install(ENCRYPTED, chart=release.released_chart)
+    release.install(ENCRYPTED, chart=chart_of(release, FIRST_RELEASE))
     for _ in range(2):
         release.uninstall()
         install = release.install
@@ -119,7 +130,7 @@ def rotation(release: Release) -> None:
 def sick_pod(release: Release) -> None:
     """A pod that lacks memory gets a higher limit before its turn, while the gate holds."""
     memory = "resources.limits.memory={0},resources.requests.memory={0}"
-    release.install(memory.format("1Gi"), chart=release.released_chart)
+    release.install(memory.format("1Gi"), chart=chart_of(release, FIRST_RELEASE))
     release.roll_out()
     release.send_message()
     kill(release.pod(0).process)
@@ -173,9 +184,9 @@ def http_changes(release: Release) -> None:
 
 
 def released_chart(release: Release) -> None:
-    """A release of the last chart upgrades with its values, and rolls back."""
+    """A release of the first chart upgrades with its values, and rolls back."""
     release.make_tls_secret("tls")
-    release.install(ENCRYPTED, "front.enabled=true", chart=release.released_chart)
+    release.install(ENCRYPTED, "front.enabled=true", chart=chart_of(release, FIRST_RELEASE))
     release.roll_out()
     release.send_message()
     release.refuses(KEY_DIFFERS, release.upgrade, OTHERWISE_ENCRYPTED)
@@ -192,6 +203,20 @@ def released_chart(release: Release) -> None:
     release.upgrade("backup.enabled=true,backup.destination=s3://bucket", values="--reuse-values")
     job = release.get("cronjobs/biplane-backup", "batch")["spec"]["jobTemplate"]["spec"]
     expect("--keep=14" in job["template"]["spec"]["containers"][0]["args"], "no default is used")
+
+
+def last_chart(release: Release) -> None:
+    """A release of the last published chart upgrades with its values, and rolls back."""
+    release.install(ENCRYPTED, "front.enabled=true", chart=chart_of(release, LAST_RELEASE))
+    release.roll_out()
+    release.send_message()
+    release.refuses(KEY_DIFFERS, release.upgrade, OTHERWISE_ENCRYPTED)
+    release.upgrade()
+    release.roll_out()
+    release.expect_message()
+    release.helm("rollback", "biplane", "1")
+    release.roll_out()
+    release.expect_message()
 
 
 def ipv6(release: Release) -> None:
@@ -335,7 +360,7 @@ def resize(old: Release) -> None:
     binary = (old.kubelet.folder / "bin/biplane").resolve()
     kubelet = Kubelet(old.plane, "resized", old.kubelet.folder / "next", binary)
     kubelet.runs_init_containers = True
-    new = Release(old.plane, kubelet, old.chart, old.released_chart)
+    new = Release(old.plane, kubelet, old.chart)
     place = "s3://bucket/prod"
     with closing(kubelet), bucket(old, new) as access:
         old.install(ENCRYPTED, "replicas=1")
@@ -380,6 +405,7 @@ CHECKS = [
     sick_pod,
     http_changes,
     released_chart,
+    last_chart,
     ipv6,
     service_monitor,
     backup,
@@ -400,14 +426,12 @@ def main(binary: Path, names: list[str]) -> bool:
     is_in_order = True
     with ExitStack() as stack:
         work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        archive = subprocess.check_output(["git", "archive", RELEASED_COMMIT, CHART], cwd=ROOT)
-        subprocess.run(["tar", "-x"], input=archive, cwd=work, check=True)
         plane = ControlPlane(work / "plane", stack)
         for name in names or checks:
             began = time.monotonic()
             kubelet = Kubelet(plane, name.replace("_", "-"), work / name, binary)
             try:
-                checks[name](Release(plane, kubelet, chart, work / CHART))
+                checks[name](Release(plane, kubelet, chart))
                 print(f"ok      {name} ({time.monotonic() - began:.0f} s)", flush=True)
             except Failure as failure:
                 is_in_order = False

@@ -28,11 +28,10 @@ PAYLOAD = base64.b64encode(b"kept").decode()
 class Release:
     """Settings are those of `--set`, such as "replicas=1". Pods run only while a method waits."""
 
-    def __init__(self, plane: ControlPlane, kubelet: Kubelet, chart: Path, released: Path) -> None:
+    def __init__(self, plane: ControlPlane, kubelet: Kubelet, chart: Path) -> None:
         self.plane = plane
         self.kubelet = kubelet
         self.chart = chart
-        self.released_chart = released
         self.namespace = kubelet.path.rsplit("/", 1)[1]
         names = ("tcp", "http", "websocket", "quic", "replica")
         self._defaults = [f"ports.{name}={free_port()}" for name in names]
