@@ -69,7 +69,8 @@ pub(super) struct ProduceArgs {
     /// Send the whole input as one message, unchanged
     #[arg(long)]
     raw: bool,
-    /// Read what `consume --json` wrote, and keep ids, headers and partitions
+    /// Read what `consume --json` wrote, and keep ids, headers and partitions. In a topic with
+    /// fewer partitions, as one from `--create`, a partition number is taken modulo their count
     #[arg(long, conflicts_with_all = ["raw", "header"])]
     from_json: bool,
     #[command(flatten)]
