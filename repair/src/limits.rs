@@ -4,7 +4,7 @@
 //! duration becomes ticks is part of their meaning, so it is decided here and nowhere else.
 
 /// Length of a tick in milliseconds.
-pub const TICK_MILLIS: u64 = 10;
+pub const TICK_MILLIS: u64 = biplane_vsr::constants::TICK_MILLIS;
 
 /// Default of `cluster.repair_chunk_max`: prepares served per request.
 pub const CHUNK_MAX_DEFAULT: u32 = 128;

@@ -16,7 +16,7 @@ pub const MILLISECOND: Nanos = 1_000_000;
 /// One second.
 pub const SECOND: Nanos = 1_000_000_000;
 /// The length of a protocol tick on an honest clock.
-pub const TICK: Nanos = 10 * MILLISECOND;
+pub const TICK: Nanos = biplane_vsr::constants::TICK_MILLIS * MILLISECOND;
 
 /// What wall clocks say when a run starts: microseconds since the epoch.
 pub const WALL_START: u64 = 1_700_000_000_000_000;

@@ -3,7 +3,7 @@
 use biplane_wire::HEADER_SIZE;
 
 /// Length of a tick in milliseconds.
-pub const TICK_MILLIS: u64 = 10;
+pub const TICK_MILLIS: u64 = biplane_vsr::constants::TICK_MILLIS;
 
 /// Largest payload of one piece of an artifact, whatever the frame limit allows.
 pub const CHUNK_BYTES_MAX: u32 = 262_144;

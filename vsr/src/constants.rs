@@ -25,8 +25,10 @@ pub(crate) const VIEW_LAST: View = View(u32::MAX - 1);
 pub(crate) const ACKNOWLEDGEMENT_FRAMES_MAX: usize = 64;
 /// Most ticks for which a replica that counts as current may lack a committed op: five seconds.
 pub(crate) const LAG_TICKS_MAX: u64 = 500;
-/// Length of one tick.
+/// Length of one tick in milliseconds.
 pub const TICK_MILLIS: u64 = 10;
+/// Length of one tick in microseconds.
+pub const TICK_MICROS: u64 = TICK_MILLIS * 1_000;
 
 /// "Not accepted here": the request had no effect, another node may take it.
 pub const CODE_NOT_ACCEPTED: u32 = 58;

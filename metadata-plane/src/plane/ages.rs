@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use biplane_vsr::constants::TICK_MICROS;
 use biplane_wire::request::MetadataBody;
 use biplane_wire::{Operation, PrepareHeader};
 
@@ -12,7 +13,6 @@ use super::MetadataPlane;
 use crate::state::MetadataState;
 use crate::state::users::{Token, User};
 
-const TICK_MICROS: u64 = 10_000;
 /// Ticks between two searches for entries of deleted tokens.
 const SWEEP_TICKS: u64 = 6_000;
 

@@ -1,10 +1,12 @@
 //! When a primary ends the active segment before it is full, so that retention can take it.
 
+use biplane_vsr::constants::TICK_MICROS;
+
 use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::storage::retention::rule::{self, TICK_MICROS};
+use crate::storage::retention::rule;
 
 /// No size limit ends a segment below this size.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;

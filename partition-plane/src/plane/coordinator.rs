@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use biplane_vsr::constants::TICK_MICROS;
 use biplane_vsr::{Quorums, ReplicaSet, Unready};
 use biplane_wire::{Command, GroupId, Message, ReplicaFrame, ReplicaId, StateChunkHeader, Typed};
 
@@ -16,7 +17,6 @@ use crate::node::clock::MajorityClock;
 use crate::node::context::Context;
 use crate::node::disk_rule::DiskRule;
 use crate::node::io::Output;
-use crate::storage::retention::rule::TICK_MICROS;
 
 const MARK: u128 = u64::from_be_bytes(*b"biplane#") as u128;
 

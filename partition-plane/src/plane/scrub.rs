@@ -16,7 +16,7 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::recovery::ledger::Damage;
 
-const TICKS_PER_SECOND: u64 = 100;
+const TICKS_PER_SECOND: u64 = 1_000 / biplane_vsr::constants::TICK_MILLIS;
 const MICROS_PER_TICK: u64 = 10_000;
 /// Tick of the first pass: the start has the disk to itself.
 const FIRST_TICK: u64 = TICKS_PER_SECOND;

@@ -11,9 +11,10 @@ pub(crate) mod rule;
 
 use std::collections::BTreeMap;
 
+use biplane_vsr::constants::TICK_MICROS;
 use biplane_vsr::{Admission, mutated};
 
-use self::rule::{Pass, TICK_MICROS};
+use self::rule::Pass;
 use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
 use crate::format::removal::Reason;

@@ -19,6 +19,7 @@ mod scheduler;
 
 use std::collections::BTreeMap;
 
+use biplane_vsr::constants::TICK_MICROS;
 use biplane_vsr::{Config, Delays, ReplicaSet};
 use biplane_wire::{ReplicaFrame, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -31,8 +32,7 @@ pub use self::scheduler::{LinkLoad, Moved, Queued, Scheduler};
 use super::Output;
 use super::monitor::Notice;
 
-const TICK_MICROS: u64 = 10_000;
-const TICKS_PER_SECOND: u64 = 100;
+const TICKS_PER_SECOND: u64 = 1_000_000 / TICK_MICROS;
 /// Beats without a byte after which a peer that sends reports is silent.
 const SILENT_BEATS: u64 = 3;
 /// Ticks after which the bytes that clients have sent count half.

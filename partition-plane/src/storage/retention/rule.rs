@@ -5,8 +5,6 @@ use crate::format::segments::{Segment, Segments};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
-pub(crate) const TICK_MICROS: u64 = 10_000;
-
 /// How the size limit of a topic applies to one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Size {

@@ -3,11 +3,11 @@
 //! A peer's clock is its last reported one, advanced by this node's ticks.
 
 use biplane_partition_plane::MajorityClock;
+use biplane_vsr::constants::TICK_MICROS;
 
 use super::peers::{Peer, Peers};
 use crate::core::monitor::Notice;
 
-const TICK_MICROS: u64 = 10_000;
 const TOLERANCE_MICROS: u64 = MajorityClock::TOLERANCE_MICROS;
 
 #[derive(Debug, Default)]

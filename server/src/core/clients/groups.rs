@@ -6,6 +6,7 @@ use biplane_metadata_plane::io::Input;
 use biplane_metadata_plane::state::GroupAddress;
 use biplane_metadata_plane::state::groups::Group;
 use biplane_partition_plane::ConsumerKey;
+use biplane_vsr::constants::TICK_MICROS;
 use biplane_vsr::mutated;
 use biplane_wire::request::ConsumerGroupRequest;
 use biplane_wire::response::SyncReply;
@@ -21,7 +22,6 @@ use crate::core::shard::{self, Cursor, Question};
 /// Ticks between two checks of holds and pending revocations, and of members.
 const REVOCATION_TICKS: u64 = 10;
 const MEMBER_TICKS: u64 = 20;
-const TICK_MICROS: u64 = 10_000;
 
 fn cursor_of((stream, topic, group): GroupAddress, partition: u32) -> Option<Cursor> {
     let key = ConsumerKey::Group(u32::try_from(group).ok()?);

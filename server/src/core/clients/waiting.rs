@@ -10,6 +10,7 @@
 //! its connection, like any request, and its rights are checked again then.
 
 use biplane_partition_plane::{Input, PollReply, Recency, Terms, WatchReport};
+use biplane_vsr::constants::TICK_MICROS;
 use biplane_vsr::mutated;
 use biplane_wire::request::{GetConsumerOffset, PollMessages};
 use biplane_wire::v12::{Context, DeferredPoll, Fetch, PollHead, ReadLimits, code, status};
@@ -37,7 +38,6 @@ const READ_BYTES: usize = 1536;
 const TARGET_BYTES: usize = 512;
 /// Ticks between two checks of the targets that a hold hides.
 const HELD_TICKS: u64 = 5;
-const TICK_MICROS: u64 = 10_000;
 const TRY_AGAIN: u32 = ErrorCode::TransientNotAccepted.as_u32();
 
 /// A request in the form that all three commands share.

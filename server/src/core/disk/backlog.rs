@@ -2,9 +2,8 @@
 
 use biplane_journal::{DiskCompletion, DiskError, DiskErrorKind, DiskVerb};
 use biplane_partition_plane::{Arrears, DiskGrant, DiskPace, DiskRule};
+use biplane_vsr::constants::TICK_MICROS;
 use serde::Serialize;
-
-const TICK_MICROS: u64 = 10_000;
 
 /// The disk as operators see it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Length of a tick (chapter 03 section 5).
-pub(crate) const TICK: Duration = Duration::from_millis(10);
+pub(crate) const TICK: Duration = Duration::from_millis(biplane_vsr::constants::TICK_MILLIS);
 /// Ticks served at once after a pause. A node that was frozen must read what arrived meanwhile
 /// before its timers may conclude that its peers were silent.
 const CATCH_UP_MAX: u64 = 5;
