@@ -19,13 +19,13 @@ mod spot;
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr::Unready;
+use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
 use self::inspect::Inspector;
 pub(crate) use self::inspect::{Scrubbed, Turn};
 use self::mend::Mender;
 use self::serve::Server;
-use crate::format::range_request::RangeRequest;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 use crate::storage::Storage;
@@ -144,14 +144,7 @@ impl Healing {
 
     /// Whether a frame is for [`Self::on_frame`].
     pub(crate) fn owns(frame: &ReplicaFrame) -> bool {
-        let nonce = match frame {
-            ReplicaFrame::RequestStateTransfer(it) => it.header().nonce(),
-            ReplicaFrame::RequestStateChunk(it) => it.header().nonce(),
-            ReplicaFrame::StateTransferTarget(it) => it.header().nonce(),
-            ReplicaFrame::StateChunk(it) => it.header().nonce(),
-            _ => return false,
-        };
-        RangeRequest::of(nonce).is_some()
+        Mark::of(frame.message().header_bytes()) == Some(Mark::Heal)
     }
 
     pub(crate) fn on_frame(

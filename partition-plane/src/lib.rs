@@ -125,6 +125,7 @@ mod node {
     pub(crate) mod overreach;
     pub(crate) mod pace;
     pub(crate) mod pacing;
+    pub(crate) mod peer_record;
     pub(crate) mod peers;
     pub(crate) mod queues;
     pub(crate) mod read_index;
@@ -218,6 +219,7 @@ pub use node::disk_rule::DiskRule;
 pub use node::fingerprints::REMEMBERED_MAX;
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
 pub use node::pacing::DiskGrant;
+pub use node::peer_record::PeerRecord;
 pub use node::queues::QueueClass;
 pub use node::rows::REGISTRY_FILE;
 pub use node::terms::Terms;

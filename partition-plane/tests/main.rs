@@ -17,6 +17,7 @@ mod layers;
 mod maintenance;
 mod memory;
 mod model;
+mod peer_records;
 mod prepare_log;
 mod producers;
 mod property;

@@ -7,7 +7,8 @@
 use std::collections::VecDeque;
 
 use biplane_server::core::network::{Ended, LinkLoad, Moved, Queued, Scheduler};
-use biplane_wire::{Command, Message, StateChunkHeader, decode_replica};
+use biplane_wire::marks::Mark;
+use biplane_wire::{Command, Message, decode_replica};
 
 use crate::prng::Prng;
 use crate::time::{Nanos, SECOND};
@@ -15,9 +16,6 @@ use crate::time::{Nanos, SECOND};
 /// The server's defaults of `message_bus.max_batch` and `message_bus.peer_queue_capacity`.
 const BATCH_MAX: usize = 256;
 const GROUP_FRAMES_MAX: usize = 256;
-
-/// The nonce of padding.
-const PADDING: u128 = u64::from_be_bytes(*b"biplane?") as u128;
 
 /// What a link is like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,10 +138,10 @@ impl Wire {
         let group = decode_replica(message.clone())
             .ok()
             .and_then(|frame| frame.route());
+        let mark = Mark::of(message.header_bytes());
         // Barriers and receipts have no body.
         let is_of_link = message.command() == Command::StateChunk
-            && (message.body().is_empty()
-                || message.header::<StateChunkHeader>().nonce() == PADDING);
+            && (message.body().is_empty() || mark == Some(Mark::Padding));
         match group.is_some_and(|group| group.is_metadata()) && !is_of_link {
             true => self.scheduler.push_metadata(message),
             false => self.scheduler.push_partition(message),

@@ -19,6 +19,7 @@ mod reuse;
 use std::collections::BTreeSet;
 
 use biplane_vsr::{Delays, Nonces, ReplicaSet, StatusView};
+use biplane_wire::marks::Mark;
 use biplane_wire::{
     ClusterId, GroupId, Manifest, ManifestEntry, Op, ReplicaId, StateChunkHeader,
     StateTransferTargetHeader, Typed, View,
@@ -33,7 +34,6 @@ use crate::limits::{ARTIFACTS_AT_ONCE, PullLimits};
 use crate::manifest::{self, artifact_kind, check_offer};
 use crate::prefix::SegmentPrefix;
 use crate::stage::{PlaneKind, Stage};
-use crate::sums;
 
 /// What a puller is made from.
 #[derive(Clone, Copy, Debug)]
@@ -312,7 +312,7 @@ impl Puller {
         let manifest = Manifest::decode(target.body()).map_err(PullIgnored::Manifest)?;
         let entries: Vec<ManifestEntry> = manifest.iter().collect();
         let bytes_max = limits.segment_bytes_max;
-        let checked = match sums::is_marked(header.nonce()) && manifest::is_summed(&entries) {
+        let checked = match Mark::Sums.is_in(header.nonce()) && manifest::is_summed(&entries) {
             true => manifest::check_summed(&entries, header.commit_op(), bytes_max),
             false => check_offer(plane, &entries, header.commit_op(), bytes_max),
         };
@@ -505,7 +505,7 @@ impl Puller {
     fn open(&mut self, peer: ReplicaId, out: &mut Vec<PullOutput>) {
         let drawn = self.nonces.draw();
         let nonce = if self.asks_for_sums {
-            sums::mark(drawn)
+            Mark::Sums.put(drawn)
         } else {
             drawn
         };

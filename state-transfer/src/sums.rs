@@ -3,10 +3,8 @@
 //! A receiver allows one by a mark in its nonce. To any other provider that is a nonce like every
 //! other, and it answers as chapter 04 says.
 
+use biplane_wire::marks::Mark;
 use biplane_wire::{ManifestEntry, RequestStateTransferHeader};
-
-/// Bits 63 to 0 of the nonce.
-const MARK: u64 = u64::from_be_bytes(*b"sums-v1.");
 
 /// Bytes of an entry in a list, as in a manifest.
 pub(crate) const ENTRY_BYTES: usize = 25;
@@ -14,18 +12,10 @@ pub(crate) const ENTRY_BYTES: usize = 25;
 /// Longest list: about ten million segments.
 pub(crate) const LIST_BYTES_MAX: u64 = 256 << 20;
 
-pub(crate) fn mark(nonce: u128) -> u128 {
-    nonce >> 64 << 64 | u128::from(MARK)
-}
-
-pub(crate) fn is_marked(nonce: u128) -> bool {
-    nonce as u64 == MARK
-}
-
 /// Whether the sender takes an offer with [`SUMMED_SEGMENT`](crate::artifact_kind::SUMMED_SEGMENT).
 #[must_use]
 pub fn asks_for_sums(request: &RequestStateTransferHeader) -> bool {
-    is_marked(request.nonce())
+    Mark::Sums.is_in(request.nonce())
 }
 
 pub(crate) fn encode_list(entries: &[ManifestEntry]) -> Vec<u8> {

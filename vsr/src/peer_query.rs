@@ -3,25 +3,16 @@
 //! The protocol has no frame for this question, but every replica answers RequestStateTransfer in
 //! any status, with its view and commit point. A query is such a request after which nothing is
 //! pulled. Its nonce tells it from a real one, so a replica that knows queries builds no offer and
-//! refuses at once, with what else the asker needs in the nonce of the refusal:
+//! refuses at once, with what else the asker needs in the [`QueryNonce`] of the refusal.
 //!
-//! ```text
-//!   bits     127..72   71..64           63..0
-//!   query    id        0                QUERY_MARK
-//!   answer   id        flags, never 0   extent
-//! ```
-//!
-//! A query for positions has [`POSITIONS_MARK`] in the low 32 bits of its id. The answer puts the
-//! view of the position there, its op in the commit field, and the durable view in the view field.
-//!
-//! A query before a handover has [`HANDOVER_MARK`] there, and only a ready replica answers it.
-//!
-//! A query before a read has [`READ_MARK`] there. The commit field of its answer names the op that
-//! the read waits for. A release that does not know the mark names its commit point.
+//! The answer to a query for positions has the position's view in its nonce, the position's op in
+//! the commit field, and the durable view in the view field. The answer to a query before a read
+//! has the awaited op in the commit field; a release that does not know the mark names its commit.
 //!
 //! An *older* replica (Apache Iggy, or Biplane before queries) echoes the nonce unchanged. It has
 //! no notion of having forgotten, so it counts as a member.
 
+use biplane_wire::marks::{Mark, QueryNonce};
 use biplane_wire::{
     ClusterId, Command, Message, Op, ReplicaId, RequestStateTransferHeader,
     StateTransferTargetHeader, View,
@@ -29,10 +20,6 @@ use biplane_wire::{
 
 use crate::config::Config;
 use crate::quorum::ReplicaSet;
-
-const QUERY_MARK: u64 = u64::from_be_bytes(*b"biplane?");
-const ID_SHIFT: u32 = 72;
-const FLAGS_SHIFT: u32 = 64;
 
 const ANSWER: u8 = 1;
 const AMNESIC: u8 = 1 << 1;
@@ -42,10 +29,6 @@ const NORMAL: u8 = 1 << 4;
 const POSITIONS: u8 = 1 << 5;
 const REPORTS: u8 = 1 << 6;
 const MARKED: u8 = 1 << 7;
-
-const POSITIONS_MARK: u32 = u32::from_be_bytes(*b"pos?");
-const HANDOVER_MARK: u32 = u32::from_be_bytes(*b"lead");
-const READ_MARK: u32 = u32::from_be_bytes(*b"read");
 
 /// How far a log in memory reaches: the last view whose announced head it has held, and the op
 /// before its first hole.
@@ -122,7 +105,7 @@ impl Standing {
         if !PeerQuery::is_query(request) {
             return None;
         }
-        let mut id = request.nonce() >> ID_SHIFT;
+        let mut nonce = QueryNonce::decode(request.nonce());
         let flags = [
             (ANSWER, true),
             (AMNESIC, self.membership != Membership::Member),
@@ -133,31 +116,29 @@ impl Standing {
             (REPORTS, true),
             (MARKED, !self.keeps_views),
         ];
-        let flags: u8 = flags.iter().map(|(bit, set)| bit * u8::from(*set)).sum();
-        let extent = u128::from(self.extent.unwrap_or(0));
+        nonce.flags = flags.iter().map(|(bit, set)| bit * u8::from(*set)).sum();
+        nonce.extent = self.extent.unwrap_or(0);
         let mut header = StateTransferTargetHeader::new(Command::StateTransferTarget);
         header.frame.set_cluster(cluster);
         header.frame.set_replica(replica);
         header.frame.set_view(self.view);
         header.set_commit_max(self.commit_max);
         if let Some(position) = self.position {
-            id = id >> 32 << 32 | u128::from(position.view.0);
+            nonce.detail = position.view.0;
             header.set_commit_max(position.op);
         }
-        header.set_nonce(id << ID_SHIFT | u128::from(flags) << FLAGS_SHIFT | extent);
+        header.set_nonce(nonce.encode());
         header.set_group(request.group());
         header.set_refusal(true);
         Some(Message::sealed(header, &[]))
     }
 
     fn of_answer(header: &StateTransferTargetHeader, asked_positions: bool) -> Self {
-        let flags = (header.nonce() >> FLAGS_SHIFT) as u8;
+        let nonce = QueryNonce::decode(header.nonce());
+        let flags = nonce.flags;
         let is_older = flags & ANSWER == 0;
         let has_positions = flags & POSITIONS != 0;
-        let position = Position::new(
-            View((header.nonce() >> ID_SHIFT) as u32),
-            header.commit_max(),
-        );
+        let position = Position::new(View(nonce.detail), header.commit_max());
         Self {
             view: header.frame.view(),
             commit_max: header.commit_max(),
@@ -168,7 +149,7 @@ impl Standing {
             },
             is_empty: flags & EMPTY != 0,
             is_normal: is_older || flags & NORMAL != 0,
-            extent: (!is_older).then_some(header.nonce() as u64),
+            extent: (!is_older).then_some(nonce.extent),
             has_positions,
             takes_reports: flags & REPORTS != 0,
             keeps_views: flags & if has_positions { MARKED } else { AMNESIC } == 0,
@@ -177,87 +158,74 @@ impl Standing {
     }
 }
 
-fn query_nonce(id: u128) -> u128 {
-    id << ID_SHIFT | u128::from(QUERY_MARK)
-}
-
 /// One question to all peers, and the first answer of each.
 #[derive(Clone, Debug)]
 pub struct PeerQuery {
-    id: u128,
+    nonce: QueryNonce,
     answers: Vec<(ReplicaId, Standing)>,
 }
 
 impl PeerQuery {
-    /// A question that no earlier one of this replica shares, if `random` is.
+    /// A plain query. `random` tells its answers from the answers to earlier queries.
     #[must_use]
     pub fn new(random: u64) -> Self {
-        let id = random >> 8;
-        Self {
-            id: u128::from(
-                id ^ u64::from(matches!(
-                    id as u32,
-                    POSITIONS_MARK | HANDOVER_MARK | READ_MARK
-                )),
-            ),
-            answers: Vec::new(),
-        }
+        Self::marked(random, Mark::Query)
     }
 
     /// A query that only replicas with positions ask: see [`PeerQuery::is_for_positions`].
     #[must_use]
     pub fn for_positions(random: u64) -> Self {
-        Self::marked(random, POSITIONS_MARK)
+        Self::marked(random, Mark::Positions)
     }
 
     /// A query that a replica answers only if it could lead at once.
     #[must_use]
     pub fn for_handover(random: u64) -> Self {
-        Self::marked(random, HANDOVER_MARK)
+        Self::marked(random, Mark::Handover)
     }
 
     /// A backup's query for the op that it must apply before it answers a read. The low 24 bits of
     /// `number` tell it from earlier queries.
     #[must_use]
     pub fn for_read(number: u64) -> Self {
-        Self::marked(number << 40, READ_MARK)
+        Self::marked(number << 40, Mark::Read)
     }
 
     /// Whether a request is a query of [`PeerQuery::for_read`].
     #[must_use]
     pub fn is_for_read(request: &RequestStateTransferHeader) -> bool {
-        Self::is_query(request) && (request.nonce() >> ID_SHIFT) as u32 == READ_MARK
+        Self::is_query(request) && Mark::Read.is_in(request.nonce())
     }
 
     /// Whether a frame answers any query of [`PeerQuery::for_read`].
     #[must_use]
     pub fn answers_read(answer: &StateTransferTargetHeader) -> bool {
-        (answer.nonce() >> ID_SHIFT) as u32 == READ_MARK
+        Mark::Read.is_in(answer.nonce())
     }
 
-    fn marked(random: u64, mark: u32) -> Self {
+    fn marked(random: u64, mark: Mark) -> Self {
         Self {
-            id: u128::from(random >> 40 << 32 | u64::from(mark)),
+            nonce: QueryNonce::new(mark, random),
             answers: Vec::new(),
         }
     }
 
-    /// Whether a request is such a query, which shows that its sender holds positions.
+    /// Whether a request is a query for positions, which shows that its sender holds them.
     #[must_use]
     pub fn is_for_positions(request: &RequestStateTransferHeader) -> bool {
-        Self::is_query(request) && (request.nonce() >> ID_SHIFT) as u32 == POSITIONS_MARK
+        Self::is_query(request) && Mark::Positions.is_in(request.nonce())
     }
 
     /// Whether a request is a query of [`PeerQuery::for_handover`].
     #[must_use]
     pub fn is_for_handover(request: &RequestStateTransferHeader) -> bool {
-        Self::is_query(request) && (request.nonce() >> ID_SHIFT) as u32 == HANDOVER_MARK
+        Self::is_query(request) && Mark::Handover.is_in(request.nonce())
     }
 
     /// Whether a request is a query of any kind, and not one for a transfer.
     #[must_use]
     pub fn is_query(request: &RequestStateTransferHeader) -> bool {
-        request.nonce() == query_nonce(request.nonce() >> ID_SHIFT)
+        Mark::Query.is_in(request.nonce())
     }
 
     /// The answer for a replica that is not open because its files are missing. It has forgotten
@@ -291,10 +259,10 @@ impl PeerQuery {
         Standing::of_answer(answer, false).has_positions
     }
 
-    /// The nonce under which it is asked.
+    /// The nonce under which the query is asked.
     #[must_use]
     pub fn nonce(&self) -> u128 {
-        query_nonce(self.id)
+        self.nonce.encode()
     }
 
     /// The frame that asks; the same for every peer.
@@ -312,9 +280,10 @@ impl PeerQuery {
     #[must_use]
     pub fn read(&self, config: &Config, header: &StateTransferTargetHeader) -> Option<Standing> {
         let from = header.frame.replica();
-        let asked_positions = self.id as u32 == POSITIONS_MARK;
-        let echoed = if asked_positions { 32 } else { 0 };
-        let is_answer = header.nonce() >> ID_SHIFT >> echoed == self.id >> echoed
+        let asked_positions = Mark::Positions.is_in(self.nonce());
+        let echo = QueryNonce::decode(header.nonce());
+        let is_answer = echo.id == self.nonce.id
+            && (asked_positions || echo.detail == self.nonce.detail)
             && header.frame.cluster() == config.cluster
             && from != config.replica
             && from.0 < config.replica_count;
@@ -331,19 +300,15 @@ impl PeerQuery {
     /// The peers that have answered.
     #[must_use]
     pub fn answered(&self) -> ReplicaSet {
-        let mut answered = ReplicaSet::EMPTY;
-        for (from, _) in &self.answers {
-            answered.insert(*from);
-        }
-        answered
+        self.answers.iter().map(|(from, _)| *from).collect()
     }
 
-    /// Their answers.
+    /// The first answer of each peer.
     pub fn answers(&self) -> impl Iterator<Item = &Standing> + Clone {
         self.answers.iter().map(|(_, standing)| standing)
     }
 
-    /// How many of them remember their promises.
+    /// How many peers that answered remember their promises.
     #[must_use]
     pub fn members(&self) -> u8 {
         let members = self.answers();
@@ -351,13 +316,13 @@ impl PeerQuery {
         u8::try_from(members.count()).unwrap_or(u8::MAX)
     }
 
-    /// How many of them still have every view in which they voted.
+    /// How many peers that answered still have every view in which they voted.
     pub(crate) fn view_keepers(&self) -> u8 {
         let keepers = self.answers().filter(|it| it.keeps_views);
         u8::try_from(keepers.count()).unwrap_or(u8::MAX)
     }
 
-    /// The highest view among them.
+    /// The highest view among the answers.
     #[must_use]
     pub fn view_max(&self) -> View {
         self.answers().map(|it| it.view).max().unwrap_or_default()

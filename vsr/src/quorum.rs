@@ -144,6 +144,13 @@ impl ReplicaSet {
     }
 }
 
+impl FromIterator<ReplicaId> for ReplicaSet {
+    fn from_iter<I: IntoIterator<Item = ReplicaId>>(members: I) -> Self {
+        let bits = members.into_iter().filter_map(Self::bit);
+        Self(bits.fold(0, |set, bit| set | bit))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

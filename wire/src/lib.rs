@@ -46,6 +46,7 @@ mod header;
 mod ids;
 mod listed;
 mod manifest;
+pub mod marks;
 mod message;
 pub mod meter;
 mod operation;

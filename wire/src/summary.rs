@@ -15,6 +15,7 @@ use crate::header::{
     StateTransferTargetHeader,
 };
 use crate::ids::{GroupId, Op};
+use crate::marks::Mark;
 use crate::message::Message;
 use crate::shown::{FieldVisitor, Shown};
 
@@ -219,6 +220,9 @@ impl<'a> Summary<'a> {
     }
 
     fn write_recovery_details(&self, out: &mut dyn fmt::Write) -> fmt::Result {
+        if let Some(mark) = Mark::of(self.header) {
+            write!(out, " mark {mark:?}")?;
+        }
         match self.command() {
             Command::RequestPrepares => {
                 let h = self.over::<RequestPreparesHeader>();

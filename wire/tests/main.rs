@@ -12,6 +12,7 @@ mod every_code;
 mod fuzz;
 mod hostile_bytes;
 mod manifest;
+mod marks;
 mod refusals;
 mod registries;
 mod suffix_rules;

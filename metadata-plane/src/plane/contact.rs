@@ -203,17 +203,13 @@ impl Contact {
     /// The peers that this node has lost, with enough others to elect without them.
     pub(super) fn gone(&self, replica: &Replica, now: u64) -> ReplicaSet {
         let (count, lost) = (replica.config().replica_count, self.lost(now));
-        let mut gone = ReplicaSet::EMPTY;
-        for id in (0..count).filter(|id| lost >> id & 1 == 1) {
-            let others = self
-                .peers
-                .iter()
-                .filter(|peer| peer.has_lost >> id & 1 == 1);
-            if others.count() + 1 >= usize::from(Quorums::new(count).view_change) {
-                gone.insert(ReplicaId(id));
-            }
-        }
-        gone
+        let is_gone = |id: &u8| {
+            let has_lost = |peer: &&Peer| peer.has_lost >> id & 1 == 1;
+            let others = self.peers.iter().filter(has_lost).count();
+            others + 1 >= usize::from(Quorums::new(count).view_change)
+        };
+        let lost = (0..count).filter(|id| lost >> id & 1 == 1);
+        lost.filter(is_gone).map(ReplicaId).collect()
     }
 
     /// Whether links are up to a quorum that includes the primary, if the view has one.

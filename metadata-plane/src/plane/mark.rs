@@ -243,11 +243,8 @@ fn set_with(cofounders: ReplicaSet) -> DiskOp {
 }
 
 fn peers_of(bits: u64) -> ReplicaSet {
-    let mut peers = ReplicaSet::EMPTY;
-    for id in (0..u32::BITS as u8).filter(|id| bits >> id & 1 == 1) {
-        peers.insert(ReplicaId(id));
-    }
-    peers
+    let ids = (0..u32::BITS as u8).filter(|id| bits >> id & 1 == 1);
+    ids.map(ReplicaId).collect()
 }
 
 /// The content of a file; empty where the medium does not give it back.

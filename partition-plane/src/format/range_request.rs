@@ -1,22 +1,15 @@
-//! The nonce of a state transfer that is asked for only to repair damage.
+//! A state transfer that only repairs damage. Its nonce is a [`RangeRequest`].
 //!
 //! To an older replica it is an ordinary transfer, of which the asker pulls some chunks. A replica
 //! that knows the mark answers at once, as a backup too, keeps no offer, and sends whole verified
 //! batches. Where its own copy is damaged, its chunk begins at a later byte than was asked for.
 //!
-//! ```text
-//!   bits   127..64          63..32   31..16    15        14..0
-//!          segment start    MARK     lineage   insists   attempt
-//! ```
-//!
 //! Segments may begin at other offsets on the peer. If its manifest has an entry of the kind
 //! [`BY_OFFSETS`], a chunk request may name an [`Edge`] as its artifact, and a message offset in
 //! place of a byte. The chunk repeats both.
 
+pub(crate) use biplane_wire::marks::RangeRequest;
 use biplane_wire::xxh3;
-
-const MARK: u32 = u32::from_be_bytes(*b"heal");
-const ATTEMPT_BITS: u32 = 15;
 
 /// Stands for the consumer offsets in place of a segment start.
 pub(crate) const OFFSETS: u64 = u64::MAX;
@@ -59,34 +52,7 @@ pub(crate) fn decode_skip(body: &[u8]) -> Option<u64> {
     body.try_into().ok().map(u64::from_le_bytes)
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RangeRequest {
-    pub(crate) segment: u64,
-    pub(crate) lineage: u16,
-    /// No peer that is in step with the group had the bytes: any other is to answer, too.
-    pub(crate) insists: bool,
-}
-
 /// Tells apart incarnations and purge generations, whose segments have the same names.
 pub(crate) fn lineage(created_revision: u64, purge_generation: u64) -> u16 {
     (xxh3(&created_revision.to_le_bytes()).wrapping_add(purge_generation)) as u16
-}
-
-impl RangeRequest {
-    pub(crate) fn nonce(self, attempt: u64) -> u128 {
-        u128::from(self.segment) << 64
-            | u128::from(MARK) << 32
-            | u128::from(self.lineage) << 16
-            | u128::from(self.insists) << ATTEMPT_BITS
-            | u128::from(attempt % (1 << ATTEMPT_BITS))
-    }
-
-    /// `None` for the nonce of any other transfer.
-    pub(crate) fn of(nonce: u128) -> Option<Self> {
-        ((nonce >> 32) as u32 == MARK).then_some(Self {
-            segment: (nonce >> 64) as u64,
-            lineage: (nonce >> 16) as u16,
-            insists: nonce >> ATTEMPT_BITS & 1 == 1,
-        })
-    }
 }

@@ -66,7 +66,7 @@ impl Fetch {
         part: &Partition,
         cx: &mut Context,
     ) -> Self {
-        let nonce = request.nonce(cx.seed.wrapping_add(cx.token()));
+        let nonce = request.encode(cx.seed.wrapping_add(cx.token()));
         let mut header = RequestStateTransferHeader::new(Command::RequestStateTransfer);
         header.frame.set_cluster(cx.identity.cluster);
         header.frame.set_replica(cx.identity.replica);

@@ -162,11 +162,10 @@ impl Mender {
         {
             return self.turn = (peer.0 + 1, (0, 0));
         }
-        let request = RangeRequest {
-            segment: hole.as_ref().map_or(OFFSETS, |hole| hole.segment),
-            lineage: standing.lineage,
-            insists: self.rounds >= ROUNDS_INSIST,
-        };
+        let mut request = RangeRequest::default();
+        request.segment = hole.as_ref().map_or(OFFSETS, |hole| hole.segment);
+        request.lineage = standing.lineage;
+        request.insists = self.rounds >= ROUNDS_INSIST;
         self.turn.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
         let needs_manifest = part.faults.estimated.contains(&request.segment);
         self.fetch

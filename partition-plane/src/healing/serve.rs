@@ -50,7 +50,7 @@ struct Read {
 
 /// The request, if this replica's bytes may answer it.
 fn admitted(nonce: u128, standing: Standing, part: &Partition) -> Option<RangeRequest> {
-    RangeRequest::of(nonce).filter(|request| {
+    RangeRequest::decode(nonce).filter(|request| {
         request.lineage == standing.lineage
             && !(standing.is_locked || standing.is_foreign)
             && (standing.is_in_step || request.insists)

@@ -47,7 +47,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// Of a healthy node.
+    /// The conditions of a healthy node.
     pub fn new(wall_micros: u64, coordination: Coordination) -> Self {
         Self {
             wall_micros,
@@ -84,7 +84,7 @@ pub enum Coordination {
     /// [`set_shared_revision`](crate::PartitionPlane::set_shared_revision), without which no frame
     /// passes, and gives [`Input::TopologyConfirmed`](crate::Input::TopologyConfirmed).
     ByHost {
-        /// Of all nodes.
+        /// The time by this node's clock and [those of its peers](crate::PeerRecord::clock).
         clock: MajorityClock,
         /// From one [`DiskRule`](crate::DiskRule) for all planes of the node.
         disk_pace: DiskPace,

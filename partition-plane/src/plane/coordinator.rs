@@ -1,4 +1,4 @@
-//! The rules that span a node, for a plane whose host leaves them to it.
+//! Stands in for a coordinating host: feeds a lone plane's [`PeerRecord`]s and [`DiskRule`].
 //!
 //! Each beat the planes send each other a barrier. Its body has the sender's clock, and a byte for
 //! each peer to which it has no link. That tells which logs may use a link, what time a majority
@@ -6,44 +6,24 @@
 
 use std::collections::BTreeMap;
 
-use biplane_vsr::constants::TICK_MICROS;
-use biplane_vsr::{Quorums, ReplicaSet, Unready};
-use biplane_wire::{Command, GroupId, Message, ReplicaFrame, ReplicaId, StateChunkHeader, Typed};
+use biplane_vsr::{Quorums, Unready};
+use biplane_wire::marks::Mark;
+use biplane_wire::{Message, ReplicaFrame, ReplicaId};
 
 use super::conditions::Coordination;
-use crate::config::spec::NodeIdentity;
 use crate::node::arrears::DiskPace;
 use crate::node::clock::MajorityClock;
 use crate::node::context::Context;
 use crate::node::disk_rule::DiskRule;
 use crate::node::io::Output;
-
-const MARK: u128 = u64::from_be_bytes(*b"biplane#") as u128;
-
-/// The last barrier of a peer.
-#[derive(Debug, Clone, Copy)]
-struct Heard {
-    at: u64,
-    clock: u64,
-    revision: u64,
-}
-
-/// The barriers of the present link to a peer.
-#[derive(Debug, Default)]
-struct Link {
-    sent: u64,
-    received: u64,
-    /// The tick of the next own one.
-    due: u64,
-}
+use crate::node::peer_record::PeerRecord;
 
 #[derive(Debug, Default)]
 struct Peer {
-    link: Link,
-    heard: Option<Heard>,
-    /// The nodes to which it had no link then.
-    unlinked: ReplicaSet,
-    /// The tick of its last frame of any kind: a barrier may wait behind many prepares.
+    record: PeerRecord,
+    /// The topology revision in the peer's last barrier, on this link or an earlier link.
+    revision: u64,
+    /// The tick of the peer's last frame of any kind: a barrier may wait behind many prepares.
     active_at: u64,
 }
 
@@ -56,28 +36,10 @@ pub(super) struct Coordinator {
     unready: Option<Unready>,
 }
 
-pub(super) fn as_barrier(frame: &ReplicaFrame) -> Option<&Typed<StateChunkHeader>> {
-    match frame {
-        ReplicaFrame::StateChunk(chunk) if chunk.header().nonce() == MARK => Some(chunk),
-        _ => None,
-    }
-}
-
-fn barrier(identity: NodeIdentity, revision: u64, clock: u64, unlinked: ReplicaSet) -> Message {
-    let mut header = StateChunkHeader::new(Command::StateChunk);
-    header.frame.set_cluster(identity.cluster);
-    header.frame.set_replica(identity.replica);
-    header.set_group(GroupId::METADATA);
-    header.set_nonce(MARK);
-    header.set_offset(revision);
-    let mut body = clock.to_le_bytes().to_vec();
-    body.extend(unlinked.iter().map(|peer| peer.0));
-    Message::sealed(header, &body)
-}
-
-impl Link {
+impl Peer {
+    /// Lets the logs that both nodes know use the link.
     fn publish(&self, peer: ReplicaId, cx: &mut Context) {
-        let shared = self.sent.min(self.received);
+        let shared = self.record.shared_revision().unwrap_or(0);
         cx.barriers.set(peer, Some(shared), &mut cx.out);
     }
 }
@@ -105,8 +67,8 @@ impl Coordinator {
     /// A link began or ended.
     pub(super) fn on_link(&mut self, id: ReplicaId, cx: &mut Context) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.link = Link::default();
-            peer.link.publish(id, cx);
+            peer.record.reset_link();
+            peer.publish(id, cx);
         }
     }
 
@@ -115,30 +77,21 @@ impl Coordinator {
             return;
         };
         peer.active_at = cx.now;
-        if let Some(barrier) = as_barrier(frame)
+        if let ReplicaFrame::StateChunk(barrier) = frame
+            && Mark::Barrier.is_in(barrier.header().nonce())
             && barrier.header().frame.cluster() == cx.identity.cluster
             && let Some((clock, unlinked)) = barrier.body().split_first_chunk()
         {
-            let revision = barrier.header().offset();
-            // The peer may have forgotten ours with a link that it noticed later.
-            if peer.link.received == 0 && revision > 0 {
-                peer.link.due = 0;
-            }
-            peer.link.received = peer.link.received.max(revision);
-            peer.unlinked = ReplicaSet::EMPTY;
-            for other in unlinked {
-                peer.unlinked.insert(ReplicaId(*other));
-            }
-            peer.link.publish(from, cx);
-            peer.heard = Some(Heard {
-                at: cx.now,
-                clock: u64::from_le_bytes(*clock),
-                revision,
-            });
+            let clock = u64::from_le_bytes(*clock);
+            let unlinked = unlinked.iter().copied().map(ReplicaId).collect();
+            peer.revision = barrier.header().offset();
+            peer.record.hear_barrier(peer.revision);
+            peer.record.hear_status(clock, unlinked, cx.now);
+            peer.publish(from, cx);
         }
     }
 
-    /// Sends the barriers that are due, and says what a host would.
+    /// Sends the barriers that are due, and returns what a coordinating host would tell the plane.
     pub(super) fn tick(
         &mut self,
         revision: u64,
@@ -154,16 +107,14 @@ impl Coordinator {
             .disk
             .on_tick(cx.disk.debts.arrears(cx.now), cx.disk.is_full);
         cx.disk.renew_grant(self.disk.grant());
-        let ahead = self
-            .heard()
-            .filter(|heard| heard.revision > revision)
-            .count();
+        let is_ahead = |peer: &&Peer| peer.revision > revision;
+        let ahead = self.peers.values().filter(is_ahead).count();
         // A `persisted` log acknowledges nothing ahead of its disk, so it has no arrears.
         let patience = cx.options.sync_delay_ticks + u64::from(cx.timers.heartbeat);
         self.unready = match disk_pace {
             _ if cx.now - self.disk_moved_at > patience => Some(Unready::DiskStalled),
             DiskPace::Stalled => Some(Unready::DiskStalled),
-            // It may lack a purge or a deletion, which would take what it acknowledges now.
+            // The node may lack a purge or a deletion, which would take what it acknowledges now.
             _ if ahead > peers_needed => Some(Unready::Lagging),
             _ => (!has_quorum).then_some(Unready::NoQuorum),
         };
@@ -171,54 +122,37 @@ impl Coordinator {
         if cx.now.is_multiple_of(cx.timers.beat()) {
             cx.incarnations.confirm();
         }
-        let clock_now = |heard: Heard| {
-            heard
-                .clock
-                .saturating_add((cx.now - heard.at) * TICK_MICROS)
-        };
+        let records = || self.peers.values().map(|peer| &peer.record);
+        // A round is a tick. A quorum that was heard since then confirms it, if no peer is ahead.
+        let heard_since = |tick| records().filter(|record| record.heard_at() >= tick).count();
+        let is_confirmed = |tick: &u64| ahead == 0 && heard_since(*tick) >= peers_needed;
+        let confirmed = records().map(PeerRecord::heard_at).filter(is_confirmed);
+        let clocks = records().filter_map(|record| record.clock(cx.now));
+        let absent = cx.peers.absent();
+        let linked = self.peers.iter().filter(|(id, _)| !absent.contains(**id));
         Coordination::ByHost {
-            clock: MajorityClock::of(nodes, own_micros, self.heard().map(clock_now), 0)
-                .awaiting_peers(),
+            clock: MajorityClock::of(nodes, own_micros, clocks, 0).awaiting_peers(),
             disk_pace,
             is_cut_off: cx.is_replicated() && self.unready.is_some(),
-            linked_elsewhere: self.linked_elsewhere(cx.peers.absent()),
+            linked_elsewhere: PeerRecord::reached(absent, linked.map(|(_, peer)| peer.record)),
             next_round: cx.now + 1,
-            confirmed_round: self.confirmed_at(revision, peers_needed),
+            confirmed_round: confirmed.max().unwrap_or(0),
         }
     }
 
     fn send_barriers(&mut self, revision: u64, own_micros: u64, cx: &mut Context) {
-        for (&to, Peer { link, .. }) in &mut self.peers {
-            if !cx.peers.absent().contains(to) && (link.sent < revision || link.due <= cx.now) {
-                link.sent = revision;
-                link.due = cx.now + cx.timers.beat();
-                let message = barrier(cx.identity, revision, own_micros, cx.peers.absent());
+        let absent = cx.peers.absent();
+        let beat = cx.timers.beat();
+        for (&to, peer) in &mut self.peers {
+            if !absent.contains(to) && peer.record.take_due_barrier(revision, beat, cx.now) {
+                let header =
+                    Mark::Barrier.header(cx.identity.cluster, cx.identity.replica, revision);
+                let mut body = own_micros.to_le_bytes().to_vec();
+                body.extend(absent.iter().map(|node| node.0));
+                let message = Message::sealed(header, &body);
                 cx.out.push(Output::Send { to, message });
-                link.publish(to, cx);
+                peer.publish(to, cx);
             }
         }
-    }
-
-    fn linked_elsewhere(&self, absent: ReplicaSet) -> ReplicaSet {
-        let witnesses = self.peers.iter().filter(|(id, _)| !absent.contains(**id));
-        let reached = witnesses.map(|(_, witness)| absent.minus(witness.unlinked));
-        reached.fold(ReplicaSet::EMPTY, ReplicaSet::union)
-    }
-
-    fn heard(&self) -> impl Iterator<Item = Heard> {
-        self.peers.values().filter_map(|peer| peer.heard)
-    }
-
-    /// The tick since which a quorum has been heard; 0 while a peer knows of a later revision.
-    fn confirmed_at(&self, revision: u64, peers_needed: usize) -> u64 {
-        if self.heard().any(|heard| heard.revision > revision) {
-            return 0;
-        }
-        let has_quorum_since = |at: &u64| {
-            let later = self.heard().filter(|heard| heard.at >= *at);
-            later.count() >= peers_needed
-        };
-        let ticks = self.heard().map(|heard| heard.at);
-        ticks.filter(has_quorum_since).max().unwrap_or(0)
     }
 }

@@ -2,10 +2,11 @@
 
 use biplane_journal::DiskView;
 use biplane_wire::ReplicaFrame;
+use biplane_wire::marks::Mark;
 
 use super::PartitionPlane;
 use super::conditions::{Conditions, Coordination};
-use super::coordinator::{self, Coordinator};
+use super::coordinator::Coordinator;
 use crate::config::log::Log;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::Config;
@@ -30,13 +31,8 @@ impl PartitionPlane {
         let mut plane = Self::without_rules(config, options);
         let cx = &mut plane.cx;
         cx.wall_micros = wall_micros;
-        cx.clock = MajorityClock::of(
-            cx.identity.replica_count,
-            wall_micros,
-            std::iter::empty(),
-            0,
-        )
-        .awaiting_peers();
+        let nodes = cx.identity.replica_count;
+        cx.clock = MajorityClock::of(nodes, wall_micros, std::iter::empty(), 0).awaiting_peers();
         for peer in cx.identity.peers().iter() {
             cx.barriers.set(peer, Some(0), &mut cx.out);
         }
@@ -96,7 +92,7 @@ impl PartitionPlane {
     /// runs the metadata plane on the same links has to ask.
     pub fn takes(frame: &ReplicaFrame) -> bool {
         let is_partition = frame.route().is_some_and(|group| !group.is_metadata());
-        is_partition || coordinator::as_barrier(frame).is_some()
+        is_partition || Mark::of(frame.message().header_bytes()) == Some(Mark::Barrier)
     }
 
     /// Ten milliseconds have passed.

@@ -84,7 +84,7 @@ pub(super) struct Agreement {
     admitted: ReplicaSet,
     /// The peers of which only queries and reports are heard.
     barred: ReplicaSet,
-    /// Those to which nothing else is sent either.
+    /// The barred peers to which only queries and reports are sent.
     shunned: ReplicaSet,
 }
 
@@ -245,9 +245,7 @@ impl Core {
                 if self.network.hear(from, frame, config, now, out) {
                     return false;
                 }
-                if self.agreement.barriers.hear(from, frame)
-                    || self.agreement.peers.hear(from, frame, config, now)
-                {
+                if self.agreement.peers.hear(from, frame, config, now) {
                     self.agree(out);
                     return false;
                 }
@@ -281,7 +279,6 @@ impl Core {
         self.network.on_link(peer);
         self.agreement.peers.on_link(peer, is_linked, self.tick);
         self.agreement.judge_histories(&self.metadata);
-        self.agreement.barriers.on_link(peer);
         self.exchange_barriers(out);
         // The planes hear of a link that replaces another one too.
         self.tell_link(peer, is_linked && !self.agreement.barred.contains(peer));
@@ -411,14 +408,10 @@ impl Core {
     }
 
     pub(super) fn exchange_barriers(&mut self, out: &mut Vec<Output>) {
-        let Agreement {
-            peers,
-            barriers,
-            shunned,
-            ..
-        } = &mut self.agreement;
+        let agreement = &mut self.agreement;
+        let peers = (&mut agreement.peers, agreement.shunned);
         let config = self.metadata.replica().config();
-        for change in barriers.advance((peers, *shunned), config, self.tick, out) {
+        for change in agreement.barriers.advance(peers, config, self.tick, out) {
             self.queue_shard(change);
         }
     }
@@ -430,7 +423,7 @@ impl Core {
         peers.name_members(unplaced.named(beat, self.tick));
         for peer in peers.iter() {
             if let Some(report) = &peer.report {
-                unplaced.hear(peer.id, &report.members, peer.heard_at);
+                unplaced.hear(peer.id, &report.members, peer.record.heard_at());
             }
         }
     }

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 
 use biplane_vsr::constants::TICK_MICROS;
 use biplane_vsr::{Config, Delays, ReplicaSet};
+use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 use serde::{Deserialize, Serialize};
 
@@ -129,12 +130,12 @@ impl Network {
         let ReplicaFrame::StateChunk(chunk) = frame else {
             return false;
         };
-        match chunk.header().nonce() {
-            gauge::PADDING => {
+        match Mark::of(frame.message().header_bytes()) {
+            Some(Mark::Padding) => {
                 let receipt = gauge::receipt(chunk.header(), config);
                 out.extend(receipt.map(|receipt| Output::SendPartition(from, receipt)));
             }
-            gauge::RECEIPT => {
+            Some(Mark::Receipt) => {
                 if let Some(link) = self.links.get_mut(&from) {
                     link.gauge.hear(chunk.header(), now);
                 }
@@ -165,13 +166,9 @@ impl Network {
 
     /// See [`Delays::occupied`].
     pub(super) fn occupied(&self, now: u64) -> ReplicaSet {
-        let mut peers = ReplicaSet::EMPTY;
-        for (peer, link) in &self.links {
-            if link.sent.is_occupied(now) || link.received.is_occupied(now) {
-                peers.insert(*peer);
-            }
-        }
-        peers
+        let is_busy = |link: &Link| link.sent.is_occupied(now) || link.received.is_occupied(now);
+        let busy = self.links.iter().filter(|(_, link)| is_busy(link));
+        busy.map(|(peer, _)| *peer).collect()
     }
 
     /// Takes the connected peers, each with its reports if it sends any.

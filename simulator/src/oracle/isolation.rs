@@ -4,6 +4,7 @@
 //! committed change of topology. Looked at after each frame by the numbers of the cores, and
 //! now and then by digests of the applied state.
 
+use biplane_wire::marks::Mark;
 use biplane_wire::{GroupId, ReplicaFrame};
 
 use super::Violation;
@@ -11,14 +12,11 @@ use super::Violation;
 /// Frames between two looks at digests.
 const DIGEST_EVERY: u64 = 64;
 
-/// The nonce of a node report.
-const REPORT: u128 = u64::from_be_bytes(*b"biplane!") as u128;
-
 /// The group that a frame is for. A node report travels as a frame of the metadata group and is
 /// for all: a peer whose disk hangs leaves every group with it.
 pub(crate) fn group_of(frame: &ReplicaFrame) -> Option<GroupId> {
     match frame {
-        ReplicaFrame::StateChunk(it) if it.header().nonce() == REPORT => None,
+        ReplicaFrame::StateChunk(it) if Mark::Report.is_in(it.header().nonce()) => None,
         _ => frame.route(),
     }
 }

@@ -95,9 +95,7 @@ impl Replica {
         match self.census() {
             None if !self.is_member() => self.ask_positions(self.peers.connected(), cx),
             Some(census) if !census.has_counted(peer) => {
-                let mut peers = ReplicaSet::EMPTY;
-                peers.insert(peer);
-                self.ask_positions(peers, cx);
+                self.ask_positions(ReplicaSet::from_iter([peer]), cx);
             }
             _ => {}
         }

@@ -1,11 +1,8 @@
-//! The clocks of the peers, and the warnings about them.
-//!
-//! A peer's clock is its last reported one, advanced by this node's ticks.
+//! The time that this node goes by, and the warnings about clocks that differ from it.
 
 use biplane_partition_plane::MajorityClock;
-use biplane_vsr::constants::TICK_MICROS;
 
-use super::peers::{Peer, Peers};
+use super::peers::Peers;
 use crate::core::monitor::Notice;
 
 const TOLERANCE_MICROS: u64 = MajorityClock::TOLERANCE_MICROS;
@@ -17,13 +14,6 @@ pub(super) struct Clock {
     majority: MajorityClock,
     /// No message was stamped later than this since the start.
     stamped: u64,
-}
-
-fn clock_of(peer: &Peer, now: u64) -> Option<u64> {
-    let passed = (now - peer.heard_at) * TICK_MICROS;
-    peer.report
-        .as_ref()
-        .map(|it| it.clock.saturating_add(passed))
 }
 
 fn seconds(micros: u64) -> u64 {
@@ -41,7 +31,7 @@ impl Clock {
 
     /// Returns whether the own clock has jumped.
     pub(super) fn tick(&mut self, own: u64, peers: &Peers, now: u64) -> bool {
-        let clocks = peers.iter().filter_map(|peer| clock_of(peer, now));
+        let clocks = peers.iter().filter_map(|peer| peer.status().clock(now));
         // An older peer deletes by its own clock, which is not known.
         let older = peers.iter().filter(|peer| peer.is_older()).count();
         self.majority =
@@ -63,7 +53,7 @@ impl Clock {
         let present = peers.iter().filter(|it| it.condition().is_some());
         let of_peers = present.filter_map(|peer| {
             // A slow link makes a right clock look late.
-            let earliest = clock_of(peer, now)?;
+            let earliest = peer.status().clock(now)?;
             let latest = earliest.saturating_add(peer.round_trips.longest_micros());
             skew(
                 format!("replica {}", peer.id.0),

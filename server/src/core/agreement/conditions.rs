@@ -1,29 +1,33 @@
 //! What the partition planes are told of the agreement with each tick.
 
 use biplane_metadata_plane::MetadataPlane;
-use biplane_partition_plane::{Conditions, Coordination, DiskPace};
-use biplane_vsr::{ReplicaSet, mutated};
+use biplane_partition_plane::{Conditions, Coordination, DiskPace, PeerRecord};
+use biplane_vsr::mutated;
 
 use super::Agreement;
 use super::features::{Feature, Features};
-use super::peers::{Peer, Peers, Support};
+use super::peers::{Peer, Support};
 
 /// The pipeline of a peer that has not reported its own: the default of older servers.
 const UNREPORTED_DEPTH: u16 = 32;
 
 impl Agreement {
-    /// Without the delays of the links and the room on the disk.
+    /// The conditions of a tick. The caller adds the delays of the links and the free disk space.
     pub(in crate::core) fn conditions(
         &mut self,
         own_micros: u64,
         disk_pace: DiskPace,
         metadata: &MetadataPlane,
     ) -> Conditions {
+        let is_admitted = |peer: &Peer| self.admitted.contains(peer.id);
+        let is_absent = |peer: &Peer| !is_admitted(peer) && !mutated!(UnlinkedIsAbsent);
+        let absent = self.peers.those(is_absent);
+        let witnesses = self.peers.iter().filter(|peer| is_admitted(peer));
         let coordination = Coordination::ByHost {
             clock: self.clock.majority(),
             disk_pace,
             is_cut_off: metadata.is_cut_off(),
-            linked_elsewhere: linked_elsewhere(&self.peers, self.admitted),
+            linked_elsewhere: PeerRecord::reached(absent, witnesses.map(Peer::status)),
             next_round: metadata.next_round(),
             confirmed_round: metadata.confirmed_round(),
         };
@@ -45,15 +49,4 @@ impl Agreement {
         self.reliance.tell(&mut conditions);
         conditions
     }
-}
-
-/// The peers without a link to this node that may have one to another node.
-fn linked_elsewhere(peers: &Peers, admitted: ReplicaSet) -> ReplicaSet {
-    let is_reached = |target: &Peer| {
-        let mut witnesses = peers.iter().filter(|peer| admitted.contains(peer.id));
-        witnesses.any(|witness| witness.may_reach(target.id))
-    };
-    peers.those(|peer| {
-        !admitted.contains(peer.id) && is_reached(peer) && !mutated!(UnlinkedIsAbsent)
-    })
 }

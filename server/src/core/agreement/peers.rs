@@ -3,7 +3,9 @@
 //! A new link begins with a peer query. Only a peer whose answer shows that it takes reports gets
 //! any: at once, on every change, and once a beat.
 
+use biplane_partition_plane::PeerRecord;
 use biplane_vsr::{Config, PeerQuery, ReplicaSet};
+use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
 use super::freezing::Stand;
@@ -57,15 +59,15 @@ pub(super) struct Peer {
     unreported_since: Option<u64>,
     /// The tick of the next query or report.
     due: u64,
-    /// It outlives the link: settings and clock stay known.
+    /// The peer's last report. It outlives the link, so settings and clock stay known.
     pub(super) report: Option<Report>,
     relation: Relation,
-    /// Where the report of a stranger is instead.
+    /// Holds the last report in place of `report` while the peer has another history.
     set_aside: Option<Report>,
-    pub(super) heard_at: u64,
+    pub(super) record: PeerRecord,
     /// The report is of the present link, and recent.
     is_fresh: bool,
-    /// Of the present link.
+    /// The round trips measured on the present link.
     pub(super) round_trips: RoundTrips,
 }
 
@@ -104,11 +106,10 @@ impl Peer {
         })
     }
 
-    /// Whether it has not reported that it lacks a link to `other`.
-    pub(super) fn may_reach(&self, other: ReplicaId) -> bool {
-        self.report
-            .as_ref()
-            .is_none_or(|report| report.condition.unlinked >> other.0 & 1 == 0)
+    /// The record for the peer's clock and links, which is blank while no report of it counts.
+    pub(super) fn status(&self) -> PeerRecord {
+        let record = self.report.is_some().then_some(self.record);
+        record.unwrap_or_default()
     }
 
     pub(super) fn support(&self, has_feature: impl Fn(&Report) -> bool) -> Support {
@@ -170,7 +171,7 @@ impl Peer {
 pub(super) struct Peers {
     all: Vec<Peer>,
     query: PeerQuery,
-    /// The last report that was made.
+    /// This node's last report.
     own: Report,
     beat: u64,
 }
@@ -187,7 +188,7 @@ impl Peers {
             report: None,
             relation: Relation::Kin,
             set_aside: None,
-            heard_at: 0,
+            record: PeerRecord::default(),
             is_fresh: false,
             round_trips: RoundTrips::default(),
         };
@@ -213,25 +214,26 @@ impl Peers {
         self.all.iter()
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+        self.all.iter_mut()
+    }
+
     pub(super) fn get(&self, id: ReplicaId) -> Option<&Peer> {
         self.all.iter().find(|it| it.id == id)
     }
 
     /// The peers of which `holds` is true.
     pub(super) fn those(&self, holds: impl Fn(&Peer) -> bool) -> ReplicaSet {
-        let mut set = ReplicaSet::EMPTY;
-        for peer in self.all.iter().filter(|it| holds(it)) {
-            set.insert(peer.id);
-        }
-        set
+        let chosen = self.iter().filter(|peer| holds(peer));
+        chosen.map(|peer| peer.id).collect()
     }
 
-    /// The same by their last reports, of whatever age.
+    /// The peers whose last report, of whatever age, satisfies `holds`.
     pub(super) fn reporting(&self, holds: impl Fn(&Report) -> bool) -> ReplicaSet {
         self.those(|it| it.report.as_ref().is_some_and(&holds))
     }
 
-    /// The same by how they are now.
+    /// The peers whose present condition is known and satisfies `holds`.
     pub(super) fn being(&self, holds: impl Fn(Condition) -> bool) -> ReplicaSet {
         self.those(|it| it.condition().is_some_and(&holds))
     }
@@ -240,7 +242,7 @@ impl Peers {
         self.those(|it| it.is_linked)
     }
 
-    /// Among those that peers have reported.
+    /// The least pipeline depth that any peer has reported.
     pub(super) fn least_pipeline_depth(&self) -> u16 {
         let depth = |peer: &Peer| {
             let limits = &peer.report.as_ref()?.settings.limits;
@@ -342,10 +344,11 @@ impl Peers {
             peer.is_fresh &= is_linked;
             peer.unreported_since = Some(now);
             peer.round_trips = RoundTrips::default();
+            peer.record.reset_link();
         }
     }
 
-    /// Whether the frame is a report, or answers the query of a new link.
+    /// Whether the frame is a barrier or a report, or answers the query of a new link.
     pub(super) fn hear(
         &mut self,
         from: ReplicaId,
@@ -353,13 +356,21 @@ impl Peers {
         config: &Config,
         now: Moment,
     ) -> bool {
+        if let ReplicaFrame::StateChunk(chunk) = frame
+            && Mark::Barrier.is_in(chunk.header().nonce())
+        {
+            if let Some(peer) = self.iter_mut().find(|peer| peer.id == from) {
+                peer.record.hear_barrier(chunk.header().offset());
+            }
+            return true;
+        }
         let prefix = &frame.message().generic().frame;
         let is_sender = prefix.replica() == from && prefix.cluster() == config.cluster;
         let Some(peer) = self.all.iter_mut().find(|it| it.id == from && is_sender) else {
             return false;
         };
         let release = match frame {
-            ReplicaFrame::StateChunk(it) if Report::is_report(it) => {
+            ReplicaFrame::StateChunk(it) if Mark::Report.is_in(it.header().nonce()) => {
                 let known = peer.any_report();
                 let is_later = |new: &Report| {
                     known.is_none_or(|old| old.boot != new.boot || old.serial < new.serial)
@@ -373,7 +384,11 @@ impl Peers {
                     peer.due = 0;
                 }
                 peer.round_trips.hear(report.serial, report.heard, now);
-                (peer.report, peer.heard_at, peer.is_fresh) = (Some(report), now.tick, true);
+                let roster = ReplicaSet::all(config.replica_count).iter();
+                let is_unlinked = |node: &ReplicaId| report.condition.unlinked >> node.0 & 1 == 1;
+                let unlinked = roster.filter(is_unlinked).collect();
+                peer.record.hear_status(report.clock, unlinked, now.tick);
+                (peer.report, peer.is_fresh) = (Some(report), true);
                 (peer.unreported_since, peer.set_aside) = (None, None);
                 Release::Reporting
             }
@@ -399,8 +414,8 @@ impl Peers {
     /// the next one.
     pub(super) fn tick(&mut self, occupied: ReplicaSet, now: u64) {
         for peer in &mut self.all {
-            peer.is_fresh &=
-                now - peer.heard_at <= FRESH_BEATS * self.beat || occupied.contains(peer.id);
+            peer.is_fresh &= now - peer.record.heard_at() <= FRESH_BEATS * self.beat
+                || occupied.contains(peer.id);
         }
     }
 

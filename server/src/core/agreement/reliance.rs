@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::MetadataPlane;
-use biplane_partition_plane::Conditions;
+use biplane_partition_plane::{Conditions, PeerRecord};
 use biplane_vsr::{Config, ReplicaSet};
 use biplane_wire::ReplicaId;
 
@@ -58,7 +58,7 @@ impl Reliance {
     pub(super) fn update_hosts(&mut self, peers: &Peers, beat: u64, now: u64) {
         // A node that a running peer cannot hear would lose its partitions again and again.
         let running = peers.being(|_| true);
-        let is_heard = |peer: &Peer| running.iter().all(|other| peer.may_reach(other));
+        let is_heard = |peer: &Peer| PeerRecord::reached(running, [peer.status()]) == running;
         let is_fit = |peer: &Peer| peer.condition().is_some_and(|condition| condition.is_fit);
         let unfit = peers.those(|peer| !is_fit(peer) || !is_heard(peer));
         self.unfit_at.extend(unfit.iter().map(|peer| (peer, now)));

@@ -1,14 +1,14 @@
 //! The node report: what a node tells its peers of its settings, condition and clock.
 //!
-//! It travels as a metadata `StateChunk` with the nonce [`MARK`], the version in `artifact`, and
-//! the XXH3 of its JSON body in `offset`. A field that is missing means no, so a report leaves out
-//! what is rarely true: every link carries one for each beat.
+//! It is the JSON body of a [`Mark::Report`]. A field that is missing means no, so a report leaves
+//! out what is rarely true: every link carries a report for each beat.
 
 use std::collections::BTreeMap;
 use std::ops::Not;
 
 use biplane_partition_plane::History;
-use biplane_wire::{Command, GroupId, Message, StateChunkHeader, Typed, xxh3};
+use biplane_wire::marks::Mark;
+use biplane_wire::{Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
 use super::freezing::Stand;
@@ -18,11 +18,10 @@ use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, Outlets, Waits};
 
-const MARK: u128 = u64::from_be_bytes(*b"biplane!") as u128;
 /// Bytes of a body that is read.
 const BODY_MAX: usize = 16 << 10;
 
-/// Both have the same body.
+/// The version of a report. Both versions have the same body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Version {
     Plain = 1,
@@ -104,7 +103,7 @@ pub(super) struct Condition {
     pub(super) unlinked: u32,
     /// It uses retention's markers. That is how 0.2.0 learns of level 1.
     pub(super) logs_retention: bool,
-    /// The same for jumps of offsets.
+    /// It logs jumps of offsets.
     pub(super) logs_jumps: bool,
     pub(super) waits: Waits,
     /// A peer answers at once when this rises.
@@ -171,21 +170,12 @@ impl Report {
 
     pub(super) fn to_frame(&self, version: Version, config: &biplane_vsr::Config) -> Message {
         let body = serde_json::to_vec(self).expect("a report has no map with other keys than text");
-        let mut header = StateChunkHeader::new(Command::StateChunk);
-        header.frame.set_cluster(config.cluster);
-        header.frame.set_replica(config.replica);
-        header.set_group(GroupId::METADATA);
-        header.set_nonce(MARK);
+        let mut header = Mark::Report.header(config.cluster, config.replica, xxh3(&body));
         header.set_artifact(version as u32);
-        header.set_offset(xxh3(&body));
         Message::sealed(header, &body)
     }
 
-    pub(super) fn is_report(frame: &Typed<StateChunkHeader>) -> bool {
-        frame.header().nonce() == MARK
-    }
-
-    /// `None` for one that is damaged, or of a version that this release cannot read.
+    /// `None` for a report that is damaged, or of a version that this release cannot read.
     pub(super) fn of_frame(frame: &Typed<StateChunkHeader>) -> Option<Self> {
         let (header, body) = (frame.header(), frame.body());
         let is_known =
@@ -200,7 +190,7 @@ mod tests {
     use super::*;
 
     fn frame(body: &str, checksum: u64) -> Typed<StateChunkHeader> {
-        let mut header = StateChunkHeader::new(Command::StateChunk);
+        let mut header = StateChunkHeader::new(biplane_wire::Command::StateChunk);
         header.set_artifact(Version::Plain as u32);
         header.set_offset(checksum);
         Typed::decode(Message::sealed(header, body.as_bytes())).unwrap()

@@ -1,16 +1,10 @@
-//! What an idle link could carry, measured with padding while another link is full.
-//!
-//! Padding is a run of metadata `StateChunk`s with the nonce [`PADDING`], the number of the run in
-//! `offset`, and the number of pieces that follow in `artifact`. The receiver answers the last
-//! piece with a [`RECEIPT`].
+//! What an idle link could carry, measured with [`Mark::Padding`] while another link is full.
 
 use biplane_vsr::Config;
-use biplane_wire::{Command, GroupId, Message, StateChunkHeader};
+use biplane_wire::marks::Mark;
+use biplane_wire::{Message, StateChunkHeader};
 
 use super::{Moment, TICK_MICROS};
-
-pub(super) const PADDING: u128 = u64::from_be_bytes(*b"biplane?") as u128;
-pub(super) const RECEIPT: u128 = u64::from_be_bytes(*b"biplane=") as u128;
 
 const SECOND_MICROS: u64 = 1_000_000;
 const PIECE_BYTES: u64 = 32 << 10;
@@ -112,7 +106,7 @@ impl Gauge {
         let pieces = bytes.div_ceil(PIECE_BYTES);
         let body = vec![0; (bytes / pieces) as usize];
         let piece = |following| {
-            let mut header = header(PADDING, now.tick, config);
+            let mut header = Mark::Padding.header(config.cluster, config.replica, now.tick);
             header.set_artifact(following);
             Message::sealed(header, &body)
         };
@@ -132,15 +126,6 @@ impl Gauge {
 
 /// The answer to a piece of padding, if it is the last.
 pub(super) fn receipt(piece: &StateChunkHeader, config: &Config) -> Option<Message> {
-    (piece.artifact() == 0).then(|| Message::sealed(header(RECEIPT, piece.offset(), config), &[]))
-}
-
-fn header(nonce: u128, run: u64, config: &Config) -> StateChunkHeader {
-    let mut header = StateChunkHeader::new(Command::StateChunk);
-    header.frame.set_cluster(config.cluster);
-    header.frame.set_replica(config.replica);
-    header.set_group(GroupId::METADATA);
-    header.set_nonce(nonce);
-    header.set_offset(run);
-    header
+    let header = Mark::Receipt.header(config.cluster, config.replica, piece.offset());
+    (piece.artifact() == 0).then(|| Message::sealed(header, &[]))
 }

@@ -15,6 +15,7 @@ mod tests;
 
 use std::collections::VecDeque;
 
+use biplane_wire::marks::Mark;
 use biplane_wire::{
     Command, DoViewChangeHeader, GroupId, Message, PrepareHeader, RepairRangeReplyHeader,
     StartViewChangeHeader, StartViewHeader, StateChunkHeader,
@@ -22,7 +23,6 @@ use biplane_wire::{
 
 use super::control_queue::ControlQueue;
 use super::fair_queue::{FairQueue, Waiting};
-use super::gauge::PADDING;
 use super::{Ended, Waits};
 
 /// Frames of one kind that may wait. Heartbeats and votes of thousands of groups come in bursts.
@@ -100,7 +100,7 @@ impl Class {
                 Self::CatchUp(message.header::<RepairRangeReplyHeader>().group())
             }
             Command::StateChunk => match message.header::<StateChunkHeader>() {
-                header if header.group().is_metadata() && header.nonce() != PADDING => {
+                header if header.group().is_metadata() && !Mark::Padding.is_in(header.nonce()) => {
                     Self::Control
                 }
                 header => Self::CatchUp(header.group()),

@@ -270,3 +270,17 @@ fn a_closed_output_ends_the_walk_with_its_reason() {
     assert!(matches!(error, InspectError::Output(error)
         if error.kind() == io::ErrorKind::BrokenPipe));
 }
+
+#[test]
+fn a_marked_nonce_is_named() {
+    use biplane_wire::marks::Mark;
+    use biplane_wire::{ClusterId, Message, ReplicaId};
+
+    let barrier = Message::sealed(Mark::Barrier.header(ClusterId(7), ReplicaId(1), 9), &[]);
+    let (lines, tally) = lines_of(hex(barrier.header_bytes()).as_bytes());
+    assert_eq!(tally, counted(1, 0, 0));
+    assert!(
+        lines[0].ends_with("| mark Barrier artifact 0 at 9"),
+        "{lines:?}"
+    );
+}
