@@ -56,7 +56,7 @@ pub(crate) use self::clients::{
     AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, MemberRow, contexts, is_bind, is_cancel,
     may_read_servers, members, options, send_target, user_of,
 };
-use self::clients::{Clients, Reads, Sessions, Work};
+use self::clients::{Clients, Pending, Sessions, Step, Work};
 use self::disk::Backlog;
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,
@@ -81,7 +81,8 @@ pub struct Core {
     metadata: MetadataPlane,
     shards: Shards,
     sessions: Sessions,
-    reads: Reads,
+    pending: Pending,
+    clients: Clients,
     agreement: Agreement,
     network: Network,
     monitor: Monitor,
@@ -139,7 +140,7 @@ impl Core {
                 match frame.route() {
                     _ if !self.admits(from, &frame, out) => {}
                     Some(group) if group.is_metadata() => {
-                        self.sessions.note_heard(from, self.tick);
+                        self.clients.groups.note_heard(from, self.tick);
                         self.queue_metadata(metadata::Input::Frame(frame));
                     }
                     Some(_) => {
@@ -176,20 +177,19 @@ impl Core {
             Input::JobDone(token, result) if Agreement::owns_job(token) => {
                 self.on_root_checked(token, &result, out);
             }
-            Input::JobDone(token, result) => self.clients(out).on_job_done(token, result),
-            Input::Client(connection, input) => {
+            Input::JobDone(..) | Input::Identify(..) | Input::Recognize(..) | Input::Evict(..) => {
+                self.serve(out, |clients, step| clients.on_driver(step, input));
+            }
+            Input::Client(id, input) => {
                 if let ClientInput::Request(it) = &input
                     && it.header().operation() == Operation::SendMessages
                 {
                     self.agreement.note_send(self.wall_micros);
                     self.network.note_send(it.body().len());
                 }
-                self.clients(out).on_input(connection, input);
+                self.serve(out, |clients, step| clients.on_input(step, id, input));
             }
             Input::Steer(steering) => self.steer(steering, out),
-            Input::Identify(number, credential) => self.clients(out).identify(number, credential),
-            Input::Recognize(number, credential) => self.clients(out).recognize(number, credential),
-            Input::Evict(number, by, evictee) => self.clients(out).evict_for(number, by, evictee),
             Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(out),
             Input::Stop if self.stop.begin(self.tick) => {
@@ -244,9 +244,9 @@ impl Core {
         self.run(out);
         if self.agreement.has(Feature::TimedRoutes) {
             let applied = self.metadata.applied_timestamp();
-            self.sessions.route_views.follow(applied);
+            self.clients.route_views.follow(applied);
         }
-        self.clients(out).on_tick();
+        self.serve(out, Clients::on_tick);
         self.monitor.on_tick(self.tick);
     }
 
@@ -282,7 +282,7 @@ impl Core {
         match self.stop.advance(planes, &self.sessions, self.tick) {
             Progress::Wait => {}
             Progress::Drain => {
-                self.clients(out).begin_drain();
+                self.serve(out, Clients::begin_drain);
                 self.run(out);
                 self.advance_stop(out);
             }
@@ -341,6 +341,7 @@ impl Core {
     fn is_idle(&self) -> bool {
         self.work.is_empty()
             && !self.shards.has_waiting_polls()
+            && self.clients.is_idle()
             && self.sessions.is_idle(self.metadata.commit_min())
     }
 
@@ -382,7 +383,7 @@ impl Core {
                     self.route_shard(out);
                 }
                 None if self.shards.resume_poll(&mut self.shard_out) => self.route_shard(out),
-                None if self.clients(out).serve_next() => {}
+                None if self.serve(out, Clients::serve_next) => {}
                 None => return,
             }
         }
@@ -414,13 +415,13 @@ impl Core {
                     };
                     self.stop.halt(halt, out);
                 }
-                for_client => self.clients(out).on_metadata(for_client),
+                other => self.serve(out, |clients, step| clients.on_metadata(step, other)),
             }
         }
         self.metadata_out = outputs;
         let updates = self.metadata.user_updates();
         if std::mem::replace(&mut self.user_updates, updates) != updates {
-            self.clients(out).close_inactive();
+            self.serve(out, Clients::close_inactive);
         }
     }
 
@@ -468,7 +469,7 @@ impl Core {
                     out.push(Output::Lost(loss));
                 }
                 Recover(recovery) => out.push(Output::Recover(recovery)),
-                for_client => self.clients(out).on_shard(for_client),
+                for_client => self.serve(out, |clients, step| clients.on_shard(step, for_client)),
             }
         }
         self.shard_out = outputs;
@@ -488,30 +489,29 @@ impl Core {
         self.queue_shard(shard::Input::Plane(input));
     }
 
+    /// Runs a handler of clients, which leaves its work for the planes in the queue.
     #[inline]
-    fn clients<'a>(&'a mut self, out: &'a mut Vec<Output>) -> Clients<'a> {
-        Clients {
-            sessions: &mut self.sessions,
-            reads: &mut self.reads,
-            gate: self.agreement.gate(Feature::ClientProtocol12),
-            purge_markers: self.agreement.gate(Feature::PurgeMarkers),
-            retention_markers: self.agreement.gate(Feature::RetentionMarkers),
-            cluster: self.agreement.cluster_identity(),
-            reserved_offsets: self.agreement.gate(Feature::ReservedOffsets),
+    fn serve<T>(
+        &mut self,
+        out: &mut Vec<Output>,
+        handler: impl FnOnce(&mut Clients, &mut Step<'_>) -> T,
+    ) -> T {
+        let mut step = Step {
             metadata: &self.metadata,
             shards: &self.shards,
+            agreement: &self.agreement,
             policy: &self.policy,
-            room: &mut self.room,
-            is_outvoted: self.agreement.is_outvoted(),
-            is_restored: self.agreement.is_restored(),
-            admission: self.agreement.freezing.admission(),
             tick: self.tick,
             wall_micros: self.wall_micros,
             started_micros: self.monitor.started_micros(),
+            sessions: &mut self.sessions,
+            pending: &mut self.pending,
             traffic: &mut self.monitor.traffic,
+            room: &mut self.room,
             work: &mut self.work,
             out,
-        }
+        };
+        handler(&mut self.clients, &mut step)
     }
 
     /// Ticks since the start.
@@ -527,7 +527,7 @@ impl Core {
 
     /// For whom the [`Output::Job`] with this token runs.
     pub fn job_owner(&self, token: u64) -> Option<JobOwner> {
-        self.sessions.owner(token)
+        self.pending.owner(token)
     }
 
     /// The metadata plane, to inspect.
@@ -557,7 +557,7 @@ impl Core {
 
     /// What `biplane status`, the metrics and the cluster page show of the core.
     pub(crate) fn report(&self, planes: Planes<'_>) -> monitor::CoreReport {
-        let (identity, clients) = (&self.policy.identity, self.sessions.counts());
+        let (identity, clients) = (&self.policy.identity, self.clients.counts(&self.sessions));
         monitor::CoreReport {
             drained: self.agreement.is_drained(),
             freeze: self.freeze_report(),
@@ -570,7 +570,7 @@ impl Core {
     }
 
     pub(crate) fn sessions_evicted(&self) -> u64 {
-        self.sessions.crowding.evicted()
+        self.clients.crowding.evicted()
     }
 
     /// The user as whom a connection has logged in.

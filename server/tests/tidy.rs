@@ -272,6 +272,17 @@ fn the_node_core_has_no_io() {
     report(&impurities(sources_of("core"), &["std::net", "Mutex"]));
 }
 
+/// Methods in a second file would need the fields of their type opened to all handlers.
+#[test]
+fn the_client_router_and_its_context_have_one_file_each() {
+    for (name, home) in [("Clients", "dispatch.rs"), ("Step", "step.rs")] {
+        let is_impl = |line: &str| line.starts_with("impl") && contains_word(line, name);
+        let mut found = sources_of("core::clients");
+        found.retain(|file| read(file).lines().any(is_impl));
+        assert_eq!(found, [root().join("server/src/core/clients").join(home)]);
+    }
+}
+
 #[test]
 fn the_server_imports_only_downward() {
     let mut problems = Vec::new();

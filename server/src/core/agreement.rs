@@ -353,7 +353,7 @@ impl Core {
             warnings.extend(history::warning(peers));
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
-            warnings.extend(self.sessions.crowding.warning(self.tick));
+            warnings.extend(self.clients.crowding.warning(self.tick));
             warnings.extend(self.network.warnings());
             warnings.extend(front::warning(&self.metadata, self.policy.front.as_ref()));
             self.monitor.note_warnings(warnings, self.tick);
@@ -424,7 +424,7 @@ impl Core {
     }
 
     fn exchange_members(&mut self) {
-        let unplaced = &mut self.sessions.unplaced;
+        let unplaced = self.clients.groups.unplaced();
         let peers = &mut self.agreement.peers;
         let beat = self.metadata.replica().config().timers.beat();
         peers.name_members(unplaced.named(beat, self.tick));

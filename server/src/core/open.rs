@@ -10,7 +10,7 @@ use biplane_wire::ReplicaId;
 use tracing::info;
 
 use super::agreement::{Agreement, Settings, ViewFloor};
-use super::clients::{Reads, Sessions, Work};
+use super::clients::{Clients, Pending, Sessions, Work};
 use super::disk::Backlog;
 use super::monitor::Monitor;
 use super::network::Network;
@@ -105,7 +105,8 @@ impl Core {
                     .memory
                     .map_or(usize::MAX, |shares| shares.requests / 4),
             ),
-            reads: Reads::new(
+            pending: Pending::default(),
+            clients: Clients::new(
                 setup.memory.map_or(usize::MAX, |it| it.requests / 4),
                 setup.partitions.limits.poll_bytes_max,
             ),

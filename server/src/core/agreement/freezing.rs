@@ -15,7 +15,7 @@ use self::rest::Rest;
 use super::peers::{Peer, Peers, Support};
 use super::report::Report;
 use super::small_file::SmallFile;
-use crate::core::clients::{Admission, Sessions};
+use crate::core::clients::{Admission, Pending};
 use crate::core::freeze::{FreezeReport, Phase, Record};
 use crate::core::monitor::Planes;
 use crate::core::{Output, checked_json};
@@ -237,10 +237,10 @@ impl Freezing {
     }
 
     /// Looks how far the planes have come; whether they have something new to sync.
-    pub(super) fn review(&mut self, planes: Planes<'_>, sessions: &Sessions, now: u64) -> bool {
+    pub(super) fn review(&mut self, planes: Planes<'_>, pending: &Pending, now: u64) -> bool {
         self.due = now + 1 + planes.partitions.groups().count() as u64 / PARTITIONS_PER_TICK;
         let before = self.rest;
-        self.rest = match sessions.has_admitted() {
+        self.rest = match pending.has_admitted() {
             true => Rest::Answering,
             false => before.review(planes),
         };

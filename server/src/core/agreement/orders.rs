@@ -104,7 +104,7 @@ impl Core {
         freezing.update(peers, has_feature, config, self.tick, out);
         peers.set_freeze(freezing.reported());
         if freezing.admission().is_closed() {
-            self.clients(out).end_all_waiting_reads();
+            self.serve(out, |clients, step| clients.end_all_waiting_reads(step));
         }
     }
 
@@ -116,7 +116,7 @@ impl Core {
             && !self.stop.is_offline()
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
         {
-            if freezing.review(planes, &self.sessions, self.tick) {
+            if freezing.review(planes, &self.pending, self.tick) {
                 self.queue_shard(shard::Input::Sync);
             }
             self.agree(out);

@@ -17,19 +17,19 @@ pub(super) enum Claim {
     Incarnation(GroupId, u64),
 }
 
-/// Of one connection: for each, the first round that began after it was made, and a tick at which
-/// that round is asked for again.
+/// The claims of one connection. Each has the first round of the read index that began after it
+/// was made, and the tick at which the node asks for that round again.
 #[derive(Debug, Default)]
 pub(super) struct Claims(BTreeMap<Claim, (u64, u64)>);
 
 /// What is known of a claim that lies beyond the metadata.
 #[derive(PartialEq, Eq)]
 pub(super) enum Finding {
-    /// It is of another history.
+    /// The claim is of another history.
     Foreign,
     /// The caller asks the peers for a round.
     NeedsRound,
-    /// That round is under way.
+    /// The round that will decide the claim is under way.
     Pending,
 }
 

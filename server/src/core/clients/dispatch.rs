@@ -1,31 +1,41 @@
 //! Finds the handler of a request (chapter 07 section 3.2), and the request of a plane's reply.
 
+use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
+use biplane_metadata_plane::state::users::UserStatus;
 use biplane_partition_plane::Output as Partition;
 use biplane_partition_plane::status::BEFORE_HORIZON;
 use biplane_vsr::mutated;
-use biplane_wire::request::ClientVersion;
-use biplane_wire::v12::{self, code};
+use biplane_wire::request::{ClientVersion, PollMessages};
+use biplane_wire::v12::{self, Context, code};
 use biplane_wire::{
-    ClientCode, Codec as _, Command, ErrorCode, EvictionReason, Op, Operation, RequestHeader,
-    body_seal,
+    ClientCode, Codec as _, Command, ErrorCode, EvictionReason, Operation, RequestHeader, body_seal,
 };
 
-use super::codec::{is_bind, is_cancel};
-use super::context::{Clients, has_metadata};
-use super::frozen::{Admission, reads_partition};
-use super::identity::user_of;
+use super::codec::{self, is_bind, is_cancel};
+use super::crowding::Crowding;
+use super::frozen::{Admission, Frozen, reads_partition};
+use super::groups::Groups;
+use super::identity::{self, user_of};
+use super::login::{self, CatchingUp, Logins};
+use super::pending::{Forwarded, Wait};
 use super::reply::{self, Position};
-use super::session::{
-    Bound, CatchingUp, Forwarded, Origin, Protocol, Request, Session, Turn, Wait, transport_id,
-};
+use super::route_views::RouteViews;
+use super::sends::Sends;
+use super::session::{Bound, Origin, Protocol, Request, Session, Sessions, Turn, transport_id};
+use super::step::{Refusal, Served, Step, has_metadata};
+use super::waiting::Reads;
+use super::{links, members, offsets, polls, purges, reads, resolve, writes};
 use crate::core::cluster_identity::KEYWORD;
-use crate::core::io::{ClientInput, ConnectionId, JobResult};
+use crate::core::io::{ClientInput, ConnectionId, Input};
+use crate::core::monitor::ClientCounts;
 use crate::core::shard::{Answer, Output as Shard};
 use crate::core::spans;
 
 /// Ticks between two checks of the deadlines of held requests.
 const HELD_TICKS: u64 = 5;
+const TRY_AGAIN: Served = Err(Refusal::Status(ErrorCode::TransientNotAccepted.as_u32()));
+const INVALID_COMMAND: Served = Err(Refusal::Status(ErrorCode::InvalidCommand.as_u32()));
 
 fn is_write(header: &RequestHeader) -> bool {
     use Operation::{Logout, NonReplicated, Register, Reserved};
@@ -35,287 +45,360 @@ fn is_write(header: &RequestHeader) -> bool {
     )
 }
 
-impl Clients<'_> {
-    pub(in crate::core) fn on_input(&mut self, id: ConnectionId, input: ClientInput) {
+/// The parts that serve clients. Each owns its state; this file lends a handler those it needs.
+#[derive(Default)]
+pub(in crate::core) struct Clients {
+    logins: Logins,
+    sends: Sends,
+    reads: Reads,
+    frozen: Frozen,
+    counts: ClientCounts,
+    pub(in crate::core) groups: Groups,
+    pub(in crate::core) crowding: Crowding,
+    pub(in crate::core) route_views: RouteViews,
+}
+
+impl Clients {
+    /// The limits are the bytes of all waiting reads, and of one reply to a read.
+    pub(in crate::core) fn new(waiting_bytes_max: usize, reply_bytes_max: usize) -> Self {
+        Self {
+            reads: Reads::new(waiting_bytes_max, reply_bytes_max),
+            ..Self::default()
+        }
+    }
+
+    pub(in crate::core) fn counts(&self, sessions: &Sessions) -> ClientCounts {
+        ClientCounts {
+            connections: sessions.sockets().count() as u64,
+            ..self.counts
+        }
+    }
+
+    /// Whether no login waits for a read index.
+    #[inline]
+    pub(in crate::core) fn is_idle(&self) -> bool {
+        self.logins.is_idle()
+    }
+
+    pub(in crate::core) fn on_input(
+        &mut self,
+        step: &mut Step<'_>,
+        id: ConnectionId,
+        input: ClientInput,
+    ) {
         match input {
             ClientInput::Opened(address, kind) => {
-                self.sessions.open(id, (address, kind), self.tick)
+                step.sessions.open(id, (address, kind), step.tick)
             }
             ClientInput::Request(frame) => {
-                if let Some(frame) = self.sessions.enqueue(id, frame, self.tick) {
+                if let Some(frame) = step.sessions.enqueue(id, frame, step.tick) {
                     let mut origin = Request::new(id, frame).origin;
                     origin.is_ordered = false;
-                    origin.protocol = self
-                        .sessions
-                        .get(id)
-                        .map_or(origin.protocol, Session::protocol);
+                    let session = step.sessions.get(id);
+                    origin.protocol = session.map_or(origin.protocol, Session::protocol);
                     match is_cancel(&origin.header) {
-                        true => self.cancel(&origin),
-                        false => self.refuse(&origin, ErrorCode::TransientNotAccepted),
+                        true => self.reads.cancel(step, &origin),
+                        false => step.refuse(&origin, ErrorCode::TransientNotAccepted),
                     }
                 }
             }
             ClientInput::ReadAs(user, frame) => {
                 let client = transport_id(id);
-                if let Some(session) = self.sessions.get_mut(id) {
+                if let Some(session) = step.sessions.get_mut(id) {
                     session.is_closing = true;
-                    session.bound = Some(Bound {
-                        user,
-                        client,
-                        epoch: 0,
-                    });
+                    session.bound = Some(Bound::new(user, client, 0));
                 }
-                self.on_input(id, ClientInput::Request(frame));
+                self.on_input(step, id, ClientInput::Request(frame));
             }
             ClientInput::LogInAs(user, client) => {
                 let mut header = RequestHeader::new(Command::Request);
                 header.set_client(client);
                 header.set_operation(Operation::Register);
-                let origin = Origin {
-                    connection: id,
-                    header,
-                    size: 0,
-                    is_ordered: false,
-                    messages: 0,
-                    protocol: Protocol::Http,
-                    attempt: None,
-                    is_in_sequence: false,
-                    early_bytes: 0,
-                };
-                self.register(origin, user, None);
+                let mut origin = Origin::new(id, header, 0);
+                origin.is_ordered = false;
+                origin.protocol = Protocol::Http;
+                self.logins
+                    .register(step, &mut self.reads, origin, user, None);
             }
-            ClientInput::Resume => self.sessions.resume(id),
-            ClientInput::Closed => self.on_closed(id),
+            ClientInput::Resume => step.sessions.resume(id),
+            ClientInput::Closed => links::on_closed(step, &mut self.reads, id),
         }
     }
 
-    pub(in crate::core) fn on_tick(&mut self) {
-        if self.tick.is_multiple_of(HELD_TICKS) {
-            self.sessions.retry_held();
-            self.sessions.retry_early();
+    pub(in crate::core) fn on_tick(&mut self, step: &mut Step<'_>) {
+        if step.tick.is_multiple_of(HELD_TICKS) {
+            step.sessions.retry_held();
         }
-        self.tend_consumer_groups();
-        self.check_leases();
-        self.make_room();
-        self.tick_reads();
-        self.send_delayed();
+        self.groups.on_tick(step);
+        links::check_leases(step);
+        self.crowding.make_room(step);
+        self.reads.on_tick(step, &mut self.groups);
+        self.frozen.send_delayed(step);
     }
 
     /// Dispatches one request; false when none is due.
-    pub(in crate::core) fn serve_next(&mut self) -> bool {
-        match self.next_caught_up() {
+    pub(in crate::core) fn serve_next(&mut self, step: &mut Step<'_>) -> bool {
+        match self.logins.next_caught_up(step) {
             Some((CatchingUp::Login(mut request), freshness)) => {
                 let connection = request.origin.connection;
                 request.freshness = Some(freshness);
                 // A deposed primary may have checked the password against an old hash.
-                if !self.metadata.replica().is_primary() {
+                if !step.metadata.replica().is_primary() {
                     request.job = None;
                 }
-                self.dispatch(*request);
-                self.end_head_start(connection);
+                self.dispatch(step, *request);
+                self.logins.end_head_start(step, connection);
             }
             Some((CatchingUp::Identify(number, credential), freshness)) => {
-                self.check_credential(number, credential, freshness);
+                identity::check_credential(step, number, credential, freshness);
             }
-            None => match self.sessions.next_turn(self.metadata.commit_min()) {
-                Some(Turn::Request(request)) => self.dispatch(request),
-                Some(Turn::Read(number)) => self.on_turn(number),
+            None => match step.sessions.next_turn(step.metadata.commit_min()) {
+                Some(Turn::Request(request)) => self.dispatch(step, request),
+                Some(Turn::Read(number)) => self.reads.on_turn(step, &mut self.groups, number),
                 None => return false,
             },
         }
         true
     }
 
-    fn dispatch(&mut self, mut request: Request) {
+    fn dispatch(&mut self, step: &mut Step<'_>, mut request: Request) {
         let _span = spans::request(request.origin.connection, &request.origin.header).entered();
-        let Some(session) = self.sessions.get_mut(request.origin.connection) else {
-            return self.sessions.early.note_ended(&request.origin);
+        let Some(session) = step.sessions.get_mut(request.origin.connection) else {
+            return step.sessions.early().note_ended(&request.origin);
         };
         if request.withheld.is_some() {
-            return self.await_markers(request);
+            return purges::await_markers(step, request);
         }
         request.origin.protocol = session.protocol();
         if is_write(&request.origin.header) {
-            match (
-                request.origin.protocol,
-                session.has_login_of(&request.origin.header),
-            ) {
+            let has_login = session.has_login_of(&request.origin.header);
+            match (request.origin.protocol, has_login) {
                 (Protocol::V11 | Protocol::Http, true) => {
-                    session.note_write(&mut request, self.metadata.commit_min(), self.tick);
+                    session.note_write(&mut request, step.metadata.commit_min(), step.tick);
                 }
-                // Its number is of another login's count, and would make this login's look old.
+                // Another login has numbered the write, so this login's numbers would look old.
                 (Protocol::V11, false) if session.bound.is_some() => {
-                    return self.refuse(&request.origin, ErrorCode::Unauthenticated);
+                    return step.refuse(&request.origin, ErrorCode::Unauthenticated);
                 }
                 _ => {}
             }
         }
         let (origin, mut bound) = (request.origin, session.bound);
         let is_login = origin.header.operation() == Operation::Register;
-        // Before the checksum, which is no hash in other versions.
+        // The version is checked before the checksum, which is no hash in other versions.
         if (is_login || is_bind(&origin.header))
             && let Ok(version) = ClientVersion::decode(request.frame.body())
         {
-            if !self.check_version(&origin, version) {
+            if !login::check_version(step, &mut self.reads, &origin, version) {
                 return;
             } else if !is_login {
-                return self
-                    .bind_session(request)
-                    .unwrap_or_else(|code| self.refuse(&origin, code));
+                let served = links::bind_session(step, &mut self.reads, &mut self.logins, request);
+                return self.conclude(step, &origin, served);
             } else if version.protocol == v12::VERSION {
-                return self.log_in(request);
+                return self.logins.log_in(step, &mut self.reads, request);
             }
         }
         let checksum = origin.header.request_checksum();
         if let Some(bound) = bound.filter(|_| origin.protocol == Protocol::V12) {
-            return self
-                .screen(request, bound)
-                .map_or((), |it| self.serve(it, Some(bound)));
+            let served = self.serve_v12(step, request, bound);
+            return self.conclude(step, &origin, served);
         } else if !checksum.is_zero() && checksum != body_seal(request.frame.body()) {
-            self.sessions.counts.bad_requests += 1;
-            return self.refuse(&origin, ErrorCode::InvalidFormat);
+            self.counts.bad_requests += 1;
+            return step.refuse(&origin, ErrorCode::InvalidFormat);
         }
         // A session ends with its user: the id may be another user's by now.
-        let is_gone = |bound: &mut Bound| user_of(self.metadata, bound.user).is_err();
+        let is_gone = |bound: &mut Bound| user_of(step.metadata, bound.user).is_err();
         if !mutated!(SessionOutlivesUser)
             && let Some(ended) = bound.take_if(is_gone)
         {
-            self.sessions.unbind(origin.connection);
+            step.sessions.unbind(origin.connection);
             if ended.epoch != 0 {
-                self.end_session(ended.client, ended.epoch);
+                step.end_session(ended.client, ended.epoch);
             }
         }
-        self.serve(request, bound);
+        let served = self.serve(step, request, bound);
+        self.conclude(step, &origin, served);
+    }
+
+    fn conclude(&mut self, step: &mut Step<'_>, origin: &Origin, served: Served) {
+        match served {
+            Ok(()) => {}
+            Err(Refusal::Status(status)) => step.refuse_with(origin, status),
+            Err(Refusal::Evict(reason)) => {
+                let frame = reply::eviction(step, transport_id(origin.connection), reason, None);
+                links::send_eviction(step, &mut self.reads, origin, frame);
+            }
+        }
+    }
+
+    /// Makes the checks that protocol 0.12 adds before a request reaches its handler.
+    fn serve_v12(&mut self, step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
+        let (origin, header) = (request.origin, &request.origin.header);
+        let is_known =
+            step.metadata.commit_min().0 >= bound.epoch && !step.metadata.is_recovering();
+        // A node that lags must keep its links, and lead clients to the other nodes.
+        let reads_state = !matches!(
+            codec::command(header).and_then(ClientCode::from_u32),
+            Some(ClientCode::Ping | ClientCode::GetClusterMetadata)
+        );
+        let is_behind = !is_known
+            || resolve::is_behind(step, origin.connection, Context::of(header).metadata_op);
+        if is_cancel(header) {
+            self.reads.cancel(step, &origin);
+        } else if step.sessions.is_closing(origin.connection) {
+            step.refuse(&origin, ErrorCode::TransientNotAccepted);
+        } else if is_known && !links::is_alive(step, bound) {
+            links::evict_client(step, &mut self.reads, &origin, EvictionReason::NoSession);
+        } else if let Some(code) = codec::unserved(header, request.frame.body()) {
+            step.refuse(&origin, code);
+        } else if reads_state && is_behind && !step.metadata.is_recovering() {
+            step.hold(request);
+        } else {
+            return self.serve(step, request, Some(bound));
+        }
+        Ok(())
     }
 
     /// Finds the handler, which is the same for both protocols.
-    fn serve(&mut self, request: Request, bound: Option<Bound>) {
+    fn serve(&mut self, step: &mut Step<'_>, request: Request, bound: Option<Bound>) -> Served {
+        use Operation::{DeleteConsumerOffset, SendMessages, StoreConsumerOffset};
         let origin = request.origin;
         match (origin.header.operation(), bound) {
-            (Operation::Reserved, _) if origin.protocol == Protocol::V11 => {
-                self.refuse(&origin, ErrorCode::InvalidCommand);
-            }
-            // It gets no reply, also when its session has ended.
+            (Operation::Reserved, _) if origin.protocol == Protocol::V11 => return INVALID_COMMAND,
+            // A cancel gets no reply, also when its session has ended.
             (_, None) if is_cancel(&origin.header) && origin.header.session() != 0 => {
-                self.cancel(&origin)
+                self.reads.cancel(step, &origin)
             }
-            (Operation::NonReplicated, bound) => self.dispatch_command(request, bound),
-            (Operation::Register, _) => self.log_in(request),
-            (Operation::Logout, None) => self.succeed(&origin, &[]),
-            (Operation::Logout, Some(bound)) => self.log_out(origin, bound),
-            (_, None) => self.evict(&origin, EvictionReason::NoSession),
-            (_, Some(_)) if self.metadata.is_recovering() => {
-                self.refuse(&origin, ErrorCode::TransientNotAccepted);
-            }
-            (_, Some(_)) if self.admission.is_closed() => self.turn_away(origin),
-            (Operation::SendMessages, Some(_)) if self.is_outvoted => {
-                self.refuse(&origin, ErrorCode::TransientNotAccepted);
-            }
-            (Operation::SendMessages, Some(bound)) => self.send_messages(request, bound),
-            (Operation::StoreConsumerOffset | Operation::DeleteConsumerOffset, Some(bound)) => {
-                if let Err(code) = self.write_offset(&request, bound) {
-                    self.refuse(&origin, code);
-                }
+            (Operation::NonReplicated, bound) => self.admit(step, request, bound)?,
+            (Operation::Register, _) => self.logins.log_in(step, &mut self.reads, request),
+            (Operation::Logout, None) => step.succeed(&origin, &[]),
+            (Operation::Logout, Some(bound)) => login::log_out(step, origin, bound),
+            (_, None) => return Err(Refusal::Evict(EvictionReason::NoSession)),
+            (_, Some(_)) if step.metadata.is_recovering() => return TRY_AGAIN,
+            (_, Some(_)) if step.admission().is_closed() => self.frozen.turn_away(step, origin),
+            (SendMessages, Some(_)) if step.agreement.is_outvoted() => return TRY_AGAIN,
+            (SendMessages, Some(bound)) => self.sends.send(step, request, bound)?,
+            (StoreConsumerOffset | DeleteConsumerOffset, Some(bound)) => {
+                offsets::write_offset(step, &mut self.groups, &request, bound)?;
             }
             (operation, Some(_)) if operation.is_internal() => {
-                self.evict(&origin, EvictionReason::InvalidRequestOperation);
+                return Err(Refusal::Evict(EvictionReason::InvalidRequestOperation));
             }
-            (_, Some(bound)) => self.write_metadata(request, bound),
+            (_, Some(bound)) => writes::write_metadata(step, &mut self.groups, request, bound)?,
         }
+        Ok(())
     }
 
-    fn dispatch_command(&mut self, request: Request, bound: Option<Bound>) {
+    /// Checks a command that is not replicated for its login and against a freeze.
+    fn admit(&mut self, step: &mut Step<'_>, request: Request, bound: Option<Bound>) -> Served {
         let origin = request.origin;
-        let code = ClientCode::from_u32(origin.header.code());
-        if code.is_some_and(ClientCode::is_legacy_login) {
-            return self.evict(&origin, EvictionReason::MalformedLogin);
+        match (ClientCode::from_u32(origin.header.code()), bound) {
+            (Some(code), _) if code.is_legacy_login() => {
+                return Err(Refusal::Evict(EvictionReason::MalformedLogin));
+            }
+            (Some(ClientCode::Ping), _) => {
+                let cluster = step.agreement.cluster_identity();
+                let asked = cluster.filter(|_| request.frame.body() == KEYWORD.as_bytes());
+                let identity = asked.as_ref().map(ToString::to_string).unwrap_or_default();
+                step.succeed(&origin, identity.as_bytes());
+            }
+            (_, None) => {
+                let client = transport_id(origin.connection);
+                let status = ErrorCode::Unauthenticated.as_u32();
+                let frame = reply::status(&origin.header, client, Position::default(), status);
+                step.reply(&origin, frame);
+            }
+            _ if step.admission() != Admission::Open && reads_partition(&origin) => {
+                self.frozen.turn_away(step, origin);
+            }
+            (_, Some(bound)) => self.serve_command(step, request, bound)?,
         }
-        if code == Some(ClientCode::Ping) {
-            let asked = self
-                .cluster
-                .filter(|_| request.frame.body() == KEYWORD.as_bytes());
-            let identity = asked.as_ref().map(ToString::to_string).unwrap_or_default();
-            return self.succeed(&origin, identity.as_bytes());
-        }
-        let Some(bound) = bound else {
-            let (client, status) = (transport_id(origin.connection), ErrorCode::Unauthenticated);
-            let position = Position {
-                op: 0,
-                commit: Op::ZERO,
+        Ok(())
+    }
+
+    fn serve_command(&mut self, step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
+        use ClientCode as C;
+        let origin = request.origin;
+        let groups = &mut self.groups;
+        let Some(code) = ClientCode::from_u32(origin.header.code()) else {
+            return match origin.header.code() {
+                _ if origin.protocol == Protocol::V11 => INVALID_COMMAND,
+                _ if step.metadata.is_recovering() => TRY_AGAIN,
+                code::GET_PARTITION_ROUTE => {
+                    polls::route_partition(step, &self.route_views, request, bound)
+                }
+                code::POLL_DEFERRED | code::FETCH => {
+                    self.reads.begin(step, groups, &request, bound)
+                }
+                _ => INVALID_COMMAND,
             };
-            let frame = reply::status(&origin.header, client, position, status.as_u32());
-            return self.reply(&origin, frame);
-        };
-        if self.admission != Admission::Open && reads_partition(&origin) {
-            return self.turn_away(origin);
-        }
-        let Some(code) = code else {
-            let served = match origin.header.code() {
-                _ if origin.protocol == Protocol::V11 => Err(ErrorCode::InvalidCommand),
-                _ if self.metadata.is_recovering() => Err(ErrorCode::TransientNotAccepted),
-                code::GET_PARTITION_ROUTE => self.route_partition(request, bound),
-                code::POLL_DEFERRED | code::FETCH => self.begin_read(&request, bound),
-                _ => Err(ErrorCode::InvalidCommand),
-            };
-            return served.unwrap_or_else(|code| self.refuse(&origin, code));
         };
         // The roster comes from the configuration, and leads clients to the other nodes.
-        if code != ClientCode::GetClusterMetadata
-            && let Err(code) = has_metadata(self.metadata)
-        {
-            return self.refuse(&origin, code);
-        }
-        if code == ClientCode::GetClusterMetadata
-            && let Some(session) = self.sessions.get_mut(origin.connection)
-        {
+        if code != C::GetClusterMetadata {
+            has_metadata(step.metadata)?;
+        } else if let Some(session) = step.sessions.get_mut(origin.connection) {
             session.has_read_roster = true;
         }
-        let served = match code {
-            ClientCode::PollMessages | ClientCode::PollMessagesOnPrimary if self.is_outvoted => {
-                Err(ErrorCode::TransientNotAccepted)
+        match code {
+            C::PollMessages | C::PollMessagesOnPrimary if step.agreement.is_outvoted() => TRY_AGAIN,
+            C::PollMessages if origin.protocol == Protocol::V12 => {
+                self.reads.begin(step, groups, &request, bound)
             }
-            ClientCode::PollMessages if origin.protocol == Protocol::V12 => {
-                self.begin_read(&request, bound)
+            C::PollMessages => polls::poll(step, groups, &request, bound, false),
+            C::PollMessagesOnPrimary => polls::poll(step, groups, &request, bound, true),
+            C::GetConsumerOffset => offsets::get_offset(step, &request, bound),
+            C::GetPollRouting => match PollMessages::decode(request.frame.body())?.auto_commit {
+                true => polls::route(step, groups, request, bound),
+                false => INVALID_COMMAND,
+            },
+            C::GetConsumerOffsetRouting => polls::route(step, groups, request, bound),
+            C::AttachConsumerSession => polls::attach(step, request, bound),
+            C::FlushUnsavedBuffer => Err(ErrorCode::FeatureUnavailable.into()),
+            C::LogoutUser => INVALID_COMMAND,
+            _ if code.operation() != Operation::NonReplicated => {
+                Err(ErrorCode::FeatureUnavailable.into())
             }
-            ClientCode::PollMessages => self.poll(&request, bound, false),
-            ClientCode::PollMessagesOnPrimary => self.poll(&request, bound, true),
-            ClientCode::GetConsumerOffset => self.get_offset(&request, bound),
-            ClientCode::GetPollRouting => self.route_poll(request, bound),
-            ClientCode::GetConsumerOffsetRouting => self.route(request, bound),
-            ClientCode::AttachConsumerSession => self.attach(request, bound),
-            ClientCode::FlushUnsavedBuffer => Err(ErrorCode::FeatureUnavailable),
-            ClientCode::LogoutUser => Err(ErrorCode::InvalidCommand),
-            _ if code.operation() != Operation::NonReplicated => Err(ErrorCode::FeatureUnavailable),
-            _ => self.read(request, code, bound),
-        };
-        if let Err(code) = served {
-            self.refuse(&origin, code);
+            _ => reads::read(step, groups, request, code, bound),
         }
     }
 
-    pub(in crate::core) fn on_job_done(&mut self, token: u64, result: JobResult) {
-        match self.sessions.take(token) {
-            Some(Wait::Parked(mut request)) => {
-                request.job = Some(result);
-                self.dispatch(request);
+    /// An input of the core that concerns clients, and does not come from a connection.
+    pub(in crate::core) fn on_driver(&mut self, step: &mut Step<'_>, input: Input) {
+        match input {
+            Input::JobDone(token, result) => match step.pending.take(token) {
+                Some(Wait::Parked(mut request)) => {
+                    request.job = Some(result);
+                    self.dispatch(step, request);
+                }
+                Some(Wait::Identify(number, name, freshness)) => {
+                    identity::on_verified(step, number, &name, freshness, &result);
+                }
+                _ => {}
+            },
+            // A credential with a session here is like a connection that has logged in: it needs no
+            // read index on the node where changes are made.
+            Input::Recognize(number, credential) if identity::has_all_changes(step.metadata) => {
+                identity::check_credential(step, number, credential, Freshness::Current);
             }
-            Some(Wait::Identify(number, name, freshness)) => {
-                self.on_verified(number, &name, freshness, &result)
+            Input::Recognize(number, credential) | Input::Identify(number, credential) => {
+                let wait = CatchingUp::Identify(number, credential);
+                self.logins.catch_up(step, wait);
             }
+            Input::Evict(number, by, evictee) => members::evict_for(step, number, by, evictee),
             _ => {}
         }
     }
 
     /// An output of the metadata plane that concerns a client.
-    pub(in crate::core) fn on_metadata(&mut self, output: Metadata) {
+    pub(in crate::core) fn on_metadata(&mut self, step: &mut Step<'_>, output: Metadata) {
         let token = match output {
             Metadata::Session(SessionChange::Registered {
                 client, session, ..
             }) => {
-                return self.unbind_before(client, session);
+                return step.sessions.unbind_before(client, session);
             }
             Metadata::Session(SessionChange::Ended { client }) => {
-                return self.unbind_before(client, u64::MAX);
+                return step.sessions.unbind_before(client, u64::MAX);
             }
             Metadata::Reply { token, .. }
             | Metadata::Evicted { token, .. }
@@ -324,7 +407,7 @@ impl Clients<'_> {
             | Metadata::LoggedOut { token, .. } => token,
             _ => return,
         };
-        match (self.sessions.take(token), output) {
+        match (step.pending.take(token), output) {
             (
                 Some(Wait::Metadata(origin, sequel, span)),
                 Metadata::Reply {
@@ -332,57 +415,37 @@ impl Clients<'_> {
                 },
             ) => {
                 crate::core::traces::note_outcome(&span, &outcome);
-                self.on_written(&origin, sequel, message, outcome);
+                writes::on_written(step, &origin, sequel, message, outcome);
             }
             (Some(Wait::Metadata(origin, ..)), Metadata::Evicted { reason, .. }) => {
-                let bound = self.sessions.unbind(origin.connection);
-                if let Some(ended) = bound.filter(|it| user_of(self.metadata, it.user).is_err()) {
-                    self.end_session(ended.client, ended.epoch);
+                let bound = step.sessions.unbind(origin.connection);
+                if let Some(ended) = bound.filter(|it| user_of(step.metadata, it.user).is_err()) {
+                    step.end_session(ended.client, ended.epoch);
                 }
-                self.evict_client(&origin, reason);
+                links::evict_client(step, &mut self.reads, &origin, reason);
             }
-            (Some(Wait::Metadata(origin, ..)), _) => self.sessions.finish(&origin, None, self.out),
+            (Some(Wait::Metadata(origin, ..)), _) => step.finish(&origin, None),
             (Some(Wait::Register(origin, user, client)), Metadata::Registered { outcome, .. }) => {
-                self.on_registered(&origin, user, client, outcome);
+                login::on_registered(step, &mut self.reads, &origin, user, client, outcome);
             }
             (Some(Wait::HeadStart(id, client)), Metadata::Registered { outcome, .. }) => {
-                self.on_head_start(id, token, client, outcome);
+                self.logins.on_head_start(step, id, token, client, outcome);
             }
             (Some(Wait::Eviction(number)), Metadata::LoggedOut { outcome, .. }) => {
-                self.on_evicted(number, outcome);
+                members::on_evicted(step, number, outcome);
             }
             (Some(Wait::Logout(origin, epoch)), Metadata::LoggedOut { outcome, .. }) => {
-                self.on_logged_out(&origin, epoch, outcome);
-            }
-            _ => {}
-        }
-    }
-
-    fn count_traffic(&mut self, wait: &Wait, (group, since): Forwarded, reply: &Partition) {
-        let sent = match wait {
-            Wait::Partition(origin, _) => origin.messages,
-            _ => 0,
-        };
-        let (streams, micros) = (
-            self.metadata.state().streams(),
-            self.wall_micros.saturating_sub(since),
-        );
-        match (self.traffic.of_partition(streams, group), reply) {
-            (Some(it), Partition::Reply { status: 0, .. }) if sent > 0 => {
-                it.send.note(sent, micros)
-            }
-            (Some(it), Partition::PollReply { reply, .. }) if reply.status == 0 => {
-                it.poll.note(reply.count, micros);
+                login::on_logged_out(step, &mut self.reads, &origin, epoch, outcome);
             }
             _ => {}
         }
     }
 
     /// An output of the shard that concerns a client.
-    pub(in crate::core) fn on_shard(&mut self, output: Shard) {
+    pub(in crate::core) fn on_shard(&mut self, step: &mut Step<'_>, output: Shard) {
         let token = match output {
             Shard::Plane(Partition::Reply { token, status, .. }) => {
-                self.sessions.counts.note_status(status);
+                self.counts.note_status(status);
                 token
             }
             Shard::Plane(
@@ -390,17 +453,17 @@ impl Clients<'_> {
             )
             | Shard::Unavailable(token)
             | Shard::Answer(token, _) => token,
-            Shard::Watched(report) => return self.on_watched(report),
+            Shard::Watched(report) => return self.reads.on_watched(step, report),
             _ => return,
         };
         let reply = match &output {
             Shard::Plane(reply) => Some(reply),
             _ => None,
         };
-        self.sessions.holds.note_reply(token, reply);
-        let (wait, to) = self.sessions.take_forwarded(token).unzip();
+        self.groups.note_reply(token, reply);
+        let (wait, to) = step.pending.take_forwarded(token).unzip();
         if let (Some(wait), Some(Some(to)), Some(reply)) = (&wait, to, reply) {
-            self.count_traffic(wait, to, reply);
+            count_traffic(step, wait, to, reply);
         }
         match (wait, output) {
             (Some(Wait::Partition(origin, group)), Shard::Plane(output)) => match output {
@@ -408,36 +471,80 @@ impl Clients<'_> {
                     status: BEFORE_HORIZON,
                     ..
                 } => {
-                    self.renew_link(origin.connection);
-                    self.refuse(&origin, ErrorCode::TransientNotAccepted);
+                    links::renew_link(step, &mut self.reads, origin.connection);
+                    step.refuse(&origin, ErrorCode::TransientNotAccepted);
                 }
-                Partition::Reply { status: 0, .. } if self.admission == Admission::Sealed => {
-                    self.withhold_confirmation(&origin);
+                Partition::Reply { status: 0, .. } if step.admission() == Admission::Sealed => {
+                    step.refuse(&origin, ErrorCode::TransientNotCommitted);
                 }
                 Partition::Reply {
                     message, status, ..
-                } => self.pass_on(&origin, message, status == 0),
-                Partition::PollReply { reply, .. } => self.on_polled(&origin, group, reply),
-                Partition::OffsetReply { reply, .. } => self.on_offset(&origin, &reply),
+                } => step.pass_on(&origin, message, status == 0),
+                Partition::PollReply { reply, .. } => polls::on_polled(step, &origin, group, reply),
+                Partition::OffsetReply { reply, .. } => offsets::on_offset(step, &origin, &reply),
                 _ => {}
             },
             (Some(Wait::Partition(origin, _)), _) => {
-                self.refuse(&origin, ErrorCode::TransientNotAccepted);
+                step.refuse(&origin, ErrorCode::TransientNotAccepted);
             }
-            (Some(Wait::Read(number)), Shard::Plane(Partition::PollReply { reply, .. })) => {
-                self.on_target_polled(number, Some(reply))
+            (Some(Wait::Read(number)), output) => {
+                let reply = match output {
+                    Shard::Plane(Partition::PollReply { reply, .. }) => Some(reply),
+                    _ => None,
+                };
+                self.reads.on_polled(step, &mut self.groups, number, reply);
             }
-            (Some(Wait::Read(number)), _) => self.on_target_polled(number, None),
             (Some(Wait::Parked(mut request)), Shard::Answer(_, answer)) => {
                 request.answer = Some(answer);
-                self.dispatch(request);
+                self.dispatch(step, request);
             }
             (Some(Wait::StoredOffsets), Shard::Answer(_, Answer::Stored(offsets))) => {
                 for (cursor, stored) in offsets {
-                    self.sessions.holds.note_stored(cursor, stored);
+                    self.groups.note_stored(cursor, stored);
                 }
             }
             _ => {}
         }
+    }
+
+    /// Ends the connections of users who are inactive.
+    pub(in crate::core) fn close_inactive(&mut self, step: &mut Step<'_>) {
+        let users = step.metadata.state().users().by_id();
+        let is_inactive = |id| users.get(&id).map(|user| user.status) == Some(UserStatus::Inactive);
+        let sockets = step.sessions.sockets();
+        let ended = sockets.filter(|(_, it)| it.bound.is_some_and(|it| is_inactive(it.user.id)));
+        for id in ended.map(|(id, _)| id).collect::<Vec<_>>() {
+            if let Some(bound) = step.expel(id, EvictionReason::UserInactive) {
+                step.end_session(bound.client, bound.epoch);
+            }
+            links::disconnect(step, &mut self.reads, id);
+        }
+    }
+
+    /// The node is about to disconnect: it answers what it has read, and refuses all else.
+    pub(in crate::core) fn begin_drain(&mut self, step: &mut Step<'_>) {
+        step.sessions.begin_drain();
+        self.reads.give_all_up(step);
+        self.frozen.send_delayed(step);
+    }
+
+    pub(in crate::core) fn end_all_waiting_reads(&mut self, step: &mut Step<'_>) {
+        self.reads.give_all_up(step);
+    }
+}
+
+fn count_traffic(step: &mut Step<'_>, wait: &Wait, (group, since): Forwarded, reply: &Partition) {
+    let sent = match wait {
+        Wait::Partition(origin, _) => origin.messages,
+        _ => 0,
+    };
+    let streams = step.metadata.state().streams();
+    let micros = step.wall_micros.saturating_sub(since);
+    match (step.traffic.of_partition(streams, group), reply) {
+        (Some(it), Partition::Reply { status: 0, .. }) if sent > 0 => it.send.note(sent, micros),
+        (Some(it), Partition::PollReply { reply, .. }) if reply.status == 0 => {
+            it.poll.note(reply.count, micros);
+        }
+        _ => {}
     }
 }

@@ -54,7 +54,7 @@ impl EarlySends {
         self.sends.remove(&(id, number))
     }
 
-    /// Those of each connection come in their order.
+    /// The sends of each connection come in their order.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Request> {
         std::mem::take(&mut self.sends).into_values()
     }

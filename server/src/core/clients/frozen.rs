@@ -6,25 +6,25 @@
 use biplane_wire::v12::code;
 use biplane_wire::{ClientCode, ErrorCode};
 
-use super::context::Clients;
 use super::session::{Origin, Protocol};
+use super::step::Step;
 use crate::core::io::Output;
 
 /// A 0.11 client gives a request 30 s, but tries each node for only so long and then gives up.
 const ATTEMPT_TICKS: u64 = 200;
-/// Its first node keeps it waiting, so that it gives up so long after the freeze has begun.
+/// The client's first node delays it, so that it gives up this many ticks after the freeze began.
 const PATIENCE_TICKS: u64 = 2_800;
 
 /// What the node does for applications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::core) enum Admission {
     Open,
-    /// It may have missed a freeze, and serves no messages or offsets. A write needs a quorum,
-    /// which would tell.
+    /// The node may have missed a freeze, and serves no messages or offsets. It takes writes,
+    /// because their quorum would reveal the freeze.
     Uninformed,
-    /// It answers what it has admitted, and refuses all else.
+    /// The node answers what it has admitted, and refuses all else.
     Closed,
-    /// It confirms no write either.
+    /// The node confirms no write either, since the final backup may lack that write.
     Sealed,
 }
 
@@ -35,48 +35,48 @@ impl Admission {
     }
 }
 
-impl Clients<'_> {
+#[derive(Default)]
+pub(super) struct Frozen {
+    /// The tick since which a freeze refuses applications.
+    closed_at: Option<u64>,
+    /// The requests whose refusal is delayed.
+    delayed: Vec<Origin>,
+}
+
+impl Frozen {
     /// Refuses a request with the status that says "try again".
-    pub(super) fn turn_away(&mut self, mut origin: Origin) {
-        let request = (origin.header.request(), origin.header.operation());
-        let session = self.sessions.get_mut(origin.connection);
-        // On a connection that is attached to a session, the client goes on for 30 s anyway.
-        let is_repeated = session.is_some_and(|session| {
-            session.attached.is_none() && session.turned_away.replace(request) == Some(request)
-        });
-        if !(is_repeated && origin.protocol == Protocol::V11 && self.delays_refusals()) {
-            return self.refuse(&origin, ErrorCode::TransientNotAccepted);
+    pub(super) fn turn_away(&mut self, step: &mut Step<'_>, mut origin: Origin) {
+        let session = step.sessions.get_mut(origin.connection);
+        let is_repeated =
+            session.is_some_and(|session| session.repeats_turned_away(&origin.header));
+        if !(is_repeated && origin.protocol == Protocol::V11 && self.delays_refusals(step)) {
+            return step.refuse(&origin, ErrorCode::TransientNotAccepted);
         }
         let size = std::mem::take(&mut origin.size);
-        self.out.push(Output::Release(origin.connection, size));
-        self.sessions.delayed.push(origin);
+        step.out.push(Output::Release(origin.connection, size));
+        self.delayed.push(origin);
     }
 
     /// A client that knows one address only stays there for its 30 s.
-    fn delays_refusals(&self) -> bool {
-        let nodes = u64::from(self.policy.identity.replica_count());
+    fn delays_refusals(&self, step: &Step<'_>) -> bool {
+        let nodes = u64::from(step.policy.identity.replica_count());
         let round = (nodes + 1) * ATTEMPT_TICKS;
-        let is_early = |closed_at| self.tick + round < closed_at + PATIENCE_TICKS;
+        let is_early = |closed_at| step.tick + round < closed_at + PATIENCE_TICKS;
         nodes > 1
-            && self.policy.front.is_none()
-            && !self.sessions.is_draining
-            && self.sessions.closed_at.is_some_and(is_early)
+            && step.policy.front.is_none()
+            && !step.sessions.is_draining()
+            && self.closed_at.is_some_and(is_early)
     }
 
     /// Sends the delayed refusals once their time is over. The clients then try here once more.
-    pub(super) fn send_delayed(&mut self) {
-        let closed_at = self.sessions.closed_at.unwrap_or(self.tick);
-        self.sessions.closed_at = self.admission.is_closed().then_some(closed_at);
-        if !self.delays_refusals() {
-            for origin in std::mem::take(&mut self.sessions.delayed) {
-                self.refuse(&origin, ErrorCode::TransientNotAccepted);
+    pub(super) fn send_delayed(&mut self, step: &mut Step<'_>) {
+        let closed_at = self.closed_at.unwrap_or(step.tick);
+        self.closed_at = step.admission().is_closed().then_some(closed_at);
+        if !self.delays_refusals(step) {
+            for origin in std::mem::take(&mut self.delayed) {
+                step.refuse(&origin, ErrorCode::TransientNotAccepted);
             }
         }
-    }
-
-    /// Answers a write that has committed behind the seal, which a final backup may lack.
-    pub(super) fn withhold_confirmation(&mut self, origin: &Origin) {
-        self.refuse(origin, ErrorCode::TransientNotCommitted);
     }
 }
 

@@ -2,20 +2,28 @@
 //! (chapter 05 section 6.3), uneven shares are evened out, and members whose client is gone are
 //! logged out.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::Input;
 use biplane_metadata_plane::state::GroupAddress;
 use biplane_metadata_plane::state::groups::Group;
-use biplane_partition_plane::ConsumerKey;
+use biplane_partition_plane::{
+    ConsumerKey, Input as PartitionInput, Output as PartitionOutput, PollQuery, Strategy, Terms,
+};
 use biplane_vsr::mutated;
 use biplane_wire::request::ConsumerGroupRequest;
-use biplane_wire::response::SyncReply;
-use biplane_wire::{ClientId, Codec as _, GroupId, v12};
+use biplane_wire::response::{PolledMessages, SyncReply};
+use biplane_wire::{ClientId, Codec as _, GroupId, Op, ReplicaId, v12};
 
-use super::context::{Clients, Work};
-use super::members::node_of;
-use super::moves::Connected;
-use super::session::Wait;
+use super::holds::Holds;
+use super::members::{self, node_of};
+use super::moves::{Connected, Moves};
+use super::pending::Wait;
+use super::resolve::{Ownership, Target};
+use super::step::{Step, Work};
 use super::unplaced::Unplaced;
+use crate::core::setup::Policy;
 use crate::core::shard::{self, Cursor, Question};
 
 /// Ticks between two checks of holds and pending revocations, and of members.
@@ -28,36 +36,67 @@ fn cursor_of((stream, topic, group): GroupAddress, partition: u32) -> Option<Cur
     Some((GroupId::partition(stream, topic, partition)?, key))
 }
 
-impl<'a> Clients<'a> {
-    fn find_group(&self, target: &ConsumerGroupRequest<'_>) -> Option<(GroupAddress, &'a Group)> {
-        let streams = self.metadata.state().streams();
-        let (stream, topic) = streams.topic(&target.stream, &target.topic).ok()?;
-        let group = topic.group(&target.group)?;
-        Some(((stream.id, topic.id, group.id), group))
+/// What this node knows of consumer groups beyond the committed metadata.
+#[derive(Default)]
+pub(in crate::core) struct Groups {
+    holds: Holds,
+    moves: Moves,
+    /// The metadata op that `holds` and `moves` have followed.
+    followed: Op,
+    /// The partitions that an uneven group will move. 0.11 polls by `next` find nothing there.
+    moving: BTreeSet<Cursor>,
+    unplaced: Unplaced,
+    /// The tick of each peer's last metadata frame. A link can outlive its peer.
+    heard: BTreeMap<ReplicaId, u64>,
+}
+
+impl Groups {
+    pub(in crate::core) fn note_heard(&mut self, peer: ReplicaId, tick: u64) {
+        self.heard.insert(peer, tick);
     }
 
-    fn rebalance_ticks(&self) -> u64 {
-        self.policy.rebalance_micros.div_ceil(TICK_MICROS)
+    pub(in crate::core) fn unplaced(&mut self) -> &mut Unplaced {
+        &mut self.unplaced
+    }
+
+    pub(super) fn holds(&self) -> &Holds {
+        &self.holds
+    }
+
+    pub(super) fn note_store(&mut self, token: u64, cursor: Cursor, offset: u64) {
+        self.holds.note_store(token, cursor, offset);
+    }
+
+    pub(super) fn note_reply(&mut self, token: u64, reply: Option<&PartitionOutput>) {
+        self.holds.note_reply(token, reply);
+    }
+
+    pub(super) fn note_stored(&mut self, cursor: Cursor, stored: Option<u64>) {
+        self.holds.note_stored(cursor, stored);
     }
 
     /// Brings holds and moves up to the committed metadata, before a request is judged by them.
-    pub(super) fn follow_assignments(&mut self) {
-        let applied = self.metadata.commit_min();
-        if std::mem::replace(&mut self.sessions.followed, applied) != applied {
-            self.sessions.holds.follow(self.metadata.state(), self.tick);
-            self.sessions.moves.follow(self.metadata.state(), self.tick);
+    pub(super) fn follow_assignments(&mut self, step: &Step<'_>) {
+        let applied = step.metadata.commit_min();
+        if std::mem::replace(&mut self.followed, applied) != applied {
+            self.holds.follow(step.metadata.state(), step.tick);
+            self.moves.follow(step.metadata.state(), step.tick);
         }
     }
 
     /// The partitions that a join leaves with their owners for now, ascending.
-    pub(super) fn partitions_in_work(&mut self, target: &ConsumerGroupRequest<'_>) -> Vec<u32> {
-        self.follow_assignments();
-        let Some((address, group)) = self.find_group(target) else {
+    pub(super) fn partitions_in_work(
+        &mut self,
+        step: &Step<'_>,
+        target: &ConsumerGroupRequest<'_>,
+    ) -> Vec<u32> {
+        self.follow_assignments(step);
+        let Some((address, group)) = find_group(step.metadata, target) else {
             return Vec::new();
         };
         let mut in_work = Vec::new();
         for member in group.members().values() {
-            let has_work = |cursor| self.sessions.holds.has_work(cursor, member.client);
+            let has_work = |cursor| self.holds.has_work(cursor, member.client);
             let owned = member.partitions.iter().copied();
             in_work.extend(owned.filter(|id| cursor_of(address, *id).is_some_and(has_work)));
         }
@@ -68,21 +107,22 @@ impl<'a> Clients<'a> {
     /// The body of the reply to SyncConsumerGroup; empty for a client that is no member.
     pub(super) fn sync_group(
         &mut self,
+        step: &Step<'_>,
         client: ClientId,
         target: &ConsumerGroupRequest<'_>,
     ) -> Vec<u8> {
-        self.follow_assignments();
-        let body = self.metadata.state().sync_group(client, target);
+        self.follow_assignments(step);
+        let body = step.metadata.state().sync_group(client, target);
         let (Some((address, group)), Ok(mut reply)) =
-            (self.find_group(target), SyncReply::decode(&body))
+            (find_group(step.metadata, target), SyncReply::decode(&body))
         else {
             return body;
         };
         if !v12::is_key(client) {
-            self.sessions.moves.note_sync(client, address);
+            self.moves.note_sync(client, address);
             return body;
         }
-        let is_kept = |cursor| self.sessions.holds.delays_notice(cursor, client, self.tick);
+        let is_kept = |cursor| self.holds.delays_notice(cursor, client, step.tick);
         for &partition in group.members().values().flat_map(|owner| &owner.partitions) {
             if cursor_of(address, partition).is_some_and(is_kept)
                 && !reply.partitions.contains(&partition)
@@ -93,67 +133,112 @@ impl<'a> Clients<'a> {
         reply.encode()
     }
 
-    /// Whether a member that has lost a partition may still store `offset` there.
-    pub(super) fn may_finish(&self, cursor: Cursor, member: ClientId, offset: u64) -> bool {
-        // A 0.11 client polls at its own node, which knows the work and holds the partition.
-        let was_served_elsewhere = self.sessions.connected(member) == Connected::Elsewhere;
-        let lost_at = self.sessions.moves.lost_at(cursor, member);
-        let is_recent = lost_at.is_some_and(|tick| self.tick - tick < self.rebalance_ticks());
-        self.sessions.holds.covers(cursor, member, offset) || was_served_elsewhere && is_recent
+    /// If a 0.11 poll must get no messages, the partition id of its empty reply. `RESYNC` has the
+    /// member ask for its partitions.
+    pub(super) fn withholds(
+        &mut self,
+        step: &Step<'_>,
+        target: Target,
+        member: ClientId,
+        strategy: Strategy,
+    ) -> Option<u32> {
+        self.follow_assignments(step);
+        let cursor = target.cursor();
+        let connected = step.sessions.connected(member);
+        if self.moves.take_gain(cursor, member, connected) || target.ownership != Ownership::Full {
+            return Some(PolledMessages::RESYNC);
+        }
+        let is_paused = strategy == Strategy::Next && self.moving.contains(&cursor);
+        (is_paused || self.holds.blocks(cursor, member, strategy))
+            .then(|| target.group.unpack().map_or(0, |key| key.partition))
     }
 
-    pub(super) fn tend_consumer_groups(&mut self) {
-        self.follow_assignments();
-        let is_due = self.tick.is_multiple_of(REVOCATION_TICKS);
+    /// Passes a poll to its partition. The messages that it finds count as the work of `member`.
+    pub(super) fn forward_poll(
+        &mut self,
+        step: &mut Step<'_>,
+        wait: Wait,
+        group: GroupId,
+        terms: Terms,
+        member: ClientId,
+        query: PollQuery,
+    ) {
+        let token = step.tell_partition(wait, group, terms, |token| PartitionInput::Poll {
+            token,
+            group,
+            query,
+        });
+        let state = step.metadata.state();
+        self.holds.note_poll(token, group, member, &query, state);
+    }
+
+    /// Whether a member that has lost a partition may still store `offset` there.
+    pub(super) fn may_finish(
+        &self,
+        step: &Step<'_>,
+        cursor: Cursor,
+        member: ClientId,
+        offset: u64,
+    ) -> bool {
+        // A 0.11 client polls at its own node, which knows the work and holds the partition.
+        let was_served_elsewhere = step.sessions.connected(member) == Connected::Elsewhere;
+        let lost_at = self.moves.lost_at(cursor, member);
+        let is_recent = lost_at.is_some_and(|tick| step.tick - tick < rebalance_ticks(step.policy));
+        self.holds.covers(cursor, member, offset) || was_served_elsewhere && is_recent
+    }
+
+    pub(super) fn on_tick(&mut self, step: &mut Step<'_>) {
+        self.follow_assignments(step);
+        let is_due = step.tick.is_multiple_of(REVOCATION_TICKS);
         if is_due {
-            self.check_holds();
+            self.check_holds(step);
         }
-        if !self.metadata.replica().is_primary() {
-            self.sessions.moving.clear();
-        } else if is_due && !self.metadata.is_evening_out() {
-            self.check_revocations();
-            self.check_shares();
+        if !step.metadata.replica().is_primary() {
+            self.moving.clear();
+        } else if is_due && !step.metadata.is_evening_out() {
+            self.check_revocations(step);
+            self.check_shares(step);
         }
-        if self.tick.is_multiple_of(MEMBER_TICKS) && !self.metadata.is_recovering() {
-            self.end_lost_members();
+        if step.tick.is_multiple_of(MEMBER_TICKS) && !step.metadata.is_recovering() {
+            self.end_lost_members(step);
         }
     }
 
     /// Ends the holds at their limit, and looks for stores that went through another node.
-    fn check_holds(&mut self) {
-        let timeout = self.rebalance_ticks();
-        self.sessions.holds.expire(timeout, self.tick);
-        let moved = self.sessions.holds.moved();
+    fn check_holds(&mut self, step: &mut Step<'_>) {
+        let timeout = rebalance_ticks(step.policy);
+        self.holds.expire(timeout, step.tick);
+        let moved = self.holds.moved();
         if !moved.is_empty() {
-            let token = self.sessions.wait(Wait::StoredOffsets);
+            let token = step.pending.add(Wait::StoredOffsets);
             let ask = shard::Input::Ask(token, Question::Stored(moved));
-            self.work.push_back(Work::Shard(ask));
+            step.tell_shard(ask);
         }
     }
 
     /// A revocation completes when its owner's hold has ended.
-    fn check_revocations(&mut self) {
-        for pending in self.metadata.state().pending_revocations() {
+    fn check_revocations(&mut self, step: &mut Step<'_>) {
+        for pending in step.metadata.state().pending_revocations() {
             let key = pending.key;
             let cursor = cursor_of((key.stream, key.topic, key.group), key.partition);
-            if !cursor.is_some_and(|cursor| self.sessions.holds.has_work(cursor, key.client)) {
-                self.tell_metadata(Input::CompleteRevocation(key));
+            if !cursor.is_some_and(|cursor| self.holds.has_work(cursor, key.client)) {
+                step.tell_metadata(Input::CompleteRevocation(key));
             }
         }
     }
 
     /// Partitions of an uneven group move all at once. 0.11 members finish their work first,
     /// because they may store at a node of an older release, which refuses a former owner.
-    fn check_shares(&mut self) {
-        self.sessions.moving.clear();
-        for (address, partitions) in self.metadata.uneven_groups() {
+    fn check_shares(&mut self, step: &mut Step<'_>) {
+        self.moving.clear();
+        for (address, partitions) in step.metadata.uneven_groups() {
             let mut has_work = false;
             for cursor in partitions.iter().filter_map(|id| cursor_of(address, *id)) {
-                self.sessions.moving.insert(cursor);
-                has_work |= self.sessions.holds.pause(cursor, self.tick);
+                self.moving.insert(cursor);
+                has_work |= self.holds.pause(cursor, step.tick);
             }
             if !has_work {
-                self.work.push_back(Work::EvenOut(address));
+                step.work.push_back(Work::EvenOut(address));
             }
         }
     }
@@ -161,42 +246,42 @@ impl<'a> Clients<'a> {
     /// Logs out the 0.11 members that are silent here (chapter 07 section 10.1), or not connected.
     ///
     /// A mistaken logout costs a rebalance; the epoch protects a later login.
-    fn end_lost_members(&mut self) {
-        let (metadata, now) = (self.metadata, self.tick);
-        let heartbeat = self.policy.heartbeat_ticks;
+    fn end_lost_members(&mut self, step: &mut Step<'_>) {
+        let (metadata, now) = (step.metadata, step.tick);
+        let heartbeat = step.policy.heartbeat_ticks;
         // The next check would come too late for 1.2 heartbeat intervals.
         let timeout = (heartbeat + heartbeat / 5)
             .saturating_sub(MEMBER_TICKS)
             .max(heartbeat);
         let is_primary = metadata.replica().is_primary();
-        // Idle peers are heard only a few times within this.
+        // Idle peers are heard only a few times within the heartbeat timeout.
         let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
         let gone = metadata.gone_peers();
         let mut unplaced = Unplaced::default();
         for client in metadata.state().members() {
             let Some(epoch) = metadata.session(client).map(|session| session.epoch) else {
-                // The table has evicted it under an older primary. Any epoch ends its memberships.
+                // An older primary has evicted the session. Any epoch ends its memberships.
                 if is_primary {
-                    self.end_session(client, 1);
+                    step.end_session(client, 1);
                 }
                 continue;
             };
             if v12::is_key(client) {
                 continue;
             }
-            if let Some(id) = self.sessions.bound_on(client) {
-                let bound = self.sessions.get(id).and_then(|session| session.bound);
+            if let Some(id) = step.sessions.bound_on(client) {
+                let bound = step.sessions.bound(id);
                 if bound.is_some_and(|bound| bound.epoch == epoch)
                     && node_of(metadata, client).is_none()
                 {
                     unplaced.add_here(epoch);
                 }
-                let last_active = self.sessions.get(id).map_or(now, |it| it.last_active);
-                if self.policy.evicts_silent_members
+                let last_active = step.sessions.get(id).map_or(now, |it| it.last_active);
+                if step.policy.evicts_silent_members
                     && now - last_active > timeout
-                    && let Some(epoch) = self.tell_evicted(client)
+                    && let Some(epoch) = members::tell_evicted(step, client)
                 {
-                    self.end_session(client, epoch);
+                    step.end_session(client, epoch);
                 }
                 continue;
             }
@@ -204,22 +289,33 @@ impl<'a> Clients<'a> {
                 continue;
             }
             let (node, absent_since) = match node_of(metadata, client) {
-                Some(node) if node == self.policy.identity.replica => {
-                    self.end_session(client, epoch);
+                Some(node) if node == step.policy.identity.replica => {
+                    step.end_session(client, epoch);
                     continue;
                 }
-                Some(node) => (
-                    Some(node),
-                    self.sessions.heard.get(&node).copied().unwrap_or(0),
-                ),
-                None => unplaced.add_elsewhere(epoch, &self.sessions.unplaced, now),
+                Some(node) => (Some(node), self.heard.get(&node).copied().unwrap_or(0)),
+                None => unplaced.add_elsewhere(epoch, &self.unplaced, now),
             };
             // A node whose links have closed has lost its clients too; a silent one may have them.
             let is_gone = node.is_some_and(|node| gone.contains(node));
             if is_primary && (is_gone || now - absent_since > timeout.max(peer_timeout)) {
-                self.end_session(client, epoch);
+                step.end_session(client, epoch);
             }
         }
-        self.sessions.unplaced = unplaced;
+        self.unplaced = unplaced;
     }
+}
+
+fn find_group<'a>(
+    metadata: &'a MetadataPlane,
+    target: &ConsumerGroupRequest<'_>,
+) -> Option<(GroupAddress, &'a Group)> {
+    let streams = metadata.state().streams();
+    let (stream, topic) = streams.topic(&target.stream, &target.topic).ok()?;
+    let group = topic.group(&target.group)?;
+    Some(((stream.id, topic.id, group.id), group))
+}
+
+fn rebalance_ticks(policy: &Policy) -> u64 {
+    policy.rebalance_micros.div_ceil(TICK_MICROS)
 }

@@ -10,11 +10,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use biplane_metadata_plane::state::users::{ROOT_USER_ID, User, UserStatus};
-use biplane_metadata_plane::{FRESHNESS_TICKS, Freshness, MetadataPlane};
-use biplane_wire::{ErrorCode, EvictionReason};
+use biplane_metadata_plane::{Freshness, MetadataPlane};
+use biplane_wire::ErrorCode;
 
-use super::context::{Clients, Work, has_metadata};
-use super::session::{CatchingUp, Wait, transport_id};
+use super::pending::Wait;
+use super::step::{Step, has_metadata};
 use crate::core::io::{Account, Credential, Identified, Issued, Job, JobResult, Mapped, Output};
 
 const USERNAME_BYTES: RangeInclusive<usize> = 3..=50;
@@ -34,7 +34,64 @@ pub(crate) fn user_of(metadata: &MetadataPlane, account: Account) -> Result<&Use
     user.ok_or(ErrorCode::Unauthenticated)
 }
 
-impl Clients<'_> {
+/// Whether this node is the metadata primary of a cluster as far as it knows, is in contact
+/// with a quorum, and has applied every change in its log.
+pub(super) fn has_all_changes(metadata: &MetadataPlane) -> bool {
+    metadata.replica().is_caught_up_primary()
+        && metadata.freshness(metadata.next_round()).is_none()
+        && metadata.doubt() != Freshness::Behind
+}
+
+pub(super) fn check_credential(
+    step: &mut Step<'_>,
+    number: u64,
+    credential: Credential,
+    freshness: Freshness,
+) {
+    let verifier = Verifier::new(step.metadata, freshness);
+    let owner = match (has_metadata(step.metadata), credential) {
+        (_, Credential::Issued(token)) => verifier.bearer_of(&token),
+        (Err(code), _) => Err(code),
+        (_, Credential::Token(token)) => verifier.owner_of(&token),
+        (_, Credential::Mapped(token)) => verifier.mapped_user(&token),
+        (_, Credential::Password { username, password }) => {
+            let job = verifier.verification(&username, &password);
+            let wait = Wait::Identify(number, username, freshness);
+            return step.out.push(Output::Job(step.pending.add(wait), job));
+        }
+    };
+    step.out.push(verifier.answer(number, owner));
+}
+
+pub(super) fn on_verified(
+    step: &mut Step<'_>,
+    number: u64,
+    name: &str,
+    freshness: Freshness,
+    result: &JobResult,
+) {
+    let verifier = Verifier::new(step.metadata, freshness);
+    let owner = match result {
+        JobResult::Failed => Err(ErrorCode::TransientNotAccepted),
+        _ => (verifier.verified_user(name, result)).ok_or(ErrorCode::InvalidCredentials),
+    };
+    step.out.push(verifier.answer(number, owner));
+}
+
+/// Judges credentials by the metadata here, and says in each result how current that is.
+pub(super) struct Verifier<'a> {
+    metadata: &'a MetadataPlane,
+    freshness: Freshness,
+}
+
+impl<'a> Verifier<'a> {
+    pub(super) fn new(metadata: &'a MetadataPlane, freshness: Freshness) -> Self {
+        Self {
+            metadata,
+            freshness,
+        }
+    }
+
     /// Names the stored hash of a password or token, equally on all nodes, without giving it away.
     fn proof_of(&self, hash: &str) -> u64 {
         if self.metadata.is_first_root_hash(hash) {
@@ -44,121 +101,19 @@ impl Clients<'_> {
         u64::from_le_bytes(*digest.first_chunk().expect("a digest has eight bytes"))
     }
 
-    fn identified(&self, user: &User, hash: &str, freshness: Freshness) -> Identified {
+    fn identified(&self, user: &User, proof: Option<u64>) -> Identified {
         Identified {
             account: account_of(user),
             expires: None,
-            freshness,
-            proof: (freshness != Freshness::Current).then(|| self.proof_of(hash)),
+            freshness: self.freshness,
+            proof: proof.filter(|_| self.freshness != Freshness::Current),
         }
     }
 
-    /// Ends the connections of users who are inactive.
-    pub(in crate::core) fn close_inactive(&mut self) {
-        let users = self.metadata.state().users().by_id();
-        let is_inactive = |id| {
-            users
-                .get(&id)
-                .is_some_and(|it| it.status == UserStatus::Inactive)
-        };
-        let sockets = self.sessions.sockets();
-        let ended = sockets.filter(|(_, it)| it.bound.is_some_and(|it| is_inactive(it.user.id)));
-        for id in ended.map(|(id, _)| id).collect::<Vec<_>>() {
-            let frame = self.eviction(transport_id(id), EvictionReason::UserInactive);
-            self.sessions.send(id, frame, self.out);
-            if let Some(bound) = self.sessions.unbind(id) {
-                self.end_session(bound.client, bound.epoch);
-            }
-            self.disconnect(id);
-        }
-    }
-
-    /// Takes `wait` up again once the metadata is current, or will not be in time.
-    pub(super) fn catch_up(&mut self, wait: CatchingUp) {
-        let (round, deadline) = (self.metadata.next_round(), self.tick + FRESHNESS_TICKS);
-        self.sessions.catching_up.push_back((round, deadline, wait));
-        self.work.push_back(Work::AskPeers);
-    }
-
-    /// The oldest wait that has ended.
-    pub(super) fn next_caught_up(&mut self) -> Option<(CatchingUp, Freshness)> {
-        let (round, deadline, _) = self.sessions.catching_up.front()?;
-        let is_late = self.tick >= *deadline;
-        let known = self.metadata.freshness(*round);
-        let freshness = known.or_else(|| is_late.then(|| self.metadata.doubt()))?;
-        Some((self.sessions.catching_up.pop_front()?.2, freshness))
-    }
-
-    pub(in crate::core) fn identify(&mut self, number: u64, credential: Credential) {
-        self.catch_up(CatchingUp::Identify(number, credential));
-    }
-
-    /// A credential with a session here is like a connection that has logged in: it needs no read
-    /// index where changes are made.
-    pub(in crate::core) fn recognize(&mut self, number: u64, credential: Credential) {
-        match self.has_all_changes() {
-            true => self.check_credential(number, credential, Freshness::Current),
-            false => self.identify(number, credential),
-        }
-    }
-
-    /// Whether this node is the metadata primary of a cluster as far as it knows, is in contact
-    /// with a quorum, and has applied every change in its log.
-    pub(super) fn has_all_changes(&self) -> bool {
-        let metadata = self.metadata;
-        metadata.replica().is_caught_up_primary()
-            && metadata.freshness(metadata.next_round()).is_none()
-            && metadata.doubt() != Freshness::Behind
-    }
-
-    pub(super) fn check_credential(
-        &mut self,
-        number: u64,
-        credential: Credential,
-        freshness: Freshness,
-    ) {
-        let owner = match (has_metadata(self.metadata), credential) {
-            (_, Credential::Issued(token)) => self.bearer_of(&token, freshness),
-            (Err(code), _) => Err(code),
-            (_, Credential::Token(token)) => self.owner_of(&token, freshness),
-            (_, Credential::Mapped(token)) => self.mapped_user(&token, freshness),
-            (_, Credential::Password { username, password }) => {
-                let job = self.verification(&username, &password);
-                let token = self
-                    .sessions
-                    .wait(Wait::Identify(number, username, freshness));
-                return self.out.push(Output::Job(token, job));
-            }
-        };
-        self.tell_owner(number, owner, freshness);
-    }
-
-    pub(super) fn on_verified(
-        &mut self,
-        number: u64,
-        name: &str,
-        freshness: Freshness,
-        result: &JobResult,
-    ) {
-        let owner = match result {
-            JobResult::Failed => Err(ErrorCode::TransientNotAccepted),
-            _ => (self.verified_user(name, result, freshness)).ok_or(ErrorCode::InvalidCredentials),
-        };
-        self.tell_owner(number, owner, freshness);
-    }
-
-    fn tell_owner(
-        &mut self,
-        number: u64,
-        owner: Result<Identified, ErrorCode>,
-        freshness: Freshness,
-    ) {
-        // What is missing here may make the credential good.
-        let owner = match freshness == Freshness::Behind || self.metadata.is_recovering() {
-            true => owner.or(Err(ErrorCode::TransientNotAccepted)),
-            false => owner,
-        };
-        self.out.push(Output::Identified(number, owner));
+    /// The user has shown the password or token with this hash.
+    fn proven(&self, user: &User, hash: &str) -> Identified {
+        let proof = (self.freshness != Freshness::Current).then(|| self.proof_of(hash));
+        self.identified(user, proof)
     }
 
     fn active_user(&self, name: &str) -> Option<&User> {
@@ -175,22 +130,13 @@ impl Clients<'_> {
     }
 
     /// The user of this name, if the hash that matched is still that user's.
-    pub(super) fn verified_user(
-        &self,
-        name: &str,
-        result: &JobResult,
-        freshness: Freshness,
-    ) -> Option<Identified> {
+    pub(super) fn verified_user(&self, name: &str, result: &JobResult) -> Option<Identified> {
         let user = self.active_user(name)?;
         matches!(result, JobResult::Verified(Some(hash)) if **hash == *user.password_hash)
-            .then(|| self.identified(user, &user.password_hash, freshness))
+            .then(|| self.proven(user, &user.password_hash))
     }
 
-    pub(super) fn owner_of(
-        &self,
-        token: &str,
-        freshness: Freshness,
-    ) -> Result<Identified, ErrorCode> {
+    pub(super) fn owner_of(&self, token: &str) -> Result<Identified, ErrorCode> {
         let unknown = ErrorCode::InvalidPersonalAccessToken;
         let users = self.metadata.state().users();
         let (user_id, token) = users
@@ -201,7 +147,7 @@ impl Clients<'_> {
         match user.status {
             UserStatus::Active => Ok(Identified {
                 expires: token.expiry,
-                ..self.identified(user, &token.hash, freshness)
+                ..self.proven(user, &token.hash)
             }),
             UserStatus::Inactive => Err(ErrorCode::UserInactive),
         }
@@ -209,7 +155,7 @@ impl Clients<'_> {
 
     /// The token is a login, so its user must be active. User ids are reused, so the user must be
     /// older than the token.
-    fn mapped_user(&self, token: &Mapped, freshness: Freshness) -> Result<Identified, ErrorCode> {
+    fn mapped_user(&self, token: &Mapped) -> Result<Identified, ErrorCode> {
         let is_meant = |user: &&User| {
             user.id != ROOT_USER_ID
                 && self.metadata.created_by(user) / 1_000_000 <= token.issued_at
@@ -220,16 +166,11 @@ impl Clients<'_> {
         if user.status != UserStatus::Active {
             return Err(ErrorCode::UserInactive);
         }
-        Ok(Identified {
-            account: account_of(user),
-            expires: None,
-            freshness,
-            proof: None,
-        })
+        Ok(self.identified(user, None))
     }
 
     /// The user that a token of the HTTP API was issued to.
-    fn bearer_of(&self, token: &Issued, freshness: Freshness) -> Result<Identified, ErrorCode> {
+    fn bearer_of(&self, token: &Issued) -> Result<Identified, ErrorCode> {
         let users = self.metadata.state().users();
         let is_same = |user: &&User| match token.created_at {
             Some(created_at) => account_of(user) == Account::new(user.id, created_at),
@@ -246,11 +187,15 @@ impl Clients<'_> {
         if !is_proven || user.status != UserStatus::Active {
             return Err(ErrorCode::Unauthenticated);
         }
-        Ok(Identified {
-            account: account_of(user),
-            expires: None,
-            freshness,
-            proof: token.proof.filter(|_| freshness != Freshness::Current),
-        })
+        Ok(self.identified(user, token.proof))
+    }
+
+    /// The answer to `Input::Identify`.
+    fn answer(&self, number: u64, owner: Result<Identified, ErrorCode>) -> Output {
+        // The ops that this node lacks may make the credential valid.
+        match self.freshness == Freshness::Behind || self.metadata.is_recovering() {
+            true => Output::Identified(number, owner.or(Err(ErrorCode::TransientNotAccepted))),
+            false => Output::Identified(number, owner),
+        }
     }
 }

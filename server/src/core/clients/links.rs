@@ -8,19 +8,20 @@ use std::collections::BTreeMap;
 
 use biplane_metadata_plane::Freshness;
 use biplane_wire::v12::{self, BindSession, Secret, status};
-use biplane_wire::{ClientId, Codec as _, ErrorCode};
+use biplane_wire::{ClientId, Codec as _, ErrorCode, EvictionReason};
 use tracing::info;
 
-use super::context::{Clients, Work};
 use super::identity::{account_of, user_of};
-use super::session::{Bound, CatchingUp, Origin, Request};
-use crate::core::io::{Account, ConnectionId, Output};
+use super::login::{self, CatchingUp, Logins};
+use super::reply;
+use super::session::{Bound, Origin, Protocol, Request};
+use super::step::{Served, Step};
+use super::waiting::Reads;
+use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 use crate::core::shard;
 
 /// Links of one session to one node; a further one closes the oldest.
 const LINKS_MAX: usize = 8;
-/// Refused writes that a link remembers.
-const REFUSALS_MAX: usize = 256;
 /// Ticks between two checks of the leases.
 const LEASE_TICKS: u64 = 20;
 /// The bits of a key that depend on the user.
@@ -42,172 +43,177 @@ pub(super) fn key(client: ClientId, secret: Secret<'_>, user: Account) -> Client
     ClientId(v12::KEYS.start().0 | of_client & !USER_BITS | of_user & USER_BITS)
 }
 
-impl Clients<'_> {
-    /// BindSession. The client gives its session up on 40 and 57, so doubt is 58.
-    pub(super) fn bind_session(&mut self, request: Request) -> Result<(), ErrorCode> {
-        let wanted =
-            BindSession::decode(request.frame.body()).or(Err(ErrorCode::InvalidCommand))?;
-        let Some(freshness) = request.freshness else {
-            self.catch_up(CatchingUp::Login(Box::new(request)));
-            return Ok(());
-        };
-        if freshness != Freshness::Current || self.metadata.is_recovering() {
-            return Err(ErrorCode::TransientNotAccepted);
-        }
-        let key_of = |user| key(wanted.client, wanted.secret, user);
-        let any = key_of(Account::ROOT).0;
-        let users = self.metadata.state().users().by_id();
-        let mut sessions = self
-            .metadata
-            .sessions(ClientId(any & !USER_BITS)..=ClientId(any | USER_BITS));
-        let bound = sessions.find_map(|it| {
-            let (user, client, epoch) = (account_of(users.get(&it.user_id)?), it.client, it.epoch);
-            let fits = key_of(user) == client && [0, epoch].contains(&wanted.session);
-            fits.then_some(Bound {
-                user,
-                client,
-                epoch,
-            })
-        });
-        let bound = bound.ok_or(ErrorCode::Unauthenticated)?;
-        user_of(self.metadata, bound.user)?;
-        self.link(&request.origin, bound);
-        self.confirm_login(&request.origin, bound);
-        Ok(())
+/// Handles BindSession. In doubt it answers `TransientNotAccepted`, because the client gives
+/// its session up after `Unauthenticated` or `TransientNotCommitted`.
+pub(super) fn bind_session(
+    step: &mut Step<'_>,
+    reads: &mut Reads,
+    logins: &mut Logins,
+    request: Request,
+) -> Served {
+    let wanted = BindSession::decode(request.frame.body())?;
+    let Some(freshness) = request.freshness else {
+        logins.catch_up(step, CatchingUp::Login(Box::new(request)));
+        return Ok(());
+    };
+    if freshness != Freshness::Current || step.metadata.is_recovering() {
+        return Err(ErrorCode::TransientNotAccepted.into());
     }
+    let key_of = |user| key(wanted.client, wanted.secret, user);
+    let any = key_of(Account::ROOT).0;
+    let users = step.metadata.state().users().by_id();
+    let keys = ClientId(any & !USER_BITS)..=ClientId(any | USER_BITS);
+    let bound = step.metadata.sessions(keys).find_map(|it| {
+        let (user, client, epoch) = (account_of(users.get(&it.user_id)?), it.client, it.epoch);
+        let fits = key_of(user) == client && [0, epoch].contains(&wanted.session);
+        fits.then_some(Bound::new(user, client, epoch))
+    });
+    let bound = bound.ok_or(ErrorCode::Unauthenticated)?;
+    user_of(step.metadata, bound.user)?;
+    link(step, reads, &request.origin, bound);
+    login::confirm_login(step, &request.origin, bound);
+    Ok(())
+}
 
-    /// Makes the connection of a login or bind a link of its session.
-    pub(super) fn link(&mut self, origin: &Origin, bound: Bound) {
-        self.unlink(origin.connection);
-        let oldest = self
-            .sessions
-            .connections_of(bound.client)
-            .nth_back(LINKS_MAX - 1);
-        if let Some(oldest) = oldest {
-            self.disconnect(oldest);
-        }
-        self.sessions.bind(origin.connection, bound);
-        if let Some(session) = self.sessions.get_mut(origin.connection) {
-            session.bind_number = session.bind_number.max(origin.header.request().0);
-        }
+/// Makes the connection of a login or bind a link of its session.
+pub(super) fn link(step: &mut Step<'_>, reads: &mut Reads, origin: &Origin, bound: Bound) {
+    unlink(step, reads, origin.connection);
+    let links = step.sessions.connections_of(bound.client);
+    let oldest = links.rev().nth(LINKS_MAX - 1);
+    if let Some(oldest) = oldest {
+        disconnect(step, reads, oldest);
     }
+    step.sessions.bind(origin, bound);
+}
 
-    /// The connection stays, without its session.
-    pub(super) fn unlink(&mut self, id: ConnectionId) {
-        self.end_waiting_reads(id, None);
-        self.sessions.unbind(id);
+/// Takes the session and the waiting reads from a connection, which stays open.
+pub(super) fn unlink(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+    reads.end_waiting_reads(step, id, None);
+    step.sessions.unbind(id);
+}
+
+/// Closes a connection at once.
+pub(super) fn disconnect(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+    if step.sessions.get(id).is_some() {
+        step.out.push(Output::Close(id));
+        on_closed(step, reads, id);
     }
+}
 
-    /// Closes a connection at once.
-    pub(super) fn disconnect(&mut self, id: ConnectionId) {
-        if self.sessions.get(id).is_some() {
-            self.out.push(Output::Close(id));
-            self.on_closed(id);
-        }
-    }
-
-    pub(super) fn on_closed(&mut self, id: ConnectionId) {
-        // The memory budget no longer counts them.
-        for (group, tokens) in self.sessions.forwarded_writes(id) {
-            self.work
-                .push_back(Work::Shard(shard::Input::Withdraw(group, tokens)));
-        }
-        let bound = self.sessions.close(id);
-        self.end_waiting_reads(id, None);
-        if let Some(bound) = bound.filter(|it| !v12::is_key(it.client)) {
-            self.end_session(bound.client, bound.epoch);
+pub(super) fn on_closed(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+    // The memory budget no longer counts the writes of a closed connection.
+    if step.sessions.has_unanswered(id) {
+        for (group, tokens) in step.pending.forwarded_writes(id) {
+            step.tell_shard(shard::Input::Withdraw(group, tokens));
         }
     }
+    let bound = step.sessions.close(id);
+    reads.end_waiting_reads(step, id, None);
+    if let Some(bound) = bound.filter(|it| !v12::is_key(it.client)) {
+        step.end_session(bound.client, bound.epoch);
+    }
+}
 
-    /// Closes a link once its admitted writes are answered, so that none becomes uncertain.
-    pub(super) fn renew_link(&mut self, id: ConnectionId) {
-        if let Some(session) = self.sessions.get_mut(id) {
-            session.is_closing = true;
-            self.end_waiting_reads(id, None);
+/// Closes a link once its admitted writes are answered, so that none becomes uncertain.
+pub(super) fn renew_link(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+    if let Some(session) = step.sessions.get_mut(id) {
+        session.is_closing = true;
+        reads.end_waiting_reads(step, id, None);
+    }
+}
+
+/// Whether the client table still has this session, and its user is the same and active.
+pub(super) fn is_alive(step: &mut Step<'_>, bound: Bound) -> bool {
+    let exists = (step.metadata.session(bound.client)).is_some_and(|it| it.epoch == bound.epoch);
+    let has_user = user_of(step.metadata, bound.user).is_ok();
+    if exists && !has_user {
+        step.end_session(bound.client, bound.epoch);
+    }
+    exists && has_user
+}
+
+/// A client replays an uncertain write until it commits, and sends nothing behind it. If it is
+/// refused for good, only a new session frees the client (chapter 12 section 12.3).
+pub(super) fn note_refusal(step: &mut Step<'_>, origin: &Origin, code: u32) {
+    use ErrorCode as E;
+    let blocks_nothing = code == status::HISTORY_UNAVAILABLE
+        || matches!(
+            E::from_u32(code),
+            Some(
+                E::TransientNotCommitted
+                    | E::TransientNotAccepted
+                    | E::StreamIdNotFound
+                    | E::StreamNameNotFound
+                    | E::TopicIdNotFound
+                    | E::TopicNameNotFound
+                    | E::PartitionNotFound
+            )
+        );
+    let request = origin.header.request().0;
+    if !blocks_nothing
+        && let Some(session) = step.sessions.get_mut(origin.connection)
+        && session.repeats_refused(request)
+        && let Some(bound) = session.bound
+    {
+        info!(
+            user = bound.user.id,
+            request, code, "ending a session that repeats a refused write"
+        );
+        step.end_session(bound.client, bound.epoch);
+    }
+}
+
+/// The primary ends the sessions that it has not heard for 1.2 heartbeat intervals.
+pub(super) fn check_leases(step: &mut Step<'_>) {
+    let (metadata, now) = (step.metadata, step.tick);
+    if !metadata.replica().is_primary() || metadata.is_cut_off() || metadata.is_recovering() {
+        return step.sessions.set_leases(BTreeMap::new());
+    }
+    if !now.is_multiple_of(LEASE_TICKS) {
+        return;
+    }
+    let lease = step.policy.heartbeat_ticks * 6 / 5;
+    let sessions = metadata.sessions(v12::KEYS).map(|it| (it.client, it.epoch));
+    let mut leases = BTreeMap::new();
+    for (key, epoch) in sessions {
+        let must_speak = step.policy.evicts_silent_members
+            && metadata.state().memberships_of(key).next().is_some();
+        let links = step.sessions.connections_of(key);
+        let links = links.filter_map(|id| step.sessions.get(id));
+        let spoke = links.map(|link| link.last_active).max();
+        if spoke.is_some() && !must_speak {
+            continue;
+        }
+        let since = step.sessions.unheard_since(key);
+        let heard = since.map_or(now, |tick| spoke.unwrap_or(0).max(tick));
+        match now - heard > lease {
+            true => step.end_session(key, epoch),
+            false => _ = leases.insert(key, heard),
         }
     }
+    step.sessions.set_leases(leases);
+}
 
-    /// Whether the client table still has this session, and its user is the same and active.
-    pub(super) fn is_alive(&mut self, bound: Bound) -> bool {
-        let exists =
-            (self.metadata.session(bound.client)).is_some_and(|it| it.epoch == bound.epoch);
-        let has_user = user_of(self.metadata, bound.user).is_ok();
-        if exists && !has_user {
-            self.end_session(bound.client, bound.epoch);
-        }
-        exists && has_user
-    }
+/// Replies with an eviction that names the request's client.
+pub(super) fn evict_client(
+    step: &mut Step<'_>,
+    reads: &mut Reads,
+    origin: &Origin,
+    why: EvictionReason,
+) {
+    let frame = reply::eviction(step, origin.header.client(), why, None);
+    send_eviction(step, reads, origin, frame);
+}
 
-    /// A client replays an uncertain write until it commits, and sends nothing behind it. If it is
-    /// refused for good, only a new session frees the client (chapter 12 section 12.3).
-    pub(super) fn note_refusal(&mut self, origin: &Origin, code: u32) {
-        use ErrorCode as E;
-        let blocks_nothing = code == status::HISTORY_UNAVAILABLE
-            || matches!(
-                E::from_u32(code),
-                Some(
-                    E::TransientNotCommitted
-                        | E::TransientNotAccepted
-                        | E::StreamIdNotFound
-                        | E::StreamNameNotFound
-                        | E::TopicIdNotFound
-                        | E::TopicNameNotFound
-                        | E::PartitionNotFound
-                )
-            );
-        let Some(session) = self
-            .sessions
-            .get_mut(origin.connection)
-            .filter(|_| !blocks_nothing)
-        else {
-            return;
-        };
-        let request = origin.header.request().0;
-        if !session.refused.contains(&request) {
-            session.refused.truncate(REFUSALS_MAX - 1);
-            session.refused.push_front(request);
-        } else if let Some(bound) = session.bound {
-            info!(
-                user = bound.user.id,
-                request, code, "ending a session that repeats a refused write"
-            );
-            self.end_session(bound.client, bound.epoch);
-        }
-    }
-
-    /// The primary ends the sessions that it has not heard for 1.2 heartbeat intervals.
-    pub(super) fn check_leases(&mut self) {
-        let (metadata, now) = (self.metadata, self.tick);
-        if !metadata.replica().is_primary() || metadata.is_cut_off() || metadata.is_recovering() {
-            return self.sessions.leases.clear();
-        }
-        if !now.is_multiple_of(LEASE_TICKS) {
-            return;
-        }
-        let lease = self.policy.heartbeat_ticks * 6 / 5;
-        let sessions = metadata.sessions(v12::KEYS).map(|it| (it.client, it.epoch));
-        let mut leases = BTreeMap::new();
-        for (key, epoch) in sessions {
-            let must_speak = self.policy.evicts_silent_members
-                && metadata.state().memberships_of(key).next().is_some();
-            let links = self
-                .sessions
-                .connections_of(key)
-                .filter_map(|id| self.sessions.get(id));
-            let spoke = links.map(|it| it.last_active).max();
-            if spoke.is_some() && !must_speak {
-                continue;
-            }
-            let heard = self
-                .sessions
-                .leases
-                .get(&key)
-                .map_or(now, |it| spoke.unwrap_or(0).max(*it));
-            match now - heard > lease {
-                true => self.end_session(key, epoch),
-                false => _ = leases.insert(key, heard),
-            }
-        }
-        self.sessions.leases = leases;
+/// An eviction also closes a 0.12 connection, and so ends the reads that wait on it.
+pub(super) fn send_eviction(
+    step: &mut Step<'_>,
+    reads: &mut Reads,
+    origin: &Origin,
+    frame: ClientFrame,
+) {
+    step.finish(origin, Some(frame));
+    if origin.protocol == Protocol::V12 {
+        disconnect(step, reads, origin.connection);
     }
 }

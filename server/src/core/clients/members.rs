@@ -6,8 +6,8 @@ use biplane_wire::{ClientId, ErrorCode, EvictionReason, Operation, ReplicaId, Re
 use serde::Serialize;
 use tracing::info;
 
-use super::context::{Clients, has_metadata};
-use super::session::{Wait, transport_id};
+use super::pending::Wait;
+use super::step::{Step, has_metadata};
 use super::system::{may_manage_servers, shown_id};
 use crate::core::io::{Account, Evictee, Output};
 
@@ -17,7 +17,7 @@ pub(crate) struct MemberRow {
     /// `0x` and 32 hexadecimal digits.
     client: String,
     user: Option<String>,
-    /// The replica that the client is connected to, where the log tells. A 0.12 client has all.
+    /// The replica that the client is connected to, where the log tells. `None` for 0.12.
     replica: Option<u8>,
     stream: String,
     topic: String,
@@ -68,61 +68,58 @@ pub(crate) fn members(metadata: &MetadataPlane) -> Vec<MemberRow> {
     state.members().flat_map(of_client).collect()
 }
 
-impl Clients<'_> {
-    pub(in crate::core) fn evict_for(&mut self, number: u64, operator: Account, evictee: Evictee) {
-        let client = match self.find_evictee(operator, evictee) {
-            Ok(client) => client,
-            Err(code) => return self.out.push(Output::Evicted(number, Err(code))),
-        };
-        let session = self.metadata.session(client).map_or(1, |it| it.epoch);
-        let shown = format_args!("{:#034x}", client.0);
-        info!(client = %shown, by_user = operator.id, "evicting a client");
-        self.tell_evicted(client);
-        let token = self.sessions.wait(Wait::Eviction(number));
-        let request = DISCONNECT_REQUEST;
-        self.tell_metadata(Input::Logout {
-            token,
-            client,
-            session,
-            request,
-        });
-    }
+pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evictee: Evictee) {
+    let client = match find_evictee(step, operator, evictee) {
+        Ok(client) => client,
+        Err(code) => return step.out.push(Output::Evicted(number, Err(code))),
+    };
+    let session = step.metadata.session(client).map_or(1, |it| it.epoch);
+    let shown = format_args!("{:#034x}", client.0);
+    info!(client = %shown, by_user = operator.id, "evicting a client");
+    tell_evicted(step, client);
+    let token = step.pending.add(Wait::Eviction(number));
+    let request = DISCONNECT_REQUEST;
+    step.tell_metadata(Input::Logout {
+        token,
+        client,
+        session,
+        request,
+    });
+}
 
-    fn find_evictee(&self, operator: Account, evictee: Evictee) -> Result<ClientId, ErrorCode> {
-        has_metadata(self.metadata)?;
-        may_manage_servers(self.metadata, operator)?;
-        let is_known = |client: &ClientId| {
-            let mut memberships = self.metadata.state().memberships_of(*client);
-            self.metadata.session(*client).is_some() || memberships.next().is_some()
-        };
-        let client = match evictee {
-            Evictee::Client(client) => Some(client).filter(is_known),
-            Evictee::Connection(shown) => {
-                let found = self
-                    .sessions
-                    .sockets()
-                    .find(|(id, _)| shown_id(*id) == shown);
-                found.and_then(|(_, session)| Some(session.bound?.client))
-            }
-        };
-        client.ok_or(ErrorCode::ResourceNotFound)
-    }
+fn find_evictee(
+    step: &Step<'_>,
+    operator: Account,
+    evictee: Evictee,
+) -> Result<ClientId, ErrorCode> {
+    has_metadata(step.metadata)?;
+    may_manage_servers(step.metadata, operator)?;
+    let is_known = |client: &ClientId| {
+        let mut memberships = step.metadata.state().memberships_of(*client);
+        step.metadata.session(*client).is_some() || memberships.next().is_some()
+    };
+    let client = match evictee {
+        Evictee::Client(client) => Some(client).filter(is_known),
+        Evictee::Connection(shown) => {
+            let mut sockets = step.sessions.sockets();
+            let found = sockets.find(|(id, _)| shown_id(*id) == shown);
+            found.and_then(|(_, session)| Some(session.bound?.client))
+        }
+    };
+    client.ok_or(ErrorCode::ResourceNotFound)
+}
 
-    /// Unbinds the connection of `client`, if it is here, and tells it so. Returns its epoch.
-    pub(super) fn tell_evicted(&mut self, client: ClientId) -> Option<u64> {
-        let id = self.sessions.bound_on(client)?;
-        let bound = self.sessions.unbind(id)?;
-        let frame = self.eviction(transport_id(id), EvictionReason::StaleClient);
-        self.sessions.send(id, frame, self.out);
-        Some(bound.epoch)
-    }
+/// Unbinds the connection of `client`, if it is here, and tells it so. Returns its epoch.
+pub(super) fn tell_evicted(step: &mut Step<'_>, client: ClientId) -> Option<u64> {
+    let id = step.sessions.bound_on(client)?;
+    Some(step.expel(id, EvictionReason::StaleClient)?.epoch)
+}
 
-    pub(super) fn on_evicted(&mut self, number: u64, outcome: LogoutOutcome) {
-        let result = match outcome {
-            LogoutOutcome::LoggedOut { .. } => Ok(()),
-            // The metadata plane goes on trying.
-            LogoutOutcome::Transient(_) => Err(ErrorCode::TransientNotCommitted),
-        };
-        self.out.push(Output::Evicted(number, result));
-    }
+pub(super) fn on_evicted(step: &mut Step<'_>, number: u64, outcome: LogoutOutcome) {
+    let result = match outcome {
+        LogoutOutcome::LoggedOut { .. } => Ok(()),
+        // The metadata plane goes on trying.
+        LogoutOutcome::Transient(_) => Err(ErrorCode::TransientNotCommitted),
+    };
+    step.out.push(Output::Evicted(number, result));
 }

@@ -15,11 +15,11 @@ struct Share {
     /// The creation time of the topic, and the generation of the group.
     version: (u64, u64),
     pollable: BTreeSet<u32>,
-    /// The tick at which it lost each of these partitions.
+    /// The tick at which the member lost each of these partitions.
     lost: BTreeMap<u32, u64>,
-    /// It has a partition of which this node has not told it.
+    /// The member has a partition of which this node has not told it.
     has_gained: bool,
-    /// It has asked this node for its partitions.
+    /// The member has asked this node for its partitions.
     has_synced: bool,
 }
 

@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::state::permissions::Action;
 use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{ConsumerKey, Input, OffsetReply, Recency};
 use biplane_wire::request::GetConsumerOffset;
@@ -10,15 +12,21 @@ use biplane_wire::{
     Codec as _, ConsumerKind, Cursor, DecodeError, ErrorCode, Identifier, Message, Operation, v12,
 };
 
-use super::context::{Clients, Gate, routed};
-use super::polls::OPEN_TICKS;
-use super::reply;
-use super::resolve::{Ownership, Target};
-use super::seek;
+use super::groups::Groups;
+use super::pending::Wait;
+use super::polls::{self, OPEN_TICKS};
+use super::resolve::{self, Ownership, Target, resolve};
+use super::sends;
 use super::session::{Bound, Origin, Protocol, Request};
+use super::step::{Gate, Refusal, Served, Step, routed};
+use crate::core::agreement::Feature;
 
 /// For so long after its start a node may not have learnt the cluster's level.
 const LEVEL_LEARNT_MICROS: u64 = 5_000_000;
+/// The owner generation with which the HTTP listener marks a seek. No session has this epoch.
+pub(crate) const AS_MANAGER: u64 = u64::MAX;
+/// The offset that a seek stores for a group that is to read offset 0 next.
+pub(crate) const BEFORE_START: u64 = u64::MAX;
 
 /// The body as protocol 0.11 can say it, in which an external group is a group.
 fn plain_body(request: &Request) -> (Cow<'_, [u8]>, Meaning) {
@@ -47,107 +55,122 @@ fn read_named(body: &[u8]) -> Result<(GetConsumerOffset<'_>, &[u8]), DecodeError
     Ok((named, cursor.rest()))
 }
 
-impl Clients<'_> {
-    /// StoreConsumerOffset and DeleteConsumerOffset.
-    pub(super) fn write_offset(
-        &mut self,
-        request: &Request,
-        bound: Bound,
-    ) -> Result<(), ErrorCode> {
-        let member = self.member_of(&request.origin, bound)?;
-        let (body, mut meaning) = plain_body(request);
-        let (mut named, rest) = read_named(&body).map_err(|_| ErrorCode::InvalidCommand)?;
-        let mut rest = Cow::from(rest);
-        // Whoever manages an external group knows its members.
-        let member = (meaning != Meaning::External).then_some(member);
-        let target = self.resolve(&named, bound.user.id, member, None)?;
-        self.follow_assignments();
-        let is_store = request.origin.header.operation() == Operation::StoreConsumerOffset;
-        let offset = rest
-            .first_chunk()
-            .copied()
-            .map(u64::from_le_bytes)
-            .filter(|_| is_store);
-        let may_finish = |(member, offset)| self.may_finish(target.cursor(), member, offset);
-        let is_owner = (target.ownership != Ownership::None
-            || member.zip(offset).is_some_and(may_finish))
-            && target.has_generation(request.origin.context(), bound);
-        if member.is_some() && seek::is_seek(&request.origin, &named) {
-            self.may_seek(&named, bound.user.id)?;
-            if rest.starts_with(&seek::BEFORE_START.to_le_bytes()) {
-                meaning = Meaning::NothingRead;
-                rest.to_mut()[..size_of::<u64>()].fill(0);
-            }
-        } else if member.is_some() && !is_owner {
-            return Err(ErrorCode::ConsumerGroupPartitionNotOwned);
-        }
-        if is_store {
-            self.may_store(meaning)?;
-        }
-        let header = routed(&request.origin, bound, target.group);
-        let key = key_of(target, meaning)?;
-        let frame = match key {
-            ConsumerKey::Consumer(_) => Message::from_parts(header, &body),
-            // Replicas know a consumer group by its number only.
-            ConsumerKey::Group(id) => {
-                named.consumer.id = Identifier::Numeric(id);
-                let mut body = named.encode();
-                body.extend_from_slice(&rest);
-                Message::from_parts(header, &body)
-            }
-        };
-        let token =
-            self.submit_partition(request.origin, target.group, frame.into_unique(), |terms| {
-                terms.wait_ticks = request.origin.wait_ticks()
-            });
-        if let Some((token, offset)) = token.zip(offset) {
-            self.sessions
-                .holds
-                .note_store(token, (target.group, key), offset);
-        }
-        Ok(())
-    }
+/// A seek moves a consumer group from outside, by one write of an offset in each partition.
+fn is_seek(origin: &Origin, named: &GetConsumerOffset<'_>) -> bool {
+    origin.protocol == Protocol::Http
+        && named.consumer.kind == ConsumerKind::Group
+        && (origin.context()).is_some_and(|context| context.owner_generation == AS_MANAGER)
+}
 
-    fn may_store(&self, meaning: Meaning) -> Result<(), ErrorCode> {
-        let uptime = self.wall_micros.abs_diff(self.started_micros);
-        match (meaning, self.reserved_offsets) {
-            (Meaning::LastRead, _) | (_, Gate::Open) => Ok(()),
-            (_, Gate::Undecided) if uptime < LEVEL_LEARNT_MICROS => {
-                Err(ErrorCode::TransientNotAccepted)
-            }
-            _ => Err(ErrorCode::FeatureUnavailable),
+/// StoreConsumerOffset and DeleteConsumerOffset.
+pub(super) fn write_offset(
+    step: &mut Step<'_>,
+    groups: &mut Groups,
+    request: &Request,
+    bound: Bound,
+) -> Served {
+    let member = polls::member_of(step, &request.origin, bound)?;
+    let (body, mut meaning) = plain_body(request);
+    let (mut named, rest) = read_named(&body)?;
+    let mut rest = Cow::from(rest);
+    // Whoever manages an external group knows its members.
+    let member = (meaning != Meaning::External).then_some(member);
+    let target = resolve(step.metadata, &named, bound.user.id, member, None)?;
+    groups.follow_assignments(step);
+    let is_store = request.origin.header.operation() == Operation::StoreConsumerOffset;
+    let offset = rest.first_chunk().filter(|_| is_store);
+    let offset = offset.copied().map(u64::from_le_bytes);
+    let may_finish = |(member, offset)| groups.may_finish(step, target.cursor(), member, offset);
+    let is_owner = (target.ownership != Ownership::None
+        || member.zip(offset).is_some_and(may_finish))
+        && target.has_generation(request.origin.context(), bound);
+    if member.is_some() && is_seek(&request.origin, &named) {
+        may_seek(step.metadata, &named, bound.user.id)?;
+        if rest.starts_with(&BEFORE_START.to_le_bytes()) {
+            meaning = Meaning::NothingRead;
+            rest.to_mut()[..size_of::<u64>()].fill(0);
         }
+    } else if member.is_some() && !is_owner {
+        return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
     }
-
-    /// GetConsumerOffset: any node, any authorised client; an absent partition is 0.
-    pub(super) fn get_offset(&mut self, request: &Request, bound: Bound) -> Result<(), ErrorCode> {
-        let (body, meaning) = plain_body(request);
-        let named = GetConsumerOffset::decode(&body).map_err(|_| ErrorCode::InvalidCommand)?;
-        match self.resolve(&named, bound.user.id, None, Some(0)) {
-            Ok(target) => {
-                let group = target.group;
-                let key = key_of(target, meaning)?;
-                let input = |token| Input::GetOffset { token, group, key };
-                if self.pass_barrier(request, group, Recency::Arrival)? {
-                    self.forward(request.origin, group, OPEN_TICKS, input);
-                }
-            }
-            Err(ErrorCode::ConsumerGroupIdNotFound | ErrorCode::ConsumerGroupNameNotFound) => {
-                self.succeed(&request.origin, &[]);
-            }
-            Err(code) => return Err(code),
-        }
-        Ok(())
+    if is_store {
+        may_store(step, meaning)?;
     }
-
-    pub(super) fn on_offset(&mut self, origin: &Origin, answer: &OffsetReply) {
-        if answer.status == 0 {
-            return self.succeed(origin, answer.body.as_ref().map_or(&[], |body| &body[..]));
+    let header = routed(&request.origin, bound, target.group);
+    let key = key_of(target, meaning)?;
+    let frame = match key {
+        ConsumerKey::Consumer(_) => Message::from_parts(header, &body),
+        // Replicas know a consumer group by its number only.
+        ConsumerKey::Group(id) => {
+            named.consumer.id = Identifier::Numeric(id);
+            let mut body = named.encode();
+            body.extend_from_slice(&rest);
+            Message::from_parts(header, &body)
         }
-        let (header, position) = (&origin.header, self.position(origin));
-        self.reply(
-            origin,
-            reply::status(header, header.client(), position, answer.status),
-        );
+    };
+    let frame = frame.into_unique();
+    let token = sends::submit_partition(step, request.origin, target.group, frame, |terms| {
+        terms.wait_ticks = request.origin.wait_ticks();
+    });
+    if let Some((token, offset)) = token.zip(offset) {
+        groups.note_store(token, (target.group, key), offset);
+    }
+    Ok(())
+}
+
+fn may_store(step: &Step<'_>, meaning: Meaning) -> Result<(), ErrorCode> {
+    let uptime = step.wall_micros.abs_diff(step.started_micros);
+    match (meaning, step.agreement.gate(Feature::ReservedOffsets)) {
+        (Meaning::LastRead, _) | (_, Gate::Open) => Ok(()),
+        (_, Gate::Undecided) if uptime < LEVEL_LEARNT_MICROS => {
+            Err(ErrorCode::TransientNotAccepted)
+        }
+        _ => Err(ErrorCode::FeatureUnavailable),
+    }
+}
+
+/// GetConsumerOffset: any node, any authorised client; an absent partition is 0.
+pub(super) fn get_offset(step: &mut Step<'_>, request: &Request, bound: Bound) -> Served {
+    let (body, meaning) = plain_body(request);
+    let named = GetConsumerOffset::decode(&body)?;
+    let origin = request.origin;
+    let target = match resolve(step.metadata, &named, bound.user.id, None, Some(0)) {
+        Err(ErrorCode::ConsumerGroupIdNotFound | ErrorCode::ConsumerGroupNameNotFound) => {
+            step.succeed(&origin, &[]);
+            return Ok(());
+        }
+        target => target?,
+    };
+    let group = target.group;
+    let key = key_of(target, meaning)?;
+    if step.pass_barrier(request, group, Recency::Arrival)? {
+        let terms = resolve::terms(step, &origin, group, origin.context(), OPEN_TICKS)
+            .map_err(Refusal::Status)?;
+        let input = |token| Input::GetOffset { token, group, key };
+        step.tell_partition(Wait::Partition(origin, group), group, terms, input);
+    }
+    Ok(())
+}
+
+pub(super) fn on_offset(step: &mut Step<'_>, origin: &Origin, answer: &OffsetReply) {
+    match answer.status {
+        0 => step.succeed(origin, answer.body.as_ref().map_or(&[], |body| &body[..])),
+        status => step.refuse_with(origin, status),
+    }
+}
+
+/// A manager of the topic may seek while the group has no members.
+/// A member keeps its position in memory, and would overwrite the seek with its next store.
+fn may_seek(
+    metadata: &MetadataPlane,
+    named: &GetConsumerOffset<'_>,
+    user_id: u32,
+) -> Result<(), ErrorCode> {
+    let (stream, topic) = resolve::polled_topic(metadata, named, user_id)?;
+    let action = Action::ManageTopic(stream, topic.id);
+    metadata.state().authorize(user_id, action)?;
+    match topic.group(&named.consumer.id) {
+        Some(group) if group.members().is_empty() => Ok(()),
+        _ => Err(ErrorCode::ConsumerGroupPartitionNotOwned),
     }
 }

@@ -4,14 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_partition_plane::{BodyPart, ConsumerKey, PollQuery, PollReply, Prospect, Strategy};
-use biplane_wire::request::GetConsumerOffset;
+use biplane_wire::request::{GetConsumerOffset, PollMessages};
 use biplane_wire::response::PolledMessages;
-use biplane_wire::v12::{Context, FetchEntry, PollHead};
-use biplane_wire::{Codec as _, Counted, GroupId};
+use biplane_wire::v12::{Context, DeferredPoll, Fetch, FetchEntry, PollHead, ReadLimits, code};
+use biplane_wire::{Codec as _, Counted, ErrorCode, GroupId, OptionalPartition};
 
+use super::polls::{default_partition, named, strategy};
 use super::session::{Bound, Origin};
-use crate::core::fair_share::FairShare;
-use crate::core::io::ConnectionId;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -23,18 +22,20 @@ pub(super) enum Phase {
 /// How a read counts against the budget.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Seat {
-    /// It does not want to wait, and counts as any request.
+    /// The read does not want to wait, and counts as any request.
     Unneeded,
-    /// It may wait, for so many bytes.
+    /// The read may wait, and has taken this many bytes of the share for waiting reads.
     Taken(usize),
-    /// It counts as any request, and is refused if it finds no message at once.
+    /// The read counts as any request, and is refused if it finds no message at once.
     Lacking,
 }
 
 pub(super) struct Read {
+    /// Names the read in its watches, timers and polls.
+    pub(super) number: u64,
     pub(super) origin: Origin,
     pub(super) bound: Bound,
-    /// By ids, without a partition.
+    /// The consumer and its topic by their ids, without a partition.
     pub(super) named: GetConsumerOffset<'static>,
     pub(super) demand: Demand,
     pub(super) targets: Targets,
@@ -44,35 +45,6 @@ pub(super) struct Read {
     pub(super) deadline: u64,
     pub(super) seat: Seat,
     pub(super) reply: Gathered,
-}
-
-/// All reads of a node that are not answered, by number.
-#[derive(Default)]
-pub(in crate::core) struct Reads {
-    pub(super) all: BTreeMap<u64, Box<Read>>,
-    pub(super) by_connection: BTreeSet<(ConnectionId, u64)>,
-    /// Both ticks of each.
-    pub(super) timers: BTreeSet<(u64, u64)>,
-    /// Those that wait with a target that a hold hides.
-    pub(super) held: BTreeSet<u64>,
-    pub(super) last: u64,
-    /// The memory of those that may wait, by user.
-    pub(super) memory: FairShare<u32>,
-    pub(super) reply_bytes_max: usize,
-}
-
-impl Reads {
-    pub(in crate::core) fn new(bytes_max: usize, reply_bytes_max: usize) -> Self {
-        Self {
-            memory: FairShare::new(bytes_max),
-            reply_bytes_max,
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn of(&self, id: ConnectionId) -> impl Iterator<Item = u64> {
-        (self.by_connection.range((id, 0)..=(id, u64::MAX))).map(|it| it.1)
-    }
 }
 
 /// One partition of a read.
@@ -109,9 +81,9 @@ impl Target {
 #[derive(Default)]
 pub(super) struct Targets {
     pub(super) all: Vec<Target>,
-    /// The index of each that has a watch.
+    /// The index of each target that has a watch.
     pub(super) watched: BTreeMap<GroupId, usize>,
-    /// The indexes of those that a hold hid from the last polls.
+    /// The indexes of the targets that a hold hid from the last polls.
     pub(super) hidden: BTreeSet<usize>,
     reported: usize,
     ready: u64,
@@ -166,7 +138,7 @@ pub(super) struct Demand {
     pub(super) is_fetch: bool,
     pub(super) count: u32,
     pub(super) min_count: u32,
-    /// Of the records.
+    /// The most bytes of records in the reply.
     pub(super) bytes_max: usize,
     pub(super) auto_commit: bool,
 }
@@ -186,7 +158,7 @@ impl Demand {
 /// A reply that is being put together.
 #[derive(Default)]
 pub(super) struct Gathered {
-    /// One for each target so far, in order.
+    /// One entry for each target so far, in order.
     pub(super) entries: Vec<FetchEntry>,
     records: Vec<BodyPart>,
     pub(super) count: u32,
@@ -251,4 +223,67 @@ impl Gathered {
         self.records.insert(0, BodyPart::Bytes(head.into()));
         Ok((self.records, length))
     }
+}
+
+/// A request in the form that all three commands share.
+pub(super) struct Asked<'a> {
+    pub(super) named: GetConsumerOffset<'a>,
+    pub(super) demand: Demand,
+    pub(super) limits: ReadLimits,
+    pub(super) targets: Vec<Target>,
+}
+
+pub(super) fn decode<'a>(origin: &Origin, body: &'a [u8]) -> Result<Asked<'a>, ErrorCode> {
+    let malformed = |_| ErrorCode::InvalidCommand;
+    let is_fetch = origin.header.code() == code::FETCH;
+    let demand = |limits: ReadLimits, count, auto_commit| Demand {
+        is_fetch,
+        count,
+        min_count: limits.min_count,
+        bytes_max: limits.max_bytes as usize - if is_fetch { 0 } else { PollHead::SIZE },
+        auto_commit,
+    };
+    let DeferredPoll { poll, limits, .. } = match origin.header.code() {
+        code::FETCH => {
+            let fetch = Fetch::decode(body).map_err(malformed)?;
+            let targets = fetch.targets.iter().map(|it| {
+                let context = Context::new(it.incarnation, it.owner_generation, 0);
+                Target::new(
+                    it.partition,
+                    strategy(it.strategy),
+                    it.max_bytes as usize,
+                    Some(context),
+                )
+            });
+            return Ok(Asked {
+                named: GetConsumerOffset {
+                    consumer: fetch.consumer,
+                    stream: fetch.stream,
+                    topic: fetch.topic,
+                    partition: OptionalPartition(None),
+                },
+                demand: demand(fetch.limits, fetch.count, fetch.auto_commit),
+                limits: fetch.limits,
+                targets: targets.collect(),
+            });
+        }
+        code::POLL_DEFERRED => DeferredPoll::decode(body).map_err(malformed)?,
+        _ => {
+            let at_once = ReadLimits::new(0, 0, u32::MAX, u64::MAX);
+            DeferredPoll::new(PollMessages::decode(body).map_err(malformed)?, at_once)
+        }
+    };
+    let partition = poll.partition.0.or(default_partition(&poll.consumer));
+    let partition = partition.ok_or(ErrorCode::InvalidIdentifier)?;
+    Ok(Asked {
+        named: named(&poll),
+        demand: demand(limits, poll.count, poll.auto_commit),
+        limits,
+        targets: vec![Target::new(
+            partition,
+            strategy(poll.strategy),
+            usize::MAX,
+            origin.context(),
+        )],
+    })
 }

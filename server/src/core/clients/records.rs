@@ -12,117 +12,110 @@ use biplane_wire::{
     TlvBuilder, TlvKind, xxh3,
 };
 
-use super::context::Clients;
 use super::options::{self, FACTOR, KEY_SOURCE, RESIZE};
 use super::resolve::incarnation;
+use super::step::Step;
+use crate::core::setup::Policy;
 
-impl Clients<'_> {
-    /// `payload` answers `request`, a read with this code or the creation of what that reads.
-    pub(super) fn new_records(
-        &self,
-        code: ClientCode,
-        request: &[u8],
-        payload: Vec<u8>,
-    ) -> Result<Vec<u8>, DecodeError> {
-        let (mut bytes, cursor) = (Vec::new(), &mut Cursor::new(&payload));
-        let (out, identity) = (&mut bytes, &self.policy.identity);
-        // Most lists have no count, and an empty payload means "not found".
-        while cursor.remaining() > 0 {
-            match code {
-                ClientCode::GetStreams => {
-                    self.put_stream(&StreamRecord::read(cursor, "stream")?, out)
-                }
-                ClientCode::GetStream => {
-                    let details = StreamDetails::read(cursor, "stream")?;
-                    self.put_stream(&details.stream, out);
-                    details.topics.iter().for_each(|it| self.put_topic(it, out));
-                }
-                ClientCode::GetTopics => {
-                    let Counted(topics) = Counted::read(cursor, "topics")?;
-                    (topics.len() as u32).write(out);
-                    topics.iter().for_each(|it| self.put_topic(it, out));
-                }
-                ClientCode::GetTopic => {
-                    self.put_details(&TopicDetails::read(cursor, "topic")?, out)
-                }
-                ClientCode::GetUsers | ClientCode::GetUser => {
-                    UserRecord::read(cursor, "user")?.write(out);
-                    Bytes32(&[]).write(out);
-                    if code == ClientCode::GetUser {
-                        out.extend(cursor.take_rest());
-                    }
-                }
-                ClientCode::GetClusterMetadata => {
-                    let cluster = ClusterMetadata::read(cursor, "cluster")?;
-                    cluster.name.write(out);
-                    u32::from(identity.replica_count()).write(out);
-                    for (member, node) in identity.roster.iter().zip(cluster.nodes.0) {
-                        out.push(member.replica.0);
-                        node.write(out);
-                    }
-                }
-                ClientCode::SyncConsumerGroup => {
-                    // A reader takes new partitions only with a new generation, and a group that
-                    // is created again counts the same numbers again.
-                    let mut assignment = SyncReply::read(cursor, "assignment")?;
-                    assignment.generation = xxh3(&payload);
-                    assignment.write(out);
-                }
-                ClientCode::DescribeOptions => return describe(request, identity.replica_count()),
-                _ => return Ok(payload),
+/// `payload` answers `request`, a read with this code or the creation of what that reads.
+pub(super) fn new_records(
+    step: &Step<'_>,
+    code: ClientCode,
+    request: &[u8],
+    payload: Vec<u8>,
+) -> Result<Vec<u8>, DecodeError> {
+    let (mut bytes, cursor) = (Vec::new(), &mut Cursor::new(&payload));
+    let (out, identity) = (&mut bytes, &step.policy.identity);
+    // Most lists have no count, and an empty payload means "not found".
+    while cursor.remaining() > 0 {
+        match code {
+            ClientCode::GetStreams => {
+                put_stream(step.policy, &StreamRecord::read(cursor, "stream")?, out)
             }
+            ClientCode::GetStream => {
+                let details = StreamDetails::read(cursor, "stream")?;
+                put_stream(step.policy, &details.stream, out);
+                for topic in &details.topics {
+                    put_topic(step.policy, topic, out);
+                }
+            }
+            ClientCode::GetTopics => {
+                let Counted(topics) = Counted::read(cursor, "topics")?;
+                (topics.len() as u32).write(out);
+                topics.iter().for_each(|it| put_topic(step.policy, it, out));
+            }
+            ClientCode::GetTopic => put_details(step, &TopicDetails::read(cursor, "topic")?, out),
+            ClientCode::GetUsers | ClientCode::GetUser => {
+                UserRecord::read(cursor, "user")?.write(out);
+                Bytes32(&[]).write(out);
+                if code == ClientCode::GetUser {
+                    out.extend(cursor.take_rest());
+                }
+            }
+            ClientCode::GetClusterMetadata => {
+                let cluster = ClusterMetadata::read(cursor, "cluster")?;
+                cluster.name.write(out);
+                u32::from(identity.replica_count()).write(out);
+                for (member, node) in identity.roster.iter().zip(cluster.nodes.0) {
+                    out.push(member.replica.0);
+                    node.write(out);
+                }
+            }
+            ClientCode::SyncConsumerGroup => {
+                // A reader takes new partitions only with a new generation, and a group that
+                // is created again counts the same numbers again.
+                let mut assignment = SyncReply::read(cursor, "assignment")?;
+                assignment.generation = xxh3(&payload);
+                assignment.write(out);
+            }
+            ClientCode::DescribeOptions => return describe(request, identity.replica_count()),
+            _ => return Ok(payload),
         }
-        Ok(bytes)
     }
+    Ok(bytes)
+}
 
-    fn put_stream(&self, stream: &StreamRecord<'_>, out: &mut Vec<u8>) {
-        stream.write(out);
-        let source = if self.policy.is_encrypted {
-            "server"
-        } else {
-            "none"
-        };
-        let mut derived = TlvBuilder::new();
-        Bytes32(
-            derived
-                .option(KEY_SOURCE, TlvKind::STRING, source.as_bytes())
-                .bytes(),
-        )
-        .write(out);
-    }
+fn put_stream(policy: &Policy, stream: &StreamRecord<'_>, out: &mut Vec<u8>) {
+    stream.write(out);
+    let source = if policy.is_encrypted {
+        "server"
+    } else {
+        "none"
+    };
+    let mut derived = TlvBuilder::new();
+    derived.option(KEY_SOURCE, TlvKind::STRING, source.as_bytes());
+    Bytes32(derived.bytes()).write(out);
+}
 
-    fn put_topic(&self, topic: &TopicRecord<'_>, out: &mut Vec<u8>) {
-        topic.id.write(out);
-        topic.created_at.write(out);
-        topic.partitions_count.write(out);
-        topic.size.write(out);
-        topic.messages_count.write(out);
-        topic.name.write(out);
-        Bytes32(in_effect(topic, topic.explicit_options).bytes()).write(out);
-        let nodes = u32::from(self.policy.identity.replica_count());
-        let mut derived = in_effect(topic, topic.derived_options);
-        derived.option(RESIZE, TlvKind::STRING, b"mutable");
-        derived.option(FACTOR, TlvKind::U32, &nodes.to_le_bytes());
-        Bytes32(derived.bytes()).write(out);
-    }
+fn put_topic(policy: &Policy, topic: &TopicRecord<'_>, out: &mut Vec<u8>) {
+    topic.id.write(out);
+    topic.created_at.write(out);
+    topic.partitions_count.write(out);
+    topic.size.write(out);
+    topic.messages_count.write(out);
+    topic.name.write(out);
+    Bytes32(in_effect(topic, topic.explicit_options).bytes()).write(out);
+    let nodes = u32::from(policy.identity.replica_count());
+    let mut derived = in_effect(topic, topic.derived_options);
+    derived.option(RESIZE, TlvKind::STRING, b"mutable");
+    derived.option(FACTOR, TlvKind::U32, &nodes.to_le_bytes());
+    Bytes32(derived.bytes()).write(out);
+}
 
-    fn put_details(&self, details: &TopicDetails<'_>, out: &mut Vec<u8>) {
-        self.put_topic(&details.topic, out);
-        // The record names no stream, and a cached one may have outlived its topic.
-        let streams = self.metadata.state().streams().by_id().values();
-        let mut topics = streams.filter_map(|it| it.topics().get(&details.topic.id));
-        let topic = topics.find(|it| it.created_at == details.topic.created_at);
-        let (nodes, applied) = (
-            self.policy.identity.replica_count(),
-            self.metadata.commit_min(),
-        );
-        for record in &details.partitions {
-            record.write(out);
-            let partition = topic.and_then(|it| it.partition(record.id));
-            Context::new(partition.map_or(0, incarnation), 0, applied.0).write(out);
-            // Every node stores it; which are in sync is not told.
-            out.extend([nodes].into_iter().chain(0..nodes).chain([0]));
-        }
+fn put_details(step: &Step<'_>, details: &TopicDetails<'_>, out: &mut Vec<u8>) {
+    put_topic(step.policy, &details.topic, out);
+    // The record names no stream, and a cached one may have outlived its topic.
+    let streams = step.metadata.state().streams().by_id().values();
+    let mut topics = streams.filter_map(|it| it.topics().get(&details.topic.id));
+    let topic = topics.find(|it| it.created_at == details.topic.created_at);
+    let nodes = step.policy.identity.replica_count();
+    let applied = step.metadata.commit_min();
+    for record in &details.partitions {
+        record.write(out);
+        let partition = topic.and_then(|it| it.partition(record.id));
+        Context::new(partition.map_or(0, incarnation), 0, applied.0).write(out);
+        // Every node is a member of the partition. The list of in-sync replicas stays empty.
+        out.extend([nodes].into_iter().chain(0..nodes).chain([0]));
     }
 }
 

@@ -3,14 +3,14 @@
 use biplane_partition_plane::BodyPart;
 use biplane_wire::{
     ClientId, Command, ErrorCode, EvictionHeader, EvictionReason, HEADER_SIZE, Header as _,
-    Message, Op, Operation, ProtocolVersion, ReplyHeader, RequestHeader, View, result,
+    Message, Op, Operation, ProtocolVersion, ReplyHeader, RequestHeader, result,
 };
 
-use crate::config::Identity;
+use super::step::Step;
 use crate::core::io::ClientFrame;
 
 /// What a reply that is not a committed one says about positions.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Position {
     /// `op`: the session for reads, 0 or a commit point elsewhere.
     pub(super) op: u64,
@@ -65,30 +65,21 @@ pub(super) fn rejection(
     commit: Op,
     code: ErrorCode,
 ) -> ClientFrame {
-    let mut reply = echo(
-        request,
-        request.client(),
-        Position {
-            op: commit.0,
-            commit,
-        },
-    );
+    let op = commit.0;
+    let mut reply = echo(request, request.client(), Position { op, commit });
     reply.set_operation(operation);
-    ClientFrame::Message(Message::from_parts(
-        reply,
-        &result::rejection(code.as_u32()),
-    ))
+    let body = result::rejection(code.as_u32());
+    ClientFrame::Message(Message::from_parts(reply, &body))
 }
 
 /// A success whose body is in parts; `len` is their length.
 pub(super) fn parts(
     request: &RequestHeader,
-    client: ClientId,
     position: Position,
     body: Vec<BodyPart>,
     len: usize,
 ) -> ClientFrame {
-    let mut reply = echo(request, client, position);
+    let mut reply = echo(request, request.client(), position);
     let size = u32::try_from(HEADER_SIZE + len).unwrap_or(u32::MAX);
     reply.frame.set_size(size);
     ClientFrame::Parts {
@@ -99,16 +90,15 @@ pub(super) fn parts(
 
 /// An eviction. `client` must not be zero. Only a version mismatch names what is `served`.
 pub(super) fn eviction(
-    identity: &Identity,
-    view: View,
+    step: &Step<'_>,
     client: ClientId,
     reason: EvictionReason,
     served: Option<ProtocolVersion>,
 ) -> ClientFrame {
     let mut header = EvictionHeader::new(Command::Eviction);
-    header.frame.set_cluster(identity.cluster);
-    header.frame.set_view(view);
-    header.frame.set_replica(identity.replica);
+    header.frame.set_cluster(step.policy.identity.cluster);
+    header.frame.set_view(step.metadata.view());
+    header.frame.set_replica(step.policy.identity.replica);
     header.set_client(client);
     header.set_reason(reason);
     if let Some(version) = served {

@@ -14,7 +14,7 @@ const HTTP_WAIT_TICKS: u64 = 800;
 /// What a connection speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
-    /// Also before a login.
+    /// Protocol 0.11, which a connection also speaks before its login.
     V11,
     V12,
     /// The HTTP listener has no version: it gets the replies of 0.11, and may use what 0.12 adds.
@@ -25,7 +25,7 @@ pub(super) enum Protocol {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin {
     pub(super) connection: ConnectionId,
-    /// To be echoed.
+    /// The request's header, which the reply echoes.
     pub(super) header: RequestHeader,
     /// Bytes of the request.
     pub(super) size: usize,
@@ -34,15 +34,29 @@ pub(super) struct Origin {
     /// Messages of a send.
     pub(super) messages: u32,
     pub(super) protocol: Protocol,
-    /// Of a write, except in protocol 0.12, whose sessions have several connections.
+    /// Set for a write, except in protocol 0.12, whose sessions have several connections.
     pub(super) attempt: Option<Attempt>,
-    /// It is a send with a place in its connection's sequence.
+    /// The request is a send with a place in its connection's sequence.
     pub(super) is_in_sequence: bool,
-    /// What it has taken of the share for early sends.
+    /// The bytes that the request has taken of the share for early sends.
     pub(super) early_bytes: usize,
 }
 
 impl Origin {
+    pub(super) fn new(connection: ConnectionId, header: RequestHeader, size: usize) -> Self {
+        Self {
+            connection,
+            header,
+            size,
+            is_ordered: true,
+            messages: 0,
+            protocol: Protocol::V11,
+            attempt: None,
+            is_in_sequence: false,
+            early_bytes: 0,
+        }
+    }
+
     /// For how long a write may wait for its turn.
     pub(super) fn wait_ticks(&self) -> u64 {
         match self.protocol {
@@ -63,9 +77,9 @@ impl Origin {
 pub(super) struct Request {
     pub(super) origin: Origin,
     pub(super) frame: Typed<RequestHeader>,
-    /// Tick at which it is refused, once it has been held.
+    /// The tick at which a request that has been held is refused.
     pub(super) deadline: Option<u64>,
-    /// What it was parked for.
+    /// The result that the request was parked for: of a job, a shard or a read index.
     pub(super) job: Option<JobResult>,
     pub(super) answer: Option<Answer>,
     pub(super) freshness: Option<Freshness>,
@@ -76,17 +90,7 @@ pub(super) struct Request {
 impl Request {
     pub(super) fn new(connection: ConnectionId, frame: Typed<RequestHeader>) -> Self {
         Self {
-            origin: Origin {
-                connection,
-                header: *frame.header(),
-                size: frame.message().size(),
-                is_ordered: true,
-                messages: 0,
-                protocol: Protocol::V11,
-                attempt: None,
-                is_in_sequence: false,
-                early_bytes: 0,
-            },
+            origin: Origin::new(connection, *frame.header(), frame.message().size()),
             frame,
             deadline: None,
             job: None,
@@ -94,5 +98,9 @@ impl Request {
             freshness: None,
             withheld: None,
         }
+    }
+
+    pub(super) fn is_late(&self, tick: u64) -> bool {
+        self.deadline.is_some_and(|deadline| tick >= deadline)
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
-use biplane_metadata_plane::state::streams::{Partition, Topic};
+use biplane_metadata_plane::state::streams::{Partition, Stream, Topic};
 use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{ConsumerKey, Terms};
 use biplane_wire::request::GetConsumerOffset;
@@ -14,15 +14,15 @@ use biplane_wire::v12::{Context, status};
 use biplane_wire::{ClientId, Consumer, ConsumerKind, ErrorCode, GroupId, Identifier};
 
 use super::claims::{Claim, Finding};
-use super::context::{Clients, Work, has_topology};
 use super::session::{Bound, Origin, Protocol};
+use super::step::{Step, Work, has_topology};
 use crate::core::io::ConnectionId;
 use crate::core::shard::Cursor;
 
 /// The bits of an incarnation that hold the revision.
 const REVISION_BITS: u32 = 40;
 
-/// A purge makes a new one too, so that no 0.12 reader applies an old offset to new messages.
+/// A purge changes the incarnation, so that no 0.12 reader applies an old offset to new messages.
 pub(super) fn incarnation(partition: &Partition) -> u64 {
     (partition.created_revision).wrapping_add(partition.purge_generation << REVISION_BITS)
 }
@@ -37,13 +37,10 @@ pub(crate) fn contexts(
     let topic = metadata.state().streams().topic(stream, topic);
     let partitions = topic.iter().flat_map(|(_, topic)| &topic.partitions);
     let wanted = partitions.filter(|it| only.is_none_or(|id| id == it.id));
+    let applied = metadata.commit_min().0;
+    let context = |partition| Context::new(incarnation(partition), 0, applied);
     wanted
-        .map(|it| {
-            (
-                it.id,
-                Context::new(incarnation(it), 0, metadata.commit_min().0),
-            )
-        })
+        .map(|partition| (partition.id, context(partition)))
         .collect()
 }
 
@@ -52,10 +49,12 @@ pub(crate) fn contexts(
 pub(super) struct Target {
     /// The partition's group.
     pub(super) group: GroupId,
-    /// Whose consumer offset.
+    /// The consumer or consumer group whose offset is meant.
     pub(super) key: ConsumerKey,
     /// For a group: the caller owns the partition, and may poll it.
     pub(super) ownership: Ownership,
+    /// The caller is a member of the consumer group that it names.
+    pub(super) has_joined: bool,
 }
 
 /// What a caller may do with a partition on behalf of a consumer.
@@ -81,123 +80,107 @@ impl Target {
     }
 }
 
-impl<'a> Clients<'a> {
-    /// The terms on which a partition serves a request, or the status that refuses its `context`.
-    pub(super) fn terms(
-        &mut self,
-        origin: &Origin,
-        group: GroupId,
-        context: Option<Context>,
-        open_ticks: u64,
-    ) -> Result<Terms, u32> {
-        let mut terms = Terms::default();
-        terms.open_ticks = open_ticks;
-        let Some(context) = context else {
-            return Ok(terms);
-        };
-        let found = self.metadata.state().streams().partition(group);
-        let (_, partition) = found.ok_or(ErrorCode::PartitionNotFound.as_u32())?;
-        // By revision, then by generation. This node may not have heard of a newer one.
-        let age = |it: u64| it.rotate_right(REVISION_BITS);
-        match age(context.incarnation).cmp(&age(incarnation(partition))) {
-            Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
-            Ordering::Greater => {
-                let claim = Claim::Incarnation(group, context.incarnation);
-                return Err(match self.is_foreign(origin.connection, claim) {
-                    true => status::HISTORY_UNAVAILABLE,
-                    false => ErrorCode::TransientNotAccepted.as_u32(),
-                });
-            }
-            Ordering::Equal => {}
+/// The terms on which a partition serves a request, or the status that refuses its `context`.
+pub(super) fn terms(
+    step: &mut Step<'_>,
+    origin: &Origin,
+    group: GroupId,
+    context: Option<Context>,
+    open_ticks: u64,
+) -> Result<Terms, u32> {
+    let mut terms = Terms::default();
+    terms.open_ticks = open_ticks;
+    let Some(context) = context else {
+        return Ok(terms);
+    };
+    let found = step.metadata.state().streams().partition(group);
+    let (_, partition) = found.ok_or(ErrorCode::PartitionNotFound.as_u32())?;
+    // Compares revisions, then purge generations. This node may not know a newer incarnation.
+    let age = |it: u64| it.rotate_right(REVISION_BITS);
+    match age(context.incarnation).cmp(&age(incarnation(partition))) {
+        Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
+        Ordering::Greater => {
+            let claim = Claim::Incarnation(group, context.incarnation);
+            return Err(match is_foreign(step, origin.connection, claim) {
+                true => status::HISTORY_UNAVAILABLE,
+                false => ErrorCode::TransientNotAccepted.as_u32(),
+            });
         }
-        terms.incarnation = Some((partition.created_revision, partition.purge_generation));
-        terms.needs_primary = origin.protocol == Protocol::V12;
-        let link = self.sessions.get(origin.connection);
-        let link = link.filter(|it| origin.header.request().0 > it.bind_number);
-        terms.created_after = link.map(|it| it.opened_at);
-        Ok(terms)
+        Ordering::Equal => {}
     }
+    terms.incarnation = Some((partition.created_revision, partition.purge_generation));
+    terms.needs_primary = origin.protocol == Protocol::V12;
+    let link = step.sessions.get(origin.connection);
+    terms.created_after = link.and_then(|link| link.created_after(origin.header.request()));
+    Ok(terms)
+}
 
-    /// The stream's id and the topic, if this user may poll it.
-    pub(super) fn polled_topic(
-        &self,
-        named: &GetConsumerOffset<'_>,
-        user_id: u32,
-    ) -> Result<(u32, &'a Topic), ErrorCode> {
-        has_topology(self.metadata)?;
-        let state = self.metadata.state();
-        let (stream, topic) = state.streams().topic(&named.stream, &named.topic)?;
-        state.authorize(user_id, Action::Poll(stream.id, topic.id))?;
-        Ok((stream.id, topic))
-    }
+/// The stream's id and the topic, if this user may poll it.
+pub(super) fn polled_topic<'a>(
+    metadata: &'a MetadataPlane,
+    named: &GetConsumerOffset<'_>,
+    user_id: u32,
+) -> Result<(u32, &'a Topic), ErrorCode> {
+    has_topology(metadata)?;
+    let state = metadata.state();
+    let (stream, topic) = state.streams().topic(&named.stream, &named.topic)?;
+    state.authorize(user_id, Action::Poll(stream.id, topic.id))?;
+    Ok((stream.id, topic))
+}
 
-    /// Whether a client is a member of the consumer group that a request names.
-    pub(super) fn has_joined(&self, named: &GetConsumerOffset<'_>, client: ClientId) -> bool {
-        let topic = self
-            .metadata
-            .state()
-            .streams()
-            .topic(&named.stream, &named.topic);
-        let group = topic
-            .ok()
-            .and_then(|(_, topic)| topic.group(&named.consumer.id));
+/// Resolves a consumer's request. `default_partition` answers an absent partition where that
+/// is legal.
+///
+/// # Errors
+/// The status to answer with.
+pub(super) fn resolve(
+    metadata: &MetadataPlane,
+    named: &GetConsumerOffset<'_>,
+    user_id: u32,
+    member: Option<ClientId>,
+    default_partition: Option<u32>,
+) -> Result<Target, ErrorCode> {
+    let (stream, topic) = polled_topic(metadata, named, user_id)?;
+    let partition = named
+        .partition
+        .0
+        .or(default_partition)
+        .ok_or(ErrorCode::InvalidIdentifier)?;
+    let found = consumer_key(topic, &named.consumer, partition, member);
+    // A member may not have heard yet that the partition was deleted. It owns it no longer.
+    let is_member = |client| {
+        let group = topic.group(&named.consumer.id);
         group.is_some_and(|group| group.member_of(client).is_some())
-    }
+    };
+    let has_joined = named.consumer.kind != ConsumerKind::Consumer && member.is_some_and(is_member);
+    let group = GroupId::partition(stream, topic.id, partition)
+        .filter(|_| has_joined || topic.partition(partition).is_some())
+        .ok_or(ErrorCode::PartitionNotFound)?;
+    let (key, ownership) = found?;
+    Ok(Target {
+        group,
+        key,
+        ownership,
+        has_joined,
+    })
+}
 
-    /// Resolves a consumer's request. `default_partition` answers an absent partition where that
-    /// is legal.
-    ///
-    /// # Errors
-    /// The status to answer with.
-    pub(super) fn resolve(
-        &self,
-        named: &GetConsumerOffset<'_>,
-        user_id: u32,
-        member: Option<ClientId>,
-        default_partition: Option<u32>,
-    ) -> Result<Target, ErrorCode> {
-        let (stream, topic) = self.polled_topic(named, user_id)?;
-        let partition = named
-            .partition
-            .0
-            .or(default_partition)
-            .ok_or(ErrorCode::InvalidIdentifier)?;
-        let found = consumer_key(topic, &named.consumer, partition, member);
-        // A member may not have heard yet that the partition was deleted. It owns it no longer.
-        let is_member = |client| {
-            let group = topic.group(&named.consumer.id);
-            group.is_some_and(|group| group.member_of(client).is_some())
-        };
-        let is_stale =
-            named.consumer.kind != ConsumerKind::Consumer && member.is_some_and(is_member);
-        let group = GroupId::partition(stream, topic.id, partition)
-            .filter(|_| is_stale || topic.partition(partition).is_some())
-            .ok_or(ErrorCode::PartitionNotFound)?;
-        let (key, ownership) = found?;
-        Ok(Target {
-            group,
-            key,
-            ownership,
-        })
+/// Whether a claim that lies beyond the metadata is known to be of another history. If not, the
+/// caller holds or refuses its request, and asks again when that returns.
+pub(super) fn is_foreign(step: &mut Step<'_>, connection: ConnectionId, claim: Claim) -> bool {
+    let Some(session) = step.sessions.get_mut(connection) else {
+        return false;
+    };
+    let finding = session.claims.judge(claim, step.metadata, step.tick);
+    if finding == Finding::NeedsRound {
+        step.work.push_back(Work::AskPeers);
     }
+    finding == Finding::Foreign
+}
 
-    /// Whether a claim that lies beyond the metadata is known to be of another history. If not, the
-    /// caller holds or refuses its request, and asks again when that returns.
-    pub(super) fn is_foreign(&mut self, connection: ConnectionId, claim: Claim) -> bool {
-        let Some(session) = self.sessions.get_mut(connection) else {
-            return false;
-        };
-        let finding = session.claims.judge(claim, self.metadata, self.tick);
-        if finding == Finding::NeedsRound {
-            self.work.push_back(Work::AskPeers);
-        }
-        finding == Finding::Foreign
-    }
-
-    /// Whether the metadata may yet reach this op, which a client has seen.
-    pub(super) fn is_behind(&mut self, connection: ConnectionId, op: u64) -> bool {
-        self.metadata.commit_min().0 < op && !self.is_foreign(connection, Claim::Op(op))
-    }
+/// Whether the metadata may yet reach this op, which a client has seen.
+pub(super) fn is_behind(step: &mut Step<'_>, connection: ConnectionId, op: u64) -> bool {
+    step.metadata.commit_min().0 < op && !is_foreign(step, connection, Claim::Op(op))
 }
 
 /// The number under which a consumer or group stores its offsets.
@@ -231,4 +214,16 @@ fn consumer_key(
     };
     let key = ConsumerKey::of_group(id, Meaning::LastRead);
     Ok((key.ok_or(ErrorCode::ConsumerGroupIdNotFound)?, ownership))
+}
+
+/// The replica groups of a topic's partitions.
+pub(super) fn groups_of(stream: u32, topic: &Topic) -> impl Iterator<Item = GroupId> {
+    let ids = topic.partitions.iter().map(|partition| partition.id);
+    ids.filter_map(move |id| GroupId::partition(stream, topic.id, id))
+}
+
+/// The replica groups of all partitions of a stream.
+pub(super) fn groups_in(stream: &Stream) -> impl Iterator<Item = GroupId> {
+    let topics = stream.topics().values();
+    topics.flat_map(|topic| groups_of(stream.id, topic))
 }

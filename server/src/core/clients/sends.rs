@@ -1,6 +1,8 @@
 //! SendMessages (chapter 06 section 4): finds the partition and forwards the frame as it came,
 //! without reading a byte of the messages.
 
+use std::collections::BTreeMap;
+
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::Topic;
@@ -8,9 +10,11 @@ use biplane_partition_plane::{Input, Terms};
 use biplane_wire::v12::{Producer, status};
 use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Partitioning, SendMessages};
 
-use super::context::{Clients, has_topology, routed};
+use super::pending::Wait;
+use super::resolve;
 use super::sequence::Ahead;
-use super::session::{Bound, Origin, Protocol, Request, Wait};
+use super::session::{Bound, Origin, Protocol, Request};
+use super::step::{Refusal, Served, Step, has_topology, routed};
 
 /// Ticks for which a send waits for its partition to open on this node.
 const OPEN_TICKS: u64 = 300;
@@ -40,130 +44,78 @@ fn take_producer(body: &mut [u8]) -> Result<Option<Producer>, u32> {
     }
 }
 
-impl Clients<'_> {
-    pub(super) fn send_messages(&mut self, mut request: Request, bound: Bound) {
-        let group = match self.destination(&mut request, bound) {
-            Ok(group) => group,
-            Err(code) => return self.refuse(&request.origin, code),
-        };
+#[derive(Default)]
+pub(super) struct Sends {
+    /// The next turn in the round robin of balanced sends, by stream and topic.
+    balance: BTreeMap<(u32, u32), u32>,
+}
+
+impl Sends {
+    pub(super) fn send(
+        &mut self,
+        step: &mut Step<'_>,
+        mut request: Request,
+        bound: Bound,
+    ) -> Served {
+        let group = self.destination(step, &mut request, bound)?;
         let origin = &request.origin;
         let id = origin.connection;
         let number = origin.header.request().0;
-        let deadline = *request
-            .deadline
-            .get_or_insert(self.tick + origin.wait_ticks());
-        let session = self.sessions.get_mut(id);
-        let follows = match session.map(|session| session.sequence.aim(number, group, self.tick)) {
-            Some(Ahead::Missing) => return self.keep_early(request, group),
+        let limit = step.tick + origin.wait_ticks();
+        let deadline = *request.deadline.get_or_insert(limit);
+        let session = step.sessions.get_mut(id);
+        let follows = match session.map(|session| session.sequence.aim(number, group, step.tick)) {
+            Some(Ahead::Missing) => {
+                keep_early(step, request, group);
+                return Ok(());
+            }
             Some(Ahead::Forwarded(token)) => Some(token),
             Some(Ahead::Nothing) | None => None,
         };
-        if !self.room.take(request.frame.body().len()) {
-            return self.refuse(origin, ErrorCode::TransientNotAccepted);
+        if !step.room.take(request.frame.body().len()) {
+            return Err(ErrorCode::TransientNotAccepted.into());
         }
         // The connection's reader gave the frame away, so this moves it without a copy.
         let mut frame = request.frame.into_message().into_unique();
         let mut header = routed(origin, bound, group);
-        if origin.protocol == Protocol::V12 {
-            match take_producer(frame.body_mut()) {
-                Ok(None) => {}
-                Ok(Some(producer)) => header.set_request_checksum(producer.pack()),
-                Err(status) => return self.refuse_with(origin, status),
-            }
+        if origin.protocol == Protocol::V12
+            && let Some(producer) = take_producer(frame.body_mut()).map_err(Refusal::Status)?
+        {
+            header.set_request_checksum(producer.pack());
         }
         frame.set_header(&header);
-        let wait_ticks = deadline.saturating_sub(self.tick);
-        let token = self.submit_partition(*origin, group, frame, |terms| {
+        let wait_ticks = deadline.saturating_sub(step.tick);
+        let token = submit_partition(step, *origin, group, frame, |terms| {
             terms.open_ticks = OPEN_TICKS;
             terms.wait_ticks = wait_ticks;
             terms.follows = follows;
         });
         if let Some(token) = token.filter(|_| origin.is_in_sequence) {
-            self.sessions.note_forwarded(id, number, token, self.tick);
+            step.sessions.note_forwarded(id, number, token, step.tick);
         }
+        Ok(())
     }
 
-    /// Keeps a send until the one before it has reached the partition.
-    fn keep_early(&mut self, mut request: Request, group: GroupId) {
-        self.let_connection_proceed(&mut request.origin);
-        let origin = request.origin;
-        let is_late = request
-            .deadline
-            .is_some_and(|deadline| self.tick >= deadline);
-        if is_late || self.turns_sends_away(group) {
-            self.refuse(&origin, ErrorCode::TransientNotAccepted);
-        } else if !(origin.is_in_sequence && self.sessions.early.keep(request, self.out)) {
-            let code = match origin.is_unadmitted() {
-                true => ErrorCode::TransientNotAccepted,
-                false => ErrorCode::TransientNotCommitted,
-            };
-            self.refuse(&origin, code);
-        }
-    }
-
-    fn turns_sends_away(&self, group: GroupId) -> bool {
-        let plane = self.shards.plane_of(group);
-        plane.is_some_and(|plane| plane.turns_sends_away(group))
-    }
-
-    fn let_connection_proceed(&mut self, origin: &mut Origin) {
-        if std::mem::take(&mut origin.is_ordered) {
-            self.sessions.proceed(origin.connection);
-        }
-    }
-
-    /// Forwards a partition write; its connection goes on meanwhile. Returns its token, if it went.
-    pub(super) fn submit_partition(
+    fn destination(
         &mut self,
-        mut origin: Origin,
-        group: GroupId,
-        request: FrameBuffer,
-        adjust: impl FnOnce(&mut Terms),
-    ) -> Option<u64> {
-        self.let_connection_proceed(&mut origin);
-        let terms = self.terms(&origin, group, origin.context(), 0);
-        let mut terms = terms
-            .map_err(|status| self.refuse_with(&origin, status))
-            .ok()?;
-        terms.is_unadmitted = origin.is_unadmitted();
-        adjust(&mut terms);
-        let input = |token| Input::Submit {
-            token,
-            group,
-            request,
-        };
-        Some(self.tell_partition(Wait::Partition(origin, group), group, terms, input))
-    }
-
-    /// The partition that a balanced send keeps: its copy may be there, or later sends wait.
-    fn earlier_partition(&self, origin: &Origin) -> Option<u32> {
-        let sequence = &self.sessions.get(origin.connection)?.sequence;
-        let group = sequence.group_of(origin.header.request().0)?;
-        let may_move = origin.is_unadmitted() && self.turns_sends_away(group);
-        Some(group.unpack().filter(|_| !may_move)?.partition)
-    }
-
-    fn destination(&mut self, request: &mut Request, bound: Bound) -> Result<GroupId, ErrorCode> {
+        step: &Step<'_>,
+        request: &mut Request,
+        bound: Bound,
+    ) -> Result<GroupId, ErrorCode> {
         // 0.11 has one code for all that it cannot find.
         let is_v12 = request.origin.protocol == Protocol::V12;
-        let told = |code| {
-            if is_v12 {
-                code
-            } else {
-                ErrorCode::ResourceNotFound
-            }
+        let told = |code| match is_v12 {
+            true => code,
+            false => ErrorCode::ResourceNotFound,
         };
         let (wanted, _) =
             SendMessages::decode_metadata(request.frame.body()).map_err(|it| told(it.code()))?;
         request.origin.messages = wanted.messages_count;
         let (stream, topic) =
-            match send_target(self.metadata, bound.user.id, &wanted.stream, &wanted.topic) {
+            match send_target(step.metadata, bound.user.id, &wanted.stream, &wanted.topic) {
                 Err(code @ ErrorCode::ResourceNotFound) => {
-                    let found = self
-                        .metadata
-                        .state()
-                        .streams()
-                        .topic(&wanted.stream, &wanted.topic);
+                    let streams = step.metadata.state().streams();
+                    let found = streams.topic(&wanted.stream, &wanted.topic);
                     return Err(found.err().map_or(code, told));
                 }
                 found => found?,
@@ -178,9 +130,9 @@ impl Clients<'_> {
                 nth((request.origin.header.request().0 as u32).checked_rem(count))
             }
             Partitioning::Balanced => {
-                let earlier = self.earlier_partition(&request.origin);
+                let earlier = earlier_partition(step, &request.origin);
                 earlier.and_then(|id| topic.partition(id)).or_else(|| {
-                    let turn = self.sessions.balance.entry((stream, topic.id)).or_insert(0);
+                    let turn = self.balance.entry((stream, topic.id)).or_insert(0);
                     let index = turn.checked_rem(count);
                     *turn = turn.wrapping_add(1);
                     nth(index)
@@ -191,4 +143,61 @@ impl Clients<'_> {
             .and_then(|partition| GroupId::partition(stream, topic.id, partition.id))
             .ok_or(told(ErrorCode::PartitionNotFound))
     }
+}
+
+/// Keeps a send until the one before it has reached the partition.
+fn keep_early(step: &mut Step<'_>, mut request: Request, group: GroupId) {
+    let_connection_proceed(step, &mut request.origin);
+    let origin = request.origin;
+    if request.is_late(step.tick) || turns_sends_away(step, group) {
+        step.refuse(&origin, ErrorCode::TransientNotAccepted);
+    } else if !(origin.is_in_sequence && step.sessions.early().keep(request, step.out)) {
+        let code = match origin.is_unadmitted() {
+            true => ErrorCode::TransientNotAccepted,
+            false => ErrorCode::TransientNotCommitted,
+        };
+        step.refuse(&origin, code);
+    }
+}
+
+fn turns_sends_away(step: &Step<'_>, group: GroupId) -> bool {
+    let plane = step.shards.plane_of(group);
+    plane.is_some_and(|plane| plane.turns_sends_away(group))
+}
+
+fn let_connection_proceed(step: &mut Step<'_>, origin: &mut Origin) {
+    if std::mem::take(&mut origin.is_ordered) {
+        step.sessions.proceed(origin.connection);
+    }
+}
+
+/// Forwards a partition write; its connection goes on meanwhile. Returns its token, if it went.
+pub(super) fn submit_partition(
+    step: &mut Step<'_>,
+    mut origin: Origin,
+    group: GroupId,
+    request: FrameBuffer,
+    adjust: impl FnOnce(&mut Terms),
+) -> Option<u64> {
+    let_connection_proceed(step, &mut origin);
+    let terms = resolve::terms(step, &origin, group, origin.context(), 0);
+    let mut terms = terms
+        .map_err(|status| step.refuse_with(&origin, status))
+        .ok()?;
+    terms.is_unadmitted = origin.is_unadmitted();
+    adjust(&mut terms);
+    let input = |token| Input::Submit {
+        token,
+        group,
+        request,
+    };
+    Some(step.tell_partition(Wait::Partition(origin, group), group, terms, input))
+}
+
+/// The partition that a balanced send keeps: its copy may be there, or later sends wait.
+fn earlier_partition(step: &Step<'_>, origin: &Origin) -> Option<u32> {
+    let sequence = &step.sessions.get(origin.connection)?.sequence;
+    let group = sequence.group_of(origin.header.request().0)?;
+    let may_move = origin.is_unadmitted() && turns_sends_away(step, group);
+    Some(group.unpack().filter(|_| !may_move)?.partition)
 }

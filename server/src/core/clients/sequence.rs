@@ -22,9 +22,9 @@ const SLOW_TICKS: u64 = 25;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The node has it, and its partition does not.
+    /// The node has the send, and its partition does not.
     Arrived,
-    /// Its partition has it under this token.
+    /// The partition has the send under this token.
     Forwarded(u64),
     Refused,
 }
@@ -41,7 +41,7 @@ struct Place {
     since: u64,
     /// The tick of its first attempt.
     began: u64,
-    /// It was last refused too late for its client to repeat it.
+    /// The send was last refused too late for its client to repeat it.
     is_overdue: bool,
 }
 

@@ -7,32 +7,23 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-use biplane_metadata_plane::Freshness;
 use biplane_wire::response::TransportKind;
-use biplane_wire::{
-    ClientCode, ClientId, GroupId, Op, Operation, ReplicaId, RequestHeader, RequestNumber, Typed,
-    v12,
-};
+use biplane_wire::{ClientCode, ClientId, Op, Operation, RequestHeader, RequestNumber, Typed, v12};
 
 use super::attempts::{Attempts, Ending};
 use super::claims::Claims;
-use super::crowding_state::Crowding;
 use super::early_sends::EarlySends;
-use super::head_starts::HeadStarts;
-use super::holds::Holds;
-use super::moves::{Connected, Moves};
+use super::moves::Connected;
 pub(super) use super::request::{Origin, Protocol, Request};
-use super::route_views::RouteViews;
 use super::sequence::{Sequence, content_of};
-use super::unplaced::Unplaced;
-use crate::core::io::{Account, ClientFrame, ConnectionId, Credential, JobOwner, Output};
-use crate::core::monitor::ClientCounts;
-use crate::core::shard::Cursor;
+use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 
 /// Requests queued behind the one being served; further ones get `TransientNotAccepted`.
 const QUEUE_MAX: usize = 1024;
 /// Bytes of replies after which the driver must confirm that the client reads them.
 const PAUSE_BYTES: usize = 1 << 20;
+/// Refused writes that a 0.12 connection remembers.
+const REFUSALS_MAX: usize = 256;
 
 /// The identity that a login gave a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +32,16 @@ pub(super) struct Bound {
     pub(super) client: ClientId,
     /// The op of the Register; 0 for a single read, which needs no replicated session.
     pub(super) epoch: u64,
+}
+
+impl Bound {
+    pub(super) fn new(user: Account, client: ClientId, epoch: u64) -> Self {
+        Self {
+            user,
+            client,
+            epoch,
+        }
+    }
 }
 
 /// One connection.
@@ -55,14 +56,14 @@ pub(super) struct Session {
     pub(super) attached: Option<Bound>,
     /// Tick of the last request.
     pub(super) last_active: u64,
-    /// Tick at which it was accepted.
-    pub(super) opened_at: u64,
-    /// A 0.12 client made its requests with higher numbers after that.
-    pub(super) bind_number: u64,
-    /// The numbers of its last writes that were refused for good.
-    pub(super) refused: VecDeque<u64>,
-    /// Its last request that a freeze has refused.
-    pub(super) turned_away: Option<(RequestNumber, Operation)>,
+    /// The tick at which the node accepted the connection.
+    opened_at: u64,
+    /// The number of the 0.12 bind. The client made all higher requests after `opened_at`.
+    bind_number: u64,
+    /// The numbers of the latest writes that were refused for good.
+    refused: VecDeque<u64>,
+    /// The last request that a freeze has refused.
+    turned_away: Option<(RequestNumber, Operation)>,
     pub(super) attempts: Attempts,
     pub(super) sequence: Sequence,
     pub(super) claims: Claims,
@@ -113,15 +114,49 @@ impl Session {
         }
     }
 
-    pub(super) fn end_write(&mut self, origin: &Origin, ending: Ending, tick: u64) {
+    fn end_write(&mut self, origin: &Origin, reply: &ClientFrame, tick: u64) {
         let number = origin.header.request().0;
         if let Some(attempt) = origin.attempt
+            && origin.protocol != Protocol::V12
             && self.has_login_of(&origin.header)
         {
+            let ending = Ending::of(reply);
             self.attempts.end(number, attempt, ending);
             if origin.is_in_sequence {
                 self.sequence.end(number, ending, tick);
             }
+        }
+    }
+
+    /// Notes that a write is refused for good; true if it was refused before.
+    pub(super) fn repeats_refused(&mut self, number: u64) -> bool {
+        let is_repeated = self.refused.contains(&number);
+        if !is_repeated {
+            self.refused.truncate(REFUSALS_MAX - 1);
+            self.refused.push_front(number);
+        }
+        is_repeated
+    }
+
+    /// Notes that a freeze refuses a request; true if that is the request that it refused last.
+    pub(super) fn repeats_turned_away(&mut self, header: &RequestHeader) -> bool {
+        let request = (header.request(), header.operation());
+        // On a connection that is attached to a session, the client goes on for 30 s anyway.
+        self.attached.is_none() && self.turned_away.replace(request) == Some(request)
+    }
+
+    /// A tick after which the client is known to have made this request.
+    pub(super) fn created_after(&self, request: RequestNumber) -> Option<u64> {
+        (request.0 > self.bind_number).then_some(self.opened_at)
+    }
+
+    /// Sends a frame, and pauses the connection once it may have too much to write.
+    pub(super) fn send(&mut self, id: ConnectionId, frame: ClientFrame, out: &mut Vec<Output>) {
+        let was_paused = self.unconfirmed >= PAUSE_BYTES;
+        self.unconfirmed += frame.size();
+        out.push(Output::Reply(id, frame));
+        if !was_paused && self.unconfirmed >= PAUSE_BYTES {
+            out.push(Output::Pause(id));
         }
     }
 
@@ -147,90 +182,26 @@ pub(super) fn transport_id(id: ConnectionId) -> ClientId {
     ClientId(u128::from(id))
 }
 
-/// The partition that a request was passed to, and when.
-pub(super) type Forwarded = (GroupId, u64);
-
-/// What follows when a metadata write has succeeded.
-#[derive(Debug)]
-pub(super) enum Sequel {
-    Reply,
-    /// This raw access token goes into the reply.
-    AddToken(String),
-    /// The reply to this purge waits for the partitions.
-    AwaitMarkers(Typed<RequestHeader>),
-}
-
-/// What a token stands for.
-#[derive(Debug)]
-pub(super) enum Wait {
-    /// A request that is dispatched again with the result of a job or the answer of the shard.
-    Parked(Request),
-    Register(Origin, Account, ClientId),
-    /// A Register ahead of the login of this connection.
-    HeadStart(ConnectionId, ClientId),
-    /// A logout of the session with this epoch.
-    Logout(Origin, u64),
-    /// A metadata write, with its trace.
-    Metadata(Origin, Sequel, tracing::Span),
-    Partition(Origin, GroupId),
-    /// A poll for the read with this number.
-    Read(u64),
-    /// A password of `Input::Identify`: its number, the name, and how current the metadata was.
-    Identify(u64, String, Freshness),
-    /// The logout of `Input::Evict` with this number.
-    Eviction(u64),
-    /// The stored offsets of partitions that are held.
-    StoredOffsets,
-}
-
-/// What waits until the metadata is known to be current.
-pub(super) enum CatchingUp {
-    Login(Box<Request>),
-    Identify(u64, Credential),
-}
-
-/// All connections of a node.
+/// All connections of a node, and the order in which their requests are served.
 #[derive(Default)]
 pub(in crate::core) struct Sessions {
     sessions: BTreeMap<ConnectionId, Session>,
     by_client: BTreeSet<(ClientId, ConnectionId)>,
     /// The tick since which the primary has not heard each of these 0.12 sessions.
-    pub(super) leases: BTreeMap<ClientId, u64>,
-    waiting: BTreeMap<u64, Box<(Wait, Option<Forwarded>)>>,
-    next_token: u64,
+    leases: BTreeMap<ClientId, u64>,
     /// Connections that may have a request to serve.
     ready: VecDeque<ConnectionId>,
     /// Requests that wait for metadata, and the op at which they were last dispatched.
     held: (Vec<Request>, Op),
-    pub(super) early: EarlySends,
+    early: EarlySends,
     /// Held requests that are due again.
     due: VecDeque<Request>,
-    /// With the round that each waits for and its deadline, oldest first.
-    pub(super) catching_up: VecDeque<(u64, u64, CatchingUp)>,
-    /// The tick since which a freeze refuses applications, and the requests that wait for that.
-    pub(super) closed_at: Option<u64>,
-    pub(super) delayed: Vec<Origin>,
-    pub(super) head_starts: HeadStarts,
-    /// Round robin of balanced sends, by stream and topic.
-    pub(super) balance: BTreeMap<(u32, u32), u32>,
-    /// Tick of each peer's last metadata frame. A link can outlive its peer.
-    pub(super) heard: BTreeMap<ReplicaId, u64>,
-    pub(super) holds: Holds,
-    pub(super) moves: Moves,
-    /// The metadata op that `holds` and `moves` have followed.
-    pub(super) followed: Op,
-    /// The partitions that an uneven group will move. 0.11 polls by `next` find nothing there.
-    pub(super) moving: BTreeSet<Cursor>,
-    pub(in crate::core) unplaced: Unplaced,
-    pub(super) counts: ClientCounts,
-    pub(in crate::core) crowding: Crowding,
-    pub(in crate::core) route_views: RouteViews,
     /// The node is about to disconnect, and takes no further request.
-    pub(super) is_draining: bool,
+    is_draining: bool,
 }
 
 impl Sessions {
-    /// Early sends may take so many bytes.
+    /// `early_bytes` limits the memory of all early sends.
     pub(in crate::core) fn new(early_bytes: usize) -> Self {
         Self {
             early: EarlySends::new(early_bytes),
@@ -284,17 +255,43 @@ impl Sessions {
         self.get(id)?.bound
     }
 
+    pub(super) fn attached(&self, id: ConnectionId) -> Option<Bound> {
+        self.get(id)?.attached
+    }
+
+    /// The metadata op that a connection's client has seen.
+    pub(super) fn watermark(&self, id: ConnectionId) -> Op {
+        self.get(id).map_or(Op::ZERO, |session| session.watermark)
+    }
+
+    pub(super) fn has_unanswered(&self, id: ConnectionId) -> bool {
+        self.get(id).is_some_and(|session| session.unanswered > 0)
+    }
+
+    pub(super) fn unheard_since(&self, client: ClientId) -> Option<u64> {
+        self.leases.get(&client).copied()
+    }
+
+    pub(super) fn set_leases(&mut self, leases: BTreeMap<ClientId, u64>) {
+        self.leases = leases;
+    }
+
+    pub(super) fn begin_drain(&mut self) {
+        self.is_draining = true;
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining
+    }
+
+    pub(super) fn early(&mut self) -> &mut EarlySends {
+        &mut self.early
+    }
+
     /// Connections that have a socket of their own, oldest first.
     pub(super) fn sockets(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
         let all = self.sessions.iter().map(|(id, session)| (*id, session));
         all.filter(|(_, session)| session.transport != TransportKind::Http)
-    }
-
-    pub(in crate::core) fn counts(&self) -> ClientCounts {
-        ClientCounts {
-            connections: self.sockets().count() as u64,
-            ..self.counts
-        }
     }
 
     /// Whether every request that was read has its answer.
@@ -304,28 +301,14 @@ impl Sessions {
             .all(|session| session.unanswered == 0)
     }
 
-    /// Whether a plane has yet to answer a request of an application.
-    pub(in crate::core) fn has_admitted(&self) -> bool {
-        let mut waits = self.waiting.values().map(|wait| &wait.0);
-        waits.any(|wait| {
-            matches!(
-                wait,
-                Wait::Metadata(..) | Wait::Partition(..) | Wait::Read(_)
-            )
-        })
-    }
-
     /// The user as whom a connection has logged in.
     pub(in crate::core) fn user_of(&self, id: ConnectionId) -> Option<u32> {
         Some(self.bound(id)?.user.id)
     }
 
-    pub(in crate::core) fn note_heard(&mut self, peer: ReplicaId, tick: u64) {
-        self.heard.insert(peer, tick);
-    }
-
     /// Binds a connection after a login. A 0.11 client bound elsewhere is unbound there.
-    pub(super) fn bind(&mut self, id: ConnectionId, bound: Bound) {
+    pub(super) fn bind(&mut self, origin: &Origin, bound: Bound) {
+        let id = origin.connection;
         if let Some(older) = self.bound_on(bound.client) {
             self.unbind(older);
         }
@@ -334,6 +317,9 @@ impl Sessions {
             session.sequence = Sequence::default();
             session.attached = None;
             session.watermark = session.watermark.max(Op(bound.epoch));
+            if v12::is_key(bound.client) {
+                session.bind_number = session.bind_number.max(origin.header.request().0);
+            }
             self.by_client.insert((bound.client, id));
         }
     }
@@ -347,6 +333,17 @@ impl Sessions {
         Some(bound)
     }
 
+    /// The committed log has ended the sessions of `client` before `epoch`.
+    pub(super) fn unbind_before(&mut self, client: ClientId, epoch: u64) {
+        if let Some(connection) = self.bound_on(client)
+            && self
+                .bound(connection)
+                .is_some_and(|bound| bound.epoch < epoch)
+        {
+            self.unbind(connection);
+        }
+    }
+
     /// The connections of a session, oldest first.
     pub(super) fn connections_of(
         &self,
@@ -357,9 +354,8 @@ impl Sessions {
 
     /// The one connection of a 0.11 client.
     pub(super) fn bound_on(&self, client: ClientId) -> Option<ConnectionId> {
-        self.connections_of(client)
-            .next()
-            .filter(|_| !v12::is_key(client))
+        let oldest = self.connections_of(client).next();
+        oldest.filter(|_| !v12::is_key(client))
     }
 
     pub(super) fn connected(&self, member: ClientId) -> Connected {
@@ -415,16 +411,13 @@ impl Sessions {
     /// Whether no request can be due, so that none needs to be looked for.
     #[inline]
     pub(in crate::core) fn is_idle(&self, applied: Op) -> bool {
-        self.ready.is_empty()
-            && self.due.is_empty()
-            && self.catching_up.is_empty()
-            && self.held.1 == applied
+        self.ready.is_empty() && self.due.is_empty() && self.held.1 == applied
     }
 
     /// What is served next. Its connection is busy until [`Sessions::proceed`].
     pub(super) fn next_turn(&mut self, applied: Op) -> Option<Turn> {
         if std::mem::replace(&mut self.held.1, applied) != applied {
-            self.retry_held();
+            self.due.extend(self.held.0.drain(..));
         }
         if let Some(request) = self.due.pop_front() {
             return Some(Turn::Request(request));
@@ -462,48 +455,14 @@ impl Sessions {
         }
     }
 
-    /// Returns the token under which `wait` is found again.
-    pub(super) fn wait(&mut self, wait: Wait) -> u64 {
-        self.wait_forwarded(wait, None)
-    }
-
-    pub(super) fn wait_forwarded(&mut self, wait: Wait, to: Option<Forwarded>) -> u64 {
-        self.next_token += 1;
-        self.waiting.insert(self.next_token, Box::new((wait, to)));
-        self.next_token
-    }
-
-    /// From now on `token` stands for `wait`.
-    pub(super) fn redirect(&mut self, token: u64, wait: Wait) {
-        self.waiting.insert(token, Box::new((wait, None)));
-    }
-
-    pub(in crate::core) fn owner(&self, token: u64) -> Option<JobOwner> {
-        match &self.waiting.get(&token)?.0 {
-            Wait::Parked(request) => Some(JobOwner::Connection(request.origin.connection)),
-            Wait::Identify(number, ..) => Some(JobOwner::Identify(*number)),
-            _ => None,
-        }
-    }
-
-    pub(super) fn take(&mut self, token: u64) -> Option<Wait> {
-        Some(self.take_forwarded(token)?.0)
-    }
-
-    pub(super) fn take_forwarded(&mut self, token: u64) -> Option<(Wait, Option<Forwarded>)> {
-        self.waiting.remove(&token).map(|wait| *wait)
-    }
-
     /// Keeps a request until metadata moves, or until [`Sessions::retry_held`].
     pub(super) fn hold(&mut self, request: Request) {
         self.held.0.push(request);
     }
 
+    /// Makes all held requests and early sends due, so that their deadlines are checked.
     pub(super) fn retry_held(&mut self) {
         self.due.extend(self.held.0.drain(..));
-    }
-
-    pub(super) fn retry_early(&mut self) {
         self.due.extend(self.early.take_all());
     }
 
@@ -516,51 +475,24 @@ impl Sessions {
         }
     }
 
-    /// The tokens of a connection's writes that partitions have yet to answer.
-    pub(super) fn forwarded_writes(&self, id: ConnectionId) -> BTreeMap<GroupId, Vec<u64>> {
-        let mut tokens = BTreeMap::<_, Vec<_>>::new();
-        if self.get(id).is_some_and(|session| session.unanswered > 0) {
-            for (token, wait) in &self.waiting {
-                if let Wait::Partition(origin, group) = &wait.0
-                    && origin.connection == id
-                    && !origin.is_ordered
-                {
-                    tokens.entry(*group).or_default().push(*token);
-                }
-            }
-        }
-        tokens
-    }
-
-    /// Sends a frame, and pauses the connection once it may have too much to write.
-    pub(super) fn send(&mut self, id: ConnectionId, frame: ClientFrame, out: &mut Vec<Output>) {
-        let Some(session) = self.sessions.get_mut(&id) else {
-            return;
-        };
-        let was_paused = session.unconfirmed >= PAUSE_BYTES;
-        session.unconfirmed += frame.size();
-        out.push(Output::Reply(id, frame));
-        if !was_paused && session.unconfirmed >= PAUSE_BYTES {
-            out.push(Output::Pause(id));
-        }
-    }
-
     /// Ends a request, with its reply if it gets one.
     pub(super) fn finish(
         &mut self,
         origin: &Origin,
         reply: Option<ClientFrame>,
+        tick: u64,
         out: &mut Vec<Output>,
     ) {
         let id = origin.connection;
-        if let Some(frame) = reply {
-            self.send(id, frame, out);
-        }
-        out.push(Output::Release(id, origin.size));
         self.early.note_ended(origin);
         let Some(session) = self.sessions.get_mut(&id) else {
-            return;
+            return out.push(Output::Release(id, origin.size));
         };
+        if let Some(frame) = reply {
+            session.end_write(origin, &frame, tick);
+            session.send(id, frame, out);
+        }
+        out.push(Output::Release(id, origin.size));
         session.unanswered = session.unanswered.saturating_sub(1);
         if session.is_closing && session.unanswered == 0 {
             self.close(id);

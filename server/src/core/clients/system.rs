@@ -12,9 +12,9 @@ use biplane_wire::response::{
 };
 use biplane_wire::{ClientCode, Codec as _, Counted, ErrorCode, Text32};
 
-use super::context::Clients;
 use super::identity::user_of;
 use super::session::{Origin, Session};
+use super::step::Step;
 use crate::config::Member;
 use crate::core::io::{Account, ConnectionId, Job, JobResult};
 use crate::core::monitor::{Totals, metadata_leader};
@@ -46,182 +46,159 @@ pub(super) fn shown_id(id: ConnectionId) -> u32 {
     (id & u64::from(u32::MAX)) as u32
 }
 
-impl<'a> Clients<'a> {
-    /// A node with the address meant for this client. The status is always healthy: clients ignore
-    /// a primary that is anything else.
-    pub(super) fn node_record(
-        &self,
-        member: &'a Member,
-        origin: &Origin,
-        role: NodeRole,
-    ) -> NodeRecord<'a> {
-        let session = self.sessions.get(origin.connection);
-        let client = session.map_or(Ipv4Addr::LOCALHOST.into(), |session| session.address.ip());
-        let (host, ports) = match (&self.policy.front, session) {
-            (Some(front), Some(session)) if front.carries(session.transport) => {
-                (front.host.as_str(), front.ports)
-            }
-            _ => (member.address_for(client), member.ports),
-        };
-        NodeRecord {
-            name: Text32(&member.name),
-            ip: Text32(host),
-            tcp: ports.tcp,
-            quic: ports.quic,
-            http: ports.http,
-            websocket: ports.websocket,
-            role,
-            status: NodeStatus::Healthy,
+/// A node with the address meant for this client. The status is always healthy: clients ignore
+/// a primary that is anything else.
+pub(super) fn node_record<'a>(
+    step: &Step<'a>,
+    member: &'a Member,
+    origin: &Origin,
+    role: NodeRole,
+) -> NodeRecord<'a> {
+    let session = step.sessions.get(origin.connection);
+    let client = session.map_or(Ipv4Addr::LOCALHOST.into(), |session| session.address.ip());
+    let (host, ports) = match (&step.policy.front, session) {
+        (Some(front), Some(session)) if front.carries(session.transport) => {
+            (front.host.as_str(), front.ports)
         }
+        _ => (member.address_for(client), member.ports),
+    };
+    NodeRecord {
+        name: Text32(&member.name),
+        ip: Text32(host),
+        tcp: ports.tcp,
+        quic: ports.quic,
+        http: ports.http,
+        websocket: ports.websocket,
+        role,
+        status: NodeStatus::Healthy,
     }
+}
 
-    /// Every node, with the address meant for this client. The leader is the metadata primary.
-    pub(super) fn cluster_metadata(&self, origin: &Origin) -> Vec<u8> {
-        let leader = metadata_leader(self.metadata);
-        let role = |member: &Member| {
-            if leader == Some(member.replica) {
-                NodeRole::Primary
-            } else {
-                NodeRole::Backup
-            }
-        };
-        let nodes = self
-            .policy
-            .identity
-            .roster
-            .iter()
-            .map(|member| self.node_record(member, origin, role(member)))
-            .collect();
-        let name = Text32(&self.policy.identity.cluster_name);
-        ClusterMetadata {
-            name,
-            nodes: Counted(nodes),
-        }
-        .encode()
+/// Every node, with the address meant for this client. The leader is the metadata primary.
+pub(super) fn cluster_metadata(step: &Step<'_>, origin: &Origin) -> Vec<u8> {
+    let leader = metadata_leader(step.metadata);
+    let role = |member: &Member| match leader == Some(member.replica) {
+        true => NodeRole::Primary,
+        false => NodeRole::Backup,
+    };
+    let record = |member| node_record(step, member, origin, role(member));
+    let nodes = Counted(step.policy.identity.roster.iter().map(record).collect());
+    let name = Text32(&step.policy.identity.cluster_name);
+    ClusterMetadata { name, nodes }.encode()
+}
+
+fn memberships(metadata: &MetadataPlane, session: &Session) -> Vec<ConsumerGroupMembership> {
+    let Some(bound) = session.bound else {
+        return Vec::new();
+    };
+    metadata
+        .state()
+        .memberships_of(bound.client)
+        .map(|(stream, topic, group)| ConsumerGroupMembership {
+            stream,
+            topic,
+            group: u32::try_from(group).unwrap_or(u32::MAX),
+        })
+        .collect()
+}
+
+/// Client details of one connection; empty when it is gone.
+pub(super) fn client_details(step: &Step<'_>, connection: ConnectionId) -> Vec<u8> {
+    let Some(session) = step.sessions.get(connection) else {
+        return Vec::new();
+    };
+    let consumer_groups = memberships(step.metadata, session);
+    let address = session.address.to_string();
+    let client = client_record(connection, session, &address, consumer_groups.len());
+    ClientDetails {
+        client,
+        consumer_groups,
     }
+    .encode()
+}
 
-    fn memberships(&self, session: &Session) -> Vec<ConsumerGroupMembership> {
-        let Some(bound) = session.bound else {
-            return Vec::new();
-        };
-        self.metadata
-            .state()
-            .memberships_of(bound.client)
-            .map(|(stream, topic, group)| ConsumerGroupMembership {
-                stream,
-                topic,
-                group: u32::try_from(group).unwrap_or(u32::MAX),
-            })
-            .collect()
-    }
+pub(super) fn read_client(step: &Step<'_>, body: &[u8], user: u32) -> Result<Vec<u8>, ErrorCode> {
+    let wanted = GetClient::decode(body).map_err(|_| ErrorCode::InvalidCommand)?;
+    let mut ids = step.sessions.sockets().map(|(id, _)| id);
+    let Some(id) = ids.find(|id| shown_id(*id) == wanted.client_id) else {
+        return Ok(Vec::new());
+    };
+    may_read_servers(step.metadata, user)?;
+    Ok(client_details(step, id))
+}
 
-    /// Client details of one connection; empty when it is gone.
-    pub(super) fn client_details(&self, connection: ConnectionId) -> Vec<u8> {
-        let Some(session) = self.sessions.get(connection) else {
-            return Vec::new();
-        };
-        let consumer_groups = self.memberships(session);
+pub(super) fn read_clients(step: &Step<'_>, user: u32) -> Result<Vec<u8>, ErrorCode> {
+    may_read_servers(step.metadata, user)?;
+    let mut body = Vec::new();
+    for (id, session) in step.sessions.sockets() {
         let address = session.address.to_string();
-        let client = client_record(connection, session, &address, consumer_groups.len());
-        ClientDetails {
-            client,
-            consumer_groups,
-        }
-        .encode()
+        let groups = memberships(step.metadata, session).len();
+        client_record(id, session, &address, groups).write(&mut body);
     }
+    Ok(body)
+}
 
-    pub(super) fn read_client(&self, body: &[u8], user: u32) -> Result<Vec<u8>, ErrorCode> {
-        let wanted = GetClient::decode(body)
-            .map_err(|_| ErrorCode::InvalidCommand)?
-            .client_id;
-        let found = self
-            .sessions
-            .sockets()
-            .map(|(id, _)| id)
-            .find(|id| shown_id(*id) == wanted);
-        let Some(id) = found else {
-            return Ok(Vec::new());
-        };
-        may_read_servers(self.metadata, user)?;
-        Ok(self.client_details(id))
+/// What the driver must do for GetStats or GetSnapshot.
+pub(super) fn host_job(
+    metadata: &MetadataPlane,
+    code: ClientCode,
+    body: &[u8],
+    user: u32,
+) -> Result<Job, ErrorCode> {
+    if code == ClientCode::GetStats {
+        return may_read_servers(metadata, user).map(|()| Job::HostFacts);
     }
+    let wanted = GetSnapshot::decode(body).map_err(|_| ErrorCode::InvalidCommand)?;
+    let reports: Vec<SnapshotType> = wanted.types().collect();
+    may_read_servers(metadata, user)?;
+    if reports.contains(&SnapshotType::All) && reports.len() > 1 {
+        return Err(ErrorCode::InvalidCommand);
+    }
+    Ok(Job::Archive(wanted.compression, reports))
+}
 
-    pub(super) fn read_clients(&self, user: u32) -> Result<Vec<u8>, ErrorCode> {
-        may_read_servers(self.metadata, user)?;
-        let mut body = Vec::new();
-        for (id, session) in self.sessions.sockets() {
-            let address = session.address.to_string();
-            let groups = self.memberships(session).len();
-            client_record(id, session, &address, groups).write(&mut body);
-        }
-        Ok(body)
-    }
-
-    /// What the driver must do for GetStats or GetSnapshot.
-    pub(super) fn host_job(
-        &self,
-        code: ClientCode,
-        body: &[u8],
-        user: u32,
-    ) -> Result<Job, ErrorCode> {
-        if code == ClientCode::GetStats {
-            return may_read_servers(self.metadata, user).map(|()| Job::HostFacts);
-        }
-        let wanted = GetSnapshot::decode(body).map_err(|_| ErrorCode::InvalidCommand)?;
-        let reports: Vec<SnapshotType> = wanted.types().collect();
-        may_read_servers(self.metadata, user)?;
-        if reports.contains(&SnapshotType::All) && reports.len() > 1 {
-            return Err(ErrorCode::InvalidCommand);
-        }
-        Ok(Job::Archive(wanted.compression, reports))
-    }
-
-    /// The reply to GetStats.
-    pub(super) fn stats(
-        &self,
-        result: Option<JobResult>,
-        partitions: impl Iterator<Item = PartitionStats>,
-    ) -> Result<Vec<u8>, ErrorCode> {
-        let Some(JobResult::Host(host)) = result else {
-            return Err(ErrorCode::TransientNotAccepted);
-        };
-        let totals = Totals::of(
-            self.metadata,
-            partitions,
-            self.sessions.counts().connections,
-        );
-        let stats = Stats {
-            process_id: host.process_id,
-            cpu_usage: host.cpu_percent,
-            total_cpu_usage: host.total_cpu_percent,
-            memory_usage: host.memory_bytes,
-            total_memory: host.total_memory_bytes,
-            available_memory: host.available_memory_bytes,
-            run_time: self.wall_micros.saturating_sub(self.started_micros),
-            start_time: self.started_micros,
-            read_bytes: host.read_bytes,
-            written_bytes: host.written_bytes,
-            messages_size: totals.bytes,
-            streams_count: totals.streams,
-            topics_count: totals.topics,
-            partitions_count: totals.partitions,
-            segments_count: totals.segments,
-            messages_count: totals.messages,
-            clients_count: count(totals.clients as usize),
-            consumer_groups_count: totals.consumer_groups,
-            hostname: Text32(&host.hostname),
-            os_name: Text32(&host.os_name),
-            os_version: Text32(&host.os_version),
-            kernel_version: Text32(&host.kernel_version),
-            server_version: Text32(SERVER_VERSION),
-            server_semver: SERVER_VERSION_NUMBER,
-            cache_metrics: Counted(Vec::new()),
-            threads_count: count(host.threads),
-            free_disk_space: host.free_disk_bytes,
-            total_disk_space: host.total_disk_bytes,
-        };
-        Ok(stats.encode())
-    }
+/// The reply to GetStats.
+pub(super) fn stats(
+    step: &Step<'_>,
+    result: Option<JobResult>,
+    partitions: impl Iterator<Item = PartitionStats>,
+) -> Result<Vec<u8>, ErrorCode> {
+    let Some(JobResult::Host(host)) = result else {
+        return Err(ErrorCode::TransientNotAccepted);
+    };
+    let connections = step.sessions.sockets().count() as u64;
+    let totals = Totals::of(step.metadata, partitions, connections);
+    let stats = Stats {
+        process_id: host.process_id,
+        cpu_usage: host.cpu_percent,
+        total_cpu_usage: host.total_cpu_percent,
+        memory_usage: host.memory_bytes,
+        total_memory: host.total_memory_bytes,
+        available_memory: host.available_memory_bytes,
+        run_time: step.wall_micros.saturating_sub(step.started_micros),
+        start_time: step.started_micros,
+        read_bytes: host.read_bytes,
+        written_bytes: host.written_bytes,
+        messages_size: totals.bytes,
+        streams_count: totals.streams,
+        topics_count: totals.topics,
+        partitions_count: totals.partitions,
+        segments_count: totals.segments,
+        messages_count: totals.messages,
+        clients_count: count(totals.clients as usize),
+        consumer_groups_count: totals.consumer_groups,
+        hostname: Text32(&host.hostname),
+        os_name: Text32(&host.os_name),
+        os_version: Text32(&host.os_version),
+        kernel_version: Text32(&host.kernel_version),
+        server_version: Text32(SERVER_VERSION),
+        server_semver: SERVER_VERSION_NUMBER,
+        cache_metrics: Counted(Vec::new()),
+        threads_count: count(host.threads),
+        free_disk_space: host.free_disk_bytes,
+        total_disk_space: host.total_disk_bytes,
+    };
+    Ok(stats.encode())
 }
 
 fn client_record<'a>(

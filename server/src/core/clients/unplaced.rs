@@ -13,7 +13,7 @@ const TURN_BEATS: u64 = 2;
 #[derive(Debug, Default)]
 pub(in crate::core) struct Unplaced {
     here: Vec<u64>,
-    /// The others, with the node that has named each, and the tick at which it was last seen.
+    /// For the epoch of each member elsewhere: the node that named it, and the last such tick.
     elsewhere: BTreeMap<u64, (Option<ReplicaId>, u64)>,
 }
 
@@ -34,14 +34,14 @@ impl Unplaced {
         seen
     }
 
-    /// Those that this node's reports name now.
+    /// The epochs that this node's reports name now.
     pub(in crate::core) fn named(&self, beat: u64, now: u64) -> &[u64] {
         let mut turns = self.here.chunks(NAMED_MAX);
         let turn = now / (TURN_BEATS * beat) % turns.len().max(1) as u64;
         turns.nth(turn as usize).unwrap_or_default()
     }
 
-    /// A report of `from` that came at this tick has named these.
+    /// A report of `from` that came at this tick has named these epochs.
     pub(in crate::core) fn hear(&mut self, from: ReplicaId, epochs: &[u64], tick: u64) {
         for epoch in epochs {
             if let Some((node, since)) = self.elsewhere.get_mut(epoch) {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use biplane_metadata_plane::io::{Input, Outcome};
-use biplane_metadata_plane::preflight::{self, Caller, Needs, Refusal, Supplied};
+use biplane_metadata_plane::preflight::{self, Caller, Needs, Supplied};
 use biplane_metadata_plane::reply::splice_token;
 use biplane_partition_plane::SealedEnd;
 use biplane_vsr::sessions::Session;
@@ -13,238 +13,239 @@ use biplane_wire::{
     Codec as _, ErrorCode, GroupId, Message, Operation, ReplyHeader, body_seal, v12,
 };
 
-use super::context::{Clients, Gate, Work, routed};
 use super::frozen::Admission;
-use super::options;
-use super::session::{Bound, Origin, Protocol, Request, Sequel, Wait};
+use super::groups::Groups;
+use super::pending::{Sequel, Wait};
+use super::session::{Bound, Origin, Protocol, Request};
+use super::step::{Gate, Refusal, Served, Step, Work, routed};
+use super::{options, purges};
+use crate::core::agreement::Feature;
 use crate::core::io::{Job, JobResult};
 use crate::core::shard::{Answer, Question};
 use crate::core::traces;
 
-impl Clients<'_> {
-    pub(super) fn write_metadata(&mut self, request: Request, bound: Bound) {
-        let origin = request.origin;
-        let is_patch = origin.header.operation_byte() == v12::UPDATE_RESOURCE;
-        let mut operation = match origin.header.operation() {
-            _ if is_patch => Operation::UpdateStream,
-            operation => operation,
-        };
-        // The client table answers a replay, which the checks below might refuse by now.
-        let is_replay = |it: &Session| origin.header.request() <= it.watermark;
-        if origin.protocol == Protocol::V12
-            && self.metadata.session(bound.client).is_some_and(is_replay)
-        {
-            if operation == Operation::DeleteSegments {
-                operation = Operation::TruncatePartition;
-            }
-            return self.submit_metadata(&request, bound, operation, &[], None);
-        }
-        if operation == Operation::DeleteSegments {
-            return self.delete_segments(request, bound);
-        }
-        // Checked first: hashing a password for a request that cannot be accepted is waste.
-        if !self.metadata.replica().is_primary() || matches!(request.job, Some(JobResult::Failed)) {
-            return self.reject(&origin, operation, ErrorCode::TransientNotAccepted);
-        }
-        let (state, body) = (self.metadata.state(), request.frame.body());
-        let converted = match origin.protocol {
-            Protocol::V11 => Ok(None),
-            _ if !is_patch => {
-                options::creation(operation, body, self.policy.identity.replica_count())
-            }
-            _ => match options::update(state, body) {
-                Ok(it) if it.keeps_name && self.metadata.are_names_changing() => {
-                    return self.hold(request);
-                }
-                update => update.map(|it| {
-                    operation = it.operation;
-                    Some(it.body)
-                }),
-            },
-        };
-        let body = match &converted {
-            Ok(converted) => converted.as_deref().unwrap_or(body),
-            Err(status) => return self.refuse_with(&origin, *status),
-        };
-        let caller = Caller {
-            user_id: Some(bound.user.id),
-            client: bound.client,
-            tokens_max: self.policy.tokens_max,
-        };
-        let needs = match preflight::needs(state, &caller, operation, body) {
-            Ok(needs) => needs,
-            Err(refusal) => return self.refuse_preflight(&origin, refusal),
-        };
-        let (in_flight, token_hash): (Vec<u32>, _);
-        let mut secret = None;
-        let supplied = match (needs, &request.job) {
-            (Needs::Nothing, _) => Ok(Supplied::Nothing),
-            (Needs::InFlight { target }, _) => {
-                in_flight = self.partitions_in_work(&target);
-                Ok(Supplied::InFlight(&in_flight))
-            }
-            (Needs::TokenHash, Some(JobResult::Text(token))) => {
-                token_hash = blake3::hash(token.as_bytes()).to_hex();
-                secret = Some(token.clone());
-                Ok(Supplied::TokenHash(token_hash.as_str()))
-            }
-            (Needs::TokenHash, _) => Err(Job::GenerateToken),
-            (Needs::PasswordHash { .. }, Some(JobResult::Text(hash))) => {
-                Ok(Supplied::PasswordHash(hash))
-            }
-            (Needs::PasswordHash { password }, _) => Err(Job::HashPassword(password.to_owned())),
-            (
-                Needs::PasswordChange {
-                    stored_hash,
-                    current,
-                    new,
-                },
-                job,
-            ) => match (job, stored_hash) {
-                (None, Some(hash)) => Err(Job::VerifyPassword(
-                    current.to_owned(),
-                    Some(Arc::from(hash)),
-                )),
-                (None | Some(JobResult::Verified(Some(_))), _) => {
-                    Err(Job::HashPassword(new.to_owned()))
-                }
-                (Some(JobResult::Text(hash)), _) => Ok(Supplied::PasswordChange(Some(hash))),
-                (Some(_), _) => Ok(Supplied::PasswordChange(None)),
-            },
-        };
-        let rewrite = match self.retention_markers {
-            Gate::Open => preflight::rewrite_for_early_rolls,
-            Gate::Undecided | Gate::ClosedBy(_) => preflight::rewrite,
-        };
-        match supplied.map(|supplied| rewrite(state, &caller, operation, body, supplied)) {
-            Ok(Ok(body)) => self.submit_metadata(&request, bound, operation, &body, secret),
-            Ok(Err(refusal)) => self.refuse_preflight(&origin, refusal),
-            Err(job) => self.run_job(request, job),
-        }
-    }
-
-    fn refuse_preflight(&mut self, origin: &Origin, refusal: Refusal) {
+impl From<preflight::Refusal> for Refusal {
+    fn from(refusal: preflight::Refusal) -> Self {
         match refusal {
-            Refusal::Status(code) => self.refuse(origin, code),
-            Refusal::Evict(reason) => self.evict(origin, reason),
+            preflight::Refusal::Status(code) => code.into(),
+            preflight::Refusal::Evict(reason) => Self::Evict(reason),
         }
     }
+}
 
-    /// The count of segments becomes an offset here, where the partition is.
-    fn delete_segments(&mut self, request: Request, bound: Bound) {
-        let (origin, operation) = (request.origin, Operation::TruncatePartition);
-        let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
-            return self.refuse(&origin, ErrorCode::InvalidCommand);
-        };
-        // Behind a purge, the offset would name messages that are yet to be sent.
-        if self.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
-            return self.hold(request);
+pub(super) fn write_metadata(
+    step: &mut Step<'_>,
+    groups: &mut Groups,
+    request: Request,
+    bound: Bound,
+) -> Served {
+    let origin = request.origin;
+    let is_patch = origin.header.operation_byte() == v12::UPDATE_RESOURCE;
+    let mut operation = match origin.header.operation() {
+        _ if is_patch => Operation::UpdateStream,
+        operation => operation,
+    };
+    // The client table answers a replay, which the checks below might refuse by now.
+    let is_replay = |it: &Session| origin.header.request() <= it.watermark;
+    if origin.protocol == Protocol::V12
+        && step.metadata.session(bound.client).is_some_and(is_replay)
+    {
+        if operation == Operation::DeleteSegments {
+            operation = Operation::TruncatePartition;
         }
-        let streams = self.metadata.state().streams();
-        let group = (streams.topic(&wanted.stream, &wanted.topic).ok())
-            .and_then(|(stream, topic)| GroupId::partition(stream.id, topic.id, wanted.partition))
-            .filter(|group| streams.partition(*group).is_some())
-            .map(|group| (group, streams.revision()));
-        let up_to_offset = match (group, &request.answer) {
-            // It is committed as a typed rejection: offset 0 does no harm.
-            (None, _) => 0,
-            (Some(group), Some(Answer::SealedEnd(of, end))) if group == *of => match end {
-                SealedEnd::UpTo(offset) => *offset,
-                SealedEnd::Nothing => 0,
-                SealedEnd::Lagging | SealedEnd::Unknown => {
-                    return self.reject(&origin, operation, ErrorCode::TransientNotAccepted);
-                }
+        submit_metadata(step, &request, bound, operation, &[], None);
+        return Ok(());
+    }
+    if operation == Operation::DeleteSegments {
+        delete_segments(step, request, bound);
+        return Ok(());
+    }
+    // Checked first: hashing a password for a request that cannot be accepted is waste.
+    if !step.metadata.replica().is_primary() || matches!(request.job, Some(JobResult::Failed)) {
+        step.reject(&origin, operation, ErrorCode::TransientNotAccepted);
+        return Ok(());
+    }
+    let (state, body) = (step.metadata.state(), request.frame.body());
+    let converted = match origin.protocol {
+        Protocol::V11 => Ok(None),
+        _ if !is_patch => options::creation(operation, body, step.policy.identity.replica_count()),
+        _ => match options::update(state, body) {
+            Ok(it) if it.keeps_name && step.metadata.are_names_changing() => {
+                step.hold(request);
+                return Ok(());
+            }
+            update => update.map(|it| {
+                operation = it.operation;
+                Some(it.body)
+            }),
+        },
+    };
+    let converted = converted.map_err(Refusal::Status)?;
+    let body = converted.as_deref().unwrap_or(body);
+    let caller = Caller {
+        user_id: Some(bound.user.id),
+        client: bound.client,
+        tokens_max: step.policy.tokens_max,
+    };
+    let needs = preflight::needs(state, &caller, operation, body)?;
+    let (in_flight, token_hash): (Vec<u32>, _);
+    let mut secret = None;
+    let supplied = match (needs, &request.job) {
+        (Needs::Nothing, _) => Ok(Supplied::Nothing),
+        (Needs::InFlight { target }, _) => {
+            in_flight = groups.partitions_in_work(step, &target);
+            Ok(Supplied::InFlight(&in_flight))
+        }
+        (Needs::TokenHash, Some(JobResult::Text(token))) => {
+            token_hash = blake3::hash(token.as_bytes()).to_hex();
+            secret = Some(token.clone());
+            Ok(Supplied::TokenHash(token_hash.as_str()))
+        }
+        (Needs::TokenHash, _) => Err(Job::GenerateToken),
+        (Needs::PasswordHash { .. }, Some(JobResult::Text(hash))) => {
+            Ok(Supplied::PasswordHash(hash))
+        }
+        (Needs::PasswordHash { password }, _) => Err(Job::HashPassword(password.to_owned())),
+        (
+            Needs::PasswordChange {
+                stored_hash,
+                current,
+                new,
             },
-            (Some(group), _) => {
-                let question = Question::SealedEnd(group, wanted.count);
-                return self.ask_shard(request, question);
+            job,
+        ) => match (job, stored_hash) {
+            (None, Some(hash)) => Err(Job::VerifyPassword(
+                current.to_owned(),
+                Some(Arc::from(hash)),
+            )),
+            (None | Some(JobResult::Verified(Some(_))), _) => {
+                Err(Job::HashPassword(new.to_owned()))
             }
-        };
-        let truncate = TruncatePartition {
-            stream: wanted.stream,
-            topic: wanted.topic,
-            partition: wanted.partition,
-            up_to_offset,
-        };
-        self.submit_metadata(&request, bound, operation, &truncate.encode(), None);
+            (Some(JobResult::Text(hash)), _) => Ok(Supplied::PasswordChange(Some(hash))),
+            (Some(_), _) => Ok(Supplied::PasswordChange(None)),
+        },
+    };
+    let rewrite = match step.agreement.gate(Feature::RetentionMarkers) {
+        Gate::Open => preflight::rewrite_for_early_rolls,
+        Gate::Undecided | Gate::ClosedBy(_) => preflight::rewrite,
+    };
+    match supplied.map(|supplied| rewrite(state, &caller, operation, body, supplied)) {
+        Ok(body) => submit_metadata(step, &request, bound, operation, &body?, secret),
+        Err(job) => step.run_job(request, job),
     }
+    Ok(())
+}
 
-    fn submit_metadata(
-        &mut self,
-        request: &Request,
-        bound: Bound,
-        operation: Operation,
-        body: &[u8],
-        secret: Option<String>,
-    ) {
-        let origin = request.origin;
-        let sequel = match (secret, operation) {
-            (Some(token), _) => Sequel::AddToken(token),
-            (_, Operation::PurgeStream | Operation::PurgeTopic) => {
-                Sequel::AwaitMarkers(request.frame.clone())
-            }
-            _ => Sequel::Reply,
-        };
-        let mut header = routed(&origin, bound, GroupId::METADATA);
-        header.set_operation(operation);
-        // The client table tells a retry by this. A quick hash of a password is not stored.
-        let has_password = matches!(operation, Operation::CreateUser | Operation::ChangePassword);
-        if origin.protocol == Protocol::V11 && header.request_checksum().is_zero() && !has_password
-        {
-            header.set_request_checksum(body_seal(request.frame.body()));
-        }
-        let request = Message::from_parts(header, body).into_unique();
-        let span = traces::metadata_operation(operation, bound.user.id);
-        let token = self.sessions.wait(Wait::Metadata(origin, sequel, span));
-        let context = origin
-            .context()
-            .filter(|_| origin.protocol == Protocol::Http);
-        let absent_through = self.sessions.get(origin.connection).and_then(|session| {
-            session
-                .attempts
-                .absent_through(header.request().0, origin.attempt?)
-        });
-        self.work.push_back(match (context, absent_through) {
-            (Some(context), _) => Work::SubmitFor(context.incarnation, token, request),
-            (None, Some(op)) => Work::SubmitOvertaken(op, token, request),
-            (None, None) => Work::Metadata(Input::Submit { token, request }),
-        });
+/// The count of segments becomes an offset here, where the partition is.
+fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
+    let (origin, operation) = (request.origin, Operation::TruncatePartition);
+    let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
+        return step.refuse(&origin, ErrorCode::InvalidCommand);
+    };
+    // Behind a purge, the offset would name messages that are yet to be sent.
+    if step.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
+        return step.hold(request);
     }
+    let streams = step.metadata.state().streams();
+    let group = (streams.topic(&wanted.stream, &wanted.topic).ok())
+        .and_then(|(stream, topic)| GroupId::partition(stream.id, topic.id, wanted.partition))
+        .filter(|group| streams.partition(*group).is_some())
+        .map(|group| (group, streams.revision()));
+    let up_to_offset = match (group, &request.answer) {
+        // The unknown partition commits as a rejection, so offset 0 does no harm.
+        (None, _) => 0,
+        (Some(group), Some(Answer::SealedEnd(of, end))) if group == *of => match end {
+            SealedEnd::UpTo(offset) => *offset,
+            SealedEnd::Nothing => 0,
+            SealedEnd::Lagging | SealedEnd::Unknown => {
+                return step.reject(&origin, operation, ErrorCode::TransientNotAccepted);
+            }
+        },
+        (Some(group), _) => {
+            let question = Question::SealedEnd(group, wanted.count);
+            return step.ask_shard(request, question);
+        }
+    };
+    let truncate = TruncatePartition {
+        stream: wanted.stream,
+        topic: wanted.topic,
+        partition: wanted.partition,
+        up_to_offset,
+    };
+    submit_metadata(step, &request, bound, operation, &truncate.encode(), None);
+}
 
-    /// The metadata plane has replied to a write.
-    pub(super) fn on_written(
-        &mut self,
-        origin: &Origin,
-        sequel: Sequel,
-        mut message: Message,
-        outcome: Outcome,
-    ) {
-        if origin.header.request_checksum().is_zero() {
-            let mut echo = *message.header::<ReplyHeader>();
-            echo.set_request_checksum(origin.header.request_checksum());
-            message = Message::from_parts(echo, message.body());
+fn submit_metadata(
+    step: &mut Step<'_>,
+    request: &Request,
+    bound: Bound,
+    operation: Operation,
+    body: &[u8],
+    secret: Option<String>,
+) {
+    let origin = request.origin;
+    let sequel = match (secret, operation) {
+        (Some(token), _) => Sequel::AddToken(token),
+        (_, Operation::PurgeStream | Operation::PurgeTopic) => {
+            Sequel::AwaitMarkers(request.frame.clone())
         }
-        if let Outcome::Committed { op, code, .. } = outcome {
-            if self.admission == Admission::Sealed {
-                return self.withhold_confirmation(origin);
-            }
-            if let Some(session) = self.sessions.get_mut(origin.connection) {
-                session.watermark = session.watermark.max(op);
-            }
-            match sequel {
-                Sequel::AddToken(token) if code == 0 => message = splice_token(&message, &token),
-                Sequel::AwaitMarkers(frame) if code == 0 => {
-                    return self.on_purge_committed(origin, frame, message);
-                }
-                _ => {}
-            }
-        }
-        // Only the replayed creation of a token is refused although it has committed.
-        let is_committed = matches!(
-            outcome,
-            Outcome::Committed { .. }
-                | Outcome::Refused(ErrorCode::PersonalAccessTokenAlreadyExists)
-        );
-        self.pass_on(origin, message, is_committed);
+        _ => Sequel::Reply,
+    };
+    let mut header = routed(&origin, bound, GroupId::METADATA);
+    header.set_operation(operation);
+    // The client table tells a retry by its checksum. A quick hash of a password is not stored.
+    let has_password = matches!(operation, Operation::CreateUser | Operation::ChangePassword);
+    if origin.protocol == Protocol::V11 && header.request_checksum().is_zero() && !has_password {
+        header.set_request_checksum(body_seal(request.frame.body()));
     }
+    let request = Message::from_parts(header, body).into_unique();
+    let span = traces::metadata_operation(operation, bound.user.id);
+    let token = step.pending.add(Wait::Metadata(origin, sequel, span));
+    let is_http = origin.protocol == Protocol::Http;
+    let absent_through = step.sessions.get(origin.connection).and_then(|session| {
+        let number = header.request().0;
+        session.attempts.absent_through(number, origin.attempt?)
+    });
+    let context = origin.context().filter(|_| is_http);
+    step.work.push_back(match (context, absent_through) {
+        (Some(context), _) => Work::SubmitFor(context.incarnation, token, request),
+        (None, Some(op)) => Work::SubmitOvertaken(op, token, request),
+        (None, None) => Work::Metadata(Input::Submit { token, request }),
+    });
+}
+
+/// The metadata plane has replied to a write.
+pub(super) fn on_written(
+    step: &mut Step<'_>,
+    origin: &Origin,
+    sequel: Sequel,
+    mut message: Message,
+    outcome: Outcome,
+) {
+    if origin.header.request_checksum().is_zero() {
+        let mut echo = *message.header::<ReplyHeader>();
+        echo.set_request_checksum(origin.header.request_checksum());
+        message = Message::from_parts(echo, message.body());
+    }
+    if let Outcome::Committed { op, code, .. } = outcome {
+        if step.admission() == Admission::Sealed {
+            return step.refuse(origin, ErrorCode::TransientNotCommitted);
+        }
+        if let Some(session) = step.sessions.get_mut(origin.connection) {
+            session.watermark = session.watermark.max(op);
+        }
+        match sequel {
+            Sequel::AddToken(token) if code == 0 => message = splice_token(&message, &token),
+            Sequel::AwaitMarkers(frame) if code == 0 => {
+                return purges::on_purge_committed(step, origin, frame, message);
+            }
+            _ => {}
+        }
+    }
+    // Only the replayed creation of a token is refused although it has committed.
+    let is_committed = matches!(
+        outcome,
+        Outcome::Committed { .. } | Outcome::Refused(ErrorCode::PersonalAccessTokenAlreadyExists)
+    );
+    step.pass_on(origin, message, is_committed);
 }

@@ -2,22 +2,23 @@
 
 use std::collections::VecDeque;
 
+use biplane_metadata_plane::io::DISCONNECT_REQUEST;
 use biplane_metadata_plane::state::GroupAddress;
 use biplane_metadata_plane::{MetadataPlane, io as metadata};
 use biplane_partition_plane::{Recency, Terms};
 use biplane_wire::v12::Context;
 use biplane_wire::{
-    Checksum, ClientId, ErrorCode, EvictionReason, FrameBuffer, GroupId, Message, Op, Operation,
-    ReplicaId, RoutedRequestHeader,
+    Checksum, ClientId, DecodeError, ErrorCode, EvictionReason, FrameBuffer, GroupId, Message, Op,
+    Operation, ReplicaId, RoutedRequestHeader,
 };
 
-use super::attempts::Ending;
+use super::codec;
 use super::frozen::Admission;
-use super::read_state::Reads;
+use super::pending::{Pending, Wait};
 use super::reply::{self, Position};
-use super::session::{Bound, Origin, Protocol, Request, Sessions, Wait, transport_id};
-use crate::core::cluster_identity::ClusterIdentity;
-use crate::core::io::{ClientFrame, Job, Output};
+use super::session::{Bound, Origin, Protocol, Request, Sessions, transport_id};
+use crate::core::agreement::Agreement;
+use crate::core::io::{ClientFrame, ConnectionId, Job, Output};
 use crate::core::monitor::traffic::Traffic;
 use crate::core::room::Room;
 use crate::core::setup::Policy;
@@ -50,29 +51,42 @@ pub(in crate::core) enum Gate {
     ClosedBy(ReplicaId),
 }
 
-/// The connections during one step. Handlers read the planes, and change them by `work` alone.
-pub(in crate::core) struct Clients<'a> {
-    pub(in crate::core) sessions: &'a mut Sessions,
-    pub(in crate::core) reads: &'a mut Reads,
-    /// Whether a 0.12 client may log in. It needs every node.
-    pub(in crate::core) gate: Gate,
-    pub(in crate::core) purge_markers: Gate,
-    pub(in crate::core) retention_markers: Gate,
-    pub(in crate::core) cluster: Option<ClusterIdentity>,
-    pub(in crate::core) reserved_offsets: Gate,
+/// A handler has answered, forwarded or parked its request, or leaves the refusal to the router.
+pub(super) type Served = Result<(), Refusal>;
+
+pub(super) enum Refusal {
+    /// A status of either protocol.
+    Status(u32),
+    /// An eviction that names the connection.
+    Evict(EvictionReason),
+}
+
+impl From<ErrorCode> for Refusal {
+    fn from(code: ErrorCode) -> Self {
+        Self::Status(code.as_u32())
+    }
+}
+
+impl From<DecodeError> for Refusal {
+    fn from(_: DecodeError) -> Self {
+        ErrorCode::InvalidCommand.into()
+    }
+}
+
+/// What all request handlers share during one step of the core. They read the planes, and change
+/// them by `work` alone. A handler that needs the state of a part takes that part as a parameter.
+pub(in crate::core) struct Step<'a> {
     pub(in crate::core) metadata: &'a MetadataPlane,
     pub(in crate::core) shards: &'a Shards,
+    pub(in crate::core) agreement: &'a Agreement,
     pub(in crate::core) policy: &'a Policy,
-    pub(in crate::core) traffic: &'a mut Traffic,
-    pub(in crate::core) room: &'a mut Room,
-    /// A majority of the nodes has another key for messages.
-    pub(in crate::core) is_outvoted: bool,
-    /// Clients may still have the roster of the cluster that this one was restored from.
-    pub(in crate::core) is_restored: bool,
-    pub(in crate::core) admission: Admission,
     pub(in crate::core) tick: u64,
     pub(in crate::core) wall_micros: u64,
     pub(in crate::core) started_micros: u64,
+    pub(in crate::core) sessions: &'a mut Sessions,
+    pub(in crate::core) pending: &'a mut Pending,
+    pub(in crate::core) traffic: &'a mut Traffic,
+    pub(in crate::core) room: &'a mut Room,
     pub(in crate::core) work: &'a mut VecDeque<Work>,
     pub(in crate::core) out: &'a mut Vec<Output>,
 }
@@ -98,7 +112,7 @@ pub(super) fn has_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
 pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedRequestHeader {
     let mut header = origin.header;
     Context::default().put(&mut header);
-    // A partition would take it for a producer.
+    // A partition would take the client's checksum for a producer's identity.
     if origin.protocol == Protocol::V12 && !group.is_metadata() {
         header.set_request_checksum(Checksum::ZERO);
     }
@@ -109,7 +123,11 @@ pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedReq
     routed
 }
 
-impl Clients<'_> {
+impl Step<'_> {
+    pub(super) fn admission(&self) -> Admission {
+        self.agreement.freezing.admission()
+    }
+
     /// The `op` of a reply to a read is the session.
     pub(super) fn position(&self, origin: &Origin) -> Position {
         let is_read = origin.header.operation() == Operation::NonReplicated;
@@ -128,26 +146,22 @@ impl Clients<'_> {
         self.end(origin, ClientFrame::Message(reply), is_committed);
     }
 
-    fn end(&mut self, origin: &Origin, frame: ClientFrame, is_committed: bool) {
-        match origin.protocol {
-            Protocol::V12 => self.reply_v12(origin, frame, is_committed),
-            _ => {
-                if origin.attempt.is_some()
-                    && let Some(session) = self.sessions.get_mut(origin.connection)
-                {
-                    session.end_write(origin, Ending::of(&frame), self.tick);
-                }
-                self.sessions.finish(origin, Some(frame), self.out);
-            }
+    fn end(&mut self, origin: &Origin, mut frame: ClientFrame, is_committed: bool) {
+        if origin.protocol == Protocol::V12 {
+            frame = codec::to_v12(self, origin, frame, is_committed);
         }
+        self.finish(origin, Some(frame));
+    }
+
+    /// Ends a request, with a reply that needs no conversion or without one.
+    pub(super) fn finish(&mut self, origin: &Origin, reply: Option<ClientFrame>) {
+        self.sessions.finish(origin, reply, self.tick, self.out);
     }
 
     pub(super) fn succeed(&mut self, origin: &Origin, body: &[u8]) {
         let header = &origin.header;
-        self.reply(
-            origin,
-            reply::success(header, header.client(), self.position(origin), body),
-        );
+        let frame = reply::success(header, header.client(), self.position(origin), body);
+        self.reply(origin, frame);
     }
 
     /// Replies with a status. It names the request's client for reads, else the connection.
@@ -155,7 +169,7 @@ impl Clients<'_> {
         self.refuse_with(origin, code.as_u32());
     }
 
-    /// The same with a status of either protocol.
+    /// Like [`Self::refuse`], with a status of either protocol.
     pub(super) fn refuse_with(&mut self, origin: &Origin, status: u32) {
         let client = match origin.header.operation() {
             Operation::NonReplicated => origin.header.client(),
@@ -168,41 +182,31 @@ impl Clients<'_> {
     /// Replies with a code in the result section, which the replies of `operation` have.
     pub(super) fn reject(&mut self, origin: &Origin, operation: Operation, code: ErrorCode) {
         let commit = self.metadata.commit_min();
-        self.reply(
-            origin,
-            reply::rejection(&origin.header, operation, commit, code),
-        );
+        let frame = reply::rejection(&origin.header, operation, commit, code);
+        self.reply(origin, frame);
     }
 
-    /// Replies with an eviction that names the connection.
-    pub(super) fn evict(&mut self, origin: &Origin, reason: EvictionReason) {
-        self.reply(
-            origin,
-            self.eviction(transport_id(origin.connection), reason),
-        );
+    /// Unbinds a connection, and sends it an eviction that answers no request.
+    pub(super) fn expel(&mut self, id: ConnectionId, reason: EvictionReason) -> Option<Bound> {
+        let frame = reply::eviction(self, transport_id(id), reason, None);
+        self.sessions.get_mut(id)?.send(id, frame, self.out);
+        self.sessions.unbind(id)
     }
 
-    /// Replies with an eviction that names the request's client.
-    pub(super) fn evict_client(&mut self, origin: &Origin, reason: EvictionReason) {
-        self.reply(origin, self.eviction(origin.header.client(), reason));
-    }
-
-    pub(super) fn eviction(&self, client: ClientId, reason: EvictionReason) -> ClientFrame {
-        reply::eviction(
-            &self.policy.identity,
-            self.metadata.view(),
+    /// Logs out a session whose client cannot do so. The metadata plane retries it.
+    pub(super) fn end_session(&mut self, client: ClientId, epoch: u64) {
+        self.tell_metadata(metadata::Input::Logout {
+            token: 0,
             client,
-            reason,
-            None,
-        )
+            session: epoch,
+            request: DISCONNECT_REQUEST,
+        });
     }
 
     /// Dispatches the request again when metadata has moved; refuses it once that takes too long.
     pub(super) fn hold(&mut self, mut request: Request) {
-        let deadline = *request
-            .deadline
-            .get_or_insert(self.tick + self.policy.catch_up_ticks);
-        match self.tick < deadline {
+        let limit = self.tick + self.policy.catch_up_ticks;
+        match self.tick < *request.deadline.get_or_insert(limit) {
             true => self.sessions.hold(request),
             false => self.refuse(&request.origin, ErrorCode::TransientNotAccepted),
         }
@@ -210,15 +214,14 @@ impl Clients<'_> {
 
     /// Dispatches the request again with the result of `job`.
     pub(super) fn run_job(&mut self, request: Request, job: Job) {
-        let token = self.sessions.wait(Wait::Parked(request));
+        let token = self.pending.add(Wait::Parked(request));
         self.out.push(Output::Job(token, job));
     }
 
     /// Dispatches the request again with the shard's answer.
     pub(super) fn ask_shard(&mut self, request: Request, question: Question) {
-        let token = self.sessions.wait(Wait::Parked(request));
-        self.work
-            .push_back(Work::Shard(shard::Input::Ask(token, question)));
+        let token = self.pending.add(Wait::Parked(request));
+        self.tell_shard(shard::Input::Ask(token, question));
     }
 
     /// Whether this node may answer a read now. If not, the read is dispatched again once the
@@ -232,10 +235,8 @@ impl Clients<'_> {
         if let Some(Answer::ReadBarrier(end)) = request.answer
             && end.group == group
         {
-            return end
-                .is_open
-                .then_some(true)
-                .ok_or(ErrorCode::TransientNotAccepted);
+            let passed = end.is_open.then_some(true);
+            return passed.ok_or(ErrorCode::TransientNotAccepted);
         }
         let origin = request.origin;
         let is_for_primary =
@@ -245,33 +246,21 @@ impl Clients<'_> {
             return Ok(true);
         }
         let parked = Request::new(origin.connection, request.frame.clone());
-        let token = self.sessions.wait(Wait::Parked(parked));
+        let token = self.pending.add(Wait::Parked(parked));
         let barrier = shard::Input::ReadBarrier(token, group, recency);
-        self.work.push_back(Work::Shard(barrier));
+        self.tell_shard(barrier);
         Ok(false)
+    }
+
+    pub(super) fn tell_shard(&mut self, input: shard::Input) {
+        self.work.push_back(Work::Shard(input));
     }
 
     pub(super) fn tell_metadata(&mut self, input: metadata::Input) {
         self.work.push_back(Work::Metadata(input));
     }
 
-    /// Forwards a request to its partition, whose reply ends it.
-    pub(super) fn forward(
-        &mut self,
-        origin: Origin,
-        group: GroupId,
-        open_ticks: u64,
-        input: impl FnOnce(u64) -> biplane_partition_plane::Input,
-    ) {
-        match self.terms(&origin, group, origin.context(), open_ticks) {
-            Ok(terms) => {
-                _ = self.tell_partition(Wait::Partition(origin, group), group, terms, input)
-            }
-            Err(status) => self.refuse_with(&origin, status),
-        }
-    }
-
-    /// `input` gets the token of `wait`, which is also returned.
+    /// Passes a request to its partition. `input` gets the token of `wait`, which is also returned.
     pub(super) fn tell_partition(
         &mut self,
         wait: Wait,
@@ -280,13 +269,13 @@ impl Clients<'_> {
         input: impl FnOnce(u64) -> biplane_partition_plane::Input,
     ) -> u64 {
         let to = Some((group, self.wall_micros));
-        let token = self.sessions.wait_forwarded(wait, to);
-        self.work.push_back(Work::Shard(shard::Input::Request {
+        let token = self.pending.add_forwarded(wait, to);
+        self.tell_shard(shard::Input::Request {
             token,
             group,
             terms,
             input: input(token),
-        }));
+        });
         token
     }
 }

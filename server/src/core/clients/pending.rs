@@ -1,0 +1,111 @@
+//! What the node has asked of a plane or a job on behalf of clients, by the token of the answer.
+
+use std::collections::BTreeMap;
+
+use biplane_metadata_plane::Freshness;
+use biplane_wire::{ClientId, GroupId, RequestHeader, Typed};
+
+use super::session::{Origin, Request};
+use crate::core::io::{Account, ConnectionId, JobOwner};
+
+/// The partition that a request was passed to, and when.
+pub(super) type Forwarded = (GroupId, u64);
+
+/// What follows when a metadata write has succeeded.
+#[derive(Debug)]
+pub(super) enum Sequel {
+    Reply,
+    /// This raw access token goes into the reply.
+    AddToken(String),
+    /// The reply to this purge waits for the partitions.
+    AwaitMarkers(Typed<RequestHeader>),
+}
+
+/// What a token stands for.
+#[derive(Debug)]
+pub(super) enum Wait {
+    /// A request that is dispatched again with the result of a job or the answer of the shard.
+    Parked(Request),
+    Register(Origin, Account, ClientId),
+    /// A Register ahead of the login of this connection.
+    HeadStart(ConnectionId, ClientId),
+    /// A logout of the session with this epoch.
+    Logout(Origin, u64),
+    /// A metadata write, with its trace.
+    Metadata(Origin, Sequel, tracing::Span),
+    Partition(Origin, GroupId),
+    /// A poll for the read with this number.
+    Read(u64),
+    /// A password of `Input::Identify`: its number, the name, and how current the metadata was.
+    Identify(u64, String, Freshness),
+    /// The logout of `Input::Evict` with this number.
+    Eviction(u64),
+    /// The stored offsets of partitions that are held.
+    StoredOffsets,
+}
+
+#[derive(Default)]
+pub(in crate::core) struct Pending {
+    waiting: BTreeMap<u64, Box<(Wait, Option<Forwarded>)>>,
+    next_token: u64,
+}
+
+impl Pending {
+    /// Returns the token under which `wait` is found again.
+    pub(super) fn add(&mut self, wait: Wait) -> u64 {
+        self.add_forwarded(wait, None)
+    }
+
+    pub(super) fn add_forwarded(&mut self, wait: Wait, to: Option<Forwarded>) -> u64 {
+        self.next_token += 1;
+        self.waiting.insert(self.next_token, Box::new((wait, to)));
+        self.next_token
+    }
+
+    /// From now on `token` stands for `wait`.
+    pub(super) fn redirect(&mut self, token: u64, wait: Wait) {
+        self.waiting.insert(token, Box::new((wait, None)));
+    }
+
+    pub(in crate::core) fn owner(&self, token: u64) -> Option<JobOwner> {
+        match &self.waiting.get(&token)?.0 {
+            Wait::Parked(request) => Some(JobOwner::Connection(request.origin.connection)),
+            Wait::Identify(number, ..) => Some(JobOwner::Identify(*number)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn take(&mut self, token: u64) -> Option<Wait> {
+        Some(self.take_forwarded(token)?.0)
+    }
+
+    pub(super) fn take_forwarded(&mut self, token: u64) -> Option<(Wait, Option<Forwarded>)> {
+        self.waiting.remove(&token).map(|wait| *wait)
+    }
+
+    /// Whether a plane has yet to answer a request of an application.
+    pub(in crate::core) fn has_admitted(&self) -> bool {
+        let mut waits = self.waiting.values().map(|wait| &wait.0);
+        waits.any(|wait| {
+            matches!(
+                wait,
+                Wait::Metadata(..) | Wait::Partition(..) | Wait::Read(_)
+            )
+        })
+    }
+
+    /// The tokens of a connection's writes that partitions have yet to answer.
+    pub(super) fn forwarded_writes(&self, id: ConnectionId) -> BTreeMap<GroupId, Vec<u64>> {
+        let mut tokens = BTreeMap::<_, Vec<_>>::new();
+
+        for (token, wait) in &self.waiting {
+            if let Wait::Partition(origin, group) = &wait.0
+                && origin.connection == id
+                && !origin.is_ordered
+            {
+                tokens.entry(*group).or_default().push(*token);
+            }
+        }
+        tokens
+    }
+}
