@@ -36,6 +36,96 @@
 //!
 //! The example `metadata_node` is such a host, on TCP and real files.
 //!
+//! # Which statuses a caller retries
+//!
+//! A retry repeats the session, the request number and the body, so the plane applies it once.
+//!
+//! | Answer | Meaning | The caller |
+//! |---|---|---|
+//! | `Committed` | Code 0 is success; any other code changed nothing. | does not retry |
+//! | `Refused(TransientNotAccepted)` (58) | This attempt did nothing. | retries at the primary |
+//! | `Refused(TransientNotCommitted)` (57) | The write may yet commit. | retries at the primary |
+//! | `Output::Dropped`, or no answer | The outcome is unknown. | retries after its timeout |
+//! | `Refused(RequestAlreadyApplied)` (59) | The reply is no longer kept. | reads the state |
+//! | any other `Refused` | A retry would be refused too. | reports the error |
+//! | `Output::Evicted` | The session or the request is invalid. | registers again |
+//! | `Transient`, to a register or logout | As 57 or 58 above. | retries |
+//!
+//! # Updating and deleting a stream
+//!
+//! Every change is a request like the creation, with the next request number of its session.
+//!
+//! ```rust
+//! # use biplane_journal::{Disk, MemoryDisk};
+//! # use biplane_metadata_plane::io::{Input, Outcome, Output};
+//! # use biplane_metadata_plane::preflight::{self, Caller, Supplied};
+//! # use biplane_metadata_plane::{Config, MetadataPlane, RootUser, Start};
+//! # use biplane_wire::request::{StreamRequest, UpdateStream};
+//! # use biplane_wire::*;
+//! # let config = Config {
+//! #     cluster: ClusterId(1),
+//! #     replica: ReplicaId(0),
+//! #     replica_count: 1,
+//! #     root: RootUser { username: "iggy".into(), password_hash: "$argon2id$...".into() },
+//! #     limits: Default::default(),
+//! #     timers: Default::default(),
+//! #     incarnation: 1,
+//! #     seed: 1,
+//! # };
+//! # let mut disk = MemoryDisk::new();
+//! # let start = Start::new(1_700_000_000_000_000, View(0));
+//! # let (mut plane, mut out) = MetadataPlane::start(config, start, &disk).unwrap();
+//! # let mut run = |plane: &mut MetadataPlane, out: &mut Vec<Output>| {
+//! #     let mut result = None;
+//! #     loop {
+//! #         for output in out.drain(..) {
+//! #             match output {
+//! #                 Output::Disk(request) => disk.submit(request),
+//! #                 Output::Reply { outcome: Outcome::Committed { code, .. }, .. } => {
+//! #                     result = Some(code);
+//! #                 }
+//! #                 _ => {}
+//! #             }
+//! #         }
+//! #         let Some(done) = disk.poll() else { return result };
+//! #         plane.step(Input::Disk(done), out);
+//! #     }
+//! # };
+//! # run(&mut plane, &mut out);
+//! // `run` runs the disk until it is idle, and returns the code of the write that has committed.
+//! let client = ClientId(7);
+//! plane.step(Input::Register { token: 1, client, user_id: 0 }, &mut out);
+//! run(&mut plane, &mut out);
+//! let mut write = |number, operation, sent: &[u8]| {
+//!     let caller = Caller { user_id: Some(0), client, tokens_max: 100 };
+//!     let body = preflight::rewrite(plane.state(), &caller, operation, sent, Supplied::Nothing);
+//!     let mut header = RoutedRequestHeader::new(Command::Request);
+//!     header.set_group(GroupId::METADATA);
+//!     header.set_client(client);
+//!     header.set_session(plane.session(client).unwrap().epoch);
+//!     header.set_request(RequestNumber(number));
+//!     header.set_request_checksum(Checksum::of(sent));
+//!     header.set_operation(operation);
+//!     let request = Message::from_parts(header, &body.unwrap()).into_unique();
+//!     plane.step(Input::Submit { token: number, request }, &mut out);
+//!     run(&mut plane, &mut out)
+//! };
+//! assert_eq!(write(1, Operation::CreateStream, b"\x06orders"), Some(0));
+//!
+//! let rename = UpdateStream {
+//!     stream: Identifier::named("orders").unwrap(),
+//!     name: Name::new("sales").unwrap(),
+//!     options: Default::default(),
+//! };
+//! assert_eq!(write(2, Operation::UpdateStream, &rename.encode()), Some(0));
+//!
+//! let delete = StreamRequest { stream: Identifier::named("sales").unwrap() }.encode();
+//! assert_eq!(write(3, Operation::DeleteStream, &delete), Some(0));
+//! // A retry gets the first answer, although the stream is gone.
+//! assert_eq!(write(3, Operation::DeleteStream, &delete), Some(0));
+//! assert!(plane.state().streams().by_id().is_empty());
+//! ```
+//!
 //! # What it does not do
 //!
 //! It has no sockets, files, clocks, threads or randomness. It hashes no passwords and mints no

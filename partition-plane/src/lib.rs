@@ -37,14 +37,97 @@
 //! 5. Every 10 ms call [`PartitionPlane::recover`], and [`PartitionPlane::tick`] with the
 //!    [`Conditions`], which name the revision that this node has reached.
 //! 6. Submit a [`send_request`] at the primary, which [`PartitionPlane::route`] names, and read a
-//!    poll with [`PollReply::messages`]. After a transient [`status`], or without a reply, send
-//!    again with the same number.
+//!    poll with [`PollReply::messages`]. The next section says which [`status`] to retry.
 //! 7. Show operators [`PartitionPlane::take_losses`] and [`PartitionPlane::unready`]. Poll no log
 //!    that is unready: its messages may be stale.
 //! 8. Stop at [`Output::Halt`]. The process may also end at any other time, at the price that the
 //!    log's [`DurabilityPolicy`] names. The README has the steps of a clean stop.
 //!
 //! The example `partition_node` is such a host, on TCP and real files.
+//!
+//! # Which statuses a caller retries
+//!
+//! A retry repeats the client id, the request number and the payloads, so the log stores it once.
+//!
+//! | `status` of the reply | Meaning | The caller |
+//! |---|---|---|
+//! | 0 | The write has committed. | goes on |
+//! | `NOT_ACCEPTED` (58) | This attempt did nothing. | retries at the node that `route` names |
+//! | `NOT_COMMITTED` (57), or no reply | The write may yet commit. | retries in the same way |
+//! | any other | The request is refused. | reports the error |
+//!
+//! A deleted log also answers `NOT_ACCEPTED`, so check that the log still exists before a retry.
+//! Sessions of client protocol 0.12 and requests with `Terms` can get that protocol's statuses too.
+//!
+//! # Updating and deleting a log
+//!
+//! Give every node the same change, and name its revision in the ticks that follow.
+//!
+//! ```rust
+//! # use biplane_journal::{Disk, MemoryDisk};
+//! # use biplane_partition_plane::*;
+//! # use biplane_wire::{ClientId, ClusterId, GroupId, ReplicaId, RequestNumber};
+//! # const NOW_MICROS: u64 = 1_700_000_000_000_000;
+//! # let config = Config {
+//! #     cluster: ClusterId(1),
+//! #     replica: ReplicaId(0),
+//! #     replica_count: 1,
+//! #     limits: Limits::default(),
+//! #     timers: biplane_vsr::Timers::default(),
+//! #     view_probe_attempts_max: 5,
+//! #     seed: 1,
+//! # };
+//! # let plane = &mut PartitionPlane::start(config, NOW_MICROS);
+//! # let out = &mut Vec::new();
+//! # let mut disk = MemoryDisk::new();
+//! # let mut run = |plane: &mut PartitionPlane, topology_revision, out: &mut Outputs| {
+//! #     let coordination = Coordination::ByPlane { topology_revision };
+//! #     plane.recover(&disk, out);
+//! #     plane.tick(&Conditions::new(NOW_MICROS, coordination), out);
+//! #     let mut statuses = Vec::new();
+//! #     loop {
+//! #         for output in out.drain(..) {
+//! #             match output {
+//! #                 Output::Disk(request) => disk.submit(request),
+//! #                 Output::Reply { status, .. } => statuses.push(status),
+//! #                 _ => {}
+//! #             }
+//! #         }
+//! #         let Some(done) = disk.poll() else { return statuses };
+//! #         plane.step(Input::Disk(done), out);
+//! #     }
+//! # };
+//! // `run` ticks once at a revision, runs the disk, and returns the statuses of the replies.
+//! let group = GroupId::partition(0, 0, 0).unwrap();
+//! let send = |token| {
+//!     let request = send_request(group, ClientId(7), RequestNumber(1), &["hello"]).unwrap();
+//!     Input::Submit { token, group, request }
+//! };
+//!
+//! // Revision 1 creates the log. A send and its retry store one message.
+//! let mut log = Log::new(group, 1, TopicOptions::default());
+//! plane.create(log.clone(), out);
+//! run(plane, 1, out);
+//! for token in [1, 2] {
+//!     plane.step(send(token), out);
+//!     assert_eq!(run(plane, 1, out), [0]);
+//! }
+//! assert_eq!(plane.stats(group).unwrap().messages_count, 1);
+//!
+//! // Revision 2 sets an expiry of one hour and purges the log. `created_revision` stays 1.
+//! log.options.message_expiry = 3_600_000_000;
+//! log.purge_generation += 1;
+//! plane.update(log, out);
+//! run(plane, 2, out);
+//! assert_eq!(plane.stats(group).unwrap().messages_count, 0);
+//!
+//! // Revision 3 deletes the log with its files.
+//! plane.step(Input::CloseGroup { group }, out);
+//! run(plane, 3, out);
+//! assert_eq!(plane.groups().count(), 0);
+//! plane.step(send(3), out);
+//! assert_eq!(run(plane, 3, out), [status::NOT_ACCEPTED]);
+//! ```
 //!
 //! # Scope
 //!
