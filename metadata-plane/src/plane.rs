@@ -33,6 +33,8 @@ mod shares;
 mod status;
 mod storage;
 mod subject;
+#[cfg(test)]
+mod tests;
 mod transfer;
 mod waiters;
 
@@ -183,6 +185,7 @@ impl MetadataPlane {
     }
 
     /// What the host has measured of the links; it says so before each tick.
+    #[doc(hidden)]
     #[deprecated(note = "use `tick`, which overwrites this with `Tick::delays`")]
     pub fn heed_delays(&mut self, delays: &vsr::Delays) {
         self.delays = *delays;

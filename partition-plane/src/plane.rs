@@ -3,12 +3,15 @@
 //! The plane routes: a frame by its group, a completion by its queue, a client by the group the
 //! driver resolved. What a group shares with its siblings is the [`Context`].
 
+// Rustdoc lists methods in the order of their modules, and every host needs these two.
+mod host;
+
+mod health;
+
 pub(crate) mod conditions;
 mod coordinator;
 mod export;
 pub(crate) mod handovers;
-mod health;
-mod host;
 mod load;
 mod memory;
 pub mod offline;
@@ -59,7 +62,18 @@ use crate::node::io::{Input, OffsetReply, Output, Outputs};
 use crate::node::queues::Queues;
 use crate::node::terms::Terms;
 
-/// The partition plane of one node.
+/// The partition plane of one node. [A host](crate#what-a-host-must-do) needs only these methods:
+///
+/// | To | Call |
+/// |---|---|
+/// | start | [`start`](Self::start) |
+/// | give it logs | [`create`](Self::create), [`rejoin`](Self::rejoin), [`update`](Self::update) |
+/// | pass on requests, frames, disk completions and deletions | [`step`](Self::step) |
+/// | advance time, every 10 ms | [`recover`](Self::recover), [`tick`](Self::tick) |
+/// | find the primary of a log | [`route`](Self::route) |
+/// | inform operators | [`unready`](Self::unready), [`take_losses`](Self::take_losses) |
+///
+/// The other methods serve a clean stop, statistics, backups, and nodes with several planes.
 pub struct PartitionPlane {
     cx: Context,
     slots: BTreeMap<GroupId, Slot>,
@@ -155,12 +169,7 @@ impl PartitionPlane {
         Queues::owner(queue).is_some()
     }
 
-    /// Takes one input and appends what follows.
-    pub fn step(&mut self, input: Input, out: &mut Outputs) {
-        self.serve(input, Terms::default(), out);
-    }
-
-    /// The same, with the terms on which a client's request is served.
+    /// Like [`Self::step`], with the terms on which a client's request is served.
     pub fn serve(&mut self, input: Input, terms: Terms, out: &mut Outputs) {
         let of = |token, kind| Request { token, kind, terms };
         self.load.note(&input);

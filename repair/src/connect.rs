@@ -101,6 +101,7 @@ pub enum HeldOp {
 
 /// The input of the connect test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 #[deprecated(note = "evicted ops always lead to a state transfer")]
 pub struct ConnectFacts {
     /// One below the first op the peer retains, clamped to `commit_max`.
@@ -115,6 +116,7 @@ pub struct ConnectFacts {
 
 /// The verdict of the connect test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 #[deprecated(note = "evicted ops always lead to a state transfer")]
 pub enum Connect {
     /// The segments reach the served range: the applied point may be raised to this op.
@@ -131,6 +133,7 @@ pub enum Connect {
 /// connect: the missing ops lie above it and can not change the answer. Without that, a window
 /// of many chunks would be pulled whole only to be thrown away by the transfer that follows.
 #[must_use]
+#[doc(hidden)]
 #[deprecated(note = "evicted ops always lead to a state transfer")]
 pub fn connect(facts: &ConnectFacts) -> Connect {
     if facts.floor >= facts.to {

@@ -20,6 +20,7 @@ pub fn may_rot(path: &str) -> bool {
 
 /// Whether this node may lose the sector at `position` of a file.
 #[must_use]
+#[doc(hidden)]
 #[deprecated(note = "damage is dealt out by records, whose positions differ between nodes")]
 pub fn owns(seed: u64, replicas: u8, node: u8, path: &str, position: u64) -> bool {
     if replicas < 3 || !may_rot(path) {
@@ -68,8 +69,16 @@ mod tests {
     }
 
     #[test]
-    #[expect(deprecated, reason = "it stays public")]
-    fn no_sector_may_go_bad_on_two_nodes_and_some_may_go_bad() {
+    #[expect(deprecated, reason = "released programs call these")]
+    fn deprecated_wrappers_keep_their_effects() {
+        let mut oracles = crate::oracle::Oracles::default();
+        let before = format!("{oracles:?}");
+        oracles.messages.lone_restart();
+        oracles.truncation.wipe(0);
+        assert_eq!(format!("{oracles:?}"), before);
+        assert!(!oracles.is_exposed(GroupId::METADATA, 0) && oracles.exposed.is_empty());
+
+        // Some sectors may go bad, and none on two nodes.
         let mut allowed = 0;
         for position in (0..1_000_000).step_by(512) {
             let owners = (0..3).filter(|&node| owns(1, 3, node, "metadata/journal.wal", position));

@@ -198,6 +198,7 @@ pub struct Oracles {
 impl Oracles {
     /// Always false: no group is exempt from an oracle.
     #[must_use]
+    #[doc(hidden)]
     #[deprecated(note = "losses are judged op by op")]
     pub fn is_exposed(&self, _group: GroupId, _incarnation: u64) -> bool {
         false

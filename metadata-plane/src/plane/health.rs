@@ -53,6 +53,7 @@ impl MetadataPlane {
     }
 
     /// Makes the node count as cut off: its host knows that it cannot commit.
+    #[doc(hidden)]
     #[deprecated(note = "use `tick`, which overwrites this with `Tick::is_silent`")]
     pub fn set_silent(&mut self, is_silent: bool) {
         self.is_silent = is_silent;

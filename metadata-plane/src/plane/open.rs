@@ -40,6 +40,7 @@ impl MetadataPlane {
     /// # Errors
     ///
     /// [`OpenError`]: the node must not start.
+    #[doc(hidden)]
     #[deprecated(note = "use `start`: this leaves off the recovery after a lost disk")]
     pub fn open(
         config: Config,
@@ -55,6 +56,7 @@ impl MetadataPlane {
     /// # Errors
     ///
     /// [`OpenError`]: the node must not start.
+    #[doc(hidden)]
     #[deprecated(note = "use `start`: this leaves off `Start::partition_view`")]
     pub fn open_with(
         config: Config,

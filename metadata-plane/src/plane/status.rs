@@ -80,6 +80,7 @@ impl MetadataPlane {
 
     /// From now on this primary refuses a login that would evict a session. The host watches
     /// [`MetadataPlane::logins_refused`], and makes room by logouts of its own choice.
+    #[doc(hidden)]
     #[deprecated(note = "use `Start::keeps_sessions`")]
     pub fn keep_sessions(&mut self) {
         self.machine.logins_refused.get_or_insert(0);

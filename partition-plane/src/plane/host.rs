@@ -1,7 +1,7 @@
 //! The contract with a host: starting the plane, giving it logs, and the tick.
 
 use biplane_journal::DiskView;
-use biplane_wire::ReplicaFrame;
+use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 
 use super::PartitionPlane;
 use super::conditions::{Conditions, Coordination};
@@ -10,7 +10,8 @@ use crate::config::log::Log;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::Config;
 use crate::node::clock::MajorityClock;
-use crate::node::io::Outputs;
+use crate::node::io::{Input, Outputs};
+use crate::node::terms::Terms;
 
 impl PartitionPlane {
     /// A plane without logs, with every rule on. The time is in microseconds since the epoch.
@@ -18,7 +19,7 @@ impl PartitionPlane {
         Self::start_with(config, wall_micros, |_| {})
     }
 
-    /// The same, for a host that knows something about this boot. `adjust` is given the options of
+    /// Starts a plane whose host knows something about this boot. `adjust` is given the options of
     /// [`Self::start`], which add an offset lease and a daily scrub to the type's default.
     pub fn start_with(
         config: Config,
@@ -74,6 +75,16 @@ impl PartitionPlane {
             self.note_habits(&log);
             self.act(out, |plane| plane.update_spec(log.into_spec(false)));
         }
+    }
+
+    /// Takes one input and appends what follows.
+    pub fn step(&mut self, input: Input, out: &mut Outputs) {
+        self.serve(input, Terms::default(), out);
+    }
+
+    /// A group's view and primary, unless the replica is electing, amnesic or cut off.
+    pub fn route(&self, group: GroupId) -> Option<(View, ReplicaId)> {
+        self.running(group)?.route(&self.cx)
     }
 
     fn note_habits(&mut self, log: &Log) {

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use biplane_wire::GroupId;
 use biplane_wire::v12::status::NOT_PRIMARY;
-use biplane_wire::{GroupId, ReplicaId, View};
 
 use super::PartitionPlane;
 use super::slots::Slot;
@@ -68,11 +68,6 @@ impl PartitionPlane {
     /// Watches that have not ended.
     pub fn watch_count(&self) -> usize {
         self.watches.all.len()
-    }
-
-    /// A group's view and primary, unless the replica is electing, amnesic or cut off.
-    pub fn route(&self, group: GroupId) -> Option<(View, ReplicaId)> {
-        self.running(group)?.route(&self.cx)
     }
 
     pub(super) fn review_watches(&mut self, group: GroupId) {

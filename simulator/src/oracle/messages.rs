@@ -524,6 +524,7 @@ impl Messages {
     }
 
     /// Does nothing: a lone replica is judged by what it opens with.
+    #[doc(hidden)]
     #[deprecated(note = "a restart alone permits no loss")]
     pub fn lone_restart(&mut self) {}
 

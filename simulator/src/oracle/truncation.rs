@@ -52,6 +52,7 @@ impl Truncation {
     }
 
     /// Does nothing: a node that lost its disk is held to the same rule as any other.
+    #[doc(hidden)]
     #[deprecated(note = "a wiped node no longer begins anew")]
     pub fn wipe(&mut self, _node: u8) {}
 

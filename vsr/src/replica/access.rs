@@ -100,6 +100,7 @@ impl Replica {
     }
 
     /// Always `false`: [`Replica::take_election`] tells of a possible loss.
+    #[doc(hidden)]
     #[deprecated(note = "use `Replica::take_election`")]
     #[must_use]
     pub fn leads_after_loss(&self) -> bool {

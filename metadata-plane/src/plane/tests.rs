@@ -1,0 +1,43 @@
+//! Calls every deprecated wrapper of this crate.
+
+use biplane_journal::MemoryDisk;
+use biplane_wire::{ClusterId, ReplicaId};
+
+use super::{BootOptions, Config, Limits, MetadataPlane, RootUser, Timers};
+
+#[test]
+#[expect(deprecated, reason = "released programs call these")]
+fn deprecated_wrappers_keep_their_effects() {
+    let config = |replica_count| Config {
+        cluster: ClusterId(1),
+        replica: ReplicaId(0),
+        replica_count,
+        root: RootUser {
+            username: "iggy".into(),
+            password_hash: "a hash".into(),
+        },
+        limits: Limits::default(),
+        timers: Timers::default(),
+        incarnation: 1,
+        seed: 1,
+    };
+    let disk = MemoryDisk::new();
+    let (trusting, _) = MetadataPlane::open(config(3), &disk, 1).unwrap();
+    assert!(!trusting.is_recovering());
+    let (asking, _) =
+        MetadataPlane::open_with(config(3), BootOptions::default(), &disk, 1).unwrap();
+    assert!(asking.is_recovering());
+
+    let (mut plane, _) = MetadataPlane::open(config(1), &disk, 1).unwrap();
+    for is_silent in [true, false] {
+        plane.set_silent(is_silent);
+        assert_eq!(plane.is_cut_off(), is_silent);
+    }
+    let mut delays = biplane_vsr::Delays::default();
+    delays.live = 7;
+    plane.heed_delays(&delays);
+    assert_eq!(plane.delays, delays);
+    assert_eq!(plane.machine.logins_refused, None);
+    plane.keep_sessions();
+    assert_eq!(plane.machine.logins_refused, Some(0));
+}
