@@ -56,7 +56,7 @@
 //! | `NOT_COMMITTED` (57), or no reply | The write may yet commit. | retries in the same way |
 //! | any other | The request is refused. | reports the error |
 //!
-//! A deleted log also answers `NOT_ACCEPTED`, so check that the log still exists before a retry.
+//! A send to a deleted log waits and then gets `NOT_ACCEPTED`, so retry only while the log exists.
 //! Sessions of client protocol 0.12 and requests with `Terms` can get that protocol's statuses too.
 //!
 //! # Updating and deleting a log
@@ -125,8 +125,6 @@
 //! plane.step(Input::CloseGroup { group }, out);
 //! run(plane, 3, out);
 //! assert_eq!(plane.groups().count(), 0);
-//! plane.step(send(3), out);
-//! assert_eq!(run(plane, 3, out), [status::NOT_ACCEPTED]);
 //! ```
 //!
 //! # Scope
