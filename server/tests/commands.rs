@@ -16,4 +16,6 @@ pub(crate) mod reach;
 mod rewinds;
 mod rights;
 mod site;
+mod streams;
 mod topics;
+mod turns;

@@ -49,7 +49,7 @@ enum Command {
     /// List the profiles, or switch to another
     #[command(subcommand)]
     Profile(profile::ProfileCommand),
-    /// Delete a stream
+    /// List or delete streams
     #[command(subcommand)]
     Stream(stream::StreamCommand),
 }

@@ -18,10 +18,12 @@ mod frozen;
 pub(super) mod home;
 mod http;
 pub(super) mod link;
+mod logins;
 mod nodes;
 mod session;
 mod trail;
 mod tunnel;
+mod turns;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -37,7 +39,8 @@ pub(super) use self::address::{Address, unresolved};
 pub(super) use self::error::{Error, NOT_ASKED, Outcome};
 pub(super) use self::http::Request;
 use self::http::Web;
-use self::nodes::Way;
+use self::logins::Logins;
+use self::nodes::{LIST, Way};
 pub(super) use self::session::{Attempts, Session};
 pub(super) use crate::driver::http::{NodeEntry as Node, NodeList};
 use crate::driver::os::runtime::block_on;
@@ -52,6 +55,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct Cluster {
     settings: Settings,
     web: Web,
+    logins: Logins,
     /// The addresses that the user gave.
     seeds: Vec<SocketAddr>,
     known: Mutex<Known>,
@@ -64,8 +68,6 @@ struct Known {
     list: Arc<NodeList>,
     /// By replica id.
     ways: HashMap<u8, Way>,
-    /// Whether an address that was examined leads to several nodes.
-    balanced: HashMap<SocketAddr, bool>,
     /// The refusal of the certificate at a node's address, for when no other way leads to it.
     untrusted: HashMap<u8, Error>,
 }
@@ -84,22 +86,22 @@ impl Cluster {
 
     /// Looks the addresses up, and sends no credential yet.
     pub(super) fn open(settings: Settings) -> Outcome<Self> {
-        let web = Web::new(&settings)?;
-        let mut seeds = Vec::new();
-        for (address, host) in address::resolve(&settings.addresses)? {
+        let resolved = address::resolve(&settings.addresses)?;
+        let seeds: Vec<_> = resolved.iter().map(|(address, _)| *address).collect();
+        let web = Web::new(&settings, seeds.clone())?;
+        for (address, host) in resolved {
             web.note_name(address, host);
-            seeds.push(address);
         }
         let known = Known {
             entry: block_on(web.first_serving(&seeds)),
             list: Arc::default(),
             ways: HashMap::new(),
-            balanced: HashMap::new(),
             untrusted: HashMap::new(),
         };
         Ok(Self {
             settings,
             web,
+            logins: Logins::default(),
             seeds,
             known: Mutex::new(known),
         })
@@ -168,7 +170,7 @@ impl Cluster {
             body => body.to_string().into_bytes(),
         };
         let request = Request::change(method, target, &body);
-        let attempt = |address| block_on(self.at(address, request));
+        let attempt = |address| block_on(self.change_at(address, request));
         let mut answer = self.patiently(PATIENCE, || self.at_each_address(attempt));
         if !answer.as_ref().is_err_and(Error::is_frozen)
             && let Err(Error::Refused {
@@ -184,6 +186,30 @@ impl Cluster {
             );
         }
         answer
+    }
+
+    /// Nodes that share no key forward no change, so behind a load balancer a change may need a
+    /// login at the primary.
+    async fn change_at(&self, address: SocketAddr, request: Request<'_>) -> Outcome<Value> {
+        let refusal = match self.at(address, request).await {
+            Err(error)
+                if error.has_status(503)
+                    && !error.is_frozen()
+                    && self.web.logs_in_at_balancer(address) =>
+            {
+                error
+            }
+            answer => return answer,
+        };
+        let list = self
+            .at(address, Request::get(LIST))
+            .await
+            .unwrap_or_default();
+        let primary = list["primary"].as_u64().and_then(|id| id.try_into().ok());
+        let answer = self
+            .logins
+            .send(&self.web, address, primary.ok_or(refusal)?, request);
+        Ok(parsed(&answer.await?))
     }
 
     /// A change of the stream, topic or user whose record is `seen`, and of no successor.

@@ -32,7 +32,7 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
                 "topic",
                 "List, create, describe, alter, purge or delete topics",
             ),
-            ("stream", "Delete a stream"),
+            ("stream", "List or delete streams"),
             ("group", "List, describe, move or delete consumer groups"),
         ],
     ),

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::Either;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use futures_rustls::TlsConnector;
 use futures_rustls::pki_types::ServerName;
@@ -26,6 +27,8 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 /// Largest answer, its head included. The largest message must fit in base64, since a forwarded
 /// poll with auto-commit has already moved the offset past it.
 const ANSWER_MAX: usize = 96 << 20;
+/// Largest answer to a ping.
+const PING_ANSWER_MAX: usize = 16 << 10;
 /// Headers of an answer that are parsed.
 const HEADERS_MAX: usize = 64;
 /// Headers of an answer that are forwarded.
@@ -82,6 +85,15 @@ pub(crate) enum Handover {
     Late,
 }
 
+/// What a connection begins with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Opening {
+    Request,
+    /// A ping with this time limit. A TCP balancer accepts a connection even for a dead node, and
+    /// only an answer on that connection shows that the request will reach a live one.
+    Ping(Duration),
+}
+
 /// The way to the other nodes.
 pub(crate) struct Peers {
     tls: Option<TlsConnector>,
@@ -133,7 +145,8 @@ impl Peers {
 
     /// Hands a request to the listener at `address`.
     pub(crate) async fn hand(&self, address: SocketAddr, request: &Handed<'_>) -> Handover {
-        self.hand_by_name(address, None, request).await
+        self.hand_by_name(address, None, Opening::Request, request)
+            .await
     }
 
     /// The same with the name by which a proxy chooses its certificate and its backend.
@@ -141,25 +154,84 @@ impl Peers {
         &self,
         address: SocketAddr,
         name: Option<&str>,
+        mut opening: Opening,
         request: &Handed<'_>,
     ) -> Handover {
         let (host, server_name) = self.names(address, name);
+        loop {
+            let mut stream = match self.connect(address, server_name.clone()).await {
+                Ok(stream) => stream,
+                Err(Some(reason)) => return Handover::Untrusted(reason),
+                Err(None) => return Handover::NotConnected,
+            };
+            if let Opening::Ping(limit) = std::mem::replace(&mut opening, Opening::Request) {
+                match runtime::timeout(limit, ping(&mut stream, &host))
+                    .await
+                    .flatten()
+                {
+                    Some(Pinged::Open) => {}
+                    Some(Pinged::Spent) => continue,
+                    None => return Handover::NotConnected,
+                }
+            }
+            return exchange(stream, &host, request, self.answer_max).await;
+        }
+    }
+
+    /// The error has a reason if the listener's certificate is refused.
+    async fn connect(
+        &self,
+        address: SocketAddr,
+        name: ServerName<'static>,
+    ) -> Result<impl AsyncRead + AsyncWrite + Unpin, Option<CertificateError>> {
         let connect = TcpStream::connect(address);
         let Some(Ok(socket)) = runtime::timeout(CONNECT_LIMIT, connect).await else {
-            return Handover::NotConnected;
+            return Err(None);
         };
         let _ = socket.set_nodelay(true);
         let Some(tls) = &self.tls else {
-            return exchange(socket, &host, request, self.answer_max).await;
+            return Ok(Either::Left(socket));
         };
-        let session = tls.connect(server_name, socket);
-        match runtime::timeout(CONNECT_LIMIT, session).await {
-            Some(Ok(session)) => exchange(session, &host, request, self.answer_max).await,
-            Some(Err(error)) => match TlsRefusal::from(error) {
-                TlsRefusal::Certificate(reason) => Handover::Untrusted(reason),
-                _ => Handover::NotConnected,
-            },
-            None => Handover::NotConnected,
+        let session = runtime::timeout(CONNECT_LIMIT, tls.connect(name, socket)).await;
+        match session.ok_or(None)?.map_err(TlsRefusal::from) {
+            Ok(session) => Ok(Either::Right(Box::new(session))),
+            Err(TlsRefusal::Certificate(reason)) => Err(Some(reason)),
+            Err(_) => Err(None),
+        }
+    }
+}
+
+/// A connection after the answer to its ping.
+enum Pinged {
+    Open,
+    /// An HTTP proxy has answered by itself, or takes one request on each connection.
+    Spent,
+}
+
+/// `None` without an answer in HTTP.
+async fn ping(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), host: &str) -> Option<Pinged> {
+    let request = format!("HEAD /ping HTTP/1.1\r\nhost: {host}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    stream.flush().await.ok()?;
+    let mut bytes = vec![0; PING_ANSWER_MAX];
+    let mut have = 0;
+    loop {
+        have += stream
+            .read(&mut bytes[have..])
+            .await
+            .ok()
+            .filter(|count| *count > 0)?;
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let mut response = httparse::Response::new(&mut headers);
+        if let httparse::Status::Complete(length) = response.parse(&bytes[..have]).ok()? {
+            let closes = response.headers.iter().any(|header| {
+                header.name.eq_ignore_ascii_case("connection")
+                    && header.value.to_ascii_lowercase().ends_with(b"close")
+            });
+            return Some(match (response.code, response.version) {
+                (Some(200), Some(1)) if length == have && !closes => Pinged::Open,
+                _ => Pinged::Spent,
+            });
         }
     }
 }

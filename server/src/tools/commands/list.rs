@@ -1,11 +1,13 @@
-//! `topic list` and `group list`: all that this user may see, however few their rights are.
+//! The lists of streams, topics and groups: all that this user may see, even with few rights.
+
+use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::{Value, json};
 
 use super::{Common, values};
 use crate::tools::connect::{Cluster, Outcome};
-use crate::tools::status::table::items;
+use crate::tools::status::table::{items, number};
 use crate::tools::status::usage::{Figures, Reader, table};
 
 #[derive(Args)]
@@ -18,6 +20,69 @@ pub(super) struct ListArgs {
     topic: Option<String>,
     #[command(flatten)]
     common: Common,
+}
+
+/// Adds up the rows of `topic list`. The streams' own records add those without such a row.
+pub(super) fn streams(common: Common) -> Outcome<()> {
+    let cluster = common.connect()?;
+    let args = ListArgs {
+        stream: None,
+        topic: None,
+        common,
+    };
+    let records = stream_records(&cluster)?;
+    let figures = args.figures(&cluster, "topics?")?;
+    let mut topics: BTreeMap<u64, Vec<&Value>> = BTreeMap::new();
+    for topic in figures.iter().flat_map(|part| &part.rows) {
+        topics
+            .entry(number(&topic["stream_id"]))
+            .or_default()
+            .push(topic);
+    }
+    let mut rows = BTreeMap::new();
+    for record in records {
+        // A user who may only send sees the topics, but not their figures.
+        let figure = (record["topics_count"] == 0).then_some(0);
+        let row = json!({
+            "stream": record["name"], "topics": record["topics_count"],
+            "messages": figure, "bytes": figure,
+        });
+        rows.insert(number(&record["id"]), row);
+    }
+    for (id, topics) in topics {
+        let sum = |key: &str| topics.iter().map(|topic| number(&topic[key])).sum::<u64>();
+        let row = json!({
+            "stream": topics[0]["stream"], "topics": topics.len(),
+            "messages": sum("messages"), "bytes": sum("bytes"),
+        });
+        rows.insert(id, row);
+    }
+    let rows: Vec<Value> = rows.into_values().collect();
+    let keys = ["stream", "topics", "messages", "bytes"];
+    args.common
+        .show(&json!({ "streams": rows }), || table(&keys, &rows));
+    figures.iter().try_for_each(Figures::check_complete)
+}
+
+/// All streams, or for a user who may not list them, those that the user's permissions name.
+fn stream_records(cluster: &Cluster) -> Outcome<Vec<Value>> {
+    match cluster.read("/streams") {
+        Err(error) if error.has_status(403) => {}
+        listed => return Ok(items(&listed?).cloned().collect()),
+    }
+    let user = cluster.read("/users/me")?;
+    let mut records = Vec::new();
+    for (id, _) in user["permissions"]["streams"]
+        .as_object()
+        .into_iter()
+        .flatten()
+    {
+        match cluster.read(&format!("/streams/{id}")) {
+            Err(error) if error.has_status(403) || error.has_status(404) => {}
+            record => records.push(record?),
+        }
+    }
+    Ok(records)
 }
 
 pub(super) fn topics(args: &ListArgs) -> Outcome<()> {

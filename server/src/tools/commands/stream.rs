@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::place::segment;
-use super::{Common, values};
+use super::{Common, list, values};
 use crate::tools::connect::Outcome;
 use crate::tools::status::table::number;
 use crate::tools::terminal::Consent;
@@ -12,6 +12,8 @@ use crate::tools::words;
 
 #[derive(Subcommand)]
 pub(super) enum StreamCommand {
+    /// List the streams that you may see, with their topics, messages and size
+    List(Common),
     /// Delete a stream with all its topics
     Delete(DeleteArgs),
 }
@@ -27,7 +29,14 @@ pub(super) struct DeleteArgs {
     common: Common,
 }
 
-pub(super) fn run(StreamCommand::Delete(args): StreamCommand) -> Outcome<()> {
+pub(super) fn run(command: StreamCommand) -> Outcome<()> {
+    match command {
+        StreamCommand::List(common) => list::streams(common),
+        StreamCommand::Delete(args) => delete(&args),
+    }
+}
+
+fn delete(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let path = format!("/streams/{}", segment(&args.stream));
     let stream = match cluster.read(&path) {

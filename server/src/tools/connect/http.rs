@@ -12,8 +12,9 @@ use futures_rustls::rustls::ClientConfig;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::{Credential, Error, Outcome, Settings, frozen, parsed};
-use crate::driver::http::{Handed, Handover, Peers};
+use super::turns::{Balancers, Turns};
+use super::{Credential, Error, Outcome, Settings, frozen, parsed, random};
+use crate::driver::http::{Handed, Handover, Opening, Peers};
 use crate::driver::net::tls::{self, TlsError};
 use crate::driver::os::runtime;
 
@@ -24,8 +25,6 @@ const READ_LIMIT: Duration = Duration::from_secs(5);
 const CHANGE_LIMIT: Duration = Duration::from_secs(35);
 /// The same for a question that takes no login and no work.
 pub(super) const PROBE_LIMIT: Duration = Duration::from_secs(2);
-/// How often a request is sent until a load balancer picks a node that can serve it.
-pub(super) const TURNS_MAX: usize = 16;
 /// Characters of an answer without JSON that an error repeats.
 const REASON_LENGTH_MAX: usize = 200;
 
@@ -77,6 +76,7 @@ impl<'a> Request<'a> {
 
 pub(super) struct Web {
     peers: Peers,
+    pub(super) balancers: Balancers,
     pub(super) has_tls: bool,
     trust: OnceLock<Arc<ClientConfig>>,
     credential: Credential,
@@ -90,7 +90,7 @@ pub(super) struct Web {
 }
 
 impl Web {
-    pub(super) fn new(settings: &Settings) -> Outcome<Self> {
+    pub(super) fn new(settings: &Settings, seeds: Vec<SocketAddr>) -> Outcome<Self> {
         let pinned = settings
             .cert_file
             .as_deref()
@@ -98,6 +98,7 @@ impl Web {
             .transpose()?;
         let mut web = Self {
             peers: Peers::over(None),
+            balancers: Balancers::among(seeds),
             has_tls: settings.has_tls()?,
             trust: pinned
                 .map(Arc::new)
@@ -134,17 +135,21 @@ impl Web {
         self.peers.names(address, self.name_of(address).as_deref())
     }
 
-    async fn hand(&self, address: SocketAddr, request: &Handed<'_>) -> Handover {
+    async fn hand(&self, address: SocketAddr, opening: Opening, request: &Handed<'_>) -> Handover {
         let name = self.name_of(address);
         let by_name = self
             .peers
-            .hand_by_name(address, name.as_deref(), request)
+            .hand_by_name(address, name.as_deref(), opening, request)
             .await;
         if name.is_none() || !matches!(by_name, Handover::Untrusted(_)) {
             return by_name;
         }
         // A node's certificate may name only its IP address.
-        match self.peers.hand(address, request).await {
+        match self
+            .peers
+            .hand_by_name(address, None, opening, request)
+            .await
+        {
             Handover::Untrusted(_) | Handover::NotConnected => by_name,
             by_address => {
                 self.names.lock().insert(address, None);
@@ -201,7 +206,7 @@ impl Web {
     /// Tries the token at hand, and logs in at this node if that is refused or has expired.
     pub(super) async fn send(&self, address: SocketAddr, request: Request<'_>) -> Outcome<Vec<u8>> {
         let token = self.bearer(address);
-        let Credential::Password { username, password } = &self.credential else {
+        if !self.has_password() {
             let mut answer = self.succeed(address, request, token.as_deref()).await;
             if let Err(Error::Refused {
                 status: 401,
@@ -212,7 +217,7 @@ impl Web {
                 reason.push_str(". The token has expired, was deleted, or is not of this cluster");
             }
             return answer;
-        };
+        }
         if let Some(token) = token {
             match self.succeed(address, request, Some(&token)).await {
                 Err(error) if error.has_status(401) => {}
@@ -222,23 +227,46 @@ impl Web {
             // Another protocol's port stays silent, and a login would wait long for it.
             self.public(address, "/ping", READ_LIMIT).await?;
         }
-        let body = json!({ "username": username, "password": password }).to_string();
-        let login = Request::query("/users/login", body.as_bytes());
-        let answer = parsed(&self.succeed(address, login, None).await?);
-        let token = answer["access_token"]["token"].as_str();
-        let token = token.ok_or_else(|| Error::NoAnswer(vec![address]))?;
-        self.tokens.lock().insert(address, token.to_owned());
-        // Behind a load balancer, perhaps only the node that issued the token takes it.
-        for _ in 1..TURNS_MAX {
-            match self.succeed(address, request, Some(token)).await {
-                Err(error) if error.has_status(401) => {}
-                answer => return answer,
-            }
-        }
-        self.succeed(address, request, Some(token)).await
+        let token = self.log_in(address).await?;
+        self.tokens.lock().insert(address, token.clone());
+        self.succeed(address, request, Some(&token)).await
     }
 
-    async fn succeed(
+    /// A token that the node which answers at `address` accepts.
+    pub(super) async fn log_in(&self, address: SocketAddr) -> Outcome<String> {
+        let body = match &self.credential {
+            Credential::Token(token) => return Ok(token.clone()),
+            Credential::Password { username, password } => {
+                json!({ "username": username, "password": password }).to_string()
+            }
+        };
+        let login = Request::query("/users/login", body.as_bytes());
+        let answer = parsed(&self.succeed(address, login, None).await?);
+        let token = answer["access_token"]["token"].as_str().map(str::to_owned);
+        token.ok_or_else(|| Error::NoAnswer(vec![address]))
+    }
+
+    pub(super) fn has_password(&self) -> bool {
+        matches!(self.credential, Credential::Password { .. })
+    }
+
+    pub(super) fn logs_in_at_balancer(&self, address: SocketAddr) -> bool {
+        self.has_password() && self.balancers.has(address)
+    }
+
+    /// How often a token is tried before its refusal counts.
+    pub(super) fn token_turns(&self, address: SocketAddr) -> usize {
+        match self.has_password() {
+            true => self.balancers.token_turns(address),
+            false => 1,
+        }
+    }
+
+    pub(super) fn turns(&self, address: SocketAddr) -> Turns {
+        self.balancers.turns(address, self.limit_max)
+    }
+
+    pub(super) async fn succeed(
         &self,
         address: SocketAddr,
         request: Request<'_>,
@@ -260,9 +288,78 @@ impl Web {
         }
     }
 
+    /// Status and body. Behind a load balancer, perhaps only the node that issued a login's token
+    /// accepts it, so a refusal of such a token is repeated.
     pub(super) async fn exchange(
         &self,
         address: SocketAddr,
+        request: Request<'_>,
+        token: Option<&str>,
+    ) -> Outcome<(u16, Vec<u8>)> {
+        for _ in (1..self.token_turns(address)).filter(|_| token.is_some()) {
+            match self
+                .exchange_with_live_node(address, request, token)
+                .await?
+            {
+                (401, body) if parsed(&body)["id"] == ErrorCode::Unauthenticated.as_u32() => {}
+                answer => return Ok(answer),
+            }
+        }
+        self.exchange_with_live_node(address, request, token).await
+    }
+
+    /// Repeats a request that a load balancer may have given to a dead node, if that is safe.
+    async fn exchange_with_live_node(
+        &self,
+        address: SocketAddr,
+        request: Request<'_>,
+        token: Option<&str>,
+    ) -> Outcome<(u16, Vec<u8>)> {
+        let mut turns = self.turns(address);
+        let mut opening = self.opening(address, request);
+        if opening != Opening::Request && self.balancers.has(address) && random::<1>()?[0] < 128 {
+            // An HTTP balancer spends a turn on each ping, and would give all requests to every
+            // second node. One more ping, half of the time, breaks that rhythm.
+            let ping = Request {
+                limit: PROBE_LIMIT,
+                ..Request::get("/ping")
+            };
+            let _ = self
+                .exchange_once(address, Opening::Request, ping, None)
+                .await;
+        }
+        loop {
+            let answer = self.exchange_once(address, opening, request, token).await;
+            match &answer {
+                Err(Error::NoAnswer(_)) => {}
+                // Unlike a node, an HTTP balancer gives no reason. With 503 it has sent nothing.
+                Ok((status @ 502..=504, body))
+                    if parsed(body)["reason"].is_null()
+                        && (request.is_repeatable || *status == 503) =>
+                {
+                    opening = Opening::Request;
+                }
+                _ => return answer,
+            }
+            if !turns.take_another() {
+                return answer;
+            }
+        }
+    }
+
+    /// A ping comes first where a dead node would leave a change in doubt, or cost a long wait.
+    fn opening(&self, address: SocketAddr, request: Request<'_>) -> Opening {
+        let may_wait = request.limit > READ_LIMIT && self.balancers.verdict(address) != Some(false);
+        match self.balancers.may_have(address) && (may_wait || !request.is_repeatable) {
+            true => Opening::Ping(READ_LIMIT),
+            false => Opening::Request,
+        }
+    }
+
+    async fn exchange_once(
+        &self,
+        address: SocketAddr,
+        opening: Opening,
         request: Request<'_>,
         token: Option<&str>,
     ) -> Outcome<(u16, Vec<u8>)> {
@@ -280,7 +377,7 @@ impl Web {
             ..Handed::get(request.target)
         };
         let limit = request.limit.min(self.limit_max);
-        match runtime::timeout(limit, self.hand(address, &handed)).await {
+        match runtime::timeout(limit, self.hand(address, opening, &handed)).await {
             Some(Handover::Answered(answer)) => Ok((answer.status, answer.body)),
             Some(Handover::Untrusted(reason)) => {
                 let (key, source) = ("--cert-file", reason.into());

@@ -10,12 +10,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt as _;
 use futures::future::{join_all, select_ok};
+use futures::stream::FuturesUnordered;
 use serde_json::Value;
 
 use super::address::look_up;
-use super::http::{PROBE_LIMIT, TURNS_MAX};
-use super::{Cluster, Credential, Error, Node, NodeList, Outcome, Request, parsed};
+use super::http::PROBE_LIMIT;
+use super::turns::TURNS_MAX;
+use super::{Cluster, Error, Node, NodeList, Outcome, Request, parsed};
 use crate::core::cluster_identity::is_same;
 use crate::driver::os::runtime::{block_on, timeout};
 
@@ -24,7 +27,7 @@ const READY: &str = "/health/ready";
 /// How long a node may take to say why it is not ready.
 const HEALTH_LIMIT: Duration = Duration::from_secs(5);
 /// How often an address is asked who it is, to tell a load balancer from a forwarded port.
-const BALANCER_PROBES: usize = 8;
+const BALANCER_PROBES: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
@@ -66,6 +69,7 @@ impl Cluster {
             // A load balancer may have led to another node before.
             known.ways.retain(|_, way| *way != Way::Direct(address));
             if is_own {
+                self.web.balancers.note(address, false);
                 known.ways.insert(list.node, Way::Direct(address));
             }
             (known.entry, known.list) = (address, Arc::new(list));
@@ -78,17 +82,17 @@ impl Cluster {
         }
     }
 
-    fn is_balancer(&self, address: SocketAddr) -> bool {
-        self.known.lock().balanced.get(&address) == Some(&true)
-    }
-
     /// Whether an address at which `node` has just answered leads to no other node.
     async fn leads_only_to(&self, node: &Node, address: SocketAddr) -> bool {
         let host = self
             .web
             .name_of(address)
             .unwrap_or_else(|| address.ip().to_string());
-        if node.mark.is_empty() || address.port() == node.http && node.hosts.contains(&host) {
+        if node.mark.is_empty() {
+            return true;
+        }
+        if address.port() == node.http && node.hosts.contains(&host) {
+            self.web.balancers.note(address, false);
             return true;
         }
         self.examine(address).await == Some(false)
@@ -96,19 +100,25 @@ impl Cluster {
 
     /// Whether several nodes answer at an address; `None` if answers are missing to tell.
     pub(super) async fn examine(&self, address: SocketAddr) -> Option<bool> {
-        if let Some(is_balanced) = self.known.lock().balanced.get(&address) {
-            return Some(*is_balanced);
+        if let Some(is_balanced) = self.web.balancers.verdict(address) {
+            return Some(is_balanced);
         }
-        let mut first = None;
-        let mut is_balanced = false;
         let probe = |_| self.web.public(address, "/health/node", HEALTH_LIMIT);
-        for answer in join_all((0..BALANCER_PROBES).map(probe)).await {
-            let (_, body) = answer.ok()?;
-            let mark = parsed(&body)["mark"].clone();
-            is_balanced |= *first.get_or_insert_with(|| mark.clone()) != mark;
+        let mut answers: FuturesUnordered<_> = (0..BALANCER_PROBES).map(probe).collect();
+        let mut first = None;
+        let mut verdict = Some(false);
+        // Two marks settle it, so a silent node behind the balancer costs no wait.
+        while verdict != Some(true)
+            && let Some(answer) = answers.next().await
+        {
+            match answer.map(|(_, body)| parsed(&body)["mark"].clone()) {
+                Ok(mark) if *first.get_or_insert_with(|| mark.clone()) == mark => {}
+                Ok(_) => verdict = Some(true),
+                Err(_) => verdict = None,
+            }
         }
-        self.known.lock().balanced.insert(address, is_balanced);
-        Some(is_balanced)
+        self.web.balancers.note(address, verdict?);
+        verdict
     }
 
     async fn list_at(&self, address: SocketAddr) -> Outcome<NodeList> {
@@ -199,15 +209,14 @@ impl Cluster {
         let target = relayed(node, request.target);
         let out_of_reach = || Error::OutOfReach(node.name.clone());
         let answer = match node.mark.is_empty() {
-            false => self.carry(self.carrier(), request.to(&target)).await,
+            false => self.carry(node, request.to(&target)).await,
             // Nodes without marks carry nothing.
             true if self.seeds.len() < self.list().nodes.len() => Err(out_of_reach()),
             true => Err(Error::NoAnswer(Vec::new())),
         };
-        let has_password = matches!(self.settings.credential, Credential::Password { .. });
         match answer {
             // Nodes without a common key refuse each other's logins.
-            Err(error) if error.has_status(401) && has_password => Err(out_of_reach()),
+            Err(error) if error.has_status(401) && self.web.has_password() => Err(out_of_reach()),
             // A carrier of an earlier release has no such route, and gives no error id.
             Err(Error::NoAnswer(_) | Error::Refused { status: 502, .. })
             | Err(Error::Refused {
@@ -226,15 +235,20 @@ impl Cluster {
     }
 
     /// A node of 0.2.0 carries nothing to itself, so a load balancer is asked for another.
-    async fn carry(&self, carrier: SocketAddr, request: Request<'_>) -> Outcome<Vec<u8>> {
-        for _ in (1..TURNS_MAX).filter(|_| self.is_balancer(carrier)) {
+    async fn carry(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
+        let carrier = self.carrier();
+        let send = || {
+            self.logins
+                .relay(&self.web, carrier, node.replica_id, request)
+        };
+        for _ in (1..TURNS_MAX).filter(|_| self.web.balancers.has(carrier)) {
             let began = Instant::now();
-            match self.web.send(carrier, request).await {
+            match send().await {
                 Err(error) if error.has_status(502) && began.elapsed() < PROBE_LIMIT => {}
                 answer => return answer,
             }
         }
-        self.web.send(carrier, request).await
+        send().await
     }
 
     /// A node that answered when it was last asked, else the entry, as a load balancer.
@@ -264,7 +278,10 @@ impl Cluster {
         }
         let carrier = self.carrier();
         let target = relayed(node, READY);
-        let token = self.web.bearer(carrier);
+        let token = self
+            .logins
+            .bearer(&self.web, carrier, node.replica_id)
+            .await;
         self.web
             .exchange(carrier, Request::get(&target), token.as_deref())
             .await
@@ -323,6 +340,9 @@ impl Cluster {
     }
 
     async fn is_at(&self, node: &Node, address: SocketAddr) -> bool {
+        if self.web.balancers.has(address) {
+            return false;
+        }
         let is_given = self.seeds.contains(&address);
         match self.web.public(address, "/health/node", PROBE_LIMIT).await {
             Ok((200, body)) if !node.mark.is_empty() => {

@@ -7,14 +7,14 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use biplane_wire::request::{LoginPassword, LoginToken};
 use biplane_wire::{Codec as _, Name, Text8, Text32};
 use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls;
 
-use super::http::refusal;
+use super::http::{PROBE_LIMIT, refusal};
 use super::link::{self, Client, Link, Stream};
 use super::nodes::{LIST, Way};
 use super::{Cluster, Credential, Error, Node, Outcome, Request};
@@ -116,17 +116,35 @@ impl Cluster {
             token.replace(char::is_control, "?"),
             meant.unwrap_or_default(),
         );
-        let mut stream = link::dial(address, None, ANSWER_LIMIT).map_err(broken)?;
-        if self.web.has_tls {
-            stream = link::secure(stream, self.web.trust(), server_name).map_err(broken)?;
-        }
-        match upgrade(&mut stream, &head).map_err(broken)? {
-            101 => {}
-            status => {
-                let reason = format!("no way to the TCP port of node {:?}", node.name);
-                return Err(refusal(address, status, reason.as_bytes()));
+        let attempt = || {
+            let mut stream = link::dial(address, None, ANSWER_LIMIT).map_err(broken)?;
+            if self.web.has_tls {
+                stream =
+                    link::secure(stream, self.web.trust(), server_name.clone()).map_err(broken)?;
             }
-        }
+            match upgrade(&mut stream, &head).map_err(broken)? {
+                101 => Ok(stream),
+                status => {
+                    let reason = format!("no way to the TCP port of node {:?}", node.name);
+                    Err(refusal(address, status, reason.as_bytes()))
+                }
+            }
+        };
+        // A load balancer may pick a dead node, or a node that did not issue the token.
+        let mut turns = self.web.turns(address);
+        let mut token_turns = 1..self.web.token_turns(address);
+        let stream = loop {
+            let began = Instant::now();
+            match attempt() {
+                Err(error) if error.has_status(401) && token_turns.next().is_some() => {}
+                // The carrier has waited for `node` in vain, and so would the next carrier.
+                Err(error) if error.has_status(502) && began.elapsed() >= PROBE_LIMIT => {
+                    return Err(error);
+                }
+                Err(error) if error.is_passing() && turns.take_another() => {}
+                outcome => break outcome?,
+            }
+        };
         if !self.list().tcp_tls {
             return Ok(stream);
         }

@@ -1,0 +1,90 @@
+//! How often a request is repeated at an address that may be a load balancer, until the balancer
+//! picks a node that is alive.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// How often a request is sent until a load balancer picks a node that can serve it.
+pub(super) const TURNS_MAX: usize = 16;
+/// The same when only the node that issued the token can serve it.
+const TOKEN_TURNS_MAX: usize = 64;
+/// For how long new turns begin at a known balancer.
+const BALANCER_TIME: Duration = Duration::from_secs(20);
+/// The same at the only given address before it is examined: enough to pass one silent node.
+const UNEXAMINED_TIME: Duration = Duration::from_secs(8);
+/// The same at any other given address, which may be a balancer with one live node.
+const BRIEF_TIME: Duration = Duration::from_secs(1);
+
+/// Which addresses lead to several nodes.
+pub(super) struct Balancers {
+    /// Only an address that the user gave can be a balancer's.
+    given: Vec<SocketAddr>,
+    examined: Mutex<HashMap<SocketAddr, bool>>,
+}
+
+impl Balancers {
+    pub(super) fn among(given: Vec<SocketAddr>) -> Self {
+        Self {
+            given,
+            examined: Mutex::default(),
+        }
+    }
+
+    pub(super) fn note(&self, address: SocketAddr, is_balancer: bool) {
+        self.examined.lock().insert(address, is_balancer);
+    }
+
+    /// Whether `address` is a balancer's; `None` until it is examined.
+    pub(super) fn verdict(&self, address: SocketAddr) -> Option<bool> {
+        self.examined.lock().get(&address).copied()
+    }
+
+    pub(super) fn has(&self, address: SocketAddr) -> bool {
+        self.verdict(address) == Some(true)
+    }
+
+    pub(super) fn may_have(&self, address: SocketAddr) -> bool {
+        self.given.contains(&address)
+    }
+
+    /// How often a token from a login is tried at `address` before its refusal counts.
+    pub(super) fn token_turns(&self, address: SocketAddr) -> usize {
+        match self.verdict(address) {
+            _ if !self.may_have(address) => 1,
+            // A balancer that had one live node may have more by now.
+            Some(false) => TURNS_MAX,
+            Some(true) | None => TOKEN_TURNS_MAX,
+        }
+    }
+
+    /// The turns of a request that begins now. None begins later than `time_max` from now.
+    pub(super) fn turns(&self, address: SocketAddr, time_max: Duration) -> Turns {
+        let time = match self.verdict(address) {
+            Some(true) => BALANCER_TIME,
+            None if self.given == [address] => UNEXAMINED_TIME,
+            _ if self.may_have(address) => BRIEF_TIME,
+            _ => Duration::ZERO,
+        };
+        Turns {
+            taken: 1,
+            end: Instant::now() + time.min(time_max),
+        }
+    }
+}
+
+/// The attempts at one request.
+pub(super) struct Turns {
+    taken: usize,
+    end: Instant,
+}
+
+impl Turns {
+    /// Whether the caller may try again.
+    pub(super) fn take_another(&mut self) -> bool {
+        self.taken += 1;
+        self.taken <= TURNS_MAX && Instant::now() < self.end
+    }
+}

@@ -1,0 +1,103 @@
+//! Commands behind a load balancer that picks a dead node, or a node that refuses their login.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::thread;
+
+use super::reach::forward_only;
+use super::site::{Site, assert_fails, feed, printed};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::dev_cluster::text;
+use crate::support::wait_until;
+
+const LOGIN: &str = "--username iggy --password iggy";
+
+/// Answers each request's head with what `answer` makes of its first line, or hangs up.
+fn backend(answer: fn(&str) -> Option<&'static str>) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            thread::spawn(move || {
+                let mut lines = BufReader::new(&socket).lines().map_while(Result::ok);
+                while let Some(status) = lines.next().as_deref().and_then(answer) {
+                    lines.find(String::is_empty);
+                    let _ = write!(&socket, "HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+                }
+            });
+        }
+    });
+    address
+}
+
+/// Three nodes, in which no election makes a change uncertain.
+fn calm(shared_secret: bool) -> (Deployment, [SocketAddr; 3]) {
+    let timers = "heartbeat_timeout = \"60s\"";
+    let cluster = Deployment::new(Setup {
+        shared_secret,
+        timers,
+        ..Setup::new(3)
+    });
+    let nodes = [0, 1, 2].map(|node| cluster.ports(node).http.address);
+    (cluster, nodes)
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn commands_pass_a_dead_node_but_repeat_no_change_that_may_have_arrived() {
+    let (cluster, nodes) = calm(true);
+    let mut site = Site::of(cluster);
+    let primary = site.cluster.primary();
+    let [live, dead] = [1, 2].map(|step| (primary + step) % 3);
+    site.cluster.stop(&[dead]);
+    // A TCP balancer closes the connection, and an HTTP balancer answers by itself.
+    for (topic, dead) in [
+        ("tcp", nodes[dead]),
+        ("http", backend(|_| Some("503 No Server"))),
+    ] {
+        // Every request meets the dead node first.
+        site.address = forward_only(vec![dead, nodes[live], dead, nodes[primary]]);
+        site.produce(&format!("s {topic} --create"), "a\n");
+        assert_eq!(site.run(&format!("consume s {topic}")), "a\n");
+        assert_fails(site.output("status"), 2, "node-0");
+        assert_fails(site.output("drain"), 1, "about one node");
+        site.run(&format!("topic delete s {topic} --yes {LOGIN}"));
+    }
+
+    let dying = backend(|line| line.starts_with("HEAD").then_some("200 OK"));
+    site.address = forward_only(vec![
+        dying,
+        dying,
+        nodes[live],
+        dying,
+        dying,
+        nodes[primary],
+    ]);
+    let mut tokens = 0;
+    wait_until("a change that meets the dying node", LIMIT, || {
+        tokens += 1;
+        let told = text(&site.output(&format!("token create t-{tokens}")));
+        told.find("may or may not").ok_or(told)
+    });
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_password_is_enough_where_the_nodes_share_no_key() {
+    let (mut cluster, [first, second, third]) = calm(false);
+    cluster.start_all();
+    cluster.wait_all_ready();
+    // The first login is at a backup node.
+    let address = forward_only(vec![second, third, first]);
+    let site = Site { cluster, address };
+    let run = |words: &str| {
+        let mut command = site.bare(&format!("{words} --address {} {LOGIN}", site.address));
+        feed(&mut command, b"a\n")
+    };
+    printed(run("produce s t --create"));
+    assert_eq!(printed(run("consume s t")), "a\n");
+    wait_until("the status of all nodes", LIMIT, || {
+        let output = run("status");
+        output.status.success().then_some(()).ok_or(text(&output))
+    });
+}
