@@ -371,7 +371,7 @@ pub struct HostFacts {
     pub(crate) total_cpu_percent: f32,
     /// Resident memory of this process, in bytes.
     pub(crate) memory_bytes: u64,
-    /// Memory of the machine, in bytes.
+    /// Memory of the machine, or the lower limit of the container, in bytes.
     pub(crate) total_memory_bytes: u64,
     /// Memory that is free or can be freed, in bytes.
     pub(crate) available_memory_bytes: u64,

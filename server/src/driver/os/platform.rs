@@ -15,3 +15,31 @@ mod portable;
 pub(crate) use linux::*;
 #[cfg(any(not(target_os = "linux"), biplane_portable))]
 pub(crate) use portable::*;
+
+/// The memory of a host or a container, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Memory {
+    pub(crate) total: u64,
+    /// What is free or can be freed.
+    pub(crate) available: u64,
+}
+
+impl Memory {
+    /// What this process may use: the host's memory, or less in a container.
+    pub(crate) fn of_process() -> Self {
+        let mut system = sysinfo::System::new();
+        system.refresh_memory_specifics(sysinfo::MemoryRefreshKind::nothing().with_ram());
+        let host = Self {
+            total: system.total_memory(),
+            available: system.available_memory(),
+        };
+        memory_limit().map_or(host, |limit| limit.within(host))
+    }
+
+    fn within(self, outer: Self) -> Self {
+        Self {
+            total: self.total.min(outer.total),
+            available: self.available.min(outer.available),
+        }
+    }
+}

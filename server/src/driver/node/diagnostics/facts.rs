@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use sysinfo::{MemoryRefreshKind, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
+use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
 use crate::core::HostFacts;
+use crate::driver::os::platform::Memory;
 
 /// Keeps what figures over time are counted from.
 #[derive(Debug)]
@@ -26,8 +27,6 @@ impl Host {
 
     fn refresh(&mut self) -> Option<Pid> {
         self.system.refresh_cpu_usage();
-        self.system
-            .refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
         let own = sysinfo::get_current_pid().ok()?;
         let kind = ProcessRefreshKind::nothing()
             .with_cpu()
@@ -41,11 +40,12 @@ impl Host {
 
     pub(super) fn look(&mut self) -> HostFacts {
         let own = self.refresh();
+        let memory = Memory::of_process();
         let mut facts = HostFacts {
             process_id: std::process::id(),
             total_cpu_percent: self.system.global_cpu_usage(),
-            total_memory_bytes: self.system.total_memory(),
-            available_memory_bytes: self.system.available_memory(),
+            total_memory_bytes: memory.total,
+            available_memory_bytes: memory.available,
             hostname: System::host_name().unwrap_or_default(),
             os_name: System::name().unwrap_or_else(|| std::env::consts::OS.to_owned()),
             os_version: System::os_version().unwrap_or_default(),

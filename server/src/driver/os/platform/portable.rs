@@ -128,7 +128,7 @@ pub(crate) fn cached_pages(_file: &File, _offset: u64, _len: u64) -> Option<u64>
     None
 }
 
-pub(crate) fn memory_limit() -> Option<u64> {
+pub(crate) fn memory_limit() -> Option<super::Memory> {
     None
 }
 

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
+use crate::driver::os::platform::Memory;
+
 /// The highest limit of open files that the system accepts by default.
 pub(crate) const DESCRIPTORS_MAX: u64 = 1 << 20;
 /// A pipe that has room takes this much at once.
@@ -13,35 +15,70 @@ pub(crate) const PIPE_BYTES: usize = 4096;
 /// The folder that describes CPUs and NUMA nodes.
 pub(crate) const CPU_TOPOLOGY: Option<&str> = Some("/sys/devices/system");
 
-/// Bytes of memory that the process is confined to, if it is.
-pub(crate) fn memory_limit() -> Option<u64> {
+/// What one version of cgroups calls the figures of memory.
+struct MemoryNames {
+    mount: &'static str,
+    limits: &'static [&'static str],
+    usage: &'static str,
+    /// The lines of `memory.stat` that count within the usage, but that the kernel can free.
+    reclaimable: &'static [&'static str],
+}
+
+const CGROUP_V1: MemoryNames = MemoryNames {
+    mount: "memory",
+    limits: &["memory.limit_in_bytes"],
+    usage: "memory.usage_in_bytes",
+    reclaimable: &["total_active_file", "total_inactive_file"],
+};
+const CGROUP_V2: MemoryNames = MemoryNames {
+    mount: "",
+    limits: &["memory.max", "memory.high"],
+    usage: "memory.current",
+    reclaimable: &["active_file", "inactive_file", "slab_reclaimable"],
+};
+
+impl MemoryNames {
+    /// `None` for a cgroup without a limit.
+    fn read(&self, group: &Path) -> Option<Memory> {
+        let text = |name: &str| fs::read_to_string(group.join(name)).unwrap_or_default();
+        let number = |name: &str| text(name).trim().parse::<u64>().ok();
+        let total = self.limits.iter().copied().filter_map(number).min()?;
+        let reclaimable = text("memory.stat")
+            .lines()
+            .filter_map(|line| line.split_once(' '))
+            .filter(|(name, _)| self.reclaimable.contains(name))
+            .filter_map(|(_, bytes)| bytes.parse::<u64>().ok())
+            .sum();
+        let used = number(self.usage).unwrap_or(0).saturating_sub(reclaimable);
+        Some(Memory {
+            total,
+            available: total.saturating_sub(used),
+        })
+    }
+}
+
+/// The memory that the process is confined to, if it is.
+pub(crate) fn memory_limit() -> Option<Memory> {
     let membership = fs::read_to_string("/proc/self/cgroup").ok()?;
     cgroup_limit(Path::new("/sys/fs/cgroup"), &membership)
 }
 
-/// The lowest limit of the process's cgroups and their ancestors, in either version.
-fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
-    let mut files = Vec::new();
+/// The lowest figures of the process's cgroups and their ancestors, in either version.
+fn cgroup_limit(root: &Path, membership: &str) -> Option<Memory> {
+    let mut limits = Vec::new();
     for line in membership.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (mount, names): (_, &[&str]) = match fields.next() {
-            Some("") => ("", &["memory.max", "memory.high"]),
-            Some(list) if list.split(',').any(|it| it == "memory") => {
-                ("memory", &["memory.limit_in_bytes"])
-            }
+        let names = match fields.next() {
+            Some("") => CGROUP_V2,
+            Some(list) if list.split(',').any(|name| name == "memory") => CGROUP_V1,
             _ => continue,
         };
         let group = Path::new(fields.next().unwrap_or_default().trim_start_matches('/'));
         for group in group.ancestors() {
-            files.extend(
-                names
-                    .iter()
-                    .map(|name| root.join(mount).join(group).join(name)),
-            );
+            limits.extend(names.read(&root.join(names.mount).join(group)));
         }
     }
-    let limit = |file| fs::read_to_string(file).ok()?.trim().parse().ok();
-    files.into_iter().filter_map(limit).min()
+    limits.into_iter().reduce(Memory::within)
 }
 
 /// Resident memory of the process, in bytes.
@@ -106,7 +143,7 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, text).unwrap();
         }
-        let limit = |membership| cgroup_limit(root.path(), membership);
+        let limit = |membership| cgroup_limit(root.path(), membership).map(|memory| memory.total);
         assert_eq!(limit("0::/slice/unit\n"), Some(700));
         assert_eq!(limit("0::/other\n"), Some(300));
         assert_eq!(
