@@ -29,5 +29,6 @@ mod scale;
 mod secrets;
 mod settings;
 mod support;
+mod surroundings;
 mod tidy;
 mod whole_machine;

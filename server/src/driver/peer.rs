@@ -216,6 +216,11 @@ impl Mesh {
         })
     }
 
+    /// The other nodes. Their hosts share the addresses that the mesh has found.
+    pub(crate) fn peers(&self) -> Vec<Peer> {
+        self.shared.config.peers.clone()
+    }
+
     /// Queues `message` for `to`. Never waits; returns false when the frame was dropped.
     pub(crate) fn send(&self, to: ReplicaId, message: Message) -> bool {
         self.queue(to, message, Scheduler::push_partition)

@@ -1,4 +1,5 @@
-//! `biplane may-stop`: whether the cluster keeps its quorum without one node.
+//! `biplane may-stop`: whether the cluster keeps its quorum without one node, and whether the
+//! replica certificates let that node come back.
 //!
 //! It asks `/health/ready` of the other nodes of the roster. That takes no login, so a stop hook
 //! works whatever has become of the passwords.
@@ -6,7 +7,7 @@
 //! During a rolling restart some nodes serve HTTP as the running node does, and others as the
 //! edited configuration file says. So it asks each in both ways.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use super::words;
 use crate::config::{Config, Identity, RosterNode, Variables};
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::hosts::Host;
-use crate::driver::net::tls::TlsError;
+use crate::driver::net::tls::{self, TlsError};
 use crate::driver::node::CURRENT_CONFIG;
 use crate::driver::os::runtime;
 
@@ -56,7 +57,7 @@ struct MayStopArgs {
 pub fn command() -> clap::Command {
     MayStopArgs::augment_args(clap::Command::new(NAME)).about(
         "Check that a majority is ready without this node. Exit code 0: it may stop; 1: not \
-         checked; 3: the cluster needs it",
+         checked; 3: the cluster needs it, or a replica certificate must be renewed first",
     )
 }
 
@@ -64,11 +65,15 @@ pub fn command() -> clap::Command {
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = MayStopArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
     match runtime::block_on(check(&args)) {
-        Ok(true) => {
+        Ok(Verdict::MayStop) => {
             words::say("The node may stop: a majority is ready without it.");
             ExitCode::SUCCESS
         }
-        Ok(false) => {
+        Ok(Verdict::BadCertificate) => {
+            words::complain("the node must not stop: renew the replica certificates first");
+            ExitCode::from(NEEDED)
+        }
+        Ok(Verdict::Needed) => {
             words::complain("the node must not stop: no majority is ready without it");
             ExitCode::from(NEEDED)
         }
@@ -77,6 +82,13 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+#[derive(Clone, Copy)]
+enum Verdict {
+    MayStop,
+    Needed,
+    BadCertificate,
 }
 
 /// How one configuration reaches the nodes.
@@ -115,32 +127,44 @@ impl Way {
     }
 }
 
-async fn check(args: &MayStopArgs) -> Result<bool, Box<dyn std::error::Error>> {
+async fn check(args: &MayStopArgs) -> Result<Verdict, Box<dyn std::error::Error>> {
     let config = Config::without_secrets(args.config.as_deref(), &Variables::of_process()?)?;
     let edited = Way::of(&config, args)
         .ok_or("the configuration names no cluster that serves HTTP: check --config")?;
     let running = Way::of_running(&config, args);
     let own = Identity::new(&config, args.replica_id)?.replica;
+    let mut verdict = Verdict::Needed;
     let wait = async {
         let mut shown = Vec::new();
         loop {
             // The running node's certificate may be gone by now.
             let mut ways = Vec::from_iter(running.as_ref().and_then(|way| way.open().ok()));
             ways.push(edited.open()?);
-            let Err(troubles) = majority_without(own.0, &ways).await else {
-                return Ok(true);
+            let troubles = match majority_without(own.0, &ways).await {
+                Ok(()) => {
+                    let obstacles = tls::obstacles_to_rejoin(&config, own.0).await;
+                    if obstacles.is_empty() {
+                        return Ok(Verdict::MayStop);
+                    }
+                    verdict = Verdict::BadCertificate;
+                    obstacles
+                }
+                Err(troubles) => {
+                    verdict = Verdict::Needed;
+                    troubles
+                }
             };
             let news = troubles.iter().filter(|trouble| !shown.contains(*trouble));
             news.for_each(words::complain);
             shown = troubles;
             if args.timeout.is_none() {
-                return Ok(false);
+                return Ok(verdict);
             }
             runtime::sleep(PAUSE).await;
         }
     };
     match args.timeout {
-        Some(timeout) => runtime::timeout(timeout, wait).await.unwrap_or(Ok(false)),
+        Some(timeout) => runtime::timeout(timeout, wait).await.unwrap_or(Ok(verdict)),
         None => wait.await,
     }
 }
@@ -169,11 +193,11 @@ async fn ask(node: &RosterNode, ways: &[(&[RosterNode], Peers)]) -> Result<(), S
     let mut answers = FuturesUnordered::new();
     for (roster, peers) in ways {
         let same = roster.iter().find(|row| row.replica_id == node.replica_id);
-        answers.extend(same.map(|row| runtime::timeout(ANSWER_LIMIT, readiness(row, peers))));
+        answers.extend(same.map(|row| readiness(row, peers)));
     }
     let mut trouble = format!("node {:?} does not answer", node.name);
     while let Some(answer) = answers.next().await {
-        match answer.flatten() {
+        match answer {
             Some(Ok(())) => return Ok(()),
             Some(Err(reason)) => trouble = format!("node {:?}: {reason}", node.name),
             None => {}
@@ -183,12 +207,23 @@ async fn ask(node: &RosterNode, ways: &[(&[RosterNode], Peers)]) -> Result<(), S
 }
 
 async fn readiness(node: &RosterNode, peers: &Peers) -> Option<Result<(), String>> {
+    // A silent name server must not use up the node's time to answer.
+    let addresses = Host::new(&node.ip).resolve().await.ok()?;
+    runtime::timeout(
+        ANSWER_LIMIT,
+        readiness_at(addresses, node.ports.http, peers),
+    )
+    .await?
+}
+
+async fn readiness_at(
+    addresses: Vec<IpAddr>,
+    port: u16,
+    peers: &Peers,
+) -> Option<Result<(), String>> {
     let request = Handed::get("/health/ready");
-    for ip in Host::new(&node.ip).resolve().await.ok()? {
-        match peers
-            .hand(SocketAddr::new(ip, node.ports.http), &request)
-            .await
-        {
+    for ip in addresses {
+        match peers.hand(SocketAddr::new(ip, port), &request).await {
             Handover::Answered(answer) if answer.status == 200 => return Some(Ok(())),
             Handover::Answered(answer) => {
                 let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();

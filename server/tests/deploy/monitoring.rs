@@ -2,7 +2,9 @@
 
 mod alerts;
 mod authorities;
+mod chains;
 mod consumers;
+mod probes;
 mod renewal;
 mod scrapes;
 mod site;

@@ -141,7 +141,7 @@ impl Web {
         let Some(peer) = self.roster.iter().find(|it| it.replica == to && port != 0) else {
             return Handover::NotConnected;
         };
-        for ip in peer.host.resolve().await.unwrap_or_default() {
+        for ip in peer.host.resolve_for_request().await.unwrap_or_default() {
             match self.peers.hand(SocketAddr::new(ip, port), request).await {
                 Handover::NotConnected => {}
                 handover => return handover,

@@ -135,7 +135,7 @@ fn node(page: &mut Page, report: &NodeReport) {
     );
     page.series(
         "biplane_certificate_expiry_timestamp_seconds",
-        "When the certificate in use expires",
+        "When the certificate in use, or an issuer above it, expires",
         by("listener", &report.certificates),
     );
     page.single(
@@ -169,6 +169,7 @@ fn node(page: &mut Page, report: &NodeReport) {
         "feature_level_not_held",
         "retention_blocked",
         "reload_failed",
+        "certificate_expired",
         "sessions_full",
         "slow_link",
         "spread_behind_front",

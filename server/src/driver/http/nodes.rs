@@ -222,7 +222,7 @@ impl Web {
         let place = place.ok_or_else(busy)?;
         let own = Host::Address(self.client_port.ip);
         let host = self.peer(member).map_or(&own, |peer| &peer.host);
-        let ips = host.resolve().await.unwrap_or_default();
+        let ips = host.resolve_for_request().await.unwrap_or_default();
         for ip in ips.into_iter().filter(|_| member.ports.tcp != 0) {
             let connect = TcpStream::connect(SocketAddr::new(ip, member.ports.tcp));
             if let Some(Ok(port)) = runtime::timeout(CONNECT_LIMIT, connect).await {

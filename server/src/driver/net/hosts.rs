@@ -1,22 +1,30 @@
-//! Where the nodes of the roster are: an IP address, or a name that is looked up whenever it is
-//! needed, so that a node may come back at another address.
+//! Where the nodes of the roster are: an IP address, or a name that is looked up again and again,
+//! so that a node may come back at another address. While the name servers fail or are slow, the
+//! last known addresses stay in use.
+
+mod search;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use biplane_wire::ReplicaId;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use tracing::warn;
 
 use crate::config::Config;
 use crate::driver::os::runtime;
 
 /// How long a caller waits for a lookup: enough for the system to try a second name server.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(7);
+/// The same, from the start of the lookup, for a caller that has earlier addresses to fall back on.
+const REFRESH_LIMIT: Duration = Duration::from_millis(250);
+/// Least time between the lookups that requests to a linked peer start.
+const REFRESH_PERIOD: Duration = Duration::from_secs(1);
 /// Addresses of one name that are used.
 const ADDRESSES_MAX: usize = 8;
 
@@ -39,10 +47,30 @@ pub(crate) enum Host {
 pub(crate) struct Name {
     text: String,
     resolver: Resolver,
-    /// At most one runs, so a name server that hangs costs one thread.
-    lookup: Mutex<Option<Shared<BoxFuture<'static, Found>>>>,
-    /// Of the last lookup that succeeded.
-    known: Mutex<Vec<IpAddr>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The running lookup, which all callers share.
+    lookup: Option<Shared<BoxFuture<'static, Found>>>,
+    /// When the latest lookup began.
+    began: Option<Instant>,
+    /// The addresses from the last lookup that succeeded.
+    known: Vec<IpAddr>,
+    /// Why the last lookup failed, if it did.
+    failure: Option<String>,
+    /// Replica links to the host. A new link may begin before the old one has ended.
+    links: usize,
+}
+
+/// Marks a host as linked, until dropped.
+pub(crate) struct Linked(Arc<Name>);
+
+impl Drop for Linked {
+    fn drop(&mut self) {
+        self.0.state.lock().links -= 1;
+    }
 }
 
 impl Host {
@@ -61,25 +89,59 @@ impl Host {
         Self::Name(Arc::new(Name {
             text: text.to_owned(),
             resolver: Box::new(resolver),
-            lookup: Mutex::default(),
-            known: Mutex::default(),
+            state: Mutex::default(),
         }))
     }
 
-    /// Its addresses now, in the order to try them. The lookup runs outside the executor.
+    /// Waits for the name servers' answer. The lookup runs outside the executor.
+    pub(crate) async fn look_up(&self) -> Found {
+        match self {
+            Self::Address(address) => Ok(vec![*address]),
+            Self::Name(name) => {
+                let found = runtime::timeout(LOOKUP_LIMIT, name.refresh()).await;
+                found.unwrap_or_else(|| Err(format!("no answer in {LOOKUP_LIMIT:?}")))
+            }
+        }
+    }
+
+    /// The addresses to dial, in order: new ones if they come quickly, else the last known.
     pub(crate) async fn resolve(&self) -> Found {
         let name = match self {
-            Self::Address(address) => return Ok(vec![*address]),
-            Self::Name(name) => name,
+            Self::Name(name) if !name.state.lock().known.is_empty() => name,
+            _ => return self.look_up().await,
         };
-        let start = || {
-            let name = Arc::clone(name);
-            let lookup = runtime::spawn_blocking(move || name.look_up());
-            lookup.boxed().shared()
+        let lookup = name.refresh();
+        runtime::timeout(REFRESH_LIMIT.saturating_sub(name.lookup_age()), lookup).await;
+        Ok(name.state.lock().known.clone())
+    }
+
+    /// The addresses for a client's request, which waits for no lookup while the peer is linked.
+    ///
+    /// A peer that has neither a link nor a name gets no request: another host may have its address
+    /// by now, and would get the client's token.
+    pub(crate) async fn resolve_for_request(&self) -> Found {
+        let Self::Name(name) = self else {
+            return self.look_up().await;
         };
-        let lookup = name.lookup.lock().get_or_insert_with(start).clone();
-        let found = runtime::timeout(LOOKUP_LIMIT, lookup).await;
-        found.unwrap_or_else(|| Err(format!("no answer in {LOOKUP_LIMIT:?}")))
+        if let Some(known) = name.known_if_linked() {
+            if name.lookup_age() >= REFRESH_PERIOD {
+                drop(name.refresh());
+            }
+            return Ok(known);
+        }
+        let addresses = self.resolve().await?;
+        let failure = name.state.lock().failure.clone();
+        failure.map_or(Ok(addresses), Err)
+    }
+
+    /// Notes a new replica link, and starts a lookup: the peer may have dialed from a new address.
+    pub(crate) fn note_link(&self) -> Option<Linked> {
+        let Self::Name(name) = self else {
+            return None;
+        };
+        name.state.lock().links += 1;
+        drop(name.refresh());
+        Some(Linked(Arc::clone(name)))
     }
 
     /// True when it had `address` at its last lookup.
@@ -87,7 +149,7 @@ impl Host {
         let is_same = |known: &IpAddr| known.to_canonical() == address.to_canonical();
         match self {
             Self::Address(known) => is_same(known),
-            Self::Name(name) => name.known.lock().iter().any(is_same),
+            Self::Name(name) => name.state.lock().known.iter().any(is_same),
         }
     }
 }
@@ -102,18 +164,54 @@ impl fmt::Display for Host {
 }
 
 impl Name {
-    fn look_up(&self) -> Found {
+    /// Starts a lookup unless one runs. It goes on when the caller drops the result.
+    fn refresh(self: &Arc<Self>) -> Shared<BoxFuture<'static, Found>> {
+        let State { lookup, began, .. } = &mut *self.state.lock();
+        let start = || {
+            let name = Arc::clone(self);
+            *began = Some(Instant::now());
+            runtime::spawn_blocking(move || name.ask()).boxed().shared()
+        };
+        lookup.get_or_insert_with(start).clone()
+    }
+
+    fn lookup_age(&self) -> Duration {
+        self.state
+            .lock()
+            .began
+            .map_or(Duration::MAX, |began| began.elapsed())
+    }
+
+    fn known_if_linked(&self) -> Option<Vec<IpAddr>> {
+        let state = self.state.lock();
+        (state.links > 0 && !state.known.is_empty()).then(|| state.known.clone())
+    }
+
+    fn ask(&self) -> Found {
         let found = (self.resolver)(&self.text).and_then(in_order);
-        if let Ok(addresses) = &found {
-            self.known.lock().clone_from(addresses);
+        let found = found.map_err(|error| error.to_string());
+        let mut state = self.state.lock();
+        match &found {
+            Ok(addresses) => state.known.clone_from(addresses),
+            Err(error) if state.failure.is_none() && !state.known.is_empty() => warn!(
+                host = self.text,
+                error, "a replica's host name no longer resolves; keeping its last address"
+            ),
+            Err(_) => {}
         }
-        *self.lookup.lock() = None;
-        found.map_err(|error| error.to_string())
+        state.failure = found.clone().err();
+        state.lookup = None;
+        found
     }
 }
 
 fn ask_system(name: &str) -> io::Result<Vec<IpAddr>> {
-    let found: Vec<_> = (name, 0).to_socket_addrs()?.map(|it| it.ip()).collect();
+    let found = search::look_up(name, |query| {
+        Ok((query, 0)
+            .to_socket_addrs()?
+            .map(|address| address.ip())
+            .collect())
+    })?;
     LOOKED_UP.lock().insert(name.to_owned(), found.clone());
     Ok(found)
 }
@@ -186,7 +284,7 @@ mod tests {
         let (answers, asked) = mpsc::channel();
         let asked = Mutex::new(asked);
         let host = Host::named("node", move |_| Ok(asked.lock().recv().unwrap()));
-        let mut waiting = [Box::pin(host.resolve()), Box::pin(host.resolve())];
+        let mut waiting = [Box::pin(host.look_up()), Box::pin(host.look_up())];
         for caller in &mut waiting {
             assert!(caller.now_or_never().is_none(), "it does not block");
         }
@@ -195,10 +293,29 @@ mod tests {
             assert_eq!(runtime::block_on(caller), Ok(vec![first, v6]));
         }
         answers.send(vec![second]).unwrap();
-        assert_eq!(runtime::block_on(host.resolve()), Ok(vec![second]));
+        assert_eq!(runtime::block_on(host.look_up()), Ok(vec![second]));
         answers.send(Vec::new()).unwrap();
-        assert!(runtime::block_on(host.resolve()).is_err());
+        assert!(runtime::block_on(host.look_up()).is_err());
         assert!(host.was_at(second) && !host.was_at(first));
+    }
+
+    #[test]
+    fn a_lost_name_is_still_dialed_but_gets_requests_only_while_linked() {
+        let known = vec![IpAddr::from([127, 0, 0, 1])];
+        let once = Mutex::new(known.clone());
+        let host = Host::named("node", move |_| Ok(std::mem::take(&mut *once.lock())));
+        runtime::block_on(async {
+            assert!(host.look_up().await.is_ok());
+            assert!(host.look_up().await.is_err());
+            let link = host.note_link();
+            assert_eq!(
+                host.resolve_for_request().now_or_never(),
+                Some(Ok(known.clone()))
+            );
+            drop(link);
+            assert!(host.resolve_for_request().await.is_err());
+            assert_eq!(host.resolve().await, Ok(known));
+        });
     }
 
     #[test]

@@ -38,6 +38,15 @@ pub(crate) enum Writer {
     Tls(WriteHalf<TlsStream<TcpStream>>),
 }
 
+/// True when the other end has closed or reset the connection.
+pub(crate) fn is_hang_up(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    matches!(
+        error.kind(),
+        BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof
+    )
+}
+
 /// Splits a plain connection.
 pub(crate) fn plain(socket: TcpStream) -> (Reader, Writer) {
     let reader = Reader::Plain {

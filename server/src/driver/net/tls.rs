@@ -10,11 +10,14 @@
 //! configuration key it came from. Files that change are loaded again.
 
 mod client;
+mod expiry;
 mod findings;
 mod http;
+mod lifetime;
 mod pem;
 mod quic_server;
 mod refusal;
+mod rejoin;
 mod replica;
 mod served;
 mod trust;
@@ -32,10 +35,11 @@ use zeroize::Zeroizing;
 pub(crate) use client::{ClientTls, TCP_KEYS, WEBSOCKET_KEYS};
 pub(crate) use findings::Findings;
 pub(crate) use http::HttpTlsFiles;
+pub(crate) use lifetime::expiries;
 pub(crate) use quic_server::quic_server;
 pub(crate) use refusal::TlsRefusal;
+pub(crate) use rejoin::obstacles_to_rejoin;
 pub(crate) use replica::{ReplicaTls, Session};
-pub(crate) use served::expiries;
 #[cfg(test)]
 pub(crate) use trust::Trust;
 

@@ -284,7 +284,7 @@ impl Node {
             config: config.http.clone(),
             settings: config.web_settings(),
             identity: Arc::clone(&self.identity),
-            roster: hosts::peers(config, self.identity.replica),
+            roster: self.mesh.as_ref().map_or(Vec::new(), Mesh::peers),
             tokens: web.tokens,
             status: Arc::clone(&self.questions.status),
             events: self.listener.events.clone(),

@@ -171,7 +171,7 @@ impl Node {
 
     fn report(&mut self) -> NodeReport {
         let (mut core, mesh) = (self.core.report(self.planes()), self.mesh.as_ref());
-        let failed = |it| Notice::new("reload_failed", it, "correct the file before a restart");
+        let failed = |(code, text)| Notice::new(code, text, "correct the file before a restart");
         core.warnings
             .extend(reload::failures().into_iter().map(failed));
         let peers = self.identity.roster.iter();

@@ -16,6 +16,8 @@ use tracing::{info, warn};
 
 /// Time between two polls. Files must be equal at two in a row, so none is read half written.
 const PERIOD: Duration = Duration::from_secs(1);
+/// The code of the warning about a file that cannot be used.
+pub(crate) const FAILED: &str = "reload_failed";
 
 static WATCHED: Mutex<Vec<Weak<dyn Watch>>> = Mutex::new(Vec::new());
 static THREAD: OnceLock<Option<Thread>> = OnceLock::new();
@@ -40,6 +42,11 @@ pub(crate) struct Reloaded<T> {
 trait Watch: Send + Sync {
     fn poll(&self, is_requested: bool);
     fn failure(&self) -> Option<String>;
+
+    /// The code of the warning about a failure.
+    fn code(&self) -> &'static str {
+        FAILED
+    }
 }
 
 fn stamps(files: &[PathBuf]) -> Stamps {
@@ -114,9 +121,10 @@ impl<T> fmt::Debug for Reloaded<T> {
     }
 }
 
-/// A rule between values that are reloaded apart. It is checked at every poll, after the values
+/// A rule about values that are reloaded. It is checked at every poll, after the values
 /// that were made before it, and counts among the [`failures`] while it is broken.
 pub(crate) struct Check {
+    code: &'static str,
     broken: Box<dyn Fn() -> Option<String> + Send + Sync>,
     failure: Mutex<Option<String>>,
 }
@@ -124,9 +132,11 @@ pub(crate) struct Check {
 impl Check {
     /// Checks for the first time.
     pub(crate) fn new<E: Display>(
+        code: &'static str,
         rule: impl Fn() -> Result<(), E> + Send + Sync + 'static,
     ) -> Arc<Self> {
         let this = Arc::new(Self {
+            code,
             broken: Box::new(move || rule().err().map(|error| error.to_string())),
             failure: Mutex::default(),
         });
@@ -136,7 +146,17 @@ impl Check {
     }
 }
 
+impl fmt::Debug for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.code)
+    }
+}
+
 impl Watch for Check {
+    fn code(&self) -> &'static str {
+        self.code
+    }
+
     fn poll(&self, is_requested: bool) {
         let broken = (self.broken)();
         let known = std::mem::replace(&mut *self.failure.lock(), broken.clone());
@@ -175,8 +195,10 @@ pub(crate) fn request() {
     THREAD.get().into_iter().flatten().for_each(Thread::unpark);
 }
 
-/// A sentence for each value whose files cannot be used now.
-pub(crate) fn failures() -> Vec<String> {
+/// A warning's code and sentence for each unusable file and each broken rule.
+pub(crate) fn failures() -> Vec<(&'static str, String)> {
     let all = living(&WATCHED);
-    all.iter().filter_map(|it| it.failure()).collect()
+    all.iter()
+        .filter_map(|watch| Some((watch.code(), watch.failure()?)))
+        .collect()
 }

@@ -16,6 +16,8 @@ pub(crate) struct MeshCounters {
     pub(crate) closed_framing: AtomicU64,
     /// Handshakes that ended in a refusal, a timeout or an error.
     pub(crate) handshakes_failed: AtomicU64,
+    /// Connections that ended before they began a replica handshake, as health checks do.
+    pub(crate) probes: AtomicU64,
     /// Connections turned away because too many handshakes were in flight.
     pub(crate) handshakes_overflow: AtomicU64,
     /// Connections dialed.
@@ -49,6 +51,7 @@ impl MeshCounters {
             ("closed_framing", read(&self.closed_framing)),
             ("handshakes_failed", read(&self.handshakes_failed)),
             ("handshakes_overflow", read(&self.handshakes_overflow)),
+            ("probes", read(&self.probes)),
             ("dials", read(&self.dials)),
             ("links_up", read(&self.links_up)),
             ("links_refused", read(&self.links_refused)),

@@ -55,6 +55,9 @@ pub(super) enum HandshakeError {
         /// Bytes of the frame that were there.
         have: usize,
     },
+    /// A health check or a port scan: the caller hung up without a sign of being a replica.
+    #[error("the caller closed the connection before a handshake")]
+    Probe,
     /// The budget ran out.
     #[error("the handshake timed out")]
     TimedOut,
@@ -81,6 +84,7 @@ impl HandshakeError {
             Self::Io(_) => "connection_lost",
             Self::Unanswered => "unanswered",
             Self::Ended { .. } => "ended",
+            Self::Probe => "probe",
             Self::TimedOut => "timed_out",
             Self::TlsPeer => "tls_peer",
             Self::Tls(refusal) => refusal.label(),
@@ -137,7 +141,7 @@ pub(super) async fn dial(
         let (reader, writer, channel) = halves(stream, session);
         let (identity, keys) = (config.identity, config.keys.clone());
         let dialer = Dialer::new(identity, peer, keys, channel, nonce(config)?)?;
-        exchange(dialer.start(), reader, writer, config.message_size_max).await
+        exchange(dialer.start(), &[], reader, writer, config.message_size_max).await
     };
     let within = runtime::timeout(config.handshake_grace, whole).await;
     match within.ok_or(HandshakeError::TimedOut)? {
@@ -153,17 +157,34 @@ pub(super) async fn accept(
 ) -> Result<Connected, HandshakeError> {
     let whole = async {
         let session = match &config.tls {
-            Some(tls) => Some(tls.accept(stream.clone()).await?),
+            Some(tls) => Some(
+                tls.accept(stream.clone())
+                    .await?
+                    .ok_or(HandshakeError::Probe)?,
+            ),
             None => None,
         };
-        let (reader, writer, channel) = halves(stream, session);
+        let (mut reader, writer, channel) = halves(stream, session);
+        let mut opening = [0];
+        match reader.read(&mut opening).await {
+            Ok(1..) => {}
+            Err(error) if !stream::is_hang_up(&error) => return Err(error.into()),
+            _ => return Err(HandshakeError::Probe),
+        }
         let acceptor = Acceptor::new(
             config.identity,
             config.keys.clone(),
             channel,
             nonce(config)?,
         )?;
-        exchange(acceptor.start(), reader, writer, config.message_size_max).await
+        exchange(
+            acceptor.start(),
+            &opening,
+            reader,
+            writer,
+            config.message_size_max,
+        )
+        .await
     };
     let within = runtime::timeout(config.handshake_grace, whole).await;
     within.ok_or(HandshakeError::TimedOut)?
@@ -190,8 +211,10 @@ fn nonce(config: &MeshConfig) -> Result<[u8; NONCE_LENGTH], HandshakeError> {
     Ok(nonce)
 }
 
+/// `opening` is the part of the first frame that the caller has read already.
 async fn exchange(
     first: Action,
+    mut opening: &[u8],
     mut reader: Reader,
     mut writer: Writer,
     message_size_max: u32,
@@ -220,7 +243,8 @@ async fn exchange(
                 machine
             }
         };
-        let header = read_frame(&mut reader, message_size_max).await?;
+        let header =
+            read_frame(std::mem::take(&mut opening), &mut reader, message_size_max).await?;
         action = machine.step(&header);
     }
 }
@@ -228,11 +252,13 @@ async fn exchange(
 /// Reads one frame by the rules of chapter 02 section 3, and keeps its header. A body is legal in a
 /// handshake frame and means nothing.
 async fn read_frame(
+    opening: &[u8],
     reader: &mut Reader,
     size_max: u32,
 ) -> Result<[u8; HEADER_SIZE], HandshakeError> {
     let mut header = [0; HEADER_SIZE];
-    let mut have = 0;
+    let mut have = opening.len();
+    header[..have].copy_from_slice(opening);
     while have < HEADER_SIZE {
         let count = reader.read(&mut header[have..]).await?;
         // A hello of TLS can be shorter than a frame; waiting for the rest would take the whole

@@ -83,6 +83,12 @@ async fn serve(
         Registration::Refused => return,
     };
     count(&shared.counters.links_up);
+    let entry = shared
+        .config
+        .peers
+        .iter()
+        .find(|entry| entry.replica == peer);
+    let _linked = entry.and_then(|entry| entry.host.note_link());
     if let Some(withheld) = shared.link_log_budget.line() {
         let key = key.map(|key| key.label());
         info!(%peer, replaced, key, withheld, "replica connected");

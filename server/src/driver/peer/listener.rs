@@ -11,10 +11,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use biplane_wire::Deframer;
-use tracing::warn;
+use tracing::{debug, warn};
 
-use super::{Shared, count, handshake, link, socket};
+use super::handshake::{self, HandshakeError};
+use super::{Shared, count, link, socket};
 use crate::driver::net::hosts::Host;
+use crate::driver::net::stream::is_hang_up;
 use crate::driver::os::runtime::{self, TcpListener, TcpStream};
 
 /// Pause after a failed accept: descriptors may be exhausted, and a retry at once would spin.
@@ -69,6 +71,11 @@ pub(super) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         runtime::yield_now().await;
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,
+            // Some systems report here that a waiting connection was reset.
+            Err(error) if is_hang_up(&error) => {
+                count(&shared.counters.probes);
+                continue;
+            }
             Err(error) => {
                 if let Some(withheld) = shared.log_budget.line() {
                     warn!(%error, withheld, "failed to accept a replica connection");
@@ -95,7 +102,7 @@ pub(super) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 /// Looks up a peer that dials this node, so that its address gets the slots of the roster.
 pub(super) async fn keep_known(host: Host, shared: Arc<Shared>) {
     let round = || async {
-        let _ = host.resolve().await;
+        let _ = host.look_up().await;
         runtime::sleep(LOOKUP_PERIOD).await;
     };
     while shared.unless_closing(round()).await.is_some() {}
@@ -112,6 +119,10 @@ async fn greet(stream: TcpStream, address: SocketAddr, slot: Slot, shared: Arc<S
             let deframer = Deframer::new(shared.config.message_size_max)
                 .with_recycler(Arc::clone(&shared.config.frames) as _);
             link::run(connected, stream, deframer, shared).await;
+        }
+        Some(Err(HandshakeError::Probe)) => {
+            count(&shared.counters.probes);
+            debug!(%address, "the replica port was probed");
         }
         Some(Err(error)) => {
             count(&shared.counters.handshakes_failed);

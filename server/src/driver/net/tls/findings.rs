@@ -4,6 +4,7 @@ use std::path::Path;
 
 use futures_rustls::pki_types::CertificateDer;
 
+use super::expiry::Expiry;
 use super::served::Source;
 use super::trust::Bundle;
 use super::{
@@ -44,22 +45,27 @@ impl Findings {
                     .warnings
                     .push(invalid(keys.cert_file, file, reason));
             } else {
-                findings.pair(keys, &tls.cert_file, &tls.key_file);
+                findings.pair(keys, &tls.cert_file, &tls.key_file, None);
             }
         }
         let quic = &added.quic.certificate;
         if config.quic.enabled && !quic.self_signed {
-            findings.pair(quic_server::KEYS, &quic.cert_file, &quic.key_file);
+            findings.pair(quic_server::KEYS, &quic.cert_file, &quic.key_file, None);
         }
         let web = &config.http.tls;
         if config.http.enabled && web.enabled {
-            findings.pair(http::KEYS, &web.cert_file, &web.key_file);
-            findings.bundle(http::CA_KEY, &added.http.tls.ca_file);
+            let bundle = findings.bundle(http::CA_KEY, &added.http.tls.ca_file);
+            findings.pair(http::KEYS, &web.cert_file, &web.key_file, bundle.as_ref());
         }
         let cluster = &config.cluster.tls;
         if config.cluster.enabled && cluster.enabled && !cluster.self_signed {
-            let chain = findings.pair(replica::KEYS, &cluster.cert_file, &cluster.key_file);
             let bundle = findings.bundle(replica::CA_KEY, &cluster.ca_file);
+            let chain = findings.pair(
+                replica::KEYS,
+                &cluster.cert_file,
+                &cluster.key_file,
+                bundle.as_ref(),
+            );
             if let Some((chain, bundle)) = chain.zip(bundle) {
                 let issued = replica::check_issuer(&bundle, &chain, Path::new(&cluster.cert_file));
                 findings.warnings.extend(issued.err());
@@ -74,6 +80,7 @@ impl Findings {
         keys: FileKeys,
         cert_file: &str,
         key_file: &str,
+        authorities: Option<&Bundle>,
     ) -> Option<Vec<CertificateDer<'static>>> {
         let chain = self.read(cert_file, |path| super::read_chain(keys.cert_file, path));
         let key = self.read(key_file, |path| super::read_key(keys.key_file, path));
@@ -83,7 +90,11 @@ impl Findings {
         };
         let source = Source::files(keys, cert_file, key_file);
         let checked = source.check(&credentials, Path::new(cert_file));
-        self.warnings.extend(checked.err());
+        let expiry = Expiry::of(&credentials.chain, Bundle::certificates(authorities));
+        let complaint =
+            |expiry: Expiry| invalid(keys.cert_file, Path::new(cert_file), expiry.to_string());
+        let expired = expiry.filter(Expiry::has_passed).map(complaint);
+        self.warnings.extend(checked.err().or(expired));
         let certified = self.read(cert_file, |_| credentials.certified(keys))?;
         Some(certified.cert)
     }

@@ -29,11 +29,16 @@ impl HttpTlsFiles {
     /// [`TlsError`] that names the key of the configuration.
     pub(crate) fn load(config: &Config) -> Result<Self, TlsError> {
         let (section, ca_file) = (&config.http.tls, config.added().http.tls.ca_file);
-        let source = Source::files(KEYS, &section.cert_file, &section.key_file);
+        let bundle = (!ca_file.is_empty())
+            .then(|| Bundle::watch(CA_KEY, &ca_file))
+            .transpose()?;
+        let source = Source {
+            authorities: bundle.clone(),
+            ..Source::files(KEYS, &section.cert_file, &section.key_file)
+        };
         let (mut server, own) = source.serve(DEFAULT_VERSIONS)?;
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let bundle = (!ca_file.is_empty()).then(|| Bundle::watch(CA_KEY, &ca_file));
-        let client = Trust::Sibling(own, bundle.transpose()?).client(DEFAULT_VERSIONS);
+        let client = Trust::Sibling(own, bundle).client(DEFAULT_VERSIONS);
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(server)),
             client: Arc::new(client),

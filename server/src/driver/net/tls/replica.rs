@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use biplane_handshake::{ALPN, Channel, EXPORTER_LABEL, EXPORTER_LENGTH};
+use futures::AsyncReadExt as _;
 use futures_rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use futures_rustls::rustls::server::NoServerSessionStorage;
+use futures_rustls::rustls::server::{Acceptor, NoServerSessionStorage};
 use futures_rustls::rustls::version::TLS13;
-use futures_rustls::rustls::{self, CertificateError};
-use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use futures_rustls::rustls::{self, CertificateError, ServerConfig};
+use futures_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 use tracing::warn;
 
 use super::served::Source;
@@ -19,7 +20,8 @@ use super::trust::{Bundle, Trust};
 use super::{FileKeys, TlsError, TlsRefusal, invalid};
 use crate::config::ClusterTls;
 use crate::driver::net::hosts::Host;
-use crate::driver::os::reload::Check;
+use crate::driver::net::stream::is_hang_up;
+use crate::driver::os::reload::{self, Check};
 use crate::driver::os::runtime::TcpStream;
 
 pub(super) const KEYS: FileKeys = FileKeys {
@@ -32,7 +34,7 @@ pub(super) const CA_KEY: &str = "cluster.tls.ca_file";
 #[derive(Clone)]
 pub(crate) struct ReplicaTls {
     connector: TlsConnector,
-    acceptor: TlsAcceptor,
+    server: Arc<ServerConfig>,
     /// Warns while `ca_file` does not trust the certificate in use.
     _issuer_check: Option<Arc<Check>>,
 }
@@ -63,6 +65,7 @@ impl ReplicaTls {
             let bundle = Bundle::watch(CA_KEY, &section.ca_file)?;
             let issuers = Arc::clone(&bundle);
             let source = Source {
+                authorities: Some(Arc::clone(&bundle)),
                 required: Some(own.to_owned()),
                 check_issuer: Some(Box::new(move |chain, file| {
                     check_issuer(&issuers.get(), chain, file)
@@ -72,7 +75,9 @@ impl ReplicaTls {
             let (server, served) = source.serve(&[&TLS13])?;
             let trust = Trust::Issued(Arc::clone(&bundle));
             let file = PathBuf::from(&section.cert_file);
-            let check = Check::new(move || check_issuer(&bundle.get(), &served.get().cert, &file));
+            let check = Check::new(reload::FAILED, move || {
+                check_issuer(&bundle.get(), &served.get().cert, &file)
+            });
             (server, trust, Some(check))
         };
         let mut client = trust.client(&[&TLS13]);
@@ -82,7 +87,7 @@ impl ReplicaTls {
         server.send_tls13_tickets = 0;
         Ok(Self {
             connector: TlsConnector::from(Arc::new(client)),
-            acceptor: TlsAcceptor::from(Arc::new(server)),
+            server: Arc::new(server),
             _issuer_check: issuer_check,
         })
     }
@@ -96,10 +101,27 @@ impl ReplicaTls {
         Session::check(stream.into())
     }
 
-    /// The server's side.
-    pub(crate) async fn accept(&self, stream: TcpStream) -> Result<Session, TlsRefusal> {
-        let stream = self.acceptor.accept(stream).await?;
-        Session::check(stream.into())
+    /// The server's side. `None` for a probe, which hangs up without a sign of being a replica.
+    pub(crate) async fn accept(&self, stream: TcpStream) -> Result<Option<Session>, TlsRefusal> {
+        let start = match LazyConfigAcceptor::new(Acceptor::default(), stream).await {
+            Err(error) if is_hang_up(&error) => return Ok(None),
+            start => start?,
+        };
+        let is_replica = start
+            .client_hello()
+            .alpn()
+            .is_some_and(|mut names| names.any(|name| name == ALPN));
+        let session = start.into_stream(Arc::clone(&self.server));
+        if is_replica {
+            // Here a hang-up is a failure: Apache Iggy refuses a certificate without an alert.
+            return Session::check(session.await?.into()).map(Some);
+        }
+        let first_byte = async { session.await?.read(&mut [0]).await };
+        match first_byte.await {
+            Ok(1..) => Err(TlsRefusal::NoProtocol),
+            Err(error) if !is_hang_up(&error) => Err(error.into()),
+            _ => Ok(None),
+        }
     }
 }
 
@@ -109,8 +131,16 @@ pub(super) fn check_issuer(
     chain: &[CertificateDer<'_>],
     file: &Path,
 ) -> Result<(), TlsError> {
+    match distrust(bundle, chain) {
+        Some(reason) => Err(invalid(KEYS.cert_file, file, reason)),
+        None => Ok(()),
+    }
+}
+
+/// Why a node with this `ca_file` refuses `chain`, if it does.
+pub(super) fn distrust(bundle: &Bundle, chain: &[CertificateDer<'_>]) -> Option<String> {
     let verified = bundle.verify(&chain[0], &chain[1..], UnixTime::now());
-    verified.map_err(|error| {
+    verified.err().map(|error| {
         let why = match error {
             // The library's words for these have the time, so they would be new at every poll.
             rustls::Error::InvalidCertificate(
@@ -119,9 +149,7 @@ pub(super) fn check_issuer(
             ) => "it or its issuer has expired, or is not valid yet".to_owned(),
             other => other.to_string(),
         };
-        let reason =
-            format!("{CA_KEY} does not trust the certificate ({why}); peers will refuse it");
-        invalid(KEYS.cert_file, file, reason)
+        format!("{CA_KEY} does not trust the certificate ({why}); peers will refuse it")
     })
 }
 

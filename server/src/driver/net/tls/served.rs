@@ -1,27 +1,25 @@
 //! The certificate that a listener shows. A renewal applies to the handshakes that follow it.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use futures_rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use futures_rustls::pki_types::{CertificateDer, ServerName};
 use futures_rustls::rustls;
-use parking_lot::Mutex;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ServerConfig, SupportedProtocolVersion};
 use tracing::warn;
-use yasna::{ASN1Result, BERReader};
 
-use super::{Credentials, FileKeys, TlsError, invalid, provider};
-use crate::driver::os::reload::{self, Reloaded};
+use super::expiry::{self, Expiry, Fields};
+use super::trust::Bundle;
+use super::{Credentials, FileKeys, TlsError, invalid, lifetime, provider};
+use crate::driver::os::reload::{Check, Reloaded};
 
 /// A chain and its key, as the files last held them.
 pub(super) type Served = Reloaded<CertifiedKey>;
 
 /// Whether peers trust the issuer of a chain, which is from this file.
 type IssuerCheck = dyn Fn(&[CertificateDer<'_>], &Path) -> Result<(), TlsError> + Send + Sync;
-
-static SERVED: Mutex<Vec<Weak<Served>>> = Mutex::new(Vec::new());
 
 /// Where a listener's certificate comes from.
 pub(super) struct Source {
@@ -34,6 +32,8 @@ pub(super) struct Source {
     pub(super) required: Option<String>,
     /// Peers refuse a certificate that fails it.
     pub(super) check_issuer: Option<Box<IssuerCheck>>,
+    /// The `ca_file`, in which the chain may continue.
+    pub(super) authorities: Option<Arc<Reloaded<Bundle>>>,
 }
 
 impl Source {
@@ -44,6 +44,7 @@ impl Source {
             generated: None,
             required: None,
             check_issuer: None,
+            authorities: None,
         }
     }
 
@@ -54,6 +55,7 @@ impl Source {
             generated: Some(name.to_owned()),
             required: None,
             check_issuer: None,
+            authorities: None,
         }
     }
 
@@ -64,13 +66,17 @@ impl Source {
     ) -> Result<(ServerConfig, Arc<Served>), TlsError> {
         let key = self.keys.cert_file;
         let files = self.files.clone().map(|(cert, key)| vec![cert, key]);
+        let authorities = self.authorities.clone();
         let served = Reloaded::new(key, files.unwrap_or_default(), move |old| self.load(old))?;
-        SERVED.lock().push(Arc::downgrade(&served));
+        let resolver = Resolver {
+            served: Arc::clone(&served),
+            _expiry_check: lifetime::watch(Arc::clone(&served), authorities),
+        };
         let config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions)
             .map_err(|source| TlsError::Refused { key, source })?
             .with_no_client_auth()
-            .with_cert_resolver(served.clone());
+            .with_cert_resolver(Arc::new(resolver));
         Ok((config, served))
     }
 
@@ -84,6 +90,11 @@ impl Source {
                     // At the start there is no better one to keep.
                     Err(error) if old.is_none() => warn!("{error}"),
                     checked => checked?,
+                }
+                if old.is_some_and(|old| self.expired(&old.cert).is_none())
+                    && let Some(expiry) = self.expired(&credentials.chain)
+                {
+                    return Err(invalid(self.keys.cert_file, cert, expiry.to_string()));
                 }
                 if let Some(check_issuer) = &self.check_issuer
                     && old.is_some_and(|old| check_issuer(&old.cert, cert).is_ok())
@@ -99,12 +110,19 @@ impl Source {
         credentials.certified(self.keys)
     }
 
+    fn expired(&self, chain: &[CertificateDer<'_>]) -> Option<Expiry> {
+        let bundle = self.authorities.as_ref().map(|file| file.get());
+        Expiry::of(chain, Bundle::certificates(bundle.as_deref())).filter(Expiry::has_passed)
+    }
+
     pub(super) fn check(&self, credentials: &Credentials, file: &Path) -> Result<(), TlsError> {
-        let now = UnixTime::now().as_secs().cast_signed();
+        let now = expiry::now();
         let has = |name: &str| ServerName::try_from(name).is_ok_and(|it| credentials.names(&it));
-        let reason = match (validity(&credentials.chain[0]), &self.required) {
-            (Some((from, _)), _) if now < from => "the certificate is not valid yet".to_owned(),
-            (Some((_, until)), _) if until < now => "the certificate has expired".to_owned(),
+        let reason = match (Fields::of(&credentials.chain[0]), &self.required) {
+            (Some(leaf), _) if now < leaf.not_before => {
+                "the certificate is not valid yet".to_owned()
+            }
+            (Some(leaf), _) if leaf.not_after < now => "the certificate has expired".to_owned(),
             (_, Some(own)) if !has(own) => format!(
                 "the certificate does not name this node's address {own}; peers will refuse it"
             ),
@@ -114,39 +132,15 @@ impl Source {
     }
 }
 
-impl ResolvesServerCert for Served {
+/// Gives each handshake the current chain.
+#[derive(Debug)]
+struct Resolver {
+    served: Arc<Served>,
+    _expiry_check: Arc<Check>,
+}
+
+impl ResolvesServerCert for Resolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.get())
+        Some(self.served.get())
     }
-}
-
-/// When the certificates in use expire, in seconds since the epoch, by their section of the
-/// configuration. Of several nodes in one process the earliest counts.
-pub(crate) fn expiries() -> Vec<(&'static str, i64)> {
-    let expiry = |it: &Arc<Served>| {
-        let (_, until) = validity(it.get().cert.first()?)?;
-        Some((it.key.split('.').next()?, until))
-    };
-    let mut all: Vec<_> = reload::living(&SERVED).iter().filter_map(expiry).collect();
-    all.sort_unstable();
-    all.dedup_by_key(|(section, _)| *section);
-    all
-}
-
-/// `notBefore` and `notAfter` (RFC 5280, 4.1), which rustls does not expose.
-fn validity(certificate: &CertificateDer<'_>) -> Option<(i64, i64)> {
-    fn time(reader: BERReader<'_, '_>) -> ASN1Result<i64> {
-        Ok(match reader.lookahead_tag()? {
-            yasna::tags::TAG_UTCTIME => reader.read_utctime()?.datetime().unix_timestamp(),
-            _ => reader.read_generalized_time()?.datetime().unix_timestamp(),
-        })
-    }
-    let field = |der: &[u8], index| {
-        let fields = yasna::parse_der(der, |it| it.collect_sequence_of(|it| it.read_der()));
-        fields.ok()?.into_iter().nth(index)
-    };
-    // Behind version, serial number, algorithm and issuer; rustls accepts only version 3.
-    let period = field(&field(certificate, 0)?, 4)?;
-    let times = yasna::parse_der(&period, |it| it.collect_sequence_of(time)).ok()?;
-    Some((*times.first()?, *times.get(1)?))
 }

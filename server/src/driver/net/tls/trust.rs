@@ -51,6 +51,11 @@ impl Bundle {
         Self { listed, roots }
     }
 
+    /// The certificates of an optional `ca_file`.
+    pub(super) fn certificates(bundle: Option<&Self>) -> &[CertificateDer<'static>] {
+        bundle.map_or(&[], |bundle| &bundle.listed)
+    }
+
     /// A file that is cut short is refused if `is_strict`, and else used as far as it goes.
     pub(super) fn read(key: &'static str, path: &Path, is_strict: bool) -> Result<Self, TlsError> {
         let mut listed = Vec::new();

@@ -3,7 +3,9 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use biplane_wire::ReplicaId;
 use parking_lot::Mutex;
 
 use super::support::*;
@@ -63,11 +65,13 @@ fn a_name_that_leads_to_another_replica_is_resolved_again() {
     low.wait_up(2);
     wrong.wait_up(0);
     *zone.lock() = vec![addresses[2].ip()];
-    assert!(
-        wrong
-            .mesh
-            .send(biplane_wire::ReplicaId(0), query_from(1, false))
-    );
+    // After a slow lookup the dialer tries the old address once more.
+    let began = Instant::now();
+    while !right.mesh.shared.registry.is_linked(ReplicaId(0)) {
+        assert!(began.elapsed() < LIMIT, "the new address is dialed");
+        wrong.mesh.send(ReplicaId(0), query_from(1, false));
+        std::thread::sleep(Duration::from_millis(20));
+    }
     low.wait_down(2);
     low.wait_up(2);
     right.wait_up(0);

@@ -167,7 +167,7 @@ fn the_257th_stranger_is_closed_at_once_and_slots_come_back() {
         std::thread::sleep(Duration::from_millis(10));
     }
     drop(silent);
-    running.wait_count(|counters| &counters.handshakes_failed, 256);
+    running.wait_count(|counters| &counters.probes, 256);
     let mut raw = Raw::connect(addresses[2]);
     raw.say(&hello(None));
     running.wait_up(0);
