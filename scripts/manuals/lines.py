@@ -1,4 +1,4 @@
-"""Runs the command lines of the manuals of 0.2.0 and 0.3.0, and checks exit codes and JSON fields.
+"""Runs the command lines of the manuals since 0.2.0, and checks exit codes and JSON fields.
 
 Scripts rely on these lines, so a release adds its own and changes none. Hosts and paths become
 loopback ports and a temporary folder, https:// becomes http://, and loads are cut short. The lines
@@ -143,6 +143,7 @@ def messages(box: Sandbox) -> None:
     for kind, line in [
         ("topic", "biplane topic alter shop orders --retention forever"),
         ("topic", "biplane topic describe shop orders"),
+        ("stream list", "biplane stream list"),
         ("topic list", "biplane topic list"),
         ("group describe", "biplane group describe shop orders billing"),
         ("group list", "biplane group list"),
