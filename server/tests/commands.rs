@@ -2,6 +2,7 @@
 
 mod access;
 mod balancer;
+mod bench;
 mod daily;
 mod failover;
 mod groups;

@@ -7,7 +7,9 @@
 mod calls;
 mod cluster;
 mod connection;
+mod light;
 mod load;
+mod multiplexer;
 pub mod options;
 mod page;
 mod probe;
@@ -32,14 +34,16 @@ use std::time::{Duration, Instant};
 
 use clap::FromArgMatches;
 
+use crate::driver::limits::descriptors;
 use connection::Connection;
+use light::LightLoad;
 use load::Plan;
 use options::{BenchCommand, Load, LoadArgs, Workload};
 use probe::Probes;
 use record::Figures;
 use results::Report;
-use transport::Transport;
 pub use transport::with_cert_file;
+use transport::{Client, Transport};
 use usage::{Sample, Usage};
 
 /// Between two progress lines on a terminal, and elsewhere.
@@ -114,6 +118,7 @@ pub fn run_with(command: BenchCommand, matches: &clap::ArgMatches) -> Result<(),
 
 /// Adds all that the exhaustive [`BenchCommand`] cannot declare to the command line of `bench`.
 pub fn complete(bench: clap::Command) -> clap::Command {
+    let bench = transport::with_light(bench);
     transport::with_protocol(with_cert_file(bench)).subcommand(protocols::command())
 }
 
@@ -174,6 +179,8 @@ fn local(what: impl Into<String>) -> impl FnOnce(io::Error) -> BenchError {
 fn measure(load: Load, transport: &Transport) -> Result<Report, BenchError> {
     let args = &load.args;
     args.check().map_err(BenchError::Options)?;
+    // This raises the limit of open files. If it stays too low, a connection reports that.
+    let _ = descriptors::Plan::of_process(1);
     let before = probes(args)?;
     let login = |address| Connection::login(transport, address, &args.user, &args.password);
     let mut control = login(args.address)?;
@@ -188,7 +195,9 @@ fn measure(load: Load, transport: &Transport) -> Result<Report, BenchError> {
     for stream in &streams {
         calls::create(&mut control, stream, &load)?;
     }
-    let outcome = carry_out(&load, transport, address, streams.clone(), &mut control);
+    let outcome = with_logins(args, transport, address, &mut control, |control, login| {
+        carry_out(&load, transport.client, streams.clone(), control, login)
+    });
     if !args.keep {
         for stream in &streams {
             let deleted = calls::delete(&mut control, stream);
@@ -197,7 +206,12 @@ fn measure(load: Load, transport: &Transport) -> Result<Report, BenchError> {
             }
         }
     }
-    let (produce, consume, nodes) = outcome?;
+    let Measured {
+        produce,
+        consume,
+        nodes,
+        light_cpu_time,
+    } = outcome?;
     let probes =
         before.map(|before| probes(args).map(|after| after.unwrap_or(before).best(before)));
     let probes = probes.transpose()?;
@@ -214,6 +228,7 @@ fn measure(load: Load, transport: &Transport) -> Result<Report, BenchError> {
         probes,
         ratios,
         nodes,
+        light_client_cpu_seconds: light_cpu_time.map(|time| time.as_secs_f64()),
     })
 }
 
@@ -226,18 +241,54 @@ fn probes(args: &LoadArgs) -> Result<Option<Probes>, BenchError> {
     Probes::run(&folder).map(Some).map_err(local(what))
 }
 
-type Measured = (Option<Figures>, Option<Figures>, Vec<Usage>);
+/// Opens the connection of a worker.
+type Login<'a> = &'a dyn Fn() -> Result<Connection, BenchError>;
+
+/// Gives `work` the way to log in. The light client has an access token meanwhile, because the
+/// password hashes of hundreds of producers would take longer than their load.
+fn with_logins(
+    args: &LoadArgs,
+    transport: &Transport,
+    address: SocketAddr,
+    control: &mut Connection,
+    work: impl FnOnce(&mut Connection, Login<'_>) -> Result<Measured, BenchError>,
+) -> Result<Measured, BenchError> {
+    if transport.client == Client::Threads {
+        let login = || Connection::login(transport, address, &args.user, &args.password);
+        return work(control, &login);
+    }
+    let name = format!("bench-{}", std::process::id());
+    let token = calls::create_token(control, &name)?;
+    let login = || Connection::login_with(transport, address, &token);
+    let outcome = work(control, &login);
+    if let Err(error) = calls::delete_token(control, &name) {
+        eprintln!("biplane: access token {name} is left behind: {error}");
+    }
+    outcome
+}
+
+struct Measured {
+    produce: Option<Figures>,
+    consume: Option<Figures>,
+    nodes: Vec<Usage>,
+    light_cpu_time: Option<Duration>,
+}
+
+/// The producers of a load, ready to run.
+enum Producers {
+    Threads(Vec<Connection>),
+    Light(LightLoad),
+}
 
 fn carry_out(
     load: &Load,
-    transport: &Transport,
-    address: SocketAddr,
+    client: Client,
     streams: Vec<String>,
     control: &mut Connection,
+    login: Login<'_>,
 ) -> Result<Measured, BenchError> {
     let args = &load.args;
-    let login = |_| Connection::login(transport, address, &args.user, &args.password);
-    let connect = |workers: u32| (0..workers).map(login).collect::<Result<Vec<_>, _>>();
+    let connect = |workers: u32| (0..workers).map(|_| login()).collect::<Result<Vec<_>, _>>();
     let producers = connect(load.producers())?;
     let consumers = connect(load.consumers())?;
     let mut plan = Plan {
@@ -254,13 +305,20 @@ fn carry_out(
         eprintln!("filling {} MB into each partition", args.fill);
         load::fill(&plan, control)?;
     }
+    let producers = match client {
+        Client::Threads => Producers::Threads(producers),
+        Client::Light => Producers::Light(LightLoad::prepare(&plan, control, producers)?),
+    };
     plan.epoch = Instant::now();
     plan.from = plan.epoch + args.warmup();
     plan.until = plan.from + args.duration();
     let plan = Arc::new(plan);
     let sampler = sample(Arc::clone(&plan));
     let progress = progress(Arc::clone(&plan));
-    let outcome = load::run(&plan, producers, consumers);
+    let outcome = match producers {
+        Producers::Threads(producers) => load::run(&plan, producers, consumers),
+        Producers::Light(light) => light.run(&plan),
+    };
     let _ = progress.join();
     let samples = sampler.join().map_err(|_| BenchError::Worker)?;
     let outcome = outcome?;
@@ -271,11 +329,12 @@ fn carry_out(
         .iter()
         .filter_map(|(pid, samples)| Usage::of(*pid, samples, bytes))
         .collect();
-    Ok((
-        (load.producers() > 0).then_some(produce),
-        (load.consumers() > 0).then_some(consume),
+    Ok(Measured {
+        produce: (load.producers() > 0).then_some(produce),
+        consume: (load.consumers() > 0).then_some(consume),
         nodes,
-    ))
+        light_cpu_time: outcome.light_cpu_time,
+    })
 }
 
 fn look_at(pid: u32) -> Result<Sample, BenchError> {

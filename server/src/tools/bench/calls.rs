@@ -4,14 +4,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use biplane_wire::request::{
-    CreatePersonalAccessToken, CreateStream, CreateTopic, LoginToken, PollMessages, StreamRequest,
+    CreatePersonalAccessToken, CreateStream, CreateTopic, DeletePersonalAccessToken, LoginToken,
+    PollMessages, StreamRequest,
 };
 use biplane_wire::response::{NodeRecord, NodeRole, PolledMessages};
 use biplane_wire::v12::{Context, Fetch, FetchTarget, Fetched, GetRoute, ReadLimits, Route, code};
 use biplane_wire::{
     BatchBuilder, ClientCode, Codec as _, Consumer, ConsumerKind, Cursor, DecodeError, Identifier,
     Message, Name, Operation, OptionalPartition, Options, Partitioning, PollingKind,
-    PollingStrategy, SendMetadata, Text8, Text32, TlvBuilder, TlvKind,
+    PollingStrategy, RequestNumber, SendMetadata, Text8, Text32, TlvBuilder, TlvKind,
 };
 
 use super::BenchError;
@@ -27,6 +28,8 @@ const SEGMENT_SIZE: u64 = 64 << 20;
 const FETCH_MARGIN: u64 = 10_000_000;
 /// Large enough that the count of messages ends a fetch, as it ends a poll.
 const FETCH_BYTES: u32 = 64 << 20;
+/// Longer than any load with its warm-up, in microseconds. A killed load leaves its token behind.
+const TOKEN_LIFETIME: u64 = 3 * 86_400 * 1_000_000;
 
 /// Address of the metadata primary as the node behind `connection` sees it; `None` on a node
 /// without clustering, or while there is no primary.
@@ -55,11 +58,22 @@ fn primary_in(roster: &[u8], protocol: Protocol) -> Result<Option<NodeRecord<'_>
 /// Creates an access token, and returns it as credentials: such a login hashes no password.
 pub(super) fn create_token(connection: &mut Connection, name: &str) -> Result<Vec<u8>, BenchError> {
     let name = Name::new(name).map_err(broken)?;
-    let body = CreatePersonalAccessToken { name, expiry: 0 }.encode();
+    let body = CreatePersonalAccessToken {
+        name,
+        expiry: TOKEN_LIFETIME,
+    }
+    .encode();
     let reply = connection.replicate(Operation::CreatePersonalAccessToken, &[], &body)?;
     let token = Text8::decode(payload(&reply)?).map_err(broken)?;
     let context = Text32("");
     Ok(LoginToken { token, context }.encode())
+}
+
+/// Deletes an access token.
+pub(super) fn delete_token(connection: &mut Connection, name: &str) -> Result<(), BenchError> {
+    let name = Name::new(name).map_err(broken)?;
+    let body = DeletePersonalAccessToken { name }.encode();
+    payload(&connection.replicate(Operation::DeletePersonalAccessToken, &[], &body)?).map(drop)
 }
 
 /// Prepares `connection` for requests to a partition: in protocol 0.12 they name its incarnation.
@@ -170,9 +184,17 @@ pub(super) fn send(
     destination: &Destination,
     batch: &[u8],
 ) -> Result<(), BenchError> {
-    connection
-        .replicate(Operation::SendMessages, &destination.0, batch)
-        .map(drop)
+    let asked = post(connection, destination, batch)?;
+    connection.reply_to(asked).map(drop)
+}
+
+/// Sends a batch, and leaves the reply to the caller.
+pub(super) fn post(
+    connection: &mut Connection,
+    destination: &Destination,
+    batch: &[u8],
+) -> Result<RequestNumber, BenchError> {
+    connection.post(Operation::SendMessages, &destination.0, batch)
 }
 
 /// The reads of one consumer.

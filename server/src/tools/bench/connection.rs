@@ -2,11 +2,14 @@
 //! that the figures are the server's.
 
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::time::Duration;
 
 use biplane_wire::request::LoginPassword;
 use biplane_wire::v12::{self, Context};
-use biplane_wire::{Codec as _, Message, Name, Operation, ProtocolVersion, Text8, Text32};
+use biplane_wire::{
+    Codec as _, Message, Name, Operation, ProtocolVersion, RequestNumber, Text8, Text32,
+};
 
 use super::BenchError;
 use super::transport::{Protocol, Transport};
@@ -19,6 +22,8 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Connection {
     link: Link,
+    /// The link owns it.
+    pub(super) socket: RawFd,
     pub(super) protocol: Protocol,
     /// Of the partition that its requests go to; zero in protocol 0.11.
     pub(super) context: Context,
@@ -47,8 +52,11 @@ impl Connection {
         address: SocketAddr,
         credentials: &[u8],
     ) -> Result<Self, BenchError> {
-        let stream = link::dial(address, transport.tls.clone(), ANSWER_LIMIT);
-        let stream = stream.map_err(|source| BenchError::Connect { address, source })?;
+        let unreachable = |source| BenchError::Connect { address, source };
+        let stream = link::connect(address).map_err(unreachable)?;
+        let socket = stream.as_raw_fd();
+        let stream = link::stream_over(stream, address, transport.tls.clone(), ANSWER_LIMIT);
+        let stream = stream.map_err(unreachable)?;
         let version = match transport.protocol {
             Protocol::V11 => ProtocolVersion::CURRENT,
             Protocol::V12 => v12::VERSION,
@@ -56,6 +64,7 @@ impl Connection {
         let client = Client::new("biplane-bench", version).map_err(failure)?;
         Ok(Self {
             link: Link::log_in(stream, &client, credentials).map_err(failure)?,
+            socket,
             protocol: transport.protocol,
             context: Context::default(),
         })
@@ -74,6 +83,20 @@ impl Connection {
         body: &[u8],
     ) -> Result<Message, BenchError> {
         (self.link.replicate(operation, self.context, prefix, body)).map_err(failure)
+    }
+
+    /// Writes the request of [`Self::replicate`], and leaves its reply to [`Self::reply_to`].
+    pub(super) fn post(
+        &mut self,
+        operation: Operation,
+        prefix: &[u8],
+        body: &[u8],
+    ) -> Result<RequestNumber, BenchError> {
+        (self.link.post(operation, self.context, prefix, body)).map_err(failure)
+    }
+
+    pub(super) fn reply_to(&mut self, asked: RequestNumber) -> Result<Message, BenchError> {
+        self.link.reply_to(asked).map_err(failure)
     }
 }
 

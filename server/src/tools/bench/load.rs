@@ -46,6 +46,17 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// The time between two sends of all producers together; zero without `--rate`.
+    pub(super) fn gap(&self) -> Duration {
+        let args = &self.load.args;
+        if args.rate == 0.0 {
+            return Duration::ZERO;
+        }
+        let seconds = args.request_size() as f64 / (args.rate * 1e6);
+        // A longer gap has the same effect, and could overflow a time.
+        Duration::from_secs_f64(seconds.min(args.warmup + args.seconds))
+    }
+
     fn runs(&self, now: Instant) -> bool {
         now < self.until && !self.failed.load(Ordering::Relaxed)
     }
@@ -61,6 +72,8 @@ impl Plan {
 pub(super) struct Outcome {
     pub(super) produced: Record,
     pub(super) consumed: Record,
+    /// What the thread of the light client took.
+    pub(super) light_cpu_time: Option<Duration>,
 }
 
 /// Runs all workers to the end of the plan.
@@ -75,6 +88,7 @@ pub(super) fn run(
     let mut outcome = Outcome {
         produced: Record::new(plan.load.args.duration()),
         consumed: Record::new(plan.load.args.duration()),
+        light_cpu_time: None,
     };
     let start = |role: fn(&Plan, u32, Connection) -> Result<Record, BenchError>,
                  connections: Vec<Connection>| {
@@ -119,13 +133,7 @@ fn produce(plan: &Plan, index: u32, mut connection: Connection) -> Result<Record
         calls::route(&mut connection, stream, partition)
     })?;
     let mut batch = calls::batch(&payload, args.batch, wall_micros())?;
-    let interval = match args.rate {
-        0.0 => Duration::ZERO,
-        rate => {
-            let own = rate * 1e6 / f64::from(args.producers);
-            Duration::from_secs_f64(args.request_size() as f64 / own)
-        }
-    };
+    let interval = plan.gap() * args.producers;
     let mut due = Instant::now();
     while plan.runs(Instant::now()) {
         if !interval.is_zero() {
@@ -257,7 +265,7 @@ pub(super) fn is_transient(code: u32) -> bool {
 }
 
 /// A payload that differs between workers and does not compress to nothing.
-fn pattern(index: u32, size: u32) -> Vec<u8> {
+pub(super) fn pattern(index: u32, size: u32) -> Vec<u8> {
     let mut state = u64::from(index) + 0x9e37_79b9_7f4a_7c15;
     (0..size)
         .map(|_| {

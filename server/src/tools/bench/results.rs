@@ -31,6 +31,9 @@ pub(super) struct Report {
     pub(super) ratios: Vec<Ratio>,
     /// The nodes' processes.
     pub(super) nodes: Vec<Usage>,
+    /// What the thread of `--light` took in the measured time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) light_client_cpu_seconds: Option<f64>,
 }
 
 /// A figure over a raw probe of the same run.
@@ -119,6 +122,12 @@ impl Report {
                 _ => "polled in",
             };
             role(out, "consume", what, figures)?;
+        }
+        if let Some(seconds) = self.light_client_cpu_seconds {
+            writeln!(
+                out,
+                "  light client, partitions in turn: {seconds:.2} s cpu"
+            )?;
         }
         for node in &self.nodes {
             let (least, most) = node.second_half();

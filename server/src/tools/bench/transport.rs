@@ -1,15 +1,16 @@
-//! How a load connects: plain or with TLS, and in which protocol.
+//! How a load connects: plain or with TLS, in which protocol, and with which client.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use clap::{Arg, ArgMatches, Command, ValueEnum, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, ValueEnum, value_parser};
 use futures_rustls::rustls::ClientConfig;
 use serde::Serialize;
 
 use super::BenchError;
 
 const CERT_FILE: &str = "cert-file";
+const LIGHT: &str = "light";
 const PROTOCOL: &str = "protocol";
 /// The subcommands that load a running cluster.
 const LOADS: [&str; 4] = ["produce", "consume", "produce-consume", "latency"];
@@ -19,6 +20,17 @@ const LOADS: [&str; 4] = ["produce", "consume", "produce-consume", "latency"];
 pub(super) struct Transport {
     pub(super) tls: Option<Arc<ClientConfig>>,
     pub(super) protocol: Protocol,
+    pub(super) client: Client,
+}
+
+/// What drives the connections.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Client {
+    /// Each connection has a thread and keeps to one partition.
+    #[default]
+    Threads,
+    /// One thread sends prepared requests to the partitions in turn.
+    Light,
 }
 
 /// A client protocol.
@@ -50,6 +62,13 @@ pub(super) fn with_protocol(bench: Command) -> Command {
     add_to_loads(bench, &arg.help("Client protocol"))
 }
 
+pub(super) fn with_light(bench: Command) -> Command {
+    let help =
+        "Run all producers on one thread, which sends one prepared batch to the partitions in turn";
+    let arg = Arg::new(LIGHT).long(LIGHT).action(ArgAction::SetTrue);
+    bench.mut_subcommand("produce", |produce| produce.arg(arg.help(help)))
+}
+
 fn add_to_loads(bench: Command, arg: &Arg) -> Command {
     let add = |bench: Command, load| bench.mut_subcommand(load, |it| it.arg(arg.clone()));
     LOADS.into_iter().fold(bench, add)
@@ -60,6 +79,7 @@ impl Transport {
         Self {
             tls: None,
             protocol,
+            client: Client::Threads,
         }
     }
 
@@ -71,11 +91,16 @@ impl Transport {
             .map(|file| crate::driver::net::tls::pinned_to(file))
             .transpose();
         let config = config.map_err(|error| BenchError::Options(error.to_string()))?;
-        // A command line that was built with `with_cert_file` alone has no such argument.
+        // A command line that was built with `with_cert_file` alone lacks these arguments.
         let protocol = load.and_then(|(_, load)| load.try_get_one(PROTOCOL).ok()?.copied());
+        let is_light = load.and_then(|(_, load)| load.try_get_one(LIGHT).ok()?.copied());
         Ok(Self {
             tls: config.map(Arc::new),
             protocol: protocol.unwrap_or_default(),
+            client: match is_light {
+                Some(true) => Client::Light,
+                _ => Client::Threads,
+            },
         })
     }
 }

@@ -36,7 +36,21 @@ pub(in crate::tools) fn dial(
     tls: Option<Arc<ClientConfig>>,
     limit: Duration,
 ) -> io::Result<Box<dyn Stream>> {
-    let socket = TcpStream::connect_timeout(&address, CONNECT_LIMIT)?;
+    stream_over(connect(address)?, address, tls, limit)
+}
+
+/// The first step of [`dial`], for a caller that needs the socket.
+pub(in crate::tools) fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    TcpStream::connect_timeout(&address, CONNECT_LIMIT)
+}
+
+/// The second step of [`dial`].
+pub(in crate::tools) fn stream_over(
+    socket: TcpStream,
+    address: SocketAddr,
+    tls: Option<Arc<ClientConfig>>,
+    limit: Duration,
+) -> io::Result<Box<dyn Stream>> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(limit))?;
     socket.set_write_timeout(Some(limit))?;
@@ -125,7 +139,7 @@ impl Link {
         let mut header = link.header(Operation::Register, Context::default());
         header.set_request(RequestNumber(0));
         header.set_request_checksum(Checksum::from_hash(xxh3(&body)));
-        let reply = link.exchange(header, &[], &body)?;
+        let reply = link.exchange(header, &body)?;
         // `user id u32 | session u64 | ...` behind the result section.
         link.session = u64::decode(payload(&reply)?.get(4..).unwrap_or_default())?;
         Ok(link)
@@ -167,7 +181,7 @@ impl Link {
     ) -> Outcome<Message> {
         let mut header = self.header(Operation::NonReplicated, context);
         header.set_code(code);
-        self.exchange(header, &[], body)
+        self.exchange(header, body)
     }
 
     /// A replicated request whose body is `prefix` and `body`; its reply.
@@ -178,12 +192,24 @@ impl Link {
         prefix: &[u8],
         body: &[u8],
     ) -> Outcome<Message> {
+        let asked = self.post(operation, context, prefix, body)?;
+        self.reply_to(asked)
+    }
+
+    /// Writes the request of [`Self::replicate`]. The caller then reads [`Self::reply_to`] it.
+    pub(in crate::tools) fn post(
+        &mut self,
+        operation: Operation,
+        context: Context,
+        prefix: &[u8],
+        body: &[u8],
+    ) -> Outcome<RequestNumber> {
         let mut header = self.header(operation, context);
         if self.client.is_v12() && operation.is_metadata_plane() {
             header.set_request_checksum(Checksum(u128::from_le_bytes(random()?) | 1));
             Context::default().put(&mut header);
         }
-        self.exchange(header, prefix, body)
+        self.ask(header, prefix, body)
     }
 
     fn header(&self, operation: Operation, context: Context) -> RequestHeader {
@@ -197,17 +223,29 @@ impl Link {
         header
     }
 
-    /// The reply, if its status is 0.
-    fn exchange(
+    fn exchange(&mut self, header: RequestHeader, body: &[u8]) -> Outcome<Message> {
+        let asked = self.ask(header, &[], body)?;
+        self.reply_to(asked)
+    }
+
+    fn ask(
         &mut self,
         mut header: RequestHeader,
         prefix: &[u8],
         body: &[u8],
-    ) -> Outcome<Message> {
+    ) -> Outcome<RequestNumber> {
         let size = biplane_wire::HEADER_SIZE + prefix.len() + body.len();
         let too_large = |_| Error::Protocol(format!("a request of {size} bytes"));
         header.frame.set_size(size.try_into().map_err(too_large)?);
         self.write(&header, prefix, body).map_err(Error::Broken)?;
+        Ok(header.request())
+    }
+
+    /// The reply to the request in flight, if its status is 0.
+    pub(in crate::tools) fn reply_to(
+        &mut self,
+        RequestNumber(asked): RequestNumber,
+    ) -> Outcome<Message> {
         let reply = self.next_frame()?;
         match reply.command() {
             Command::Reply => {}
@@ -217,7 +255,7 @@ impl Link {
             other => return Err(Error::Protocol(format!("a {other:?} instead of a reply"))),
         }
         let head = reply.header::<ReplyHeader>();
-        let (answered, asked) = (head.request().0, header.request().0);
+        let answered = head.request().0;
         match head.status() {
             0 if answered == asked => Ok(reply),
             0 => Err(Error::Protocol(format!(
