@@ -170,6 +170,11 @@ impl Load {
         while !self.threads.iter().all(JoinHandle::is_finished) && start.elapsed() < FINISH_LIMIT {
             thread::sleep(Duration::from_millis(10));
         }
+        self.record()
+    }
+
+    /// What became of the sends so far.
+    pub(crate) fn record(&self) -> Record {
         self.shared.record.lock().clone()
     }
 }

@@ -4,10 +4,21 @@
 //!
 //! The sides may also differ in transport or variables, to compare QUIC with TLS, encryption with
 //! none, or two shards with one.
+//!
+//! With `--light` the client is `biplane bench`, and NATS JetStream may take the ceiling's place.
 
 mod ceiling;
 mod counts;
+mod light;
 mod loads;
+#[allow(dead_code, reason = "shared with `biplane bench`")]
+#[path = "../../src/tools/bench/multiplexer.rs"]
+mod multiplexer;
+mod nats;
+#[path = "../common/nats_client.rs"]
+mod nats_client;
+#[path = "../common/nats_servers.rs"]
+mod nats_servers;
 mod nodes;
 #[allow(dead_code, unused_imports, reason = "shared with `biplane bench`")]
 #[path = "../../src/tools/bench/probe.rs"]
@@ -48,6 +59,8 @@ struct Arguments {
     rounds: u32,
     #[command(flatten)]
     mode: Mode,
+    #[command(flatten)]
+    light: light::Options,
     /// Repeat each large load at this share of its ceiling's rate, for the latency
     #[arg(long, value_name = "SHARE", value_parser = share)]
     offer: Option<f64>,
@@ -87,11 +100,21 @@ fn share(text: &str) -> Result<f64, &'static str> {
     share.ok_or("expected a number from 0.01 to 1")
 }
 
-/// What takes turns: the old binary, the new one and the ceiling.
+/// What takes turns: the old binary, the new one, and the ceiling or NATS.
 const CONTENDERS: usize = 3;
 
 /// The turns of each contender.
 type Turns = [Vec<Figures>; CONTENDERS];
+
+/// The contender of each turn. None always inherits what the same other one left in the caches.
+fn order_of_turns(rounds: u32) -> impl Iterator<Item = usize> {
+    (0..rounds as usize).flat_map(|round| {
+        let mut order: [usize; CONTENDERS] = std::array::from_fn(|contender| contender);
+        order.swap(0, round % 2);
+        order.rotate_left(round % CONTENDERS);
+        order
+    })
+}
 
 struct Contest {
     sides: [Side; 2],
@@ -102,21 +125,15 @@ struct Contest {
 impl Contest {
     async fn run(&self, count: usize, load: Load, turn: Turn, rounds: u32) -> Turns {
         let mut turns = Turns::default();
-        for round in 0..rounds as usize {
-            // None always inherits what the same other one left in the caches.
-            let mut order: [usize; CONTENDERS] = std::array::from_fn(|it| it);
-            order.swap(0, round % 2);
-            order.rotate_left(round % CONTENDERS);
-            for contender in order {
-                let servers = match self.sides.get(contender) {
-                    Some(side) => Servers::Nodes(Nodes::start(side, count, &self.dir).await.into()),
-                    None if load.is_large() => {
-                        Servers::Ceiling(Ceiling::chain(count, &self.dir, load.rules(self.mode)))
-                    }
-                    None => Servers::Ceiling(Ceiling::responder()),
-                };
-                turns[contender].push(load.run(&servers, self.mode, turn).await);
-            }
+        for contender in order_of_turns(rounds) {
+            let servers = match self.sides.get(contender) {
+                Some(side) => Servers::Nodes(Nodes::start(side, count, &self.dir).await.into()),
+                None if load.is_large() => {
+                    Servers::Ceiling(Ceiling::chain(count, &self.dir, load.rules(self.mode)))
+                }
+                None => Servers::Ceiling(Ceiling::responder()),
+            };
+            turns[contender].push(load.run(&servers, self.mode, turn).await);
         }
         turns
     }
@@ -154,6 +171,15 @@ async fn compare(mut arguments: Arguments) {
         false => arguments.loads,
     };
     tables::print_probes(&Probes::run(&contest.dir).expect("the probes"));
+    if arguments.light.is_chosen() {
+        return light::compare(
+            &contest,
+            &arguments.light,
+            &arguments.nodes,
+            arguments.rounds,
+        )
+        .await;
+    }
     println!("{}", tables::RATES);
     let mut offered = Vec::new();
     for &count in &arguments.nodes {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -23,7 +24,7 @@ pub(crate) enum Transport {
 
 /// One of the two things that are compared.
 pub(crate) struct Side {
-    program: PathBuf,
+    pub(crate) program: PathBuf,
     transport: Transport,
     variables: Vec<(String, String)>,
 }
@@ -89,7 +90,32 @@ impl Nodes {
         }
     }
 
-    fn address(&self) -> SocketAddr {
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        let nodes = &self.deployment;
+        nodes.all().map(|node| nodes.process_id(node)).collect()
+    }
+
+    /// Kills the nodes, and removes the partitions of their first topic side by side. On a disk
+    /// that discards each freed block, one thread needs longer for that than a turn takes.
+    pub(crate) fn remove(mut self) {
+        const THREADS: usize = 64;
+        let nodes = &mut self.deployment;
+        nodes.kill_all();
+        let list = |node| fs::read_dir(nodes.data(node).join("streams/0/topics/0/partitions"));
+        let partitions: Vec<_> = nodes.all().flat_map(list).flatten().flatten().collect();
+        thread::scope(|scope| {
+            for share in partitions.chunks(partitions.len() / THREADS + 1) {
+                // What a failure leaves goes with the deployment's folder.
+                scope.spawn(|| {
+                    share
+                        .iter()
+                        .try_for_each(|partition| fs::remove_dir_all(partition.path()))
+                });
+            }
+        });
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
         let ports = self.deployment.ports(0);
         match self.transport {
             Transport::Quic => ports.quic.address,
@@ -133,10 +159,7 @@ impl Servers {
 
     pub(crate) fn pids(&self) -> Vec<u32> {
         match self {
-            Self::Nodes(nodes) => {
-                let nodes = &nodes.deployment;
-                nodes.all().map(|node| nodes.process_id(node)).collect()
-            }
+            Self::Nodes(nodes) => nodes.pids(),
             Self::Ceiling(ceiling) => ceiling.pids(),
         }
     }

@@ -9,6 +9,8 @@ use crate::probe::Probes;
 use crate::{CONTENDERS, Turns};
 
 pub(crate) const RATES: &str = "\
+Several figures in a cell: old, new, ceiling.
+
 | Nodes | Load | Rate | p99 | CPU of the nodes | Share of the ceiling | Requests a second | \
 p50, µs | p99, µs | CPU a request, µs | CPU a GB, s | Peak MB | Page faults | Context switches | \
 System calls |
@@ -20,8 +22,7 @@ pub(crate) const OFFERED: &str = "\
 
 pub(crate) fn print_probes(probes: &Probes) {
     println!(
-        "Loopback: {:.0} MB/s, {:.0} µs. Copy: {:.0} MB/s. Syncs: {:.0} a second.\n\
-         Several figures in a cell: old, new, ceiling.\n",
+        "Loopback: {:.0} MB/s, {:.0} µs. Copy: {:.0} MB/s. Syncs: {:.0} a second.",
         probes.stream_megabytes_per_second,
         probes.ping_pong_micros,
         probes.copy_megabytes_per_second,
@@ -30,11 +31,13 @@ pub(crate) fn print_probes(probes: &Probes) {
 }
 
 pub(crate) fn medians(turns: &Turns, figure: fn(&Figures) -> f64) -> [f64; CONTENDERS] {
-    turns.each_ref().map(|own| {
-        let mut values: Vec<f64> = own.iter().map(figure).collect();
-        values.sort_unstable_by(f64::total_cmp);
-        values[values.len() / 2]
-    })
+    turns.each_ref().map(|own| median(own.iter().map(figure)))
+}
+
+pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_unstable_by(f64::total_cmp);
+    values[values.len() / 2]
 }
 
 /// A row of [`RATES`]. A request has so many `bytes` of payload, and `traced` may be empty.
@@ -83,7 +86,7 @@ pub(crate) fn offered(name: &str, rate: f64, turns: &Turns) -> String {
     format!("| {name} | {} |", cells.join(" | "))
 }
 
-fn cell(figures: impl IntoIterator<Item = f64>, digits: usize) -> String {
+pub(crate) fn cell(figures: impl IntoIterator<Item = f64>, digits: usize) -> String {
     let texts = figures.into_iter().map(|it| format!("{it:.digits$}"));
     texts.collect::<Vec<_>>().join(", ")
 }

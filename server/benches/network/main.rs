@@ -11,7 +11,12 @@ mod link;
 #[path = "../common/load.rs"]
 mod load;
 mod nats;
+#[allow(dead_code, reason = "shared with another benchmark")]
+#[path = "../common/nats_client.rs"]
 mod nats_client;
+#[allow(dead_code, reason = "shared with another benchmark")]
+#[path = "../common/nats_servers.rs"]
+mod nats_servers;
 mod preload;
 #[path = "../common/producer.rs"]
 mod producer;

@@ -1,12 +1,19 @@
 //! Measures what operations cost: how long writes pause when the primary goes, how long a cluster
 //! with many partitions takes to restart, how long `biplane dev` takes to be ready, how the start
-//! grows with the stored data, and what the scrub costs producers.
+//! grows with the stored data, and what the scrub and busy neighbours cost producers.
 //!
 //! The binaries are arguments, so that release builds can be measured and compared.
 
 mod first_send;
 mod frozen;
+#[allow(dead_code, reason = "shared with another benchmark")]
+#[path = "../common/load.rs"]
+mod load;
+mod neighbours;
 mod pause;
+#[allow(dead_code, reason = "shared with another benchmark")]
+#[path = "../common/producer.rs"]
+mod producer;
 mod scrape;
 mod slow_disk;
 mod starts;
@@ -54,6 +61,10 @@ enum Measurement {
     FirstSend { program: PathBuf },
     /// Requests, new topics, unsynced time, a stop, a kill and overload on slow disks
     SlowDisk { program: PathBuf },
+    /// Small sends beside a topic that rolls every 2 s, with syncs of 300 ms; two binaries by turns
+    Rolling(neighbours::Options),
+    /// Small sends beside HTTP polls of 5 MB, two binaries by turns
+    HttpPolls(neighbours::Options),
     /// Restart of three nodes until all are ready, two binaries by turns
     Restart {
         old: PathBuf,
@@ -123,6 +134,8 @@ fn main() {
         }
         Some(Measurement::FirstSend { program }) => first_send::measure(&program, rounds),
         Some(Measurement::SlowDisk { program }) => slow_disk::measure(&program),
+        Some(Measurement::Rolling(options)) => neighbours::rolling(&options, rounds),
+        Some(Measurement::HttpPolls(options)) => neighbours::http_polls(&options, rounds),
         Some(Measurement::Restart {
             old,
             new,
