@@ -86,7 +86,7 @@ impl LightLoad {
         started.map(Self).map_err(failure)
     }
 
-    /// Runs to the end of the plan. Every send that begins in the measured time counts.
+    /// Warms up and measures. Every send that begins in the measured time counts.
     pub(super) fn run(mut self, plan: &Plan) -> Result<Outcome, BenchError> {
         let outcome = self.measure(plan).map_err(failure);
         plan.failed.store(outcome.is_err(), Ordering::Relaxed);
@@ -102,15 +102,12 @@ impl LightLoad {
         self.0.run(plan.from, gap, |_, _| show_progress())?;
         // A warm-up with a rate returns after its last send, which may be early.
         thread::sleep(plan.from.saturating_duration_since(Instant::now()));
-        let cpu_time = self.0.run(plan.until, gap, |sent, done| {
+        // The wait for the warm-up's last answers must not shorten the measured time.
+        let start = Instant::now();
+        let cpu_time = self.0.run(start + args.duration(), gap, |sent, done| {
             show_progress();
             (0..sent.refusals).for_each(|_| produced.retry());
-            produced.request(
-                done - plan.from,
-                done - sent.begun,
-                args.batch.into(),
-                bytes,
-            );
+            produced.request(done - start, done - sent.begun, args.batch.into(), bytes);
         })?;
         Ok(Outcome {
             produced,
