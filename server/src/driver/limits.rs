@@ -7,6 +7,7 @@
 
 pub(crate) mod descriptors;
 mod host;
+mod loan;
 mod share;
 mod table;
 pub(crate) mod vanished;
@@ -16,6 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use self::descriptors::Plan;
+pub(crate) use self::loan::Borrower;
+use self::loan::Loan;
 pub(crate) use self::share::{Lease, Share};
 use self::table::Unwritten;
 pub(crate) use self::table::{Busy, Client, Registration, STALL_CHECKS, Table};
@@ -148,6 +151,13 @@ impl Limits {
         }
     }
 
+    /// Lets `borrower` use descriptors for as long as clients do not need them.
+    pub(crate) fn lend_descriptors(&self, borrower: &Arc<dyn Borrower>) {
+        let loan = || Loan::new(self.descriptors.clients, borrower);
+        self.clients.loan.get_or_init(loan);
+        self.clients.adjust_loan();
+    }
+
     /// Waits until the budget has `bytes` for a request. One request takes at most half of the
     /// share, so that a slow sender leaves the rest to others; larger ones pass one at a time.
     pub(crate) async fn admit_request(&self, bytes: usize) -> RequestMemory {
@@ -210,6 +220,10 @@ impl Limits {
             || self.oversize.has_waiters()
             || self.polls_wait.load(Ordering::Relaxed);
         let is_short = descriptors::was_short();
+        match self.clients.loan.get() {
+            Some(loan) if is_short => loan.recall(),
+            _ => self.clients.adjust_loan(),
+        }
         for table in [&self.clients, &self.http] {
             let stalled = table.check_progress(is_wanted);
             self.counts.stalled.fetch_add(stalled, Ordering::Relaxed);

@@ -9,7 +9,8 @@ use biplane_wire::ClientCode;
 use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
 use super::link::Door;
-use super::nodes::{Node, Start, WAIT};
+use super::nodes::{Node, STREAM, Start, WAIT};
+use crate::support::raw_client::send_body;
 use crate::support::wait_until;
 
 fn idle(address: SocketAddr, count: usize) -> Vec<TcpStream> {
@@ -90,6 +91,48 @@ fn clients_that_have_logged_in_keep_their_places_and_health_checks_theirs() {
     );
     clients.iter_mut().for_each(|client| client.ping());
     assert_healthy(node);
+}
+
+#[test]
+fn storage_borrows_the_descriptors_of_clients_and_gives_them_back() {
+    const PARTITIONS: u32 = 50;
+    const OWN_FILES: usize = 64;
+    let nodes = Start {
+        ulimit: Some("-n 256"),
+        sections: "[node]\nlogin_timeout = \"10 m\"",
+        ..Start::default()
+    }
+    .ready();
+    let node = &nodes.all[0];
+    node.create_topic("t", PARTITIONS, 0);
+    let mut client = Door::tcp(node).login();
+    let mut files_after_sends = || {
+        for partition in 0..PARTITIONS {
+            let body = send_body(STREAM, "t", partition, 1, b"message");
+            client.post(ClientCode::SendMessages, &body);
+            assert!(matches!(client.status(), 0 | 58));
+        }
+        let links = std::fs::read_dir(format!("/proc/{}/fd", node.pid.as_raw_nonzero())).unwrap();
+        let files = links.flatten().flat_map(|link| link.path().read_link());
+        files
+            .filter(|file| file.iter().any(|part| part == "partitions"))
+            .count()
+    };
+    wait_until("borrowed descriptors", WAIT, || {
+        let files = files_after_sends();
+        (files > OWN_FILES + 32)
+            .then_some(())
+            .ok_or(files.to_string())
+    });
+    let most = node.limit("connections", "");
+    assert_eq!(most, 134);
+    let _idle = idle(node.tcp, most as usize - 1);
+    node.wait_for("connections", "_used", most);
+    wait_until("their return", WAIT, || {
+        let files = files_after_sends();
+        (files <= OWN_FILES).then_some(()).ok_or(files.to_string())
+    });
+    assert_eq!(node.reached("descriptors"), 0);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::driver::os::platform;
 const RAISED_MAX: u64 = platform::DESCRIPTORS_MAX;
 /// Standard streams, listeners, the reactor, logs, and files that are open for a moment.
 const FIXED: usize = 32;
-/// Files that the disk threads keep open: a quarter of the limit, within these bounds.
+/// Files that the disk threads keep open without a loan: a quarter of the limit, within these bounds.
 const STORAGE: (usize, usize) = (16, 512);
 /// Descriptors of one thread's reactor.
 const PER_REACTOR: usize = 3;
@@ -54,8 +54,8 @@ impl Plan {
                 debug!(%error, "the descriptor limit cannot be raised");
             }
         }
-        let limit = getrlimit(Resource::Nofile).current.unwrap_or(RAISED_MAX);
-        Self::divide(usize::try_from(limit).unwrap_or(usize::MAX), nodes).ok_or_else(|| {
+        let limit = current_limit();
+        Self::divide(limit, nodes).ok_or_else(|| {
             io::Error::other(format!(
                 "a limit of {limit} open files is too low for a node; raise it (ulimit -n, \
                  LimitNOFILE) to 1024 or more"
@@ -67,7 +67,7 @@ impl Plan {
         let handshakes = (limit / 16).clamp(8, INBOUND_HANDSHAKES_MAX);
         // A link, and the connection that may replace it.
         let peers = if nodes > 1 { handshakes + 2 * nodes } else { 0 };
-        let reserved = FIXED + (limit / 4).clamp(STORAGE.0, STORAGE.1) + peers;
+        let reserved = FIXED + storage_within(limit) + peers;
         let reserved = reserved + PER_REACTOR * reactors_within(limit);
         let rest = limit
             .checked_sub(reserved)
@@ -85,8 +85,21 @@ impl Plan {
 
 /// Shard threads that may have their own reactor. The loop's thread waits for the others' sockets.
 pub(crate) fn reactors_max() -> usize {
+    reactors_within(current_limit())
+}
+
+/// Files that storage may keep open however many clients connect.
+pub(crate) fn storage_max() -> usize {
+    storage_within(current_limit())
+}
+
+fn current_limit() -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(RAISED_MAX);
-    reactors_within(usize::try_from(limit).unwrap_or(usize::MAX))
+    usize::try_from(limit).unwrap_or(usize::MAX)
+}
+
+fn storage_within(limit: usize) -> usize {
+    (limit / 4).clamp(STORAGE.0, STORAGE.1)
 }
 
 fn reactors_within(limit: usize) -> usize {

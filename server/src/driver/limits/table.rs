@@ -18,6 +18,7 @@ use futures::future::{Either, select};
 use parking_lot::Mutex;
 use tracing::warn;
 
+use super::loan::Loan;
 use super::share::{Lease, Share};
 use crate::driver::os::mailbox::Bell;
 use crate::driver::os::runtime::{Receiver, Sender, bounded};
@@ -115,6 +116,7 @@ pub(crate) struct Table {
     pub(crate) anonymous_max: usize,
     /// Connections that were closed for another one count here until their tasks have ended.
     descriptors: Arc<Share>,
+    pub(super) loan: OnceLock<Loan>,
     state: Mutex<State>,
     busy: AtomicUsize,
     numbers: AtomicU64,
@@ -203,6 +205,7 @@ impl Table {
             max,
             anonymous_max,
             descriptors: Share::new(max),
+            loan: OnceLock::new(),
             state: Mutex::default(),
             busy: AtomicUsize::new(0),
             numbers: AtomicU64::new(0),
@@ -224,6 +227,7 @@ impl Table {
             return None;
         }
         let descriptor = self.descriptors.take(1).await;
+        self.adjust_loan();
         let client = Arc::new(Client {
             number: self.numbers.fetch_add(1, Relaxed),
             inode: OnceLock::new(),
@@ -244,6 +248,12 @@ impl Table {
             client,
             _descriptor: descriptor,
         })
+    }
+
+    pub(super) fn adjust_loan(&self) {
+        if let Some(loan) = self.loan.get() {
+            loan.follow(self.descriptors.used());
+        }
     }
 
     fn note_refusal(&self) {

@@ -213,6 +213,7 @@ impl Node {
             is_alone: identity.replica_count() == 1,
         };
         let disk = FileDisk::start(&folder, own, space.guard(), &memory, &disk_post)?;
+        listener.limits.lend_descriptors(&disk.open_files());
         let shown = Shown {
             config: config.effective_text(),
             log: LogFiles::current(&config.logging, folder.path()),

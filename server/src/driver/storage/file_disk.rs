@@ -31,7 +31,8 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 
 use crate::core::disk::Scheduler;
-use crate::driver::limits::descriptors::retrying;
+use crate::driver::limits::Borrower;
+use crate::driver::limits::descriptors::{self, retrying};
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::platform;
 use execute::{Files, Worker};
@@ -42,9 +43,6 @@ use pool::Pool;
 use space::ReserveGuard;
 use sync_meter::{SyncMeter, SyncTimes};
 
-/// Files that stay open at most, and at least.
-const HANDLES_MAX: usize = 1024;
-const HANDLES_MIN: usize = 32;
 /// Each sync has a file open, so there is one at a time for so many handles, and at most this many.
 const HANDLES_PER_SYNC: usize = 8;
 const SYNCS_MAX: usize = 32;
@@ -254,7 +252,7 @@ impl FileDisk {
         memory: &Arc<dyn Recycler>,
         completions: &Post<DiskCompletion>,
     ) -> io::Result<Self> {
-        let handles_max = handles_max();
+        let handles_max = descriptors::storage_max();
         let syncs_max = SYNCS_MAX.min(handles_max / HANDLES_PER_SYNC);
         let mut scheduler = Scheduler::new(syncs_max);
         if !folder.systems.can_share() {
@@ -263,7 +261,7 @@ impl FileDisk {
         let files = Arc::new(Files {
             root: folder.path().to_owned(),
             replica,
-            handles: Handles::new(handles_max),
+            handles: Arc::new(Handles::new(handles_max)),
             systems: Arc::clone(&folder.systems),
             syncs_max,
             restrains_reads: false.into(),
@@ -310,6 +308,11 @@ impl FileDisk {
         }
     }
 
+    /// The cache of open files, which can use further descriptors.
+    pub(crate) fn open_files(&self) -> Arc<dyn Borrower> {
+        self.caller.files().handles.clone()
+    }
+
     /// How long syncs took since the start.
     pub(crate) fn sync_times(&self) -> Vec<SyncTimes> {
         self.caller.files().meter.times()
@@ -327,16 +330,6 @@ impl Drop for FileDisk {
     fn drop(&mut self) {
         self.pool.close();
     }
-}
-
-/// Files that may stay open: a quarter of what the process may have open. The rest is for
-/// connections and for what is open only for a moment.
-fn handles_max() -> usize {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    let limit = limit.map_or(usize::MAX, |limit| {
-        usize::try_from(limit).unwrap_or(usize::MAX)
-    });
-    (limit / 4).clamp(HANDLES_MIN, HANDLES_MAX)
 }
 
 /// Blocking reads of a data folder.

@@ -41,7 +41,7 @@ pub(super) enum Route {
 pub(super) struct Files {
     pub(super) root: PathBuf,
     pub(super) replica: OwnReplica,
-    pub(super) handles: Handles,
+    pub(super) handles: Arc<Handles>,
     pub(super) systems: Arc<FileSystems>,
     /// Threads for one class of syncs.
     pub(super) syncs_max: usize,
@@ -96,7 +96,7 @@ impl Files {
 
     pub(super) fn put_in_place(&self, path: &DiskPath) -> io::Result<()> {
         fs::rename(self.temporary(path), self.real(path))?;
-        self.handles.names_changed();
+        self.handles.close_beside(path);
         Ok(())
     }
 
@@ -184,15 +184,20 @@ impl Worker {
             DiskOp::Replace { path, data } => files.replace(path, data, of)?,
             DiskOp::Rename { from, to } => {
                 fs::rename(files.real(from), files.real(to))?;
-                files.handles.names_changed();
+                if files.real(to).is_file() {
+                    files.handles.close_beside(from);
+                    files.handles.close_beside(to);
+                } else {
+                    files.handles.close_all();
+                }
             }
             DiskOp::Remove { path } => {
                 absent_is_fine(fs::remove_file(files.real(path)))?;
-                files.handles.names_changed();
+                files.handles.close_beside(path);
             }
             DiskOp::RemoveTree { path } => {
                 absent_is_fine(retrying(|| fs::remove_dir_all(files.real(path))))?;
-                files.handles.names_changed();
+                files.handles.close_all();
             }
             DiskOp::CreateDirs { path } => {
                 create_dirs(&files.real(path), |parent| files.sync_dir(parent, of))?;

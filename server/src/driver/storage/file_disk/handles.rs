@@ -1,73 +1,148 @@
 //! Open files, the least recently used closed first.
 //!
-//! Each queue has its own, since a request changes how its file is read and written. A rename or a
-//! removal closes them all: a write through a handle whose name is gone would be lost silently.
+//! Each queue has its own, since a request changes how its file is read and written. A write through
+//! a handle whose name is gone would be lost silently. So a rename or a removal of a file closes
+//! the files of its folder, and that of a folder closes all files.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use biplane_journal::{DiskPath, QueueId};
 use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
+use crate::driver::limits::Borrower;
 use crate::driver::limits::descriptors::retrying;
 
-/// A full cache closes one file in so many.
+/// A full cache closes one file in so many beyond its surplus, and at most this many.
 const CLOSED_SHARE: usize = 8;
+const CLOSED_MAX: usize = 512;
+/// The ticks between two sweeps, which close the files that no request has used since the last.
+const SWEEP_TICKS: u64 = 1_000;
+
+type Key = (QueueId, DiskPath);
 
 /// The cache. Files are opened and closed without its lock, because either can wait for the disk.
 pub(super) struct Handles {
-    /// Files kept open at most.
-    max: usize,
+    /// Files kept open at most without a loan.
+    own: usize,
     cache: Mutex<Cache>,
+    is_sweep_due: AtomicBool,
 }
 
 #[derive(Default)]
 struct Cache {
     /// Each file with the clock at its last use.
-    open: FxHashMap<(QueueId, DiskPath), (Arc<File>, u64)>,
+    open: FxHashMap<Key, (Arc<File>, u64)>,
+    by_folder: FxHashMap<Option<DiskPath>, FxHashSet<Key>>,
+    borrowed: usize,
     clock: u64,
     /// Rises when names change.
     generation: u64,
+    swept_clock: u64,
+    swept_tick: u64,
 }
 
 impl Cache {
-    fn find(&mut self, queue: QueueId, path: &DiskPath) -> Option<Arc<File>> {
+    fn find(&mut self, key: &Key) -> Option<Arc<File>> {
         self.clock += 1;
-        let (file, used) = self.open.get_mut(&(queue, path.clone()))?;
+        let (file, used) = self.open.get_mut(key)?;
         *used = self.clock;
         Some(Arc::clone(file))
     }
 
-    fn take_oldest(&mut self) -> Vec<Arc<File>> {
+    fn insert(&mut self, key: Key, file: Arc<File>) {
+        let siblings = self.by_folder.entry(key.1.parent()).or_default();
+        siblings.insert(key.clone());
+        self.open.insert(key, (file, self.clock));
+    }
+
+    /// Takes the oldest files if there are more than `own` and the borrowed ones.
+    fn take_surplus(&mut self, own: usize) -> Vec<Arc<File>> {
+        let most = own + self.borrowed;
+        if self.open.len() <= most {
+            return Vec::new();
+        }
+        let count = self.open.len() - most + (most / CLOSED_SHARE).min(CLOSED_MAX);
         let mut uses: Vec<u64> = self.open.values().map(|(_, used)| *used).collect();
-        let (_, last, _) = uses.select_nth_unstable(self.open.len() / CLOSED_SHARE);
-        let oldest = self.open.extract_if(|_, (_, used)| used <= last);
-        oldest.map(|(_, (file, _))| file).collect()
+        let (_, last, _) = uses.select_nth_unstable(count - 1);
+        self.take_unused_after(*last)
+    }
+
+    fn take_unused_after(&mut self, clock: u64) -> Vec<Arc<File>> {
+        let mut files = Vec::new();
+        for (key, (file, _)) in self.open.extract_if(|_, (_, used)| *used <= clock) {
+            let folder = key.1.parent();
+            if let Some(siblings) = self.by_folder.get_mut(&folder)
+                && siblings.remove(&key)
+                && siblings.is_empty()
+            {
+                self.by_folder.remove(&folder);
+            }
+            files.push(file);
+        }
+        files
     }
 }
 
 impl Handles {
-    pub(super) fn new(max: usize) -> Self {
+    pub(super) fn new(own: usize) -> Self {
         Self {
-            max,
+            own,
             cache: Mutex::default(),
+            is_sweep_due: AtomicBool::new(false),
         }
     }
 
-    pub(super) fn names_changed(&self) {
-        let mut cache = self.cache.lock();
-        cache.generation += 1;
-        let closed = std::mem::take(&mut cache.open);
-        drop(cache);
-        drop(closed);
+    /// Closes what `take` removes from the cache, once the lock is free.
+    fn close<T>(&self, take: impl FnOnce(&mut Cache) -> T) {
+        let files = take(&mut self.cache.lock());
+        drop(files);
+    }
+
+    pub(super) fn close_all(&self) {
+        self.close(|cache| {
+            cache.generation += 1;
+            let keys = std::mem::take(&mut cache.by_folder);
+            (keys, std::mem::take(&mut cache.open))
+        });
+    }
+
+    /// Closes the file `path` and the others of its folder.
+    pub(super) fn close_beside(&self, path: &DiskPath) {
+        self.close(|cache| {
+            cache.generation += 1;
+            let keys = cache.by_folder.remove(&path.parent()).unwrap_or_default();
+            Vec::from_iter(keys.iter().map(|key| cache.open.remove(key)))
+        });
+    }
+
+    /// The loop calls this, and leaves the closing to a disk thread.
+    pub(super) fn tick(&self, now: u64) {
+        if let Some(mut cache) = self.cache.try_lock()
+            && now >= cache.swept_tick + SWEEP_TICKS
+        {
+            cache.swept_tick = now;
+            self.is_sweep_due.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Sweeps if that is due. A reader then also notices a file that an operator has replaced.
+    pub(super) fn close_unused(&self) {
+        if self.is_sweep_due.swap(false, Ordering::Relaxed) {
+            self.close(|cache| {
+                let last_sweep = std::mem::replace(&mut cache.swept_clock, cache.clock);
+                cache.take_unused_after(last_sweep)
+            });
+        }
     }
 
     /// The file `path` if it is open. Nothing is opened or closed.
     pub(super) fn peek(&self, queue: QueueId, path: &DiskPath) -> Option<Arc<File>> {
-        self.cache.lock().find(queue, path)
+        self.cache.lock().find(&(queue, path.clone()))
     }
 
     /// The file `path` below `root`, opened for reading and writing; created when `create`.
@@ -78,8 +153,9 @@ impl Handles {
         path: &DiskPath,
         create: bool,
     ) -> io::Result<Arc<File>> {
+        let key = (queue, path.clone());
         let mut cache = self.cache.lock();
-        if let Some(file) = cache.find(queue, path) {
+        if let Some(file) = cache.find(&key) {
             return Ok(file);
         }
         let generation = cache.generation;
@@ -93,15 +169,22 @@ impl Handles {
             .truncate(false);
         let file = Arc::new(retrying(|| options.open(root.join(path.as_str())))?);
 
-        let mut cache = self.cache.lock();
-        let closed = (cache.open.len() >= self.max).then(|| cache.take_oldest());
-        if cache.generation == generation {
-            let entry = (Arc::clone(&file), cache.clock);
-            cache.open.insert((queue, path.clone()), entry);
-        }
-        drop(cache);
-        drop(closed);
+        self.close(|cache| {
+            if cache.generation == generation {
+                cache.insert(key, Arc::clone(&file));
+            }
+            cache.take_surplus(self.own)
+        });
         Ok(file)
+    }
+}
+
+impl Borrower for Handles {
+    fn set_loan(&self, descriptors: usize) {
+        self.close(|cache| {
+            cache.borrowed = descriptors;
+            cache.take_surplus(self.own)
+        });
     }
 }
 
@@ -109,22 +192,56 @@ impl Handles {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_oldest_files_are_closed_first_and_a_removal_closes_all() {
+    /// Queues with even and with odd numbers use a folder each.
+    fn path_of(queue: u64) -> DiskPath {
+        DiskPath::new(&format!("{}/segment", queue % 2)).unwrap()
+    }
+
+    fn use_files(handles: &Handles, queues: &[u64]) {
         let root = tempfile::tempdir().unwrap();
-        let handles = Handles::new(4);
-        let path = DiskPath::new("segment").unwrap();
-        let open = || -> Vec<u64> {
-            let is_open = |queue: &u64| handles.peek(QueueId(*queue), &path).is_some();
-            (0..6).filter(is_open).collect()
-        };
-        for queue in [0, 1, 2, 3, 0, 4, 5] {
-            handles
-                .get(root.path(), QueueId(queue), &path, true)
-                .unwrap();
+        for folder in ["0", "1"] {
+            std::fs::create_dir(root.path().join(folder)).unwrap();
         }
-        assert_eq!(open(), [0, 3, 4, 5]);
-        handles.names_changed();
-        assert!(open().is_empty());
+        for &queue in queues {
+            let file = handles.get(root.path(), QueueId(queue), &path_of(queue), true);
+            file.unwrap();
+        }
+    }
+
+    fn open_queues(handles: &Handles) -> Vec<u64> {
+        let is_open = |queue: &u64| handles.peek(QueueId(*queue), &path_of(*queue)).is_some();
+        (0..6).filter(is_open).collect()
+    }
+
+    #[test]
+    fn the_oldest_files_are_closed_first_and_a_removal_closes_those_of_its_folder() {
+        let handles = Handles::new(4);
+        use_files(&handles, &[0, 1, 2, 3, 0, 4, 5]);
+        assert_eq!(open_queues(&handles), [0, 3, 4, 5]);
+        handles.close_beside(&path_of(1));
+        assert_eq!(open_queues(&handles), [0, 4]);
+        handles.close_all();
+        assert!(open_queues(&handles).is_empty());
+    }
+
+    #[test]
+    fn a_smaller_loan_closes_files_at_once() {
+        let handles = Handles::new(2);
+        handles.set_loan(4);
+        use_files(&handles, &[0, 1, 2, 3, 4, 5]);
+        assert_eq!(open_queues(&handles).len(), 6);
+        handles.set_loan(1);
+        assert_eq!(open_queues(&handles), [3, 4, 5]);
+    }
+
+    #[test]
+    fn a_sweep_closes_the_files_that_were_unused_since_the_last() {
+        let handles = Handles::new(6);
+        for (now, queues) in [(SWEEP_TICKS, [0, 1]), (2 * SWEEP_TICKS, [1, 2])] {
+            use_files(&handles, &queues);
+            handles.tick(now);
+            handles.close_unused();
+        }
+        assert_eq!(open_queues(&handles), [1, 2]);
     }
 }

@@ -92,6 +92,7 @@ impl Pool {
     }
 
     pub(super) fn tick(&self, now: u64) {
+        self.files.handles.tick(now);
         let mut state = self.state.lock();
         state.scheduler.tick(now);
         state.dirty_bytes = None;
@@ -129,6 +130,7 @@ impl Pool {
                 next = self.take_job(&mut state);
                 wake_one(state);
             });
+            self.files.handles.close_unused();
         }
     }
 
