@@ -1,5 +1,6 @@
 //! The files of a running group, with one small machine for each kind.
 
+mod anchor;
 pub(crate) mod checkpoints;
 pub(crate) mod flush;
 mod offsets;
@@ -83,20 +84,28 @@ impl Storage {
             .min(while_busy(is_dirty))
     }
 
-    /// Whether no write of a segment, a consumer offset or a checkpoint is under way.
+    /// Whether no write of a segment, a consumer offset or a checkpoint is under way, and no removal.
     pub(crate) fn is_idle(&self) -> bool {
-        !self.flusher.is_busy() && self.offsets.is_idle() && self.checkpoints.is_idle()
+        !self.flusher.is_busy()
+            && self.offsets.is_idle()
+            && self.checkpoints.is_idle()
+            && !self.is_removing()
+    }
+
+    fn is_removing(&self) -> bool {
+        !self.retention.remover.is_idle() || !self.reservation.is_idle()
     }
 
     /// Whether every committed batch and every consumer offset has reached its file.
     pub(crate) fn is_written(&self, part: &Partition) -> bool {
-        part.is_flushed() && !self.offsets.is_behind(part)
+        part.is_flushed() && !self.flusher.is_busy() && !self.offsets.is_behind(part)
     }
 
     /// The same, and synced if the node is about to stop.
     pub(crate) fn is_flushed(&self, part: &Partition) -> bool {
         self.is_written(part)
             && !self.checkpoints.owes_stop()
+            && !self.is_removing()
             && self.receipts == ReceiptWriter::Idle
             && !self.syncer.holds_stop(&self.superblock)
     }
@@ -170,7 +179,7 @@ impl Storage {
     pub(crate) fn shed(&mut self, is_replacing: bool, part: &mut Partition, cx: &mut Context) {
         let files = if is_replacing || self.syncer.is_forced() {
             Files::Taken
-        } else if self.flusher.is_busy() || self.syncer.is_running() {
+        } else if self.flusher.is_busy() || self.syncer.is_running() || self.is_removing() {
             Files::Written
         } else {
             Files::Idle

@@ -16,12 +16,13 @@ fn file(name: &str) -> DiskPath {
     DiskPath::new(&format!("streams/1/topics/2/partitions/3/{name}")).unwrap()
 }
 
-fn syncs(op: &DiskOp) -> bool {
+pub(crate) fn syncs(op: &DiskOp) -> bool {
     matches!(
         op,
         DiskOp::Sync { .. }
             | DiskOp::SyncDir { .. }
             | DiskOp::Replace { .. }
+            | DiskOp::Truncate { .. }
             | DiskOp::Write { sync: true, .. }
     )
 }

@@ -80,6 +80,7 @@ impl Group {
         }
         storage.checkpoints.complete(&done, part);
         storage.receipts.complete(&done);
+        storage.retention.remover.complete(&done, part, cx);
         storage.reservation.complete(&done, part);
         if storage
             .syncer

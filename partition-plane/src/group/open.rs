@@ -103,7 +103,7 @@ impl Group {
         }
         let mut storage = Storage::new(superblock, PrepareLog::new(wal, &part), checkpoints, cx);
         // What the last process wrote and did not sync looks like the rest.
-        let is_urgent = found.lacks_ledger || part.spec.options.needs_prepare_log();
+        let is_urgent = part.ledger.lacks_end || part.spec.options.needs_prepare_log();
         if part.ledger.has_unsynced && is_urgent {
             storage.syncer.hasten(cx);
         } else if part.ledger.has_unsynced {

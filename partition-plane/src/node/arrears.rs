@@ -134,6 +134,11 @@ impl Debts {
         totals.groups -= u64::from(old.unsynced_bytes > 0);
     }
 
+    /// How many groups have unsynced bytes.
+    pub(crate) fn groups(&self) -> u64 {
+        self.totals.groups
+    }
+
     pub(super) fn totals(&self) -> &Arrears {
         &self.totals
     }

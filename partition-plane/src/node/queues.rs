@@ -6,8 +6,9 @@ use biplane_journal::QueueId;
 const QUEUE_MARK: u64 = 1 << 62;
 /// Distance between the queues of two groups. Odd, so that drivers that deal queues out to
 /// threads by their number spread the same kind of work of many groups.
-const QUEUE_STRIDE: u64 = 9;
+const QUEUE_STRIDE: u64 = 13;
 const READ_QUEUES: u64 = 3;
+const SYNC_QUEUES: u64 = 3;
 
 /// What a disk queue is for, so that a driver can keep slow requests out of the way of quick ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +28,7 @@ impl QueueClass {
     pub fn of(queue: QueueId) -> Self {
         match Queues::owner(queue) {
             Some(Queues::SHARED) => Self::Shared,
-            Some(owner) if owner.spool() == queue => Self::Background,
+            Some(owner) if owner.spool() <= queue => Self::Background,
             _ => Self::Ordinary,
         }
     }
@@ -98,9 +99,25 @@ impl Queues {
         self.queue(4 + token % READ_QUEUES)
     }
 
-    /// Spooling of a state transfer, and syncs that nothing waits for.
+    /// Spooling of a state transfer, and syncs that nothing waits for. This queue and the later
+    /// ones are the background queues.
     pub(crate) fn spool(self) -> QueueId {
         self.queue(7)
+    }
+
+    /// The first sync of a new segment.
+    pub(crate) fn anchor(self) -> QueueId {
+        self.queue(8)
+    }
+
+    /// Removing old segments, and freeing the reserved space of sealed ones.
+    pub(crate) fn removal(self) -> QueueId {
+        self.queue(9)
+    }
+
+    /// One of several queues for the syncs of small files and folders, which need no order.
+    pub(crate) fn syncs(self, turn: u64) -> QueueId {
+        self.queue(10 + turn % SYNC_QUEUES)
     }
 }
 

@@ -79,7 +79,7 @@ impl Folder<'_> {
             }
         }
         if !record.exists && !starts.is_empty() {
-            found.lacks_ledger = true;
+            found.ledger.lacks_end = true;
         }
         let listed: BTreeSet<u64> = found.segments.iter().map(|it| it.start).collect();
         let damaged = table.damaged.iter().filter(|it| listed.contains(it));
@@ -248,7 +248,10 @@ impl Folder<'_> {
             _ => lacks.is_some() && is_unsynced && self.is_torn(&rest, following, record, found)?,
         };
         if is_torn {
-            let is_last = matches!(then, Then::Continue) && following.is_none();
+            // A cluster begins the next segment of a `replicated` topic before this one is synced.
+            let was_overtaken =
+                !is_alone && !self.spec.options.needs_prepare_log() && !record.has_all_writes;
+            let is_last = matches!(then, Then::Continue) && (following.is_none() || was_overtaken);
             self.cut(&rest, is_last, record, found)?;
             if !is_alone || self.is_unacknowledged(next, record) {
                 then = Then::Stop;
@@ -345,7 +348,7 @@ impl Folder<'_> {
             return Ok(true);
         }
         if !record.exists && following.is_some() {
-            // A full segment is synced before the next one has anything.
+            // Without an end file, a full segment is synced before the next one has anything.
             return Ok(false);
         }
         let path = self.paths.log(*start);
@@ -361,7 +364,7 @@ impl Folder<'_> {
             && record.end.as_ref().is_some_and(|end| end.written <= offset)
     }
 
-    /// Ends a segment at a torn write, or at a defect that has nothing behind it if `is_last`.
+    /// Ends a segment at a torn write, or at a defect that has no good batch behind it if `is_last`.
     fn cut(
         &self,
         (start, bytes, offset): &Place,

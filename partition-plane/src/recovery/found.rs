@@ -118,8 +118,6 @@ pub struct Recovered {
     pub(crate) cut: Option<String>,
     pub(crate) ledger: Ledger,
     pub(crate) faults: Faults,
-    /// The segments are those of an older version, or of a restore.
-    pub(crate) lacks_ledger: bool,
     /// The table lists consumer offsets that were deleted before a crash.
     pub(crate) lists_deleted_offsets: bool,
     /// Damaged files that the repairs replace.
@@ -171,7 +169,6 @@ impl Recovered {
             cut: None,
             ledger: Ledger::new(),
             faults: Faults::default(),
-            lacks_ledger: false,
             lists_deleted_offsets: false,
             damaged_files: Vec::new(),
             drops_wrong_entries: false,

@@ -24,7 +24,7 @@ pub(crate) struct Ledger {
     pub(crate) scrubbed: ScrubPlace,
     /// Of the last write of the end file.
     pub(crate) sequence: u64,
-    /// In a cluster: that write has no sync of its own, and its round has not synced it yet.
+    /// In a cluster: that write has no sync of its own, and no background sync has followed yet.
     pub(crate) is_end_unsynced: bool,
     /// Offset after the last message that was handed to the disk.
     pub(crate) written: u64,
@@ -38,6 +38,10 @@ pub(crate) struct Ledger {
     /// A sync failed. The operating system may have dropped the bytes behind `synced` and would
     /// report the next sync as a success, so they are written again.
     pub(crate) needs_rewrite: bool,
+    /// Start of the last segment whose first batch was synced ahead of a round.
+    pub(crate) anchored: Option<u64>,
+    /// The start found segments without an end file, and no round has made one durable since.
+    pub(crate) lacks_end: bool,
     /// Counts the purges and installs: work that began before one is void.
     pub(crate) epoch: u64,
 }
@@ -56,6 +60,8 @@ impl Ledger {
             named: None,
             has_unsynced: false,
             needs_rewrite: false,
+            anchored: None,
+            lacks_end: false,
             epoch: 0,
         }
     }
@@ -71,6 +77,11 @@ impl Ledger {
 
     pub(crate) fn note_failed_sync(&mut self) {
         (self.has_unsynced, self.needs_rewrite) = (true, true);
+    }
+
+    /// A sync of the end file has completed that followed the write with this number.
+    pub(crate) fn note_end_synced(&mut self, sequence: u64) {
+        self.is_end_unsynced &= self.sequence != sequence;
     }
 
     /// The bytes of a segment that are not known to be synced.

@@ -27,6 +27,10 @@ use crate::node::context::{Context, while_busy};
 /// Length beyond that of a full entry from which on a sync round replaces the file. A start reads
 /// the file of every partition whole, and one block costs it no more than one entry.
 const SURPLUS_BYTES: u64 = 4 << 10;
+/// While so many groups of a plane have unsynced messages, a busy group lets its file grow further,
+/// by one to two times so many bytes. A new file costs more than all the rest of a small round.
+const CROWD_GROUPS: u64 = 16;
+const CROWD_BYTES: u64 = 64 << 10;
 /// Bytes of one consumer offset in an entry.
 const OFFSET_BYTES: u64 = 16;
 
@@ -257,9 +261,23 @@ impl Checkpoints {
     /// make valid for good.
     pub(super) fn base(&self, part: &Partition) -> Option<Vec<u8>> {
         let state = self.state.as_ref()?;
-        let is_long =
-            self.file.len() > SURPLUS_BYTES + 4 * OFFSET_BYTES * state.offsets.len() as u64;
+        let is_long = self.excess() > 0;
         (is_long || self.is_broken()).then(|| state.encode_full(part.spec.created_revision))
+    }
+
+    /// The bytes by which the file is too long.
+    fn excess(&self) -> u64 {
+        self.state.as_ref().map_or(0, |state| {
+            let most = SURPLUS_BYTES + 4 * OFFSET_BYTES * state.offsets.len() as u64;
+            self.file.len().saturating_sub(most)
+        })
+    }
+
+    /// Whether the file is long, and a busy group may leave it to a later round.
+    pub(super) fn may_grow(&self, part: &Partition, cx: &Context) -> bool {
+        cx.disk.debts.groups() >= CROWD_GROUPS
+            && !self.is_broken()
+            && (1..CROWD_BYTES + part.jitter(CROWD_BYTES)).contains(&self.excess())
     }
 
     /// Begins to make the entries durable, after the round's messages are. The round waits for the

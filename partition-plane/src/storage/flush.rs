@@ -9,6 +9,7 @@ use biplane_journal::retry::Backoff;
 use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskPath, DiskVerb};
 use biplane_wire::Op;
 
+use super::anchor::RollNeed;
 use super::sync::Unsynced;
 use crate::config::limits::Limits;
 use crate::format::batch::BatchHeader;
@@ -38,6 +39,8 @@ pub(crate) struct Flusher {
     /// The same tick for those that the flush under way leaves.
     rest_since: Option<u64>,
     last_log: LastLog,
+    /// The start of a full segment whose empty successor waits for the anchor.
+    unrolled: Option<u64>,
 }
 
 /// The log file that was written last, by the start of its segment. Without peers every request may
@@ -122,10 +125,11 @@ impl Flusher {
 
     /// Whether a flush can start and a threshold, or a reply that `is_awaited`, asks for one.
     pub(crate) fn is_due(&self, part: &Partition, is_awaited: bool, cx: &Context) -> bool {
-        if part.is_flushed() || self.is_busy() || !self.backoff.is_over(cx.now) {
+        let has_work = !part.is_flushed() || self.may_roll(part);
+        if !has_work || self.is_busy() || !self.backoff.is_over(cx.now) {
             return false;
         }
-        let waiting = part.state.committed_next - part.segments.next_offset();
+        let waiting = (part.state.committed_next).saturating_sub(part.segments.next_offset());
         let options = &part.spec.options;
         // The write gets the other half.
         let delay = cx.limits.flush_delay_ticks.div_ceil(2);
@@ -138,15 +142,31 @@ impl Flusher {
             || part.segments.active().size + self.bytes >= options.segment_size
     }
 
+    fn may_roll(&self, part: &Partition) -> bool {
+        self.unrolled.is_some_and(|start| {
+            let active = part.segments.active();
+            active.start == start
+                && active.size >= part.spec.options.segment_size
+                && RollNeed::of(start, part) != RollNeed::Anchor
+        })
+    }
+
     /// Starts the flush of the batches in memory that are not on disk.
     pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
         let batches = unflushed(part, &cx.limits);
         let jump = part.next_jump();
         let mut plan = match &jump {
             Some(skipped) => part.segments.plan_jump(skipped.end),
-            None if batches.is_empty() => return,
+            None if batches.is_empty() && !self.may_roll(part) => return,
             None => part.plan_flush(batches.iter().copied()),
         };
+        if let [.., full, successor] = &plan.parts[..]
+            && successor.batches.is_empty()
+            && RollNeed::of(full.start, part) == RollNeed::Anchor
+        {
+            self.unrolled = Some(full.start);
+            plan.parts.pop();
+        }
         let headers = batches
             .iter()
             .filter_map(|batch| BatchHeader::read(batch.message.body()));
@@ -159,14 +179,16 @@ impl Flusher {
         let sync = part.spec.options.needs_prepare_log();
         let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
         let needs_witness = part.witnesses_flushes(cx);
-        // Without peers every request may be a flush, and the end file records each.
-        if !cx.is_replicated() && !sync {
+        // A flush may be a single small batch, and the end file or a checkpoint records each.
+        if !sync {
             plan.thin_index();
         }
         plan.index_strides(part.segments.active());
         let mut submit = |op| waiting.push(cx.submit(queue, op));
-        if plan.parts[0].creates && (!sync || part.ledger.has_unsynced) {
-            let path = part.paths.log(part.segments.active().start);
+        let needs_sync = |start| jump.is_some() || RollNeed::of(start, part) != RollNeed::Nothing;
+        let active = part.segments.active().start;
+        if plan.parts[0].creates && (!sync || part.ledger.has_unsynced) && needs_sync(active) {
+            let path = part.paths.log(active);
             submit(DiskOp::Sync { path });
         }
         // Without the empty segment before it, a start would take the gap for damage.
@@ -174,13 +196,12 @@ impl Flusher {
             submit(part.paths.sync_dir());
         }
         for (at, piece) in plan.parts.iter().enumerate() {
-            // A full segment is durable before the next one has anything: power that fails leaves
-            // no hole between two of them, which a lone replica could not fill.
             let is_full = at + 1 < plan.parts.len();
             let log = self.last_log.path(piece.start, &part.paths);
             let bodies = batches[piece.batches.clone()].iter();
             let data = bodies.map(|it| Chunk::Body(it.message.clone())).collect();
-            let seal = (is_full && !sync).then(|| DiskOp::Sync { path: log.clone() });
+            let seal = (is_full && !sync && needs_sync(piece.start))
+                .then(|| DiskOp::Sync { path: log.clone() });
             submit(paths::write(log, piece.position, data, sync));
             seal.into_iter().for_each(&mut submit);
             let (offset, data) = match piece.index {

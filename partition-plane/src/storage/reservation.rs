@@ -13,7 +13,7 @@ use crate::node::queues;
 /// empty one that begins a gap.
 const INHERITED: usize = 2;
 
-/// Nothing waits for its requests.
+/// No flush waits for its requests.
 #[derive(Debug, Default)]
 pub(crate) struct Reservation {
     /// Ledger epoch and start of the last segment for which space was reserved.
@@ -24,6 +24,10 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
+    pub(super) fn is_idle(&self) -> bool {
+        self.cuts.is_empty()
+    }
+
     pub(super) fn follow(&mut self, part: &Partition, cx: &mut Context) {
         let start = part.segments.active().start;
         let active = (part.ledger.epoch, start);
@@ -42,22 +46,24 @@ impl Reservation {
         cx.submit(part.queues.files(), reserve);
     }
 
-    /// A cut includes a sync, which must not take the error that a background round is due. A
-    /// sealed segment is synced unless the ledger says otherwise.
+    /// A cut includes a sync, which must not take the error that a background round is due. So
+    /// it waits until the segment is synced.
     fn give_back(&mut self, part: &Partition, cx: &mut Context) {
         if part.ledger.has_unsynced || part.faults.is_damaged() {
             return;
         }
+        let is_synced =
+            |start: &mut u64| !part.state.is_in_memory() || *start < part.ledger.synced.start;
         for segment in self
             .closed
-            .drain(..)
+            .extract_if(.., is_synced)
             .filter_map(|start| part.segments.get(start))
         {
             if segment.start < part.segments.active().start
                 && segment.size < part.spec.options.segment_size
             {
                 let cut = Reason::Unused.cut(part.paths.log(segment.start), segment.size);
-                self.cuts.push(cx.submit(part.queues.files(), cut));
+                self.cuts.push(cx.submit(part.queues.removal(), cut));
             }
         }
     }
@@ -82,6 +88,7 @@ mod tests {
     fn a_cut_waits_for_unsynced_bytes_and_its_failure_is_a_failed_sync() {
         let ((mut part, mut cx), mut reservation) = (partition(3), Reservation::default());
         part.segments.begin_at(9);
+        part.ledger.synced = part.segments.active().summary();
         for has_unsynced in [true, false] {
             part.ledger.has_unsynced = has_unsynced;
             reservation.follow(&part, &mut cx);

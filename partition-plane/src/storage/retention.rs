@@ -7,12 +7,14 @@
 //! A replica acts on its own pass only where the log cannot carry the marker: beside older peers,
 //! and on a full disk, where it may wait behind the write that needs the space.
 
+mod remover;
 pub(crate) mod rule;
 
 use std::collections::BTreeMap;
 
 use biplane_vsr::{Admission, mutated};
 
+use self::remover::Remover;
 use self::rule::{Pass, TICK_MICROS};
 use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
@@ -36,6 +38,7 @@ pub(crate) struct Retention {
     stuck_since: Option<u64>,
     /// A peer may have restarted between the last marker and its removal.
     owes_repetition: bool,
+    pub(crate) remover: Remover,
 }
 
 /// The segments below an offset were due before a round of the read index began.
@@ -63,6 +66,7 @@ impl Retention {
             candidate: None,
             stuck_since: None,
             owes_repetition: false,
+            remover: Remover::default(),
         }
     }
 
@@ -86,7 +90,8 @@ impl Retention {
             self.due = cx.now + cx.limits.retention_ticks;
         }
         let dropped = part.state.drops.applied;
-        let mut awaits_sync = dropped > 0 && remove_below(dropped, Reason::Dropped, part, cx);
+        let mut awaits_sync =
+            dropped > 0 && remove_below(dropped, Reason::Dropped, &mut self.remover, part, cx);
         let is_logged = cx.retention.is_logged && !mutated!(RetentionUnconfirmed);
         let may_propose =
             is_logged && generation == Generation::Current && part.replica.is_primary();
@@ -115,7 +120,7 @@ impl Retention {
         }
         let start = part.segments.start();
         if !is_logged || self.is_stuck(below, is_pass, cx) {
-            awaits_sync |= remove_below(below, Reason::DueUnlogged, part, cx);
+            awaits_sync |= remove_below(below, Reason::DueUnlogged, &mut self.remover, part, cx);
         }
         let is_left = rule::count_below(&part.segments, below) > 0;
         if is_left && part.segments.start() > start {
@@ -226,7 +231,13 @@ fn unheld(offset: u64, part: &Partition) -> u64 {
 
 /// Removes some segments below `offset`, oldest first, so that a crash in between leaves a chain.
 /// Whether others wait for a sync.
-fn remove_below(offset: u64, reason: Reason, part: &mut Partition, cx: &mut Context) -> bool {
+fn remove_below(
+    offset: u64,
+    reason: Reason,
+    remover: &mut Remover,
+    part: &mut Partition,
+    cx: &mut Context,
+) -> bool {
     let mut wanted =
         rule::count_below(&part.segments, offset).min(cx.limits.retention_segments_max);
     if wanted == 0 {
@@ -245,35 +256,34 @@ fn remove_below(offset: u64, reason: Reason, part: &mut Partition, cx: &mut Cont
         .take_while(is_covered)
         .count();
     if count > 0 {
-        remove_oldest(count, reason, part, cx);
+        remove_oldest(count, reason, remover, part, cx);
     }
     count < wanted
 }
 
-fn remove_oldest(count: usize, reason: Reason, part: &mut Partition, cx: &mut Context) {
+fn remove_oldest(
+    count: usize,
+    reason: Reason,
+    remover: &mut Remover,
+    part: &mut Partition,
+    cx: &mut Context,
+) {
     cx.provider.trim(part.id());
-    let mut steps = Vec::new();
-    if count == part.segments.count() {
-        let start = part.segments.next_offset();
+    let successor = (count == part.segments.count()).then(|| part.segments.next_offset());
+    if let Some(start) = successor {
         part.segments.begin_at(start);
-        // Should this fail, the next flush or start makes the files.
-        steps.extend(part.paths.create_segment(start));
     }
     let removed: Vec<_> = (0..count)
         .map_while(|_| part.segments.remove_oldest())
         .collect();
     let first = part.segments.start();
     part.faults.retain(|start| start >= first);
-    // Both slots say so first, or the next start would take the segments for lost.
-    steps.splice(..0, [part.write_end(true, cx), part.write_end(true, cx)]);
+    let mut steps = Vec::new();
     for segment in removed {
         part.state.retained_from = segment.next;
         part.stats.messages_count = part.stats.messages_count.saturating_sub(segment.messages);
         part.stats.size_bytes = part.stats.size_bytes.saturating_sub(segment.size);
         steps.extend(reason.remove_segment(&part.paths, segment.start));
     }
-    steps.push(part.paths.sync_dir());
-    for step in steps {
-        cx.submit(part.queues.files(), step);
-    }
+    remover.remove(steps, successor, part, cx);
 }

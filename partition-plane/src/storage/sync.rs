@@ -1,7 +1,7 @@
 //! Syncing in the background what was written, and recording it in the ledger.
 //!
 //! No reply waits for it. It bounds what a loss of power on all nodes can take from a `replicated`
-//! topic, and what the next start has to read. Its syncs run in the background queue: flushes
+//! topic, and what the next start has to read. Its syncs run in background queues: flushes
 //! behind them would be late, and a late flush stops the acknowledgements of the whole node.
 
 use std::collections::BTreeSet;
@@ -10,11 +10,11 @@ use biplane_journal::retry::Backoff;
 use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 use biplane_wire::{Op, View};
 
+use super::anchor::Anchor;
 use super::checkpoints::Checkpoints;
 use super::superblock::Superblock;
 use super::table::{self, TableWriter};
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::ledger::TABLE_NAME;
 use crate::format::paths;
 use crate::format::segments::Segment;
 use crate::log::partition::Partition;
@@ -72,6 +72,7 @@ pub(crate) struct Syncer {
     has_segment: bool,
     offsets: BTreeSet<ConsumerKey>,
     table: TableWriter,
+    anchor: Anchor,
     round: Option<Box<Round>>,
     /// The numbers of the last round that has begun, and of the last that has succeeded.
     begun: u64,
@@ -109,9 +110,12 @@ enum Stage {
     Rewriting(u64, u64),
     Syncing,
     Checkpointing,
-    Recording,
-    /// The end file is synced.
-    Closing,
+    /// The successor of the table is written under another name.
+    Drafting,
+    /// The end file gets the write with this sequence number, if it is behind.
+    Recording(Option<u64>),
+    /// That write and the name of the table are synced.
+    Closing(Option<u64>),
 }
 
 impl Syncer {
@@ -169,7 +173,7 @@ impl Syncer {
 
     pub(super) fn unsynced(&self) -> Unsynced {
         // A power cut takes nothing for want of the end file.
-        let owes = |round: &&Round| round.stage != Stage::Closing;
+        let owes = |round: &&Round| !matches!(round.stage, Stage::Closing(_));
         let running = self.round.as_deref().filter(owes).map(|round| round.owed);
         self.owed.plus(running.unwrap_or_default())
     }
@@ -231,6 +235,7 @@ impl Syncer {
         is_stopping: bool,
         cx: &mut Context,
     ) -> bool {
+        self.anchor.follow(part, cx);
         if part.ledger.needs_rewrite {
             self.hasten(cx);
         }
@@ -250,6 +255,11 @@ impl Syncer {
                 None
             }
         };
+        let is_put_off = !is_stopping && self.owed.bytes > 0 && checkpoints.may_grow(part, cx);
+        if is_put_off {
+            // A round without new messages replaces the file, so no idle partition keeps a long one.
+            self.schedule(part, cx);
+        }
         let has_segment = std::mem::take(&mut self.has_segment);
         let mut round = Box::new(Round {
             stage: Stage::Syncing,
@@ -264,7 +274,7 @@ impl Syncer {
             end: (has_segment || table.is_some()).then(|| part.segments.active().summary()),
             end_sum: part.segments.sums.of(part.segments.active()),
             table,
-            checkpoint: checkpoints.base(part),
+            checkpoint: checkpoints.base(part).filter(|_| !is_put_off),
             offsets: std::mem::take(&mut self.offsets),
             owed: std::mem::take(&mut self.owed),
         });
@@ -287,6 +297,7 @@ impl Syncer {
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
+        self.anchor.complete(done, part);
         let Some(round) = &mut self.round else {
             return false;
         };
@@ -325,7 +336,8 @@ impl Syncer {
             }
             // The sync of a flush may have been given the error in place of this round's.
             let is_void = round.reach.epoch != part.ledger.epoch || part.ledger.needs_rewrite;
-            let lacks_checkpoint = round.stage == Stage::Checkpointing && checkpoints.is_broken();
+            let lacks_checkpoint = matches!(round.stage, Stage::Checkpointing | Stage::Drafting)
+                && checkpoints.is_broken();
             if round.has_failed || is_void || lacks_checkpoint {
                 return self.repeat(&round, part, cx);
             }
@@ -337,11 +349,17 @@ impl Syncer {
                     // it seem slower than it is. Their age still counts.
                     round.owed.bytes = 0;
                     round.waiting = checkpoints.begin_sync(round.checkpoint.take(), part, cx);
+                    // That sync may be given the error in place of this round's.
+                    round.waiting.extend(self.anchor.token());
                 }
-                Stage::Checkpointing => round.record(checkpoints.closing_steps(part), part, cx),
-                Stage::Recording => round.close(part, cx),
-                Stage::Closing => {
-                    part.ledger.is_end_unsynced = false;
+                Stage::Checkpointing => round.draft(part, cx),
+                Stage::Drafting => round.record(checkpoints.closing_steps(part), part, cx),
+                Stage::Recording(sequence) => round.close(sequence, part, cx),
+                Stage::Closing(sequence) => {
+                    if let Some(sequence) = sequence {
+                        part.ledger.note_end_synced(sequence);
+                        part.ledger.lacks_end = false;
+                    }
                     checkpoints.on_round_closed();
                     self.closed = self.begun;
                     self.durable = Some(round.reach);
@@ -422,26 +440,39 @@ impl Round {
             let first = ledger.synced.start.min(ledger.indexed_below);
             for segment in recent.take_while(|segment| segment.start >= first) {
                 let [log, index] = part.paths.segment(segment.start);
-                files.extend((is_dirty && !ledger.unsynced(segment).is_empty()).then_some(log));
+                // In one queue: large syncs side by side would fill the device's queue.
+                if is_dirty && !ledger.unsynced(segment).is_empty() {
+                    let sync = DiskOp::Sync { path: log };
+                    self.waiting.push(cx.submit(part.queues.spool(), sync));
+                }
                 // The index of the active segment is rebuilt if a power cut takes it.
                 files.extend((segment.start < end.start).then_some(index));
             }
             folders.extend((ledger.named != Some(end.start)).then(|| part.paths.dir().clone()));
         }
         let files = files.into_iter().map(|path| DiskOp::Sync { path });
-        for op in files.chain(folders.into_iter().map(paths::sync_dir)) {
-            self.waiting.push(cx.submit(part.queues.spool(), op));
+        for (turn, op) in (0..).zip(files.chain(folders.into_iter().map(paths::sync_dir))) {
+            self.waiting.push(cx.submit(part.queues.syncs(turn), op));
+        }
+    }
+
+    fn draft(&mut self, part: &Partition, cx: &mut Context) {
+        self.stage = Stage::Drafting;
+        if let Some((bytes, _)) = &mut self.table {
+            for step in table::draft(std::mem::take(bytes), &part.paths) {
+                self.waiting.push(cx.submit(part.queues.spool(), step));
+            }
         }
     }
 
     fn record(&mut self, steps: Vec<DiskOp>, part: &mut Partition, cx: &mut Context) {
-        self.stage = Stage::Recording;
+        self.stage = Stage::Recording(None);
         for step in steps {
             self.waiting.push(cx.submit(part.queues.files(), step));
         }
-        if let Some((bytes, _)) = &mut self.table {
-            let table = paths::replace(part.paths.file(TABLE_NAME), std::mem::take(bytes));
-            self.waiting.push(cx.submit(part.queues.files(), table));
+        if self.table.is_some() {
+            let rename = table::put_in_place(&part.paths);
+            self.waiting.push(cx.submit(part.queues.files(), rename));
         }
         let Some(end) = self.end.take() else {
             return;
@@ -455,12 +486,17 @@ impl Round {
         }
         // Where flushes sync one slot, an unsynced write in the other would leave no witness.
         let write = part.write_end(part.witnesses_flushes(cx), cx);
+        self.stage = Stage::Recording(Some(part.ledger.sequence));
         self.waiting.push(cx.submit(part.queues.files(), write));
     }
 
     /// A cluster cuts at a defect behind the durable record, and loses the good batches after it.
-    fn close(&mut self, part: &Partition, cx: &mut Context) {
-        self.stage = Stage::Closing;
+    fn close(&mut self, sequence: Option<u64>, part: &Partition, cx: &mut Context) {
+        self.stage = Stage::Closing(sequence);
+        if self.table.is_some() || part.ledger.lacks_end {
+            let sync = part.paths.sync_dir();
+            self.waiting.push(cx.submit(part.queues.syncs(0), sync));
+        }
         if part.ledger.is_end_unsynced {
             let path = part.paths.end();
             self.waiting

@@ -3,9 +3,16 @@
 //! A table that lacks the newest segments only makes the start after a crash read those. So a large
 //! one waits until it is worth its bytes.
 
+use biplane_journal::{Chunk, DiskOp};
 use biplane_wire::xxh3;
 
+use crate::format::ledger::TABLE_NAME;
+use crate::format::paths::{self, Paths};
+use crate::format::removal;
 use crate::log::partition::Partition;
+
+/// A start removes it. An install may use `segments.table.tmp` at the same time.
+const DRAFT_FILE: &str = "segments.table.draft.tmp";
 
 /// A table below this size, about 3,000 segments, follows every change.
 const LARGE_BYTES: u64 = 256 << 10;
@@ -69,6 +76,19 @@ impl TableWriter {
             false => Verdict::Replace(bytes, fingerprint),
         }
     }
+}
+
+/// Writes and syncs the successor of the table. No flush has to wait for these steps.
+pub(super) fn draft(bytes: Vec<u8>, paths: &Paths) -> [DiskOp; 2] {
+    let path = paths.file(DRAFT_FILE);
+    [
+        removal::discard(path.clone()),
+        paths::write(path, 0, vec![Chunk::from(bytes)], true),
+    ]
+}
+
+pub(super) fn put_in_place(paths: &Paths) -> DiskOp {
+    removal::put_in_place(paths.file(DRAFT_FILE), paths.file(TABLE_NAME))
 }
 
 #[cfg(test)]

@@ -38,6 +38,8 @@ pub struct World {
     pub random: Random,
     pub answers: BTreeMap<u64, Answer>,
     pub fenced: Vec<(usize, String)>,
+    /// After each input. That visits all partitions.
+    pub checks_invariants: bool,
     /// Percent of frames lost.
     pub loss: u64,
     /// Nodes whose disk does not answer.
@@ -100,6 +102,7 @@ impl World {
             random: Random::new(seed),
             answers: BTreeMap::new(),
             fenced: Vec::new(),
+            checks_invariants: true,
             loss: 0,
             stalled: Vec::new(),
             stuck_logs: Vec::new(),
@@ -191,7 +194,9 @@ impl World {
         };
         let mut out = Vec::new();
         plane.step(input, &mut out);
-        plane.check_invariants();
+        if self.checks_invariants {
+            plane.check_invariants();
+        }
         self.take(at, out);
     }
 
@@ -320,7 +325,9 @@ impl World {
         let mut out = Vec::new();
         plane.recover(&Metered(&node.disk, &node.cost), &mut out);
         plane.tick(&node.conditions, &mut out);
-        plane.check_invariants();
+        if self.checks_invariants {
+            plane.check_invariants();
+        }
         self.take(at, out);
     }
 
@@ -398,6 +405,20 @@ impl World {
     pub fn release(&mut self, at: usize) {
         for request in self.held.remove(&at).unwrap().1 {
             self.nodes[at].disk.submit(request);
+        }
+    }
+
+    /// In each queue, lets the first request that waits go on, and those up to the next chosen one.
+    pub fn release_first(&mut self, at: usize) {
+        let (is_chosen, held) = self.held.get_mut(&at).unwrap();
+        let mut chosen = BTreeMap::<_, usize>::new();
+        for request in std::mem::take(held) {
+            let count = chosen.entry(request.queue).or_default();
+            *count += usize::from(is_chosen(&request.op));
+            match *count {
+                0 | 1 => self.nodes[at].disk.submit(request),
+                _ => held.push(request),
+            }
         }
     }
 

@@ -11,7 +11,7 @@ const BACKGROUND: u64 = 7;
 const METADATA: QueueId = QueueId(1 << 61);
 
 fn queue(group: u64, kind: u64) -> QueueId {
-    QueueId(1 << 62 | (group * 9 + kind))
+    QueueId(1 << 62 | (group * 13 + kind))
 }
 
 fn sync(queue: QueueId, token: u64) -> DiskRequest {

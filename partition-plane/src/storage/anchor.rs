@@ -1,0 +1,93 @@
+//! The early sync of a segment, which lets the next segment begin without a wait for the disk.
+//!
+//! A replica of a cluster leaves the sync of a full segment to the background round, because a
+//! flush behind that sync would be late. If a power cut tears the segment, a start cuts the
+//! partition there. But a start takes an *empty* segment for skipped offsets. So a segment must be
+//! *anchored* before the next one exists: its first batch must be synced.
+
+use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp};
+
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+
+/// A partition's first segment is left to the round while it is below this size and this share of
+/// a full one. Otherwise a new topic would sync each of its partitions twice.
+const SMALL_BYTES: u64 = 64 << 10;
+const SMALL_SHARE: u64 = 8;
+
+/// What a segment needs before the next one may exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RollNeed {
+    Nothing,
+    Anchor,
+    /// A single node could not fill a hole between two segments. Nor does a replica rely on an
+    /// earlier sync while its ledger is in doubt.
+    WholeSync,
+}
+
+impl RollNeed {
+    pub(super) fn of(start: u64, part: &Partition) -> Self {
+        let ledger = &part.ledger;
+        let has_synced_batch = ledger.synced.start == start && ledger.synced.size > 0;
+        if !part.state.is_in_memory() || ledger.has_unsynced || ledger.lacks_end {
+            Self::WholeSync
+        } else if has_synced_batch || ledger.anchored == Some(start) {
+            Self::Nothing
+        } else {
+            Self::Anchor
+        }
+    }
+}
+
+/// The sync that is under way, if any.
+#[derive(Debug, Default)]
+pub(super) struct Anchor(Option<Request>);
+
+#[derive(Debug)]
+struct Request {
+    token: u64,
+    start: u64,
+    epoch: u64,
+}
+
+impl Anchor {
+    pub(super) fn token(&self) -> Option<u64> {
+        self.0.as_ref().map(|request| request.token)
+    }
+
+    /// Syncs the active segment, if it has messages and needs an anchor.
+    pub(super) fn follow(&mut self, part: &Partition, cx: &mut Context) {
+        let active = part.segments.active();
+        let left_bytes = match active.start {
+            0 => SMALL_BYTES.min(part.spec.options.segment_size / SMALL_SHARE),
+            _ => 0,
+        };
+        if self.0.is_none()
+            && active.size > left_bytes
+            && RollNeed::of(active.start, part) == RollNeed::Anchor
+        {
+            let path = part.paths.log(active.start);
+            self.0 = Some(Request {
+                token: cx.submit(part.queues.anchor(), DiskOp::Sync { path }),
+                start: active.start,
+                epoch: part.ledger.epoch,
+            });
+        }
+    }
+
+    /// A completion that may be of this sync.
+    pub(super) fn complete(&mut self, done: &DiskCompletion, part: &mut Partition) {
+        let Some(request) = self.0.take_if(|request| request.token == done.token) else {
+            return;
+        };
+        match &done.result {
+            // A start does not take a missing file for skipped offsets.
+            Err(error) if error.kind != DiskErrorKind::NotFound => {
+                tracing::warn!(group = %part.id(), %error, "background sync failed");
+                part.ledger.note_failed_sync();
+            }
+            _ if request.epoch == part.ledger.epoch => part.ledger.anchored = Some(request.start),
+            _ => {}
+        }
+    }
+}
