@@ -23,6 +23,10 @@ pub enum QueueClass {
 }
 
 impl QueueClass {
+    /// A host of several planes may add a multiple of this to the number of a group's queue, which
+    /// keeps its class.
+    pub const PERIOD: u64 = QUEUE_STRIDE;
+
     /// The class of `queue`.
     #[must_use]
     pub fn of(queue: QueueId) -> Self {

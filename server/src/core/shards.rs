@@ -35,8 +35,8 @@ use super::shard::{Held, Input, Output, Recovery, Shard, index_of};
 /// Shards of one node at most.
 pub const SHARDS_MAX: usize = 64;
 /// Distance between the disk queues of two shards. A plane's own numbers stay far below, and the
-/// remainder by 9, which tells the kind of a queue, stays as it is.
-const QUEUE_SPAN: u64 = 9 << 48;
+/// class of a queue stays as it is.
+const QUEUE_SPAN: u64 = plane::QueueClass::PERIOD << 48;
 /// The bits of a queue's number below those that name its plane.
 const QUEUE_NUMBER: u64 = u64::MAX >> 2;
 
