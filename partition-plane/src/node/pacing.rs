@@ -14,7 +14,11 @@ const MEASURED_BYTES_MIN: u64 = 1 << 20;
 const RATE_TICKS: u64 = 400;
 /// The backlog up to which nothing waits on any disk.
 const FREE_BYTES_MIN: u64 = 4 << 20;
-/// The backlog from which the groups sync without a pause on any disk.
+/// The backlog from which the groups sync without a pause on any disk. A round counts only when it
+/// ends, so long rounds make the grant jump between too much and nothing. But each group adds
+/// requests to a round, and therefore to this backlog, up to a maximum.
+const SYNC_BYTES_MIN: u64 = 32 << 20;
+const SYNC_BYTES_PER_GROUP: u64 = 1 << 20;
 const SYNC_BYTES_MAX: u64 = 96 << 20;
 /// A group's round costs some requests whatever its bytes, so the target grows by a tick for so
 /// many groups. Otherwise short rounds would lower the rate, and the lower rate shorten them.
@@ -118,9 +122,10 @@ impl Pacing {
                 left.saturating_add_unsigned(refill).clamp(least, most)
             }
         };
+        let round_bytes = SYNC_BYTES_MIN + now.groups * SYNC_BYTES_PER_GROUP;
         self.grant = DiskGrant {
             bytes: self.balance.try_into().unwrap_or(0),
-            sync_from: free.min(SYNC_BYTES_MAX),
+            sync_from: free.min(round_bytes).min(SYNC_BYTES_MAX),
         };
     }
 
@@ -199,6 +204,22 @@ mod tests {
                 "{megabytes_per_second} MB/s: {outcome:?}"
             );
         }
+    }
+
+    #[test]
+    fn on_a_fast_disk_few_groups_begin_their_rounds_earlier_than_many() {
+        let mut pacing = Pacing::default();
+        pacing.rate.bytes = 1 << 30;
+        pacing.rate.ticks = 100;
+        let mebibytes = [4, 1_000].map(|groups| {
+            let arrears = Arrears {
+                groups,
+                ..Arrears::default()
+            };
+            pacing.on_tick(&arrears, &arrears, SYNC_BOUND);
+            pacing.grant().sync_from >> 20
+        });
+        assert_eq!(mebibytes, [36, 96]);
     }
 
     #[test]
