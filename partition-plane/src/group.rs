@@ -153,7 +153,7 @@ impl Group {
             ReplicaFrame::Commit(ref heartbeat) => {
                 self.contact.hear(heartbeat.header().commit());
                 let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
-                if stays_idle || cx.scratch.vsr.is_empty() && self.is_quiet(cx.now) {
+                if stays_idle || cx.scratch.vsr.is_empty() && self.is_quiet(cx) {
                     return;
                 }
             }

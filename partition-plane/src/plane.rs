@@ -71,6 +71,8 @@ pub struct PartitionPlane {
     /// heartbeats and not a visit every 10 ms. An entry under another tick than the one that the
     /// group remembers is passed over.
     schedule: vsr::WakeWheel<GroupId>,
+    /// See [`Self::group_ticks`].
+    group_ticks: u64,
     /// Running groups that were not idle when they were called last.
     active: BTreeSet<GroupId>,
     /// Groups that wait for a recovery job, and those of them that no job has taken yet.
@@ -111,6 +113,7 @@ impl PartitionPlane {
             outstanding: BTreeMap::new(),
             next_slot: 0,
             schedule: vsr::WakeWheel::default(),
+            group_ticks: 0,
             active: BTreeSet::new(),
             reading: BTreeSet::new(),
             unread: VecDeque::new(),
@@ -257,7 +260,7 @@ impl PartitionPlane {
         let Some(Slot::Running(group)) = self.slots.get_mut(&id) else {
             return None;
         };
-        group.skip_to(self.cx.now);
+        group.make_up_ticks(&mut self.cx);
         group.heed_node(&self.cx);
         let result = action(group, &mut self.cx);
         let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
@@ -429,6 +432,7 @@ impl PartitionPlane {
     fn advance_time(&mut self, wall_micros: u64) {
         let now = self.cx.now + 1;
         (self.cx.now, self.cx.wall_micros) = (now, wall_micros);
+        self.cx.tick_micros = self.cx.stamp_micros();
         self.cx.budgets.begin_tick();
         self.take_resets();
         self.cx.files.pump(now, &mut self.cx.out);
@@ -458,6 +462,7 @@ impl PartitionPlane {
         if let Some(Slot::Running(group)) = self.slots.get_mut(&id)
             && (group.is_queued() || group.scheduled_at() == self.cx.now)
         {
+            self.group_ticks += 1;
             group.tick(&mut self.cx);
             let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
             self.reschedule(id, wake, is_idle);

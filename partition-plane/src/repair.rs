@@ -89,7 +89,7 @@ impl Repair {
     }
 
     /// A dormant or amnesic replica has no log to repair, whatever its status: thousands of empty
-    /// groups may elect at once.
+    /// groups may elect at once. The group itself takes every tick while its log lacks an op.
     pub(crate) fn wake(&self, part: &Partition, is_dormant: bool, now: u64) -> u64 {
         let replica = &part.replica;
         let is_observed = match self.normal_since {
@@ -97,9 +97,7 @@ impl Repair {
             None => !is_dormant && !replica.is_amnesic(),
         };
         let is_short = part.needs_state() || part.state.refused_stamp.is_some();
-        while_busy(
-            is_observed || is_short || !part.has_applied_log() || self.requester.has_session(),
-        )
+        while_busy(is_observed || is_short || self.requester.has_session())
     }
 
     pub(crate) fn requester(&self) -> &Requester {

@@ -71,15 +71,15 @@ impl Storage {
         }
     }
 
-    pub(crate) fn wake(&self, part: &Partition) -> u64 {
+    pub(crate) fn wake(&self, part: &Partition, cx: &Context) -> u64 {
         let is_dirty = part.state.offsets.is_dirty();
         let retries = self.superblock.wake().min(self.log.wake());
         let timers = self.syncer.wake().min(self.retention.wake());
         retries
             .min(timers)
-            .min(self.flusher.wake())
+            .min(self.flusher.wake(part, cx))
             .min(self.shedder.wake(part))
-            .min(self.checkpoints.wake(part))
+            .min(self.checkpoints.wake(part, self.flusher.since().is_some()))
             .min(while_busy(is_dirty))
     }
 

@@ -29,4 +29,5 @@ mod single;
 mod slow_syncs;
 mod stragglers;
 mod support;
+mod ticks;
 mod transfer_faults;

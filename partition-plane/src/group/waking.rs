@@ -1,5 +1,6 @@
-//! When a group is called next, and what a tick does. Thousands of idle groups share one CPU, so a
-//! group that has nothing to do is not visited, and a heartbeat touches little of it.
+//! When a group is called next, and what a tick does. Thousands of groups share one CPU, so a
+//! tick visits only those with a deadline on it, and a heartbeat touches little of a group. Waiting
+//! for the flush delay, for a write or for the primary's commit point takes no ticks.
 
 use biplane_vsr as vsr;
 
@@ -27,7 +28,7 @@ pub(super) struct Clock {
 enum Activity {
     #[default]
     Active,
-    /// It knows who leads, has applied what is committed, and has nothing under way.
+    /// It knows who leads, has applied what is committed, and waits for an input or a deadline.
     Idle,
     /// Idle, and the call that is running has changed nothing of that.
     Unchanged,
@@ -47,18 +48,19 @@ impl Clock {
 
 impl Group {
     /// The next tick that a machine needs; any past one if some machine is busy.
-    fn machines_wake(&self, now: u64) -> u64 {
-        // Under load one of these two is busy, and the others need not be asked.
-        let repair = self.repair.wake(&self.part, self.is_dormant(), now);
-        if repair <= now {
-            return repair;
+    fn machines_wake(&self, cx: &Context) -> u64 {
+        let now = cx.now;
+        // Under load the log or the storage is busy, and the others need not be asked.
+        if self.is_log_busy() {
+            return 0;
         }
-        let wake = repair.min(self.storage.wake(&self.part));
+        let wake = self.storage.wake(&self.part, cx);
         if wake <= now {
             return wake;
         }
         wake.min(while_busy(self.clients.confirmations.awaits_disk()))
             .min(while_busy(!self.lines.is_empty()))
+            .min(self.repair.wake(&self.part, self.is_dormant(), now))
             .min(self.polls.wake())
             .min(self.purge.wake())
             .min(self.transfer.wake())
@@ -67,9 +69,15 @@ impl Group {
             .min(self.healing_wake())
     }
 
+    /// Whether ticks count for the log: a primary watches for late backups, and a backup times its
+    /// gaps and its lag.
+    fn is_log_busy(&self) -> bool {
+        !self.part.has_applied_log() && (!self.part.only_awaits_commit() || self.is_behind())
+    }
+
     /// Whether a tick can change nothing here beyond what the replica itself did.
-    pub(super) fn is_quiet(&self, now: u64) -> bool {
-        self.machines_wake(now) > now && !self.awaits_peers()
+    pub(super) fn is_quiet(&self, cx: &Context) -> bool {
+        self.machines_wake(cx) > cx.now && !self.awaits_peers()
     }
 
     fn awaits_peers(&self) -> bool {
@@ -96,9 +104,40 @@ impl Group {
         self.clock.lag.is_behind()
     }
 
+    /// Begins every call but a tick. A primary with recent sends learns what the last tick would
+    /// have told it: the routes for its prepares, and the time by which it judges late backups.
+    pub(crate) fn make_up_ticks(&mut self, cx: &mut Context) {
+        let has_missed_news = self.clock.ticked_at < cx.now
+            && self.part.replica.leads()
+            && self.storage.flusher.since().is_some();
+        if !has_missed_news {
+            return self.skip_to(cx.now);
+        }
+        self.skip_to(cx.now - 1);
+        self.clock.ticked_at = cx.now;
+        let replica = &mut self.part.replica;
+        debug_assert!(replica.ticks_to_wake() > 1, "a skipped tick has no effect");
+        replica.heed_delays(&cx.peers.delays, &mut cx.scratch.vsr);
+        let wall_micros = cx.tick_micros;
+        self.part.step(vsr::Input::Tick { wall_micros }, cx);
+    }
+
+    /// An idle group skips no tick that would flush, apply or repair.
+    pub(crate) fn check_skipped_ticks(&self, cx: &Context) {
+        if !self.is_idle() || self.scheduled_at() <= cx.now + 1 {
+            return;
+        }
+        let flusher = &self.storage.flusher;
+        assert!(
+            flusher.since().is_none() || !flusher.is_due(&self.part, false, cx),
+            "a flush that is due has a tick"
+        );
+        assert!(!self.is_log_busy(), "a busy log has a tick");
+    }
+
     /// Lets the replica see the ticks up to `now` that passed without this group being called:
     /// none of them could have had an effect.
-    pub(crate) fn skip_to(&mut self, now: u64) {
+    fn skip_to(&mut self, now: u64) {
         let ticks = now.wrapping_sub(std::mem::replace(&mut self.clock.ticked_at, now));
         if !self.is_queued() {
             self.part.replica.skip_ticks(ticks);
@@ -119,7 +158,7 @@ impl Group {
         let mut is_idle = self.clock.activity == Activity::Unchanged;
         if !is_idle {
             self.clock.lag.observe(replica, now);
-            self.clock.machines_wake = self.machines_wake(now);
+            self.clock.machines_wake = self.machines_wake(cx);
             is_idle = self.clock.machines_wake > now && replica.is_normal() && !self.awaits_peers();
         }
         let clock = &mut self.clock;
@@ -152,7 +191,7 @@ impl Group {
         let stays = self.is_idle()
             && cx.now < self.clock.machines_wake
             && self.part.replica.is_normal()
-            && self.part.has_applied_log()
+            && !self.is_log_busy()
             && cx.scratch.vsr.iter().all(vsr::Output::is_send);
         if stays {
             self.clock.activity = Activity::Unchanged;
@@ -189,14 +228,14 @@ impl Group {
                 self.clock.activity = Activity::Active;
             }
         }
-        let wall_micros = cx.stamp_micros();
+        let wall_micros = cx.tick_micros;
         if self.stays_idle(vsr::Input::Tick { wall_micros }, cx) {
             return;
         }
-        if self.is_quiet(cx.now) {
+        if self.is_quiet(cx) {
             // A heartbeat, and nothing that comes of it.
             self.translate(cx);
-            if self.is_quiet(cx.now) {
+            if self.is_quiet(cx) {
                 return;
             }
         }

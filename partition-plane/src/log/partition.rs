@@ -167,6 +167,23 @@ impl Partition {
         applied == self.replica.commit_max() && applied == self.replica.op_head()
     }
 
+    /// Whether this is a backup that lacks nothing, so that only its primary can move it on. Under
+    /// light load a backup holds its last prepare until the next frame says that it is committed.
+    pub(crate) fn only_awaits_commit(&self) -> bool {
+        let replica = &self.replica;
+        !replica.leads()
+            && replica.is_normal()
+            && replica.commit_min() == replica.commit_max()
+            && replica.repair_need().is_none()
+    }
+
+    /// Whether `op` is applied, and the segments lack offsets up to its end.
+    pub(crate) fn is_unwritten(&self, op: Op) -> bool {
+        let later_ops = self.replica.commit_min().0.saturating_sub(op.0);
+        let entry = self.state.resident.iter().nth_back(later_ops as usize);
+        entry.is_some_and(|entry| entry.op == op && entry.next_offset > self.segments.next_offset())
+    }
+
     /// The applied ops from the first one whose offsets the segments lack.
     pub(crate) fn unwritten_ops(&self) -> impl DoubleEndedIterator<Item = &Resident> + Clone {
         self.state.resident.range(self.resident_on_disk()..)

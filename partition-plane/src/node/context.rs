@@ -59,6 +59,8 @@ pub(crate) struct Context {
     pub(crate) now: u64,
     /// Wall clock in microseconds, as the driver last said it.
     pub(crate) wall_micros: u64,
+    /// [`Self::stamp_micros`] at the last tick.
+    pub(crate) tick_micros: u64,
     /// The clocks of all nodes at the last tick.
     pub(crate) clock: MajorityClock,
     pub(crate) peers: Peers,
@@ -119,6 +121,7 @@ impl Context {
             out: Vec::new(),
             now: 0,
             wall_micros: 0,
+            tick_micros: 0,
             clock: MajorityClock::default(),
             peers: Peers::new(),
             disk: DiskState::default(),

@@ -134,6 +134,12 @@ impl PartitionPlane {
         groups.filter(|group| !group.is_flushed()).count()
     }
 
+    /// How often a tick has visited a group since the start, for tests that count work.
+    #[doc(hidden)]
+    pub fn group_ticks(&self) -> u64 {
+        self.group_ticks
+    }
+
     /// What holds between any two steps.
     ///
     /// # Panics
@@ -144,6 +150,7 @@ impl PartitionPlane {
             if let Slot::Running(group) = slot {
                 assert!(group.part().id() == *id, "a group is stored under its id");
                 group.check_invariants();
+                group.check_skipped_ticks(&self.cx);
                 assert!(
                     self.active.contains(id) || !group.is_lagging(),
                     "a group that lags is known to"

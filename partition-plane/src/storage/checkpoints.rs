@@ -65,8 +65,12 @@ impl Checkpoints {
         self.file.is(Condition::Absent)
     }
 
-    pub(super) fn wake(&self, part: &Partition) -> u64 {
-        let is_behind = |it: &Checkpoint| it.op < part.replica.commit_min();
+    /// The checkpoint cannot pass an unwritten batch, and follows when its flush completes.
+    pub(super) fn wake(&self, part: &Partition, expects_flush: bool) -> u64 {
+        let is_behind = |state: &Checkpoint| {
+            state.op < part.replica.commit_min()
+                && !(expects_flush && part.is_unwritten(state.op.next()))
+        };
         while_busy(self.unwritten.is_some() || self.state.as_deref().is_some_and(is_behind))
     }
 

@@ -17,7 +17,7 @@ use crate::format::segments::{FlushPlan, IndexEntry};
 use crate::log::partition::Partition;
 use crate::log::resident::Resident;
 use crate::log::state::LogState;
-use crate::node::context::{Context, while_busy};
+use crate::node::context::{Context, NEVER};
 use crate::node::queues;
 
 /// Share of its ring a group keeps while all groups together have too much in memory.
@@ -68,8 +68,22 @@ enum Stage {
 }
 
 impl Flusher {
-    pub(super) fn wake(&self) -> u64 {
-        while_busy(self.since.is_some())
+    /// A flush that is due and cannot start, or that has failed, needs every tick.
+    pub(super) fn wake(&self, part: &Partition, cx: &Context) -> u64 {
+        match self.since {
+            None => NEVER,
+            Some(_) if self.failures() > 0 || self.is_due(part, false, cx) => 0,
+            Some(_) if self.is_busy() => NEVER,
+            Some(_) => self.deadline(cx),
+        }
+    }
+
+    /// The tick at which the oldest batch has waited for half of the flush delay. The write gets
+    /// the other half.
+    fn deadline(&self, cx: &Context) -> u64 {
+        let delay = cx.limits.flush_delay_ticks.div_ceil(2);
+        self.since
+            .map_or(NEVER, |since| since.saturating_add(delay))
     }
 
     /// Whether a flush is under way.
@@ -78,7 +92,7 @@ impl Flusher {
     }
 
     /// The tick since which the oldest committed batch waits for its write.
-    pub(super) fn since(&self) -> Option<u64> {
+    pub(crate) fn since(&self) -> Option<u64> {
         self.since
     }
 
@@ -127,12 +141,10 @@ impl Flusher {
         }
         let waiting = part.state.committed_next - part.segments.next_offset();
         let options = &part.spec.options;
-        // The write gets the other half.
-        let delay = cx.limits.flush_delay_ticks.div_ceil(2);
         self.is_forced
             || is_awaited
             || part.state.is_lease_short()
-            || self.since.is_some_and(|since| cx.now - since >= delay)
+            || cx.now >= self.deadline(cx)
             || waiting >= u64::from(options.messages_required_to_save)
             || self.bytes >= options.size_of_messages_required_to_save
             || part.segments.active().size + self.bytes >= options.segment_size
@@ -364,7 +376,7 @@ mod tests {
         let ((mut part, mut cx), mut flusher) = (partition(1), Flusher::default());
         flusher.note_committed(commit_batch(&mut part, &mut cx), 0);
         for error in [Some(biplane_journal::DiskErrorKind::NoSpace), None] {
-            assert!(flusher.wake() == 0 && flusher.is_due(&part, true, &cx));
+            assert!(flusher.wake(&part, &cx) <= 2 && flusher.is_due(&part, true, &cx));
             flusher.start(&mut part, &mut cx);
             for done in complete(&mut cx, error) {
                 flusher.complete(&done, &mut part, &mut cx);
@@ -373,6 +385,6 @@ mod tests {
             assert!(!flusher.is_due(&part, true, &cx));
             cx.now += 2;
         }
-        assert_eq!(flusher.wake(), u64::MAX);
+        assert_eq!(flusher.wake(&part, &cx), u64::MAX);
     }
 }

@@ -7,6 +7,7 @@ use biplane_partition_plane::{
     Conditions, Coordination, GroupSpec, GroupStatus, Input, Limits, Log, Output, PartitionPlane,
     PollQuery, PollReply, RecoveryOptions, Strategy,
 };
+use biplane_vsr::Timers;
 use biplane_wire::{Command, FrameBuffer, GroupId, Message, ReplicaId, decode_replica};
 
 use super::cost::{Cost, Metered};
@@ -35,6 +36,7 @@ pub struct World {
     /// Further partitions of every node.
     pub siblings: Vec<GroupSpec>,
     pub limits: Limits,
+    timers: Timers,
     pub random: Random,
     pub answers: BTreeMap<u64, Answer>,
     pub fenced: Vec<(usize, String)>,
@@ -78,6 +80,17 @@ impl World {
         seed: u64,
         topology_revision: u64,
     ) -> Self {
+        Self::with_timers(count, limits, spec, seed, topology_revision, Timers::tiny())
+    }
+
+    pub fn with_timers(
+        count: usize,
+        limits: Limits,
+        spec: GroupSpec,
+        seed: u64,
+        topology_revision: u64,
+        timers: Timers,
+    ) -> Self {
         let mut options = RecoveryOptions::default();
         PartitionPlane::start_with(config(0, 1, limits.clone(), 0), WALL, |defaults| {
             options.clone_from(defaults)
@@ -97,6 +110,7 @@ impl World {
             spec,
             siblings: Vec::new(),
             limits,
+            timers,
             random: Random::new(seed),
             answers: BTreeMap::new(),
             fenced: Vec::new(),
@@ -131,7 +145,8 @@ impl World {
         node.boots += 1;
         let seed = 1000 * at as u64 + node.boots;
         let replica = u8::try_from(at).unwrap();
-        let config = config(replica, count, self.limits.clone(), seed);
+        let mut config = config(replica, count, self.limits.clone(), seed);
+        config.timers = self.timers;
         let adjust = |options: &mut RecoveryOptions| options.clone_from(&node.options);
         let plane = PartitionPlane::start_with(config, WALL + self.ticks * 10_000, adjust);
         let plane = node.plane.insert(plane);

@@ -1,0 +1,77 @@
+//! What ticks cost partitions that get ten sends a second, and that their deadlines hold.
+
+use biplane_partition_plane::{Limits, TopicOptions};
+use biplane_vsr::Timers;
+
+use crate::support::world::World;
+use crate::support::{host, spec};
+
+const TICKS_PER_SEND: u64 = 10;
+const SENDS: u64 = 50;
+
+/// A partition that has its files, and nothing left to write.
+fn rested(nodes: usize) -> World {
+    let spec = spec(TopicOptions::default());
+    let mut world = World::with_timers(
+        nodes,
+        Limits::default(),
+        spec,
+        1,
+        host::REVISION,
+        Timers::default(),
+    );
+    world.send(&[vec![0; 100]]);
+    world.tick(100);
+    world
+}
+
+fn group_ticks(world: &World) -> Vec<u64> {
+    let planes = world.nodes.iter().flat_map(|node| &node.plane);
+    planes.map(|plane| plane.group_ticks()).collect()
+}
+
+/// The visits of ticks on each node during [`SENDS`] sends.
+fn visits_under_load(nodes: usize) -> Vec<u64> {
+    let mut world = rested(nodes);
+    let before = group_ticks(&world);
+    for _ in 0..SENDS {
+        world.send(&[vec![0; 100]]);
+        world.tick(TICKS_PER_SEND);
+    }
+    let pairs = group_ticks(&world).into_iter().zip(before);
+    pairs.map(|(after, before)| after - before).collect()
+}
+
+#[test]
+fn a_replica_is_visited_for_its_deadlines_and_not_on_every_tick() {
+    let visits = visits_under_load(3);
+    println!("{visits:?}");
+    assert!(visits[0] <= 3 * SENDS, "{visits:?}");
+    assert!(visits[1].max(visits[2]) <= 3 * SENDS / 2, "{visits:?}");
+}
+
+#[test]
+fn a_send_to_a_single_node_causes_no_visit() {
+    let visits = visits_under_load(1);
+    println!("{visits:?}");
+    assert!(visits[0] < SENDS, "{visits:?}");
+}
+
+#[test]
+fn every_replica_writes_a_send_within_half_the_flush_delay() {
+    let mut world = rested(3);
+    world.send(&[vec![0; 100]]);
+    let mut unwritten_ticks = [0; 3];
+    for _ in 0..200 {
+        for (node, ticks) in unwritten_ticks.iter_mut().enumerate() {
+            let status = world.status(node).unwrap();
+            *ticks += u64::from(status.flushed_next < status.committed_next);
+        }
+        world.tick(1);
+    }
+    let allowed = 1..=world.limits.flush_delay_ticks / 2;
+    for (node, ticks) in unwritten_ticks.iter().enumerate() {
+        assert!(allowed.contains(ticks), "{unwritten_ticks:?}");
+        assert_eq!(world.status(node).unwrap().flushed_next, 2);
+    }
+}
