@@ -4,7 +4,7 @@ use biplane_partition_plane::{Limits, TopicOptions};
 use biplane_vsr::Timers;
 
 use crate::support::world::World;
-use crate::support::{host, spec};
+use crate::support::{host, send_request, spec};
 
 const TICKS_PER_SEND: u64 = 10;
 const SENDS: u64 = 50;
@@ -34,8 +34,10 @@ fn group_ticks(world: &World) -> Vec<u64> {
 fn visits_under_load(nodes: usize) -> Vec<u64> {
     let mut world = rested(nodes);
     let before = group_ticks(&world);
-    for _ in 0..SENDS {
-        world.send(&[vec![0; 100]]);
+    for number in 1..=SENDS {
+        let token = world.submit(0, send_request(7, number, &[vec![0; 100]]));
+        world.settle();
+        assert_eq!(world.answers[&token].status(), 0);
         world.tick(TICKS_PER_SEND);
     }
     let pairs = group_ticks(&world).into_iter().zip(before);
@@ -46,15 +48,16 @@ fn visits_under_load(nodes: usize) -> Vec<u64> {
 fn a_replica_is_visited_for_its_deadlines_and_not_on_every_tick() {
     let visits = visits_under_load(3);
     println!("{visits:?}");
-    assert!(visits[0] <= 3 * SENDS, "{visits:?}");
+    // The tick after the prepare, the commit notice and the flush, and a few for sync rounds.
+    assert!(visits[0] <= 7 * SENDS / 2, "{visits:?}");
     assert!(visits[1].max(visits[2]) <= 3 * SENDS / 2, "{visits:?}");
 }
 
 #[test]
-fn a_send_to_a_single_node_causes_no_visit() {
+fn a_single_node_has_fewer_visits_than_sends() {
     let visits = visits_under_load(1);
     println!("{visits:?}");
-    assert!(visits[0] < SENDS, "{visits:?}");
+    assert!(visits[0] <= 3 * SENDS / 4, "{visits:?}");
 }
 
 #[test]

@@ -169,7 +169,7 @@ impl Partition {
         cx.resident_total += entry.message.size();
         state.resident.push_back(entry);
         state.forget_through(op);
-        if !state.is_persisted() {
+        if !state.is_persisted() && cx.is_replicated() {
             self.replica.broadcast_commit_within(COMMIT_NOTICE_TICKS);
         }
         Applied {
