@@ -47,7 +47,6 @@ fn visits_under_load(nodes: usize) -> Vec<u64> {
 #[test]
 fn a_replica_is_visited_for_its_deadlines_and_not_on_every_tick() {
     let visits = visits_under_load(3);
-    println!("{visits:?}");
     // The tick after the prepare, the commit notice and the flush, and a few for sync rounds.
     assert!(visits[0] <= 7 * SENDS / 2, "{visits:?}");
     assert!(visits[1].max(visits[2]) <= 3 * SENDS / 2, "{visits:?}");
@@ -56,7 +55,6 @@ fn a_replica_is_visited_for_its_deadlines_and_not_on_every_tick() {
 #[test]
 fn a_single_node_has_fewer_visits_than_sends() {
     let visits = visits_under_load(1);
-    println!("{visits:?}");
     assert!(visits[0] <= 3 * SENDS / 4, "{visits:?}");
 }
 

@@ -276,7 +276,7 @@ impl Replica {
 
     /// Lets the timers wait for what is under way, and sends prepares past a backup that is
     /// slower than the others. An owner that measures its links calls it before each tick that it
-    /// does not skip, and skips none while ops are uncommitted.
+    /// does not skip, and skips none while a primary has uncommitted ops.
     pub fn heed_delays(&mut self, delays: &Delays, out: &mut Vec<Output>) {
         self.views.set_awaited(delays.awaited);
         let opened = self.peers.set_shortcuts(delays.shortcuts);
