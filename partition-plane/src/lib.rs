@@ -161,6 +161,7 @@ mod storage;
 mod clients {
     mod bookmarks;
     mod confirmations;
+    pub(crate) mod decryption;
     pub(crate) mod lines;
     mod poll_job;
     pub(crate) mod polls;

@@ -8,7 +8,9 @@
 use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
 use super::bookmarks::{BOOKMARK_TICKS, Bookmark};
+use super::decryption::Decryption;
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
+use crate::format::cipher::Cipher;
 use crate::format::gap;
 use crate::format::index_search::IndexSearch;
 use crate::format::poll::{ReadSource, Selection, Start, Taken};
@@ -24,6 +26,8 @@ use crate::recovery::scan;
 const READ_BYTES_MAX: u64 = 1 << 30;
 /// Largest first read: an index that is sparser than this is incomplete.
 const SPAN_BYTES_MAX: u64 = 16 << 20;
+/// Where a [`Read::Pause`] reads: beyond the end of any index file.
+const PAUSE_POSITION: u64 = 1 << 40;
 
 /// A poll under way.
 #[derive(Debug)]
@@ -31,6 +35,7 @@ pub(super) struct PollJob {
     pub(super) token: u64,
     pub(super) query: PollQuery,
     pub(super) selection: Selection,
+    pub(super) decryption: Decryption,
     /// Last committed offset when the poll was planned.
     pub(super) committed: u64,
     /// Tick at which the poll is answered with what it has.
@@ -58,6 +63,8 @@ enum Read {
     Index(Box<IndexSearch>),
     /// So many bytes, of those up to the byte at which the segment ends or a hole begins.
     Log(Location, u32, u64),
+    /// No bytes. Its completion continues the decryption once the host has served other inputs.
+    Pause,
 }
 
 /// What a job wants after a step.
@@ -87,6 +94,7 @@ impl PollJob {
             token,
             query,
             selection,
+            decryption: Decryption::default(),
             committed,
             deadline: cx.now
                 + limits
@@ -116,6 +124,29 @@ impl PollJob {
         }
         self.read = Some((cx.submit(part.queues.reads(self.token), op), read));
         JobStep::Waiting
+    }
+
+    /// The cipher that the reply needs. A backup copies what is stored.
+    pub(super) fn cipher<'a>(&self, cx: &'a Context) -> Option<&'a dyn Cipher> {
+        let cipher = cx.options.cipher.as_ref()?;
+        (self.query.key != gap::BACKUP).then(|| cipher.get())
+    }
+
+    /// Decrypts one piece of a job that has all its messages.
+    pub(super) fn decrypt(&mut self, part: &Partition, cx: &mut Context) -> JobStep {
+        if let Some(cipher) = self.cipher(cx) {
+            self.decryption.add(self.selection.take_parts());
+            self.decryption.advance(cipher);
+        }
+        if self.decryption.is_done() {
+            return JobStep::Finished;
+        }
+        let pause = DiskOp::Read {
+            path: part.paths.index(part.segments.active().start),
+            offset: PAUSE_POSITION,
+            len: 0,
+        };
+        self.submit(pause, Read::Pause, part, cx)
     }
 
     /// Takes what memory has, and asks the disk for what it lacks.
@@ -375,7 +406,7 @@ impl PollJob {
                 }
                 return self.search(search, part, cx);
             }
-            None => return JobStep::Finished,
+            Some((_, Read::Pause)) | None => return JobStep::Finished,
         };
         let is_whole = bytes.is_some_and(|bytes| bytes.len() == len as usize);
         let left = end - location.position;

@@ -10,7 +10,7 @@ use super::poll_job::{JobStep, PollJob};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::{Start, Strategy};
 use crate::format::poll_reply::PollReply;
-use crate::format::{cipher, gap, status};
+use crate::format::status;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 use crate::node::io::{Output, PollQuery};
@@ -96,15 +96,23 @@ impl Polls {
         if let Start::Offset(offset) = start {
             job.bookmark = self.bookmarks.take(offset);
         }
-        self.follow(job.advance(part, cx), job)
+        self.follow(job.advance(part, cx), job, part, cx)
     }
 
-    fn follow(&mut self, step: JobStep, mut job: PollJob) -> Option<Polled> {
+    fn follow(
+        &mut self,
+        step: JobStep,
+        mut job: PollJob,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Option<Polled> {
         if step == JobStep::Finished {
             if let Some(bookmark) = job.stopped_at.take() {
                 self.bookmarks.put(bookmark);
             }
-            return Some(Polled(job));
+            if job.decrypt(part, cx) == JobStep::Finished {
+                return Some(Polled(job));
+            }
         }
         self.jobs.push(job);
         None
@@ -121,7 +129,7 @@ impl Polls {
         let is_awaiting = |job: &PollJob| job.awaited() == Some(done.token);
         let at = self.jobs.iter().position(is_awaiting)?;
         let mut job = self.jobs.swap_remove(at);
-        self.follow(job.on_read(&done.result, part, cx), job)
+        self.follow(job.on_read(&done.result, part, cx), job, part, cx)
     }
 
     /// A poll that the disk did not answer in time: it is answered with what it has, or refused.
@@ -147,23 +155,26 @@ impl Polls {
         if job.is_blocked && job.selection.count() == 0 {
             return cx.refuse_poll(token);
         }
+        let cipher = job.cipher(cx);
         let mut reply = job.selection.finish(key.partition, job.committed);
-        // A backup copies what is stored.
-        if let Some(cipher) = (cx.options.cipher.as_ref()).filter(|_| query.key != gap::BACKUP) {
-            reply = cipher::decrypt_reply(cipher.get(), &reply).unwrap_or_else(|offset| {
-                if cx.now >= self.quiet_until {
-                    self.quiet_until = cx.now + DECRYPT_WARNING_TICKS;
-                    tracing::warn!(
-                        key.stream,
-                        key.topic,
-                        key.partition,
-                        offset,
-                        "a message does not decrypt; check that encryption.enabled and \
+        if let Some(cipher) = cipher {
+            reply = job
+                .decryption
+                .finish(cipher, reply)
+                .unwrap_or_else(|offset| {
+                    if cx.now >= self.quiet_until {
+                        self.quiet_until = cx.now + DECRYPT_WARNING_TICKS;
+                        tracing::warn!(
+                            key.stream,
+                            key.topic,
+                            key.partition,
+                            offset,
+                            "a message does not decrypt; check that encryption.enabled and \
                          encryption.key are the same on all nodes"
-                    );
-                }
-                PollReply::refused(status::CANNOT_DECRYPT)
-            });
+                        );
+                    }
+                    PollReply::refused(status::CANNOT_DECRYPT)
+                });
         }
         if let Some(last) = reply.last_offset {
             if query.auto_commit

@@ -9,7 +9,7 @@ use biplane_wire::{BatchHeader, FrameBuffer, RoutedRequestHeader, xxh3};
 
 use super::batch::BATCH_HEADER;
 use super::gap;
-use super::poll_reply::{BodyPart, PollReply};
+use super::poll_reply::BodyPart;
 pub use crate::config::cipher::{Cipher, NONCE_BYTES, SharedCipher, TAG_BYTES};
 
 /// Bytes by which encryption grows a payload, or a block of user headers.
@@ -127,16 +127,13 @@ impl Spread<'_> {
     }
 }
 
-/// The reply with its messages decrypted into one buffer. The error is the offset of the first
-/// message that does not decrypt.
-pub(crate) fn decrypt_reply(cipher: &dyn Cipher, reply: &PollReply) -> Result<PollReply, u64> {
-    let Some((prefix, batches)) = reply.body.split_first().filter(|_| reply.count > 0) else {
-        return Ok(reply.clone());
-    };
-    let mut buffer = cipher.buffer(reply.body_len);
+/// The batches of a poll, decrypted into one buffer. The error is the offset of the first message
+/// that does not decrypt.
+pub(crate) fn decrypt_batches(cipher: &dyn Cipher, batches: &[BodyPart]) -> Result<BodyPart, u64> {
+    let mut buffer = cipher.buffer(batches.iter().map(|part| part.as_bytes().len()).sum());
     let (mut parts, mut at) = (batches.iter().map(BodyPart::as_bytes), 0);
     while let Some(part) = parts.next() {
-        let mut header = *BatchHeader::over(part).ok_or(reply.last_offset.unwrap_or(0))?;
+        let mut header = *BatchHeader::over(part).ok_or(0_u64)?;
         // The header of a batch that is sent in part is a part of its own.
         let stored = match &part[BATCH_HEADER..] {
             [] => parts.next().unwrap_or_default(),
@@ -155,11 +152,7 @@ pub(crate) fn decrypt_reply(cipher: &dyn Cipher, reply: &PollReply) -> Result<Po
         at += BATCH_HEADER + written;
     }
     buffer.truncate(at);
-    Ok(PollReply {
-        body: vec![prefix.clone(), BodyPart::Read(buffer.freeze())],
-        body_len: prefix.as_bytes().len() + at,
-        ..*reply
-    })
+    Ok(BodyPart::Read(buffer.freeze()))
 }
 
 fn checksum_of(header: &[u8; FRAME_HEADER_SIZE]) -> u64 {

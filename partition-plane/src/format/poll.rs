@@ -253,6 +253,11 @@ impl Selection {
         Some(())
     }
 
+    /// Takes the batches collected so far. The caller must put them back into the reply.
+    pub(crate) fn take_parts(&mut self) -> Vec<BodyPart> {
+        std::mem::take(&mut self.parts)
+    }
+
     /// The reply body.
     pub fn finish(self, partition: u32, current_offset: u64) -> PollReply {
         let head = prefix(partition, current_offset, self.count);

@@ -31,13 +31,10 @@ impl BodyPart {
     }
 }
 
-/// Concatenates the parts of a poll body: for tests and small answers.
+/// Copies the parts of a poll body into one buffer.
 pub fn concat_parts(parts: &[BodyPart]) -> Vec<u8> {
-    parts
-        .iter()
-        .flat_map(|part| part.as_bytes())
-        .copied()
-        .collect()
+    let slices: Vec<&[u8]> = parts.iter().map(BodyPart::as_bytes).collect();
+    slices.concat()
 }
 
 /// The answer to a poll.

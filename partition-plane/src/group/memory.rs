@@ -3,6 +3,7 @@
 use biplane_wire::{Message, Operation, PrepareHeader};
 
 use super::Group;
+use crate::clients::decryption;
 use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
 use crate::format::poll::Start;
@@ -52,15 +53,20 @@ pub enum PollSource {
     Nothing,
     /// In memory, so it is answered at once.
     Memory,
-    /// On disk, or the group does not run yet.
+    /// On disk, or the reply comes later for another reason: the group does not run yet, or the
+    /// messages are decrypted in pieces.
     Disk,
 }
 
 impl Group {
-    pub(crate) fn poll_source(&self, query: &PollQuery) -> PollSource {
+    pub(crate) fn poll_source(&self, query: &PollQuery, cx: &Context) -> PollSource {
         let state = &self.part.state;
+        let is_encrypted = cx.options.cipher.is_some();
         match self.part.poll_start(query, state.committed()) {
             Start::Nothing => PollSource::Nothing,
+            start if is_encrypted && decryption::takes_pieces(state, start, query.count) => {
+                PollSource::Disk
+            }
             Start::Offset(at) if state.resident_offsets().contains(&at) => PollSource::Memory,
             Start::Timestamp(at) if state.is_time_resident(at) => PollSource::Memory,
             _ => PollSource::Disk,

@@ -248,10 +248,10 @@ impl LogState {
             .filter(|entry| entry.count() > 0)
     }
 
-    /// Offers every batch in memory from where the selection looks.
-    pub(crate) fn select(&self, selection: &mut Selection) {
-        let first = match selection.looking_for() {
-            Start::Nothing => return,
+    /// The batches in memory that a poll from `start` finds.
+    pub(crate) fn batches_from(&self, start: Start) -> impl Iterator<Item = &Resident> {
+        let first = match start {
+            Start::Nothing => self.resident.len(),
             Start::Offset(offset) => self
                 .resident
                 .partition_point(|entry| entry.next_offset <= offset),
@@ -259,7 +259,12 @@ impl LogState {
                 .resident
                 .partition_point(|entry| entry.timestamp < timestamp),
         };
-        for entry in self.readable_from(first) {
+        self.readable_from(first)
+    }
+
+    /// Offers every batch in memory from where the selection looks.
+    pub(crate) fn select(&self, selection: &mut Selection) {
+        for entry in self.batches_from(selection.looking_for()) {
             let source = MessageSource(&entry.message);
             if selection.offer(&entry.meta(), &source) == Taken::Done {
                 return;

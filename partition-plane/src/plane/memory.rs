@@ -18,7 +18,9 @@ impl PartitionPlane {
     /// Where this poll would find its messages now.
     pub fn poll_source(&self, group: GroupId, query: &PollQuery) -> PollSource {
         let running = self.running(group);
-        running.map_or(PollSource::Disk, |running| running.poll_source(query))
+        running.map_or(PollSource::Disk, |running| {
+            running.poll_source(query, &self.cx)
+        })
     }
 
     /// The groups that have taken bytes from the disk, or requests and frames that were parked,

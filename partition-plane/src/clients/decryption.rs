@@ -1,0 +1,94 @@
+//! Decrypts the batches of a poll in pieces, so that the host can serve others in between.
+//!
+//! Each piece replaces the stored batches that it was made from, so a reply is not held twice.
+
+use std::collections::VecDeque;
+
+use crate::format::batch::BATCH_HEADER;
+use crate::format::cipher::{self, Cipher};
+use crate::format::poll::{PREFIX_BYTES, Start};
+use crate::format::poll_reply::{BodyPart, PollReply};
+use crate::log::state::LogState;
+
+/// A piece ends with the batch that brings it to this size.
+const PIECE_BYTES: usize = 512 << 10;
+
+/// The batches of one reply.
+#[derive(Debug, Default)]
+pub(super) struct Decryption {
+    stored: VecDeque<BodyPart>,
+    plain: Vec<BodyPart>,
+    /// The offset of the first message that does not decrypt.
+    failed_at: Option<u64>,
+}
+
+impl Decryption {
+    pub(super) fn add(&mut self, stored: Vec<BodyPart>) {
+        self.stored.extend(stored);
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.stored.is_empty() || self.failed_at.is_some()
+    }
+
+    /// Decrypts the next piece, if there is one.
+    pub(super) fn advance(&mut self, cipher: &dyn Cipher) {
+        if self.is_done() {
+            return;
+        }
+        let mut piece = Vec::new();
+        let mut bytes = 0;
+        while bytes < PIECE_BYTES
+            && let Some(part) = self.stored.pop_front()
+        {
+            // The header of a batch that is sent in part stays with its messages.
+            let is_header = part.as_bytes().len() == BATCH_HEADER;
+            let messages = is_header.then(|| self.stored.pop_front()).flatten();
+            for part in std::iter::once(part).chain(messages) {
+                bytes += part.as_bytes().len();
+                piece.push(part);
+            }
+        }
+        match cipher::decrypt_batches(cipher, &piece) {
+            Ok(plain) => self.plain.push(plain),
+            Err(offset) => self.failed_at = Some(offset),
+        }
+    }
+
+    /// Decrypts all that is left, here and in `reply`, and gives `reply` the plain batches. The
+    /// error is the offset of the first message that does not decrypt.
+    pub(super) fn finish(
+        mut self,
+        cipher: &dyn Cipher,
+        mut reply: PollReply,
+    ) -> Result<PollReply, u64> {
+        self.stored.extend(reply.body.drain(1..));
+        while !self.is_done() {
+            self.advance(cipher);
+        }
+        let bytes: usize = self.plain.iter().map(|part| part.as_bytes().len()).sum();
+        reply.body_len = PREFIX_BYTES + bytes;
+        reply.body.append(&mut self.plain);
+        self.failed_at.map_or(Ok(reply), Err)
+    }
+}
+
+/// Whether `count` messages in memory from `start` on may make more than one piece.
+pub(crate) fn takes_pieces(state: &LogState, start: Start, count: u32) -> bool {
+    let mut end = None;
+    let mut bytes = 0;
+    for batch in state.batches_from(start) {
+        let first = match start {
+            Start::Offset(offset) => offset.max(batch.base_offset),
+            Start::Timestamp(_) | Start::Nothing => batch.base_offset,
+        };
+        if batch.base_offset >= *end.get_or_insert(first.saturating_add(count.into())) {
+            break;
+        }
+        if bytes >= PIECE_BYTES {
+            return true;
+        }
+        bytes += batch.message.body().len();
+    }
+    false
+}
