@@ -2,6 +2,7 @@
 
 mod descriptors;
 mod http;
+mod large_requests;
 mod link;
 mod load;
 mod login;

@@ -52,6 +52,7 @@ use crate::driver::connection::ClientEvent;
 use crate::driver::net::tls::HttpTlsFiles;
 use crate::driver::os::mailbox::Post;
 use crate::driver::queries::question::Status;
+use crate::driver::threads::bulk::BulkThread;
 
 /// Connections without a socket are numbered from here, far above the others.
 const FIRST_CONNECTION: ConnectionId = 1 << 62;
@@ -86,6 +87,7 @@ pub(crate) struct Web {
     forwards_in_flight: places::Places,
     /// Requests of known callers in progress.
     in_progress: places::Places,
+    bulk: BulkThread,
 }
 
 impl Web {
@@ -127,6 +129,8 @@ pub(crate) struct WebSetup {
     pub(crate) client_table_max: usize,
     /// TLS, when it is on.
     pub(crate) tls: Option<HttpTlsFiles>,
+    /// Where large requests go on.
+    pub(crate) bulk: BulkThread,
 }
 
 impl Web {
@@ -136,6 +140,7 @@ impl Web {
             ui: setup.settings.ui_folder.map(ui::Folder::new),
             sessions: sessions::Sessions::new(setup.client_table_max / 2),
             in_progress: places::Places::new(setup.limits.http.busy_max()),
+            bulk: setup.bulk,
             config: setup.config,
             identity: setup.identity,
             tokens: setup.tokens,

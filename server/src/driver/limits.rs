@@ -100,6 +100,18 @@ pub(crate) fn shares(config: &Config) -> Shares {
     Shares::of(configured.map_or_else(host::default_budget, |size| size.as_usize()))
 }
 
+/// A reply that no connection has queued yet. It counts as unwritten until this is dropped.
+pub(crate) struct HeldReply<'a> {
+    unwritten: &'a Unwritten,
+    bytes: usize,
+}
+
+impl Drop for HeldReply<'_> {
+    fn drop(&mut self) {
+        self.unwritten.change(self.bytes, 0);
+    }
+}
+
 impl Limits {
     /// `bell` wakes the loop when polls that wait for memory can go on.
     pub(crate) fn new(
@@ -174,6 +186,12 @@ impl Limits {
     /// Bytes of replies that clients have not read yet.
     pub(crate) fn unwritten(&self) -> usize {
         self.unwritten.bytes()
+    }
+
+    pub(crate) fn hold_reply(&self, bytes: usize) -> HeldReply<'_> {
+        let unwritten = &*self.unwritten;
+        unwritten.change(0, bytes);
+        HeldReply { unwritten, bytes }
     }
 
     /// Follows the core after each turn of the loop.

@@ -22,6 +22,7 @@ mod limit_gauges;
 mod local;
 mod passwords;
 mod questions;
+mod read_turns;
 pub(crate) mod root;
 pub mod supervised;
 mod workers;
@@ -122,5 +123,6 @@ pub struct Node {
     balancer: Balancer,
     /// Shards that are on other threads.
     shards_lent: usize,
+    reads: read_turns::ReadTurns,
     shard_post: Post<std::thread::Result<ShardDone>>,
 }

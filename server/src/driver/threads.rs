@@ -4,9 +4,11 @@
 //! ```text
 //!   thread 0:     loop, shard 0, listeners, HTTP, connections with small requests
 //!   each thread:  its turn of the busy connections with their TLS, and the jobs of its shard
+//!   bulk thread:  the JSON of large HTTP requests and replies
 //! ```
 
 mod balancer;
+pub(crate) mod bulk;
 pub(crate) mod cpus;
 mod seat;
 

@@ -23,6 +23,7 @@ use crate::driver::connection::ClientEvent;
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::runtime::{self, Sender, bounded};
 use crate::driver::queries::question::{Check, OwnedIdentifier, Question};
+use crate::driver::threads::bulk;
 
 /// How long a read may take.
 const READ_LIMIT: Duration = Duration::from_secs(10);
@@ -220,17 +221,27 @@ impl Web {
         );
         let _pending = (!wait.is_zero()).then(|| Pending(self, id));
         match runtime::timeout(READ_LIMIT + wait, replies.recv()).await {
-            Some(Ok(frame)) => match read_reply(frame).1 {
-                Outcome::Payload(payload) => Ok(payload),
-                Outcome::Code(code) => Err(Answer::error_number(code)),
-                Outcome::Evicted(_) | Outcome::Nothing => Err(Answer::no_answer()),
-            },
+            Some(Ok(frame)) => {
+                self.leave_loop_with(frame.size()).await;
+                match read_reply(frame).1 {
+                    Outcome::Payload(payload) => Ok(payload),
+                    Outcome::Code(code) => Err(Answer::error_number(code)),
+                    Outcome::Evicted(_) | Outcome::Nothing => Err(Answer::no_answer()),
+                }
+            }
             None if partition => {
                 let reason = "The partition did not answer in time";
                 Err(Answer::transport(504, "partition_read_timeout", reason))
             }
             Some(Err(_)) | None => Err(Answer::no_answer()),
         }
+    }
+
+    /// Moves a request with a large reply to the bulk thread. While the reply waits for that
+    /// thread, it counts against the memory budget.
+    pub(super) async fn leave_loop_with(&self, reply_bytes: usize) {
+        let _held = self.limits.hold_reply(reply_bytes);
+        bulk::leave_loop_for(reply_bytes).await;
     }
 
     /// Whose credential is this? `Err` holds the error code of the refusal.

@@ -22,6 +22,7 @@ use super::page;
 use super::route::Endpoint as E;
 use crate::core::Steering;
 use crate::core::export::Query;
+use crate::driver::threads::bulk;
 use biplane_wire::ErrorCode;
 
 /// Either way an answer; an error leaves early.
@@ -58,6 +59,17 @@ impl Web {
         call: &Call,
         caller: &Caller,
     ) -> Served {
+        match endpoint {
+            // These answers grow with the topics and consumers.
+            E::Metrics
+            | E::StatusGroups
+            | E::StatusMembers
+            | E::StatusTopics
+            | E::StatusConsumers => bulk::leave_loop().await,
+            // A send leaves after the check of its rights, and a poll ignores its body.
+            E::Send | E::DeferredPoll => {}
+            _ => bulk::leave_loop_for(call.body.len()).await,
+        }
         let commit = |request| self.commit(call, caller, request);
         match endpoint {
             E::Status => self.status(caller).await,

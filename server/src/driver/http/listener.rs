@@ -438,7 +438,11 @@ impl Web {
             body,
         };
         match admitted.caller {
-            Some(caller) => self.place(route, &call, &caller).await,
+            Some(caller) => {
+                let web = Arc::clone(self);
+                let served = async move { web.place(route, &call, &caller).await };
+                self.bulk.run_movable(served.boxed()).await
+            }
             None => match self.serve_public(route.endpoint, &call).await {
                 Ok(answer) | Err(answer) => answer,
             },

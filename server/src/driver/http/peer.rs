@@ -18,6 +18,7 @@ use super::answer::Answer;
 use crate::core::cluster_identity;
 use crate::driver::net::tls::{self, HttpTlsFiles, TlsError, TlsRefusal};
 use crate::driver::os::runtime::{self, TcpStream};
+use crate::driver::threads::bulk;
 
 /// How long an answer may take.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(35);
@@ -217,6 +218,7 @@ async fn read_answer(stream: &mut (impl AsyncRead + Unpin), max: usize) -> Optio
         if bytes.len() > max {
             return None;
         }
+        bulk::leave_loop_for(bytes.len()).await;
         match parse(&bytes, ended) {
             Parsed::Answer(answer) => return Some(answer),
             Parsed::Incomplete if !ended => {}

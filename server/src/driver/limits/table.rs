@@ -58,7 +58,7 @@ impl Unwritten {
         usize::try_from(self.bytes.load(Relaxed)).unwrap_or(0)
     }
 
-    fn change(&self, old: usize, new: usize) {
+    pub(super) fn change(&self, old: usize, new: usize) {
         let counted = |bytes: usize| bytes.min(self.connection_max) as isize;
         self.bytes.fetch_add(counted(new) - counted(old), Relaxed);
         if new < old && self.polls_wait.load(Relaxed) {

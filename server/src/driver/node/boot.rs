@@ -18,6 +18,7 @@ use tracing::info;
 
 use super::boot_error::BootError;
 use super::questions::Questions;
+use super::read_turns::ReadTurns;
 use super::workers::Workers;
 use super::{Inbox, Node, root};
 use crate::config::{Config, Identity, ListenerTls, Variables};
@@ -46,6 +47,7 @@ use crate::driver::peer::{
 use crate::driver::storage::boot_folder::{self, BootFolder};
 use crate::driver::storage::file_disk::space::SpaceWatch;
 use crate::driver::storage::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
+use crate::driver::threads::bulk::BulkThread;
 use crate::driver::threads::{Balancer, Threads, cpus};
 
 /// Client requests waiting between all connections and the loop.
@@ -236,6 +238,7 @@ impl Node {
             doors: Vec::new(),
             connections: FxHashMap::default(),
             shards_lent: 0,
+            reads: ReadTurns::default(),
             http: None,
             quic: None,
             questions: Questions::default(),
@@ -293,6 +296,7 @@ impl Node {
             client_port: crate::driver::http::ClientPort::of(config),
             client_table_max: config.metadata.clients_table_max,
             tls: web.tls,
+            bulk: BulkThread::start(&self.listener.threads, &self.listener.limits)?,
         };
         self.http = Some(HttpListener::start(listener, setup));
         Ok(())

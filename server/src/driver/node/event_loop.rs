@@ -4,6 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use biplane_journal::DiskErrorKind;
 use biplane_metadata_plane::io::HaltReason;
@@ -12,7 +13,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, FusedFuture as _};
 use tracing::{Instrument as _, error, info, warn};
 
-use super::{Node, NodeEnd};
+use super::{Node, NodeEnd, read_turns};
 use crate::core::{ClientInput, Halt, Health, Input, Job, JobOwner, Output, ShardJob, boot, spans};
 use crate::driver::connection::ClientEvent;
 use crate::driver::limits::count;
@@ -123,13 +124,13 @@ impl Node {
             false => 1,
         }));
         // Completions first: they release messages that peers and clients wait for.
-        self.drain(|node| mailbox::take(&node.inbox.disk), Self::on_disk);
+        self.drain(|node| node.reads.next(&node.inbox.disk), Self::on_disk);
         self.drain(|node| mailbox::take(&node.inbox.peers_first), Self::on_peer);
-        self.drain(Self::next_of_peers, Self::on_peer);
+        self.drain(|node| node.next_of_peers(), Self::on_peer);
         self.drain(|node| mailbox::take(&node.inbox.workers), Self::on_worker);
         self.drain(|node| mailbox::take(&node.inbox.clients), Self::on_client);
         // What the loop has read or written itself for these requests needs no further turn.
-        self.drain(|node| mailbox::take(&node.inbox.disk), Self::on_disk);
+        self.drain(|node| node.reads.next(&node.inbox.disk), Self::on_disk);
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::InodesLow(self.space.lacks_inodes()));
@@ -153,7 +154,7 @@ impl Node {
         *status.cluster.lock() = self.core.cluster_identity();
         status.set_frozen(self.core.is_frozen());
         status.update(self.core.metadata(), self.identity.replica);
-        if !self.inbox.disk.is_empty() {
+        if self.reads.end_turn() || !self.inbox.disk.is_empty() {
             self.inbox.bell.ring();
         }
     }
@@ -166,7 +167,7 @@ impl Node {
         }
     }
 
-    fn drain<T>(&mut self, next: impl Fn(&Self) -> Option<T>, serve: impl Fn(&mut Self, T)) {
+    fn drain<T>(&mut self, next: impl Fn(&mut Self) -> Option<T>, serve: impl Fn(&mut Self, T)) {
         for _ in 0..BUDGET {
             if self.shards_lent > 0 {
                 self.take_back_shards();
@@ -219,7 +220,11 @@ impl Node {
                 warn!(%error, "the disk is full; writes wait for free space");
             }
         }
+        let began = read_turns::is_read(&done).then(Instant::now);
         self.step(Input::Disk(done));
+        if let Some(began) = began {
+            self.reads.note_spent(began.elapsed());
+        }
     }
 
     fn on_peer(&mut self, event: PeerEvent) {

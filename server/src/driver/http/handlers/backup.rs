@@ -14,6 +14,7 @@ use crate::driver::http::answer::Answer;
 use crate::driver::http::call::Caller;
 use crate::driver::os::clock;
 use crate::driver::queries::question::Question;
+use crate::driver::threads::bulk;
 
 /// Longer than a poll waits for the disk.
 const EXPORT_LIMIT: Duration = Duration::from_secs(20);
@@ -36,12 +37,15 @@ impl Web {
         let answer = match reply.map_err(Answer::error)? {
             Reply::Metadata(payload) => Answer::of(200, BYTES, payload),
             Reply::Survey(mut survey) => {
+                bulk::leave_loop().await;
                 survey.key_fingerprint = self.status.key_fingerprint();
                 survey.restore = self.status.restore.lock().as_deref().map(Box::from);
                 Answer::json(&survey)
             }
             Reply::Batches(parts) => {
                 let slices: Vec<&[u8]> = parts.iter().map(BodyPart::as_bytes).collect();
+                let bytes = slices.iter().map(|slice| slice.len()).sum();
+                self.leave_loop_with(bytes).await;
                 Answer::of(200, BYTES, slices.concat())
             }
         };

@@ -25,6 +25,7 @@ use crate::driver::http::context::ContextJson;
 use crate::driver::http::produce::{self, SendBody};
 use crate::driver::http::shapes::kind_name;
 use crate::driver::os::runtime;
+use crate::driver::threads::bulk;
 
 #[derive(Serialize)]
 struct PolledJson<'a> {
@@ -280,6 +281,7 @@ impl Web {
         })?;
         // Who may not send learns that first, whatever they would have sent.
         let durability = self.may_send(caller, stream, topic).await?;
+        bulk::leave_loop_for(call.body.len()).await;
         let body: SendBody = call.json()?;
         let partitioning = produce::partitioning(&body.partitioning)?;
         let batch = produce::batch(&body.messages)?;
