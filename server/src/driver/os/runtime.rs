@@ -11,11 +11,17 @@ pub use async_std::task::{JoinHandle, block_on};
 use futures::future::{Either, select};
 pub(crate) use quic::QuicRuntime;
 use reactor::Reactor;
+pub(crate) use reactor::take_spin_time;
+use spin::Spin;
 pub use tcp::{TcpListener, TcpStream};
+
+use super::platform;
 
 mod quic;
 mod reactor;
+mod slice;
 mod source;
+mod spin;
 mod tcp;
 mod timer;
 
@@ -44,9 +50,11 @@ pub(crate) fn configure_for_node() {
     if let Ok(reactor) = Reactor::new()
         && EXECUTOR.set(Arc::clone(&reactor)).is_ok()
     {
+        let usable = std::thread::available_parallelism().map_or(1, usize::from);
+        let spin = Spin::on(platform::allowed_cpus().len(), usable, Instant::now());
         async_std::task::spawn(async move {
             reactor.adopt();
-            reactor.drive().await;
+            reactor.drive(spin).await;
         });
     }
 }
@@ -80,7 +88,7 @@ pub(crate) fn run_local(has_reactor: bool, main: impl Future<Output = ()> + 'sta
         };
         reactor.adopt();
         let main = reactor.track(main, async_global_executor::spawn_local);
-        select(main, pin!(reactor.drive())).await;
+        select(main, pin!(reactor.drive(None))).await;
     };
     // As a task it takes turns with the others; the outer future is polled only now and then.
     async_global_executor::block_on(async_global_executor::spawn_local(main));

@@ -11,6 +11,7 @@ use std::time::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Threads;
+use crate::driver::os::runtime;
 
 /// Ticks between two measurements.
 const PERIOD_TICKS: u64 = 10;
@@ -76,11 +77,12 @@ impl Balancer {
     }
 }
 
-/// Adds the CPU time of the calling thread since its last report.
+/// Adds the CPU time of the calling thread since its last report. Spinning is no load.
 fn report(taken: &AtomicU64) {
     thread_local!(static REPORTED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
     let now = cpu_nanos();
-    taken.fetch_add(now - REPORTED.replace(now), Relaxed);
+    let spun = runtime::take_spin_time().as_nanos() as u64;
+    taken.fetch_add((now - REPORTED.replace(now)).saturating_sub(spun), Relaxed);
 }
 
 #[cfg(test)]

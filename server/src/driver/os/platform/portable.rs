@@ -155,6 +155,11 @@ pub(crate) fn bind_thread(_cpus: &[usize]) -> io::Result<()> {
     unsupported()
 }
 
+/// Not known, so the loop never spins.
+pub(crate) fn runnable_threads() -> Option<usize> {
+    None
+}
+
 /// `nice` would slow down the whole process, for ever.
 pub(crate) fn lower_thread_priority(_niceness: i32) -> io::Result<()> {
     unsupported()

@@ -8,7 +8,7 @@
 //! The tasks that every request passes are [hosted](Reactor::host) instead: `drive` polls them
 //! itself, which spares each wake-up two passes through the executor's queues.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::fd::RawFd;
@@ -26,6 +26,9 @@ use mio::{Events, Interest, Registry, Token};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
+use super::spin::{SPIN_MAX, Spin};
+use crate::driver::os::platform;
+
 /// Events that one wait returns.
 const EVENTS_MAX: usize = 1024;
 /// A thread that always has a runnable task checks its sockets and timers this often.
@@ -36,6 +39,12 @@ const INTERRUPT: Token = Token(0);
 
 thread_local! {
     static OWN: OnceCell<Arc<Reactor>> = const { OnceCell::new() };
+    static SPUN: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// How long the calling thread has spun since the last call.
+pub(crate) fn take_spin_time() -> Duration {
+    SPUN.take()
 }
 
 /// What is known of one direction of a socket.
@@ -111,21 +120,24 @@ impl Reactor {
         let thread = std::thread::Builder::new().name("reactor".to_owned());
         thread.spawn(move || {
             loop {
-                driven.wait(&mut Vec::new());
+                driven.wait(WAIT_MAX, &mut Vec::new());
             }
         })?;
         Ok(Arc::clone(shared.insert(reactor)))
     }
 
     /// Never returns.
-    pub(super) async fn drive(&self) {
+    pub(super) async fn drive(&self, mut spin: Option<Spin>) {
         let mut check_at = Instant::now();
         let mut woken = Vec::new();
         let mut round = VecDeque::new();
         loop {
-            if !self.has_runnable() || Instant::now() >= check_at {
-                check_at = self.wait(&mut woken) + BUSY_PERIOD;
+            if !self.has_runnable() {
+                check_at = self.idle(spin.as_mut(), &mut woken) + BUSY_PERIOD;
+            } else if Instant::now() >= check_at {
+                check_at = self.wait(Duration::ZERO, &mut woken) + BUSY_PERIOD;
             }
+            super::slice::begin_round();
             std::mem::swap(&mut round, &mut self.hosted.lock());
             let is_round_empty = round.is_empty();
             while let Some(task) = round.pop_front() {
@@ -152,18 +164,39 @@ impl Reactor {
         runnable.schedule();
     }
 
-    /// Blocks unless a task is runnable, wakes the tasks that can go on, and returns the time.
-    fn wait(&self, woken: &mut Vec<Waker>) -> Instant {
+    /// Waits for work, at first without sleeping if `spin` says so. Returns the time.
+    fn idle(&self, spin: Option<&mut Spin>, woken: &mut Vec<Waker>) -> Instant {
+        let Some(spin) = spin else {
+            return self.wait(WAIT_MAX, woken);
+        };
+        let began = Instant::now();
+        let mut now = began;
+        if spin.is_due(began, platform::runnable_threads) {
+            while !self.has_runnable() && now - began < SPIN_MAX {
+                now = self.wait(Duration::ZERO, woken);
+            }
+            SPUN.set(SPUN.get() + (now - began));
+        }
+        if now == began || !self.has_runnable() {
+            now = self.wait(WAIT_MAX, woken);
+        }
+        spin.note_wait(now - began);
+        now
+    }
+
+    /// Blocks for at most `longest` unless a task is runnable, wakes the tasks that can go on, and
+    /// returns the time.
+    fn wait(&self, longest: Duration, woken: &mut Vec<Waker>) -> Instant {
         let mut guard = self.poll.lock();
         let (poll, events) = &mut *guard;
         loop {
             // Set first: another thread's change is either seen below or followed by an interrupt.
-            self.is_waiting.store(true, SeqCst);
+            self.is_waiting.store(!longest.is_zero(), SeqCst);
             let next = self.timers.lock().first_key_value().map(|(key, _)| key.0);
             let limit = match next {
-                _ if self.has_runnable() => Duration::ZERO,
-                Some(at) => at.saturating_duration_since(Instant::now()).min(WAIT_MAX),
-                None => WAIT_MAX,
+                _ if longest.is_zero() || self.has_runnable() => Duration::ZERO,
+                Some(at) => at.saturating_duration_since(Instant::now()).min(longest),
+                None => longest,
             };
             match poll.poll(events, Some(limit)) {
                 Ok(()) => break,

@@ -7,13 +7,14 @@ use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use async_io::Async;
 use futures::{AsyncRead, AsyncWrite};
 use rustix::event::{PollFd, Timespec, poll};
 
+use super::slice::{self, Slice};
 use super::source::{Direction, Source};
 use crate::driver::os::platform;
 use crate::driver::os::traffic::Traffic;
@@ -24,7 +25,11 @@ pub struct TcpListener(Source<std::net::TcpListener>);
 
 /// A connection. Clones are the same socket.
 #[derive(Debug, Clone)]
-pub struct TcpStream(Arc<Source<std::net::TcpStream>>, Arc<Traffic>);
+pub struct TcpStream(
+    Arc<Source<std::net::TcpStream>>,
+    Arc<Traffic>,
+    Arc<[Slice; 2]>,
+);
 
 impl TcpListener {
     /// Takes a listener of the standard library.
@@ -68,7 +73,11 @@ impl TcpStream {
     }
 
     fn new(stream: std::net::TcpStream) -> Self {
-        Self(Arc::new(Source::new(stream)), Arc::default())
+        Self(
+            Arc::new(Source::new(stream)),
+            Arc::default(),
+            Arc::default(),
+        )
     }
 
     /// The bytes that all clones have moved.
@@ -106,26 +115,36 @@ impl TcpStream {
     /// What the operating system says.
     pub async fn read_some(&self, buffer: &mut [u8], drained: &mut bool) -> io::Result<usize> {
         let count = poll_fn(|context| self.poll_some(context, buffer)).await?;
-        *drained = count < buffer.len();
+        *drained = count < buffer.len().min(slice::bytes_max());
         Ok(count)
     }
 
     fn poll_some(&self, context: &Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let short = 1..buffer.len();
-        let read = |mut socket: &std::net::TcpStream| socket.read(buffer);
-        let is_last = |count: &usize| short.contains(count);
-        counted(
-            &self.1.read,
-            self.0.poll(Direction::Read, context, read, is_last),
-        )
+        let room = buffer.len().min(slice::bytes_max());
+        let read = |mut socket: &std::net::TcpStream| socket.read(&mut buffer[..room]);
+        self.transfer(Direction::Read, context, read, |count| {
+            (1..room).contains(count)
+        })
     }
-}
 
-fn counted(total: &AtomicU64, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-    if let Poll::Ready(Ok(count)) = &polled {
-        total.fetch_add(*count as u64, Ordering::Relaxed);
+    /// [`Source::poll`] within the socket's slice; it also counts the bytes.
+    fn transfer(
+        &self,
+        direction: Direction,
+        context: &Context<'_>,
+        call: impl FnMut(&std::net::TcpStream) -> io::Result<usize>,
+        is_last: impl Fn(&usize) -> bool,
+    ) -> Poll<io::Result<usize>> {
+        let Self(source, traffic, slices) = self;
+        let attempt = || source.poll(direction, context, call, is_last);
+        let count = std::task::ready!(slices[direction as usize].poll(context, attempt))?;
+        let total = match direction {
+            Direction::Read => &traffic.read,
+            Direction::Write => &traffic.written,
+        };
+        total.fetch_add(count as u64, Ordering::Relaxed);
+        Poll::Ready(Ok(count))
     }
-    polled
 }
 
 impl AsFd for TcpStream {
@@ -150,15 +169,9 @@ impl AsyncWrite for TcpStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        counted(
-            &self.1.written,
-            self.0.poll(
-                Direction::Write,
-                context,
-                |mut it| it.write(bytes),
-                |_| false,
-            ),
-        )
+        let bytes = &bytes[..bytes.len().min(slice::bytes_max())];
+        let write = |mut socket: &std::net::TcpStream| socket.write(bytes);
+        self.transfer(Direction::Write, context, write, |_| false)
     }
 
     fn poll_write_vectored(
@@ -166,15 +179,10 @@ impl AsyncWrite for TcpStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        counted(
-            &self.1.written,
-            self.0.poll(
-                Direction::Write,
-                context,
-                |mut it| it.write_vectored(slices),
-                |_| false,
-            ),
-        )
+        let shortened = slice::shortened(slices);
+        let slices = shortened.as_deref().unwrap_or(slices);
+        let write = |mut socket: &std::net::TcpStream| socket.write_vectored(slices);
+        self.transfer(Direction::Write, context, write, |_| false)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -1,7 +1,7 @@
 //! What the process has and may have: memory, descriptors and CPUs.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -74,6 +74,16 @@ pub(crate) fn allowed_cpus() -> Vec<usize> {
     (0..CpuSet::MAX_CPU)
         .filter(|cpu| set.is_set(*cpu))
         .collect()
+}
+
+/// The threads of the whole host that run or wait for a CPU now, the caller included.
+pub(crate) fn runnable_threads() -> Option<usize> {
+    let mut line = [0; 128];
+    let length = fs::File::open("/proc/loadavg").ok()?.read(&mut line).ok()?;
+    let (before, _) = str::from_utf8(&line[..length]).ok()?.split_once('/')?;
+    let threads = before.rsplit(' ').next()?.parse().ok()?;
+    // A sandbox that only imitates the file reports 0.
+    (threads > 0).then_some(threads)
 }
 
 /// Binds the calling thread, and the threads that it starts from now on.
