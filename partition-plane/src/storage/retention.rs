@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use biplane_vsr::constants::TICK_MICROS;
 use biplane_vsr::{Admission, mutated};
 
-use self::rule::Pass;
 use self::remover::Remover;
+use self::rule::Pass;
 use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
 use crate::format::removal::Reason;
