@@ -84,7 +84,7 @@ impl Storage {
             .min(while_busy(is_dirty))
     }
 
-    /// Whether no write of a segment, a consumer offset or a checkpoint is under way, and no removal.
+    /// Whether no removal is under way, and no write of a segment, consumer offset or checkpoint.
     pub(crate) fn is_idle(&self) -> bool {
         !self.flusher.is_busy()
             && self.offsets.is_idle()

@@ -364,7 +364,7 @@ impl Folder<'_> {
             && record.end.as_ref().is_some_and(|end| end.written <= offset)
     }
 
-    /// Ends a segment at a torn write, or at a defect that has no good batch behind it if `is_last`.
+    /// Ends a segment at a torn write, or at a defect with no good batch behind it if `is_last`.
     fn cut(
         &self,
         (start, bytes, offset): &Place,

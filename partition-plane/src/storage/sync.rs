@@ -257,7 +257,7 @@ impl Syncer {
         };
         let is_put_off = !is_stopping && self.owed.bytes > 0 && checkpoints.may_grow(part, cx);
         if is_put_off {
-            // A round without new messages replaces the file, so no idle partition keeps a long one.
+            // A round without new messages replaces the file, so an idle partition's is short.
             self.schedule(part, cx);
         }
         let has_segment = std::mem::take(&mut self.has_segment);

@@ -1,8 +1,9 @@
 //! Removing the files of the segments that retention has dropped from memory.
 //!
 //! Both slots of the end file must name the new first segment before a file goes, or the next start
-//! would take the segments for lost. Where a late flush would stop the node's acknowledgements, only
-//! those two writes use the queue of the flushes. Their syncs and the removals run in the background.
+//! would take the segments for lost. Where a late flush would stop the node's acknowledgements,
+//! only those two writes use the queue of the flushes. Their syncs and the removals run in the
+//! background.
 //!
 //! No failure ends a removal, because a full disk needs it most.
 

@@ -15,7 +15,7 @@ use crate::driver::os::platform;
 const RAISED_MAX: u64 = platform::DESCRIPTORS_MAX;
 /// Standard streams, listeners, the reactor, logs, and files that are open for a moment.
 const FIXED: usize = 32;
-/// Files that the disk threads keep open without a loan: a quarter of the limit, within these bounds.
+/// Files that storage keeps open without a loan: a quarter of the limit, within these bounds.
 const STORAGE: (usize, usize) = (16, 512);
 /// Descriptors of one thread's reactor.
 const PER_REACTOR: usize = 3;

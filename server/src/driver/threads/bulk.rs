@@ -29,7 +29,7 @@ enum Mobility {
 }
 
 thread_local! {
-    /// Of the future that this thread is polling.
+    /// The mobility of the future that this thread is polling.
     static MOBILITY: Cell<Mobility> = const { Cell::new(Mobility::Fixed) };
 }
 

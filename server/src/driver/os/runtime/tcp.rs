@@ -28,6 +28,7 @@ pub struct TcpListener(Source<std::net::TcpListener>);
 pub struct TcpStream(
     Arc<Source<std::net::TcpStream>>,
     Arc<Traffic>,
+    /// The bytes moved in this round of the reactor, by [`Direction`].
     Arc<[Slice; 2]>,
 );
 

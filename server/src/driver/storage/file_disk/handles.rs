@@ -1,8 +1,8 @@
 //! Open files, the least recently used closed first.
 //!
-//! Each queue has its own, since a request changes how its file is read and written. A write through
-//! a handle whose name is gone would be lost silently. So a rename or a removal of a file closes
-//! the files of its folder, and that of a folder closes all files.
+//! Each queue has its own, since a request changes how its file is read and written. A write
+//! through a handle whose name is gone would be lost silently. So a rename or a removal of a file
+//! closes the files of its folder, and that of a folder closes all files.
 
 use std::fs::{File, OpenOptions};
 use std::io;
