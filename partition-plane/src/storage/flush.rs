@@ -74,6 +74,7 @@ impl Flusher {
     /// A flush that is due and cannot start, or that has failed, needs every tick.
     pub(super) fn wake(&self, part: &Partition, cx: &Context) -> u64 {
         match self.since {
+            None if self.may_roll(part) && !self.is_busy() => 0,
             None => NEVER,
             Some(_) if self.failures() > 0 || self.is_due(part, false, cx) => 0,
             Some(_) if self.is_busy() => NEVER,
