@@ -25,6 +25,8 @@ const LOOKUP_LIMIT: Duration = Duration::from_secs(7);
 const REFRESH_LIMIT: Duration = Duration::from_millis(250);
 /// Least time between the lookups that requests to a linked peer start.
 const REFRESH_PERIOD: Duration = Duration::from_secs(1);
+/// For how long a lookup's answer serves requests to a peer whose address no link confirms.
+const ANSWER_LIFETIME: Duration = Duration::from_secs(10);
 /// Addresses of one name that are used.
 const ADDRESSES_MAX: usize = 8;
 
@@ -62,6 +64,12 @@ struct State {
     failure: Option<String>,
     /// Replica links to the host. A new link may begin before the old one has ended.
     links: usize,
+    /// Until when requests may go to `known` without a link.
+    fresh_until: Option<Instant>,
+    /// The far end of the latest link. Behind address translation it is not in `known`.
+    link_end: Option<IpAddr>,
+    /// A link has come from a new address since the last lookup that succeeded.
+    has_moved: bool,
 }
 
 /// Marks a host as linked, until dropped.
@@ -117,8 +125,8 @@ impl Host {
 
     /// The addresses for a client's request, which waits for no lookup while the peer is linked.
     ///
-    /// A peer that has neither a link nor a name gets no request: another host may have its address
-    /// by now, and would get the client's token.
+    /// A peer that has lost its link or has moved needs a recent answer of the name servers:
+    /// another host may have its old address by now, and would get the client's token.
     pub(crate) async fn resolve_for_request(&self) -> Found {
         let Self::Name(name) = self else {
             return self.look_up().await;
@@ -129,17 +137,31 @@ impl Host {
             }
             return Ok(known);
         }
-        let addresses = self.resolve().await?;
-        let failure = name.state.lock().failure.clone();
-        failure.map_or(Ok(addresses), Err)
+        self.resolve().await?;
+        let state = name.state.lock();
+        match (&state.failure, state.fresh_until) {
+            (Some(failure), _) => Err(failure.clone()),
+            (None, Some(end)) if Instant::now() < end => Ok(state.known.clone()),
+            (None, _) => Err("the name servers have not answered yet".to_owned()),
+        }
     }
 
     /// Notes a new replica link, and starts a lookup: the peer may have dialed from a new address.
-    pub(crate) fn note_link(&self) -> Option<Linked> {
+    pub(crate) fn note_link(&self, far_end: IpAddr) -> Option<Linked> {
         let Self::Name(name) = self else {
             return None;
         };
-        name.state.lock().links += 1;
+        let is_known = self.was_at(far_end);
+        let mut state = name.state.lock();
+        state.links += 1;
+        let previous = state.link_end.replace(far_end);
+        if is_known {
+            state.has_moved = false;
+        } else if previous != Some(far_end) {
+            state.has_moved = true;
+            state.fresh_until = None;
+        }
+        drop(state);
         drop(name.refresh());
         Some(Linked(Arc::clone(name)))
     }
@@ -184,7 +206,7 @@ impl Name {
 
     fn known_if_linked(&self) -> Option<Vec<IpAddr>> {
         let state = self.state.lock();
-        (state.links > 0 && !state.known.is_empty()).then(|| state.known.clone())
+        (state.links > 0 && !state.has_moved).then(|| state.known.clone())
     }
 
     fn ask(&self) -> Found {
@@ -192,7 +214,11 @@ impl Name {
         let found = found.map_err(|error| error.to_string());
         let mut state = self.state.lock();
         match &found {
-            Ok(addresses) => state.known.clone_from(addresses),
+            Ok(addresses) => {
+                state.known.clone_from(addresses);
+                state.fresh_until = Some(Instant::now() + ANSWER_LIFETIME);
+                state.has_moved = false;
+            }
             Err(error) if state.failure.is_none() && !state.known.is_empty() => warn!(
                 host = self.text,
                 error, "a replica's host name no longer resolves; keeping its last address"
@@ -307,7 +333,7 @@ mod tests {
         runtime::block_on(async {
             assert!(host.look_up().await.is_ok());
             assert!(host.look_up().await.is_err());
-            let link = host.note_link();
+            let link = host.note_link(known[0]);
             assert_eq!(
                 host.resolve_for_request().now_or_never(),
                 Some(Ok(known.clone()))
@@ -316,6 +342,37 @@ mod tests {
             assert!(host.resolve_for_request().await.is_err());
             assert_eq!(host.resolve().await, Ok(known));
         });
+    }
+
+    #[test]
+    fn no_request_goes_to_an_address_that_the_peer_may_have_left() {
+        let [old, new, gateway] = [1, 2, 3].map(|last| IpAddr::from([127, 0, 0, last]));
+        let (answers, asked) = mpsc::channel();
+        let asked = Mutex::new(asked);
+        let host = Host::named("node", move |_| {
+            asked.lock().recv().map_err(io::Error::other)
+        });
+        let Host::Name(name) = &host else {
+            panic!("a name");
+        };
+        // Until this is called, the name servers are silent.
+        let answer = |address: IpAddr| {
+            let lookup = name.refresh();
+            answers.send(vec![address]).unwrap();
+            runtime::block_on(lookup).unwrap();
+        };
+        let target = || runtime::block_on(host.resolve_for_request()).ok();
+        answer(old);
+        let link = host.note_link(gateway);
+        assert_eq!(target(), None, "the peer has dialed from elsewhere");
+        answer(new);
+        assert_eq!(target(), Some(vec![new]));
+
+        drop(link);
+        name.state.lock().fresh_until = Some(Instant::now());
+        assert_eq!(target(), None, "no link, and no recent answer");
+        let _link = host.note_link(gateway);
+        assert_eq!(target(), Some(vec![new]), "the peer is where it was");
     }
 
     #[test]

@@ -88,7 +88,8 @@ async fn serve(
         .peers
         .iter()
         .find(|entry| entry.replica == peer);
-    let _linked = entry.and_then(|entry| entry.host.note_link());
+    let far_end = socket2::SockRef::from(&socket).peer_addr().ok();
+    let _linked = entry.and_then(|entry| entry.host.note_link(far_end?.as_socket()?.ip()));
     if let Some(withheld) = shared.link_log_budget.line() {
         let key = key.map(|key| key.label());
         info!(%peer, replaced, key, withheld, "replica connected");
