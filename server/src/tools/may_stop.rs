@@ -10,7 +10,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{ArgMatches, Args, FromArgMatches as _};
 use futures::StreamExt as _;
@@ -134,38 +134,45 @@ async fn check(args: &MayStopArgs) -> Result<Verdict, Box<dyn std::error::Error>
     let running = Way::of_running(&config, args);
     let own = Identity::new(&config, args.replica_id)?.replica;
     let mut verdict = Verdict::Needed;
-    let wait = async {
-        let mut shown = Vec::new();
-        loop {
-            // The running node's certificate may be gone by now.
-            let mut ways = Vec::from_iter(running.as_ref().and_then(|way| way.open().ok()));
-            ways.push(edited.open()?);
-            let troubles = match majority_without(own.0, &ways).await {
-                Ok(()) => {
-                    let obstacles = tls::obstacles_to_rejoin(&config, own.0).await;
-                    if obstacles.is_empty() {
-                        return Ok(Verdict::MayStop);
-                    }
-                    verdict = Verdict::BadCertificate;
-                    obstacles
-                }
-                Err(troubles) => {
-                    verdict = Verdict::Needed;
-                    troubles
-                }
-            };
-            let news = troubles.iter().filter(|trouble| !shown.contains(*trouble));
-            news.for_each(words::complain);
-            shown = troubles;
-            if args.timeout.is_none() {
-                return Ok(verdict);
-            }
-            runtime::sleep(PAUSE).await;
-        }
+    let mut shown = Vec::new();
+    let began = Instant::now();
+    let time_left = || {
+        args.timeout
+            .map(|timeout| timeout.saturating_sub(began.elapsed()))
     };
-    match args.timeout {
-        Some(timeout) => runtime::timeout(timeout, wait).await.unwrap_or(Ok(verdict)),
-        None => wait.await,
+    loop {
+        // The running node's certificate may be gone by now.
+        let mut ways = Vec::from_iter(running.as_ref().and_then(|way| way.open().ok()));
+        ways.push(edited.open()?);
+        let asking = majority_without(own.0, &ways);
+        let majority = match time_left() {
+            Some(left) => runtime::timeout(left, asking).await,
+            None => Some(asking.await),
+        };
+        let troubles = match majority {
+            None => return Ok(verdict),
+            Some(Ok(())) => {
+                // This check has its own limits. Under `--timeout`, a silent peer that the
+                // majority does not need would turn a yes into a no.
+                let obstacles = tls::obstacles_to_rejoin(&config, own.0).await;
+                if obstacles.is_empty() {
+                    return Ok(Verdict::MayStop);
+                }
+                verdict = Verdict::BadCertificate;
+                obstacles
+            }
+            Some(Err(troubles)) => {
+                verdict = Verdict::Needed;
+                troubles
+            }
+        };
+        let news = troubles.iter().filter(|trouble| !shown.contains(*trouble));
+        news.for_each(words::complain);
+        shown = troubles;
+        match time_left() {
+            Some(left) if !left.is_zero() => runtime::sleep(PAUSE.min(left)).await,
+            _ => return Ok(verdict),
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use time::{Duration, OffsetDateTime};
 use super::site::ensure;
 use crate::support::deployment::{Deployment, SECRET, SECRET_VARIABLE, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::web_tls::Certificate;
 
 const EXPIRY: &str = "biplane_certificate_expiry_timestamp_seconds{listener=\"cluster";
 const EXPIRED: &str = "biplane_warnings{warning=\"certificate_expired";
@@ -137,4 +138,27 @@ fn the_first_certificate_of_a_chain_to_expire_counts() {
     put("roots", &roots(500));
     wait_expiry(cluster, 365);
     wait_verdict(cluster, 2, 0, "may stop");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_silent_peer_among_five_does_not_use_up_the_timeout_of_may_stop() {
+    let cluster = &mut Deployment::new(Setup::new(5));
+    let own = Certificate::new(cluster.folder(), "own");
+    let section = format!(
+        "[cluster.tls]\nenabled = true\ncert_file = '{0}'\nkey_file = '{1}'\nca_file = '{0}'",
+        own.cert.display(),
+        own.key.display()
+    );
+    for node in cluster.all() {
+        cluster.configure_with(node, &section);
+    }
+    cluster.start_all();
+    cluster.wait_all_ready();
+    cluster.signal(4, Signal::STOP);
+    cluster.wait("a yes", |cluster| {
+        let output = run(cluster, 0, "may-stop --replica-id 0 --timeout 2s --config");
+        ensure(output.status.success(), output)
+    });
+    cluster.signal(4, Signal::CONT);
 }
