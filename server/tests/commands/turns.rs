@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::reach::forward_only;
@@ -100,4 +101,22 @@ fn a_password_is_enough_where_the_nodes_share_no_key() {
         let output = run("status");
         output.status.success().then_some(()).ok_or(text(&output))
     });
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_login_passes_a_frozen_node_behind_an_http_balancer() {
+    static HAS_SWALLOWED: AtomicBool = AtomicBool::new(false);
+    // Every ping meets a live node. The first login gets no answer, and the next a refusal.
+    let address = backend(|line| match line.contains("/users/login") {
+        false => Some("200 OK"),
+        true if HAS_SWALLOWED.swap(true, Ordering::Relaxed) => Some("403 Forbidden"),
+        true => loop {
+            thread::park();
+        },
+    });
+    let cluster = Deployment::new(Setup::new(1));
+    let site = Site { cluster, address };
+    let mut command = site.bare(&format!("stream list --address {address} {LOGIN}"));
+    assert_fails(feed(&mut command, b""), 1, "no reason given");
 }

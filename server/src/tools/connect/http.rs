@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use biplane_wire::ErrorCode;
-use futures::future::select_ok;
+use futures::future::{pending, select_all, select_ok};
 use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls::ClientConfig;
 use parking_lot::Mutex;
@@ -25,6 +25,8 @@ const READ_LIMIT: Duration = Duration::from_secs(5);
 const CHANGE_LIMIT: Duration = Duration::from_secs(35);
 /// The same for a question that takes no login and no work.
 pub(super) const PROBE_LIMIT: Duration = Duration::from_secs(2);
+/// Logins that wait side by side at an address that may be a load balancer.
+const PARALLEL_LOGINS_MAX: u32 = 4;
 /// Characters of an answer without JSON that an error repeats.
 const REASON_LENGTH_MAX: usize = 200;
 
@@ -241,7 +243,25 @@ impl Web {
             }
         };
         let login = Request::query("/users/login", body.as_bytes());
-        let answer = parsed(&self.succeed(address, login, None).await?);
+        // An HTTP balancer may give the login to a frozen node, whichever node answered the ping.
+        // That looks like a slow password hash, so further logins begin beside the first.
+        let attempt = |number: u32| {
+            Box::pin(async move {
+                if number > 0 {
+                    runtime::sleep(READ_LIMIT * number).await;
+                }
+                match self.succeed(address, login, None).await {
+                    Err(error) if number > 0 && error.is_passing() => pending().await,
+                    answer => answer,
+                }
+            })
+        };
+        let count = match self.opening(address, login) {
+            Opening::Ping(_) => PARALLEL_LOGINS_MAX,
+            Opening::Request => 1,
+        };
+        let (answer, ..) = select_all((0..count).map(attempt)).await;
+        let answer = parsed(&answer?);
         let token = answer["access_token"]["token"].as_str().map(str::to_owned);
         token.ok_or_else(|| Error::NoAnswer(vec![address]))
     }
