@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use super::reach::forward_only;
+use super::reach::{forward, forward_only};
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
@@ -116,7 +116,29 @@ fn a_login_passes_a_frozen_node_behind_an_http_balancer() {
         },
     });
     let cluster = Deployment::new(Setup::new(1));
-    let site = Site { cluster, address };
+    let site = Site {
+        cluster,
+        address: address.to_string(),
+    };
     let mut command = site.bare(&format!("stream list --address {address} {LOGIN}"));
     assert_fails(feed(&mut command, b""), 1, "no reason given");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_password_is_enough_where_only_some_nodes_are_in_direct_reach() {
+    let (mut cluster, nodes) = calm(false);
+    // The node that lists the nodes gives only this address for itself.
+    let advertised = "advertised_address = \"127.0.0.8\"\nreplica_id";
+    cluster.edit_configs(|text| text.replace("replica_id", advertised));
+    cluster.start_all();
+    cluster.wait_all_ready();
+    let mut turns = nodes.into_iter().cycle();
+    let address = forward(move || turns.next().unwrap(), Vec::new());
+    let site = Site { cluster, address };
+    wait_until("the status of all nodes", LIMIT, || {
+        let mut command = site.bare(&format!("status --address {} {LOGIN}", site.address));
+        let output = feed(&mut command, b"");
+        output.status.success().then_some(()).ok_or(text(&output))
+    });
 }

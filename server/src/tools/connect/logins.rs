@@ -31,10 +31,18 @@ struct Found {
 }
 
 impl Logins {
-    /// The token to try for `node`.
-    pub(super) async fn bearer(&self, web: &Web, address: SocketAddr, node: u8) -> Option<String> {
+    /// The address and the token to try for `node`. Only a balancer can use that node's token.
+    pub(super) async fn bearer(
+        &self,
+        web: &Web,
+        address: SocketAddr,
+        node: u8,
+    ) -> (SocketAddr, Option<String>) {
         let own = self.0.lock().await.tokens.get(&node).cloned();
-        own.or_else(|| web.bearer(address))
+        match web.balancers.first().zip(own) {
+            Some((balancer, token)) => (balancer, Some(token)),
+            None => (address, web.bearer(address)),
+        }
     }
 
     /// Sends a request that another node relays to `node`, which must accept the token too.
@@ -46,7 +54,14 @@ impl Logins {
         request: Request<'_>,
     ) -> Outcome<Vec<u8>> {
         if !web.logs_in_at_balancer(address) {
-            return web.send(address, request).await;
+            // The carrier is in direct reach, but a login at `node` may still need the balancer.
+            let balancer = web.balancers.first().filter(|_| web.has_password());
+            return match (web.send(address, request).await, balancer) {
+                (Err(error), Some(balancer)) if error.has_status(401) => {
+                    self.send(web, balancer, node, request).await
+                }
+                (answer, _) => answer,
+            };
         }
         // One token serves all nodes that share a key, and any node tells that another is down.
         if !self.0.lock().await.tokens.contains_key(&node) {

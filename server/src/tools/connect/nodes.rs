@@ -278,7 +278,7 @@ impl Cluster {
         }
         let carrier = self.carrier();
         let target = relayed(node, READY);
-        let token = self
+        let (carrier, token) = self
             .logins
             .bearer(&self.web, carrier, node.replica_id)
             .await;

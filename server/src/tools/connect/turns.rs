@@ -46,6 +46,14 @@ impl Balancers {
         self.verdict(address) == Some(true)
     }
 
+    /// The first given address that is known to be a balancer's.
+    pub(super) fn first(&self) -> Option<SocketAddr> {
+        self.given
+            .iter()
+            .copied()
+            .find(|address| self.has(*address))
+    }
+
     pub(super) fn may_have(&self, address: SocketAddr) -> bool {
         self.given.contains(&address)
     }
