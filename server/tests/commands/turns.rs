@@ -13,7 +13,8 @@ use crate::support::wait_until;
 
 const LOGIN: &str = "--username iggy --password iggy";
 
-/// Answers each request's head with what `answer` makes of its first line, or hangs up.
+/// Answers each request's head with what `answer` makes of its first line, or hangs up. An answer
+/// is a status, and perhaps a body on a second line.
 fn backend(answer: fn(&str) -> Option<&'static str>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -23,7 +24,9 @@ fn backend(answer: fn(&str) -> Option<&'static str>) -> SocketAddr {
                 let mut lines = BufReader::new(&socket).lines().map_while(Result::ok);
                 while let Some(status) = lines.next().as_deref().and_then(answer) {
                     lines.find(String::is_empty);
-                    let _ = write!(&socket, "HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+                    let (status, body) = status.split_once('\n').unwrap_or((status, ""));
+                    let head = format!("HTTP/1.1 {status}\r\ncontent-length: {}", body.len());
+                    let _ = write!(&socket, "{head}\r\n\r\n{body}");
                 }
             });
         }
@@ -66,20 +69,27 @@ fn commands_pass_a_dead_node_but_repeat_no_change_that_may_have_arrived() {
     }
 
     let dying = backend(|line| line.starts_with("HEAD").then_some("200 OK"));
-    site.address = forward_only(vec![
-        dying,
-        dying,
-        nodes[live],
-        dying,
-        dying,
-        nodes[primary],
-    ]);
-    let mut tokens = 0;
-    wait_until("a change that meets the dying node", LIMIT, || {
-        tokens += 1;
-        let told = text(&site.output(&format!("token create t-{tokens}")));
-        told.find("may or may not").ok_or(told)
+    // Some proxies answer 503 when a node dies with the request.
+    let proxied = backend(|line| match line.starts_with("HEAD") {
+        true => Some("200 OK"),
+        false => Some("503 Unavailable\nupstream reset: connection termination"),
     });
+    let mut tokens = 0;
+    for dying in [dying, proxied] {
+        site.address = forward_only(vec![
+            dying,
+            dying,
+            nodes[live],
+            dying,
+            dying,
+            nodes[primary],
+        ]);
+        wait_until("a change that meets the dying node", LIMIT, || {
+            tokens += 1;
+            let told = text(&site.output(&format!("token create t-{tokens}")));
+            told.find("may or may not").ok_or(told)
+        });
+    }
 }
 
 #[test]

@@ -352,7 +352,11 @@ impl Web {
             let answer = self.exchange_once(address, opening, request, token).await;
             match &answer {
                 Err(Error::NoAnswer(_)) => {}
-                // Unlike a node, an HTTP balancer gives no reason. With 503 it has sent nothing.
+                Ok((503, body)) if !request.is_repeatable && tells_of_reset(body) => {
+                    return Err(Error::Uncertain(address));
+                }
+                // Unlike a node, an HTTP balancer gives no reason. With another 503 it has sent
+                // nothing.
                 Ok((status @ 502..=504, body))
                     if parsed(body)["reason"].is_null()
                         && (request.is_repeatable || *status == 503) =>
@@ -409,6 +413,16 @@ impl Web {
             _ => Err(Error::NoAnswer(vec![address])),
         }
     }
+}
+
+/// Whether a proxy's 503 says that its connection to the node broke, as Envoy's does. The node may
+/// have the request, unless the connection was never made.
+fn tells_of_reset(body: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(body);
+    let is_unsent = ["connection failure", "connection timeout", "overflow"]
+        .iter()
+        .any(|words| text.contains(words));
+    text.starts_with("upstream") && text.contains("reset") && !is_unsent
 }
 
 pub(super) fn refusal(address: SocketAddr, status: u16, body: &[u8]) -> Error {
