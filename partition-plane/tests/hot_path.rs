@@ -27,6 +27,8 @@ const WALL: u64 = 1_700_000_000_000_000;
 const REPLICAS: u8 = 3;
 /// Sent between two ticks. A plane acknowledges only what each tick grants.
 const TICK_BYTES: u64 = 4 << 20;
+/// One turn of a plane's timer wheel, each of whose slots allocates at its first use.
+const WHEEL_TICKS: u64 = 1024;
 
 struct Nothing;
 
@@ -185,6 +187,17 @@ impl World {
         }
     }
 
+    fn send(&mut self, number: u64, batch: &[u8], count: u32) {
+        let input = Input::Submit {
+            token: number,
+            group: group(),
+            request: request(number, batch, count),
+        };
+        self.step(0, input);
+        self.run();
+        self.answer_disk();
+    }
+
     fn answer_disk(&mut self) {
         while let Some((at, request)) = self.disk.pop() {
             let DiskRequest { queue, token, op } = request;
@@ -231,8 +244,12 @@ fn batch(count: usize, payload: usize) -> Vec<u8> {
 
 /// Cost per batch of each replica, over `batches` batches after as many that warm up.
 fn per_batch(count: u32, payload: usize, batches: u64) -> [[f64; 4]; REPLICAS as usize] {
-    let batch = batch(count as usize, payload);
     let mut world = World::new(TopicOptions::default());
+    for number in 1..=WHEEL_TICKS {
+        world.tick();
+        world.send(number, &batch(1, 1), 1);
+    }
+    let batch = batch(count as usize, payload);
     for number in 1..=2 * batches {
         if number == batches + 1 {
             world.cost = Default::default();
@@ -240,20 +257,9 @@ fn per_batch(count: u32, payload: usize, batches: u64) -> [[f64; 4]; REPLICAS as
         if number.is_multiple_of(TICK_BYTES / batch.len() as u64) {
             world.tick();
         }
-        let request = request(number, &batch, count);
-        let (token, group) = (number, group());
-        world.step(
-            0,
-            Input::Submit {
-                token,
-                group,
-                request,
-            },
-        );
-        world.run();
-        world.answer_disk();
+        world.send(WHEEL_TICKS + number, &batch, count);
     }
-    assert_eq!(world.replies, 2 * batches);
+    assert_eq!(world.replies, WHEEL_TICKS + 2 * batches);
     let bytes = (batches * u64::from(count) * payload as u64) as f64;
     world.cost.map(|cost| {
         [
