@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use time::{Duration, OffsetDateTime};
 
 use super::site::ensure;
-use crate::support::deployment::{Deployment, SECRET, SECRET_VARIABLE, Setup};
+use crate::support::deployment::{Deployment, Listener, SECRET, SECRET_VARIABLE, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::web_tls::Certificate;
 
@@ -161,4 +161,33 @@ fn a_silent_peer_among_five_does_not_use_up_the_timeout_of_may_stop() {
         ensure(output.status.success(), output)
     });
     cluster.signal(4, Signal::CONT);
+}
+
+#[test]
+fn a_listener_for_clients_takes_a_renewal_with_an_expired_cross_certificate() {
+    let cluster = &mut Deployment::new(Setup {
+        listeners: Listener::ALL,
+        ..Setup::new(1)
+    });
+    let folder = cluster.folder().to_owned();
+    let now = OffsetDateTime::now_utc();
+    let [former_root, root] = ["former root", "root"]
+        .map(|name| Subject::new(name, IsCa::Ca(BasicConstraints::Unconstrained)));
+    let leaf = Subject::new("leaf", IsCa::NoCa);
+    let certificate = leaf.signed(&root, now + Duration::days(90));
+    fs::write(folder.join("key"), leaf.key.serialize_pem()).unwrap();
+    fs::write(folder.join("chain"), &certificate).unwrap();
+    let section = format!(
+        "[websocket.tls]\nenabled = true\nself_signed = false\n\
+         cert_file = '{0}/chain'\nkey_file = '{0}/key'",
+        folder.display()
+    );
+    cluster.configure_with(0, &section);
+    cluster.open_shop();
+
+    let cross = root.signed(&former_root, now - Duration::days(1));
+    fs::write(folder.join("chain"), certificate + cross.as_str()).unwrap();
+    cluster.signal(0, Signal::HUP);
+    // The warning concerns the chain in use.
+    cluster.wait_sum(0, EXPIRED, |count| count > 0.0);
 }

@@ -91,7 +91,10 @@ impl Source {
                     Err(error) if old.is_none() => warn!("{error}"),
                     checked => checked?,
                 }
-                if old.is_some_and(|old| self.expired(&old.cert).is_none())
+                // A client may trust a path that avoids an expired cross-certificate. Only the
+                // authorities of peers are known here.
+                if self.check_issuer.is_some()
+                    && old.is_some_and(|old| self.expired(&old.cert).is_none())
                     && let Some(expiry) = self.expired(&credentials.chain)
                 {
                     return Err(invalid(self.keys.cert_file, cert, expiry.to_string()));
