@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use biplane_journal::{Disk as _, DiskOp, DiskPath};
 use biplane_server::core::boot::Folder as _;
-use biplane_wire::{Command, GroupId, ReplicaFrame};
+use biplane_wire::{Command, GroupId, Message, decode_replica};
 
 use super::removals::group_of;
 use super::{Event, World};
@@ -41,6 +41,11 @@ pub(super) struct Mixups {
 impl Mixups {
     pub(super) fn is_guest(&self, node: u8) -> bool {
         self.guests.contains(&node)
+    }
+
+    /// Whether two nodes run on folders of different histories.
+    pub(super) fn separates(&self, node: u8, peer: u8) -> bool {
+        self.is_guest(node) != self.is_guest(peer)
     }
 
     pub(super) fn is_planted(&self, segment: &[u8]) -> bool {
@@ -184,11 +189,13 @@ impl World {
         }
     }
 
-    pub(super) fn judge_crossing(&mut self, (from, to): (u8, u8), frame: &ReplicaFrame) {
+    /// A frame enters a connection between two histories. It is judged now, because by its arrival
+    /// either node may run on another folder.
+    pub(super) fn judge_crossing(&mut self, (from, to): (u8, u8), message: Message) {
         use Command::{RequestStateTransfer, StateChunk, StateTransferTarget};
-        if self.mixups.is_guest(from) == self.mixups.is_guest(to) {
+        let Ok(frame) = decode_replica(message) else {
             return;
-        }
+        };
         self.counters.add("frames between histories", 1);
         let command = frame.message().command();
         let is_harmless = frame.route() == Some(GroupId::METADATA)

@@ -287,9 +287,6 @@ impl World {
     /// Gives a node an input now, or when it goes on.
     pub(crate) fn give(&mut self, node: u8, cause: impl Into<Arrival>) {
         let cause = cause.into();
-        if let Arrival::Cause(Cause::Frame { from, frame }) = &cause {
-            self.judge_crossing((*from, node), frame);
-        }
         if self.mixups.is_guest(node)
             && let Arrival::Cause(cause) = cause
         {

@@ -102,7 +102,11 @@ impl World {
     }
 
     pub(super) fn hand_to_network(&mut self, (from, to): Link, message: Message) {
+        let crossing = self.mixups.separates(from, to).then(|| message.clone());
         let events = self.network.send(self.queue.now(), from, to, message);
+        if let Some(message) = crossing.filter(|_| !events.is_empty()) {
+            self.judge_crossing((from, to), message);
+        }
         self.schedule_net(events);
     }
 
