@@ -65,7 +65,7 @@ def library_flags(manifest: str) -> list[str]:
 
 
 class Project:
-    """A block of `sh` is a command. Any other block is the file that its first line names."""
+    """A block of `sh` is a command, and `text` is a sample. Any other names its file in line 1."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -76,7 +76,7 @@ class Project:
                 self.commands.append(text.strip())
             elif name := re.match(r"(?:#|//) (\S+\.(?:py|rs|toml))\n", text):
                 self.files[name[1]] = text
-            else:
+            elif language != "text":
                 raise Broken(f"this block is neither a command nor a file:\n{text}")
         for file in self.files.keys() - {"Cargo.toml"}:
             if not any(Path(file).stem in command for command in self.commands):
