@@ -29,6 +29,8 @@ const REPLICAS: u8 = 3;
 const TICK_BYTES: u64 = 4 << 20;
 /// One turn of a plane's timer wheel, each of whose slots allocates at its first use.
 const WHEEL_TICKS: u64 = 1024;
+/// Longer than the flush delay, and odd, so that the flushes of the warm-up use every slot.
+const WARM_UP_PAUSE_TICKS: u64 = 21;
 
 struct Nothing;
 
@@ -88,7 +90,7 @@ struct World {
 impl World {
     fn new(options: TopicOptions) -> Self {
         let plane = |replica| {
-            PartitionPlane::start(
+            PartitionPlane::start_with(
                 Config {
                     cluster: CLUSTER,
                     replica: ReplicaId(replica),
@@ -99,6 +101,8 @@ impl World {
                     seed: u64::from(replica) + 1,
                 },
                 WALL,
+                // This disk stores nothing that a scrub could read.
+                |recovery| recovery.scrub_bytes_per_second = 0,
             )
         };
         let mut world = Self {
@@ -246,8 +250,12 @@ fn batch(count: usize, payload: usize) -> Vec<u8> {
 fn per_batch(count: u32, payload: usize, batches: u64) -> [[f64; 4]; REPLICAS as usize] {
     let mut world = World::new(TopicOptions::default());
     for number in 1..=WHEEL_TICKS {
-        world.tick();
         world.send(number, &batch(1, 1), 1);
+        for _ in 0..WARM_UP_PAUSE_TICKS {
+            world.tick();
+            world.run();
+            world.answer_disk();
+        }
     }
     let batch = batch(count as usize, payload);
     for number in 1..=2 * batches {
