@@ -143,6 +143,10 @@
 //! pages on the normal case, storage and state transfer.
 #![forbid(unsafe_code)]
 
+// Unit tests share `tests/support`, which names this crate as its users do.
+#[cfg(test)]
+extern crate self as biplane_partition_plane;
+
 // From the bottom up: a part imports only parts that stand before it (`tests/layers.rs`).
 
 /// Limits, options and what metadata says of a partition.

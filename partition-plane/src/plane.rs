@@ -27,6 +27,8 @@ mod shared_files;
 pub(crate) mod siblings;
 mod slots;
 mod sweep;
+#[cfg(test)]
+mod tests;
 pub(crate) mod usage;
 pub(crate) mod watches;
 mod writes;
@@ -85,7 +87,8 @@ pub struct PartitionPlane {
     /// heartbeats and not a visit every 10 ms. An entry under another tick than the one that the
     /// group remembers is passed over.
     schedule: vsr::WakeWheel<GroupId>,
-    /// See [`Self::group_ticks`].
+    /// How often a tick has visited a group since the start.
+    #[cfg(test)]
     group_ticks: u64,
     /// Running groups that were not idle when they were called last.
     active: BTreeSet<GroupId>,
@@ -127,6 +130,7 @@ impl PartitionPlane {
             outstanding: BTreeMap::new(),
             next_slot: 0,
             schedule: vsr::WakeWheel::default(),
+            #[cfg(test)]
             group_ticks: 0,
             active: BTreeSet::new(),
             reading: BTreeSet::new(),
@@ -471,7 +475,10 @@ impl PartitionPlane {
         if let Some(Slot::Running(group)) = self.slots.get_mut(&id)
             && (group.is_queued() || group.scheduled_at() == self.cx.now)
         {
-            self.group_ticks += 1;
+            #[cfg(test)]
+            {
+                self.group_ticks += 1;
+            }
             group.tick(&mut self.cx);
             let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
             self.reschedule(id, wake, is_idle);

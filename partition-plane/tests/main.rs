@@ -32,5 +32,4 @@ mod single;
 mod slow_syncs;
 mod stragglers;
 mod support;
-mod ticks;
 mod transfer_faults;

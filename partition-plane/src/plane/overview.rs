@@ -134,12 +134,6 @@ impl PartitionPlane {
         groups.filter(|group| !group.is_flushed()).count()
     }
 
-    /// How often a tick has visited a group since the start, for tests that count work.
-    #[doc(hidden)]
-    pub fn group_ticks(&self) -> u64 {
-        self.group_ticks
-    }
-
     /// What holds between any two steps.
     ///
     /// # Panics

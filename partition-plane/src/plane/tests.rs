@@ -1,10 +1,13 @@
 //! What ticks cost partitions that get ten sends a second, and that their deadlines hold.
 
-use biplane_partition_plane::{Limits, TopicOptions};
+#[path = "../../tests/support/mod.rs"]
+mod support;
+
 use biplane_vsr::Timers;
 
-use crate::support::world::World;
-use crate::support::{host, send_request, spec};
+use self::support::world::World;
+use self::support::{host, send_request, spec};
+use crate::config::limits::{Limits, TopicOptions};
 
 const TICKS_PER_SEND: u64 = 10;
 const SENDS: u64 = 50;
@@ -27,7 +30,7 @@ fn rested(nodes: usize) -> World {
 
 fn group_ticks(world: &World) -> Vec<u64> {
     let planes = world.nodes.iter().flat_map(|node| &node.plane);
-    planes.map(|plane| plane.group_ticks()).collect()
+    planes.map(|plane| plane.group_ticks).collect()
 }
 
 /// The visits of ticks on each node during [`SENDS`] sends.
