@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fmt, io};
+use std::{fmt, io, mem};
 
 use biplane_wire::ReplicaId;
 use futures::FutureExt as _;
@@ -66,10 +66,16 @@ struct State {
     links: usize,
     /// Until when requests may go to `known` without a link.
     fresh_until: Option<Instant>,
-    /// The far end of the latest link. Behind address translation it is not in `known`.
-    link_end: Option<IpAddr>,
-    /// A link has come from a new address since the last lookup that succeeded.
-    has_moved: bool,
+    /// The latest link, if it came from outside `known` and no lookup has confirmed it since.
+    unconfirmed: Option<UnconfirmedLink>,
+}
+
+/// A link whose peer may have moved. Behind address translation the far end stays the same when
+/// the peer moves, so only the name servers can tell.
+struct UnconfirmedLink {
+    far_end: IpAddr,
+    /// The running lookup began before the link, so its answer may predate the move.
+    is_newer_than_lookup: bool,
 }
 
 /// Marks a host as linked, until dropped.
@@ -125,8 +131,8 @@ impl Host {
 
     /// The addresses for a client's request, which waits for no lookup while the peer is linked.
     ///
-    /// A peer that has lost its link or has moved needs a recent answer of the name servers:
-    /// another host may have its old address by now, and would get the client's token.
+    /// A peer without a link, or with an [`UnconfirmedLink`], needs a recent answer of the name
+    /// servers: another host may have its old address by now, and would get the client's token.
     pub(crate) async fn resolve_for_request(&self) -> Found {
         let Self::Name(name) = self else {
             return self.look_up().await;
@@ -151,14 +157,15 @@ impl Host {
         let Self::Name(name) = self else {
             return None;
         };
-        let is_known = self.was_at(far_end);
         let mut state = name.state.lock();
         state.links += 1;
-        let previous = state.link_end.replace(far_end);
-        if is_known {
-            state.has_moved = false;
-        } else if previous != Some(far_end) {
-            state.has_moved = true;
+        if includes(&state.known, far_end) {
+            state.unconfirmed = None;
+        } else {
+            state.unconfirmed = Some(UnconfirmedLink {
+                far_end,
+                is_newer_than_lookup: state.lookup.is_some(),
+            });
             state.fresh_until = None;
         }
         drop(state);
@@ -168,12 +175,16 @@ impl Host {
 
     /// True when it had `address` at its last lookup.
     pub(crate) fn was_at(&self, address: IpAddr) -> bool {
-        let is_same = |known: &IpAddr| known.to_canonical() == address.to_canonical();
         match self {
-            Self::Address(known) => is_same(known),
-            Self::Name(name) => name.state.lock().known.iter().any(is_same),
+            Self::Address(known) => includes(&[*known], address),
+            Self::Name(name) => includes(&name.state.lock().known, address),
         }
     }
+}
+
+fn includes(addresses: &[IpAddr], address: IpAddr) -> bool {
+    let is_same = |known: &IpAddr| known.to_canonical() == address.to_canonical();
+    addresses.iter().any(is_same)
 }
 
 impl fmt::Display for Host {
@@ -206,18 +217,23 @@ impl Name {
 
     fn known_if_linked(&self) -> Option<Vec<IpAddr>> {
         let state = self.state.lock();
-        (state.links > 0 && !state.has_moved).then(|| state.known.clone())
+        (state.links > 0 && state.unconfirmed.is_none()).then(|| state.known.clone())
     }
 
-    fn ask(&self) -> Found {
+    fn ask(self: &Arc<Self>) -> Found {
         let found = (self.resolver)(&self.text).and_then(in_order);
         let found = found.map_err(|error| error.to_string());
         let mut state = self.state.lock();
+        let is_outdated = state.unconfirmed.as_mut().is_some_and(|link| {
+            let has_far_end = matches!(&found, Ok(addresses) if includes(addresses, link.far_end));
+            mem::take(&mut link.is_newer_than_lookup) && !has_far_end
+        });
         match &found {
+            Ok(addresses) if is_outdated => state.known.clone_from(addresses),
             Ok(addresses) => {
                 state.known.clone_from(addresses);
                 state.fresh_until = Some(Instant::now() + ANSWER_LIFETIME);
-                state.has_moved = false;
+                state.unconfirmed = None;
             }
             Err(error) if state.failure.is_none() && !state.known.is_empty() => warn!(
                 host = self.text,
@@ -227,6 +243,10 @@ impl Name {
         }
         state.failure = found.clone().err();
         state.lookup = None;
+        drop(state);
+        if is_outdated {
+            drop(self.refresh());
+        }
         found
     }
 }
@@ -329,7 +349,7 @@ mod tests {
     fn a_lost_name_is_still_dialed_but_gets_requests_only_while_linked() {
         let known = vec![IpAddr::from([127, 0, 0, 1])];
         let once = Mutex::new(known.clone());
-        let host = Host::named("node", move |_| Ok(std::mem::take(&mut *once.lock())));
+        let host = Host::named("node", move |_| Ok(mem::take(&mut *once.lock())));
         runtime::block_on(async {
             assert!(host.look_up().await.is_ok());
             assert!(host.look_up().await.is_err());
@@ -346,7 +366,7 @@ mod tests {
 
     #[test]
     fn no_request_goes_to_an_address_that_the_peer_may_have_left() {
-        let [old, new, gateway] = [1, 2, 3].map(|last| IpAddr::from([127, 0, 0, last]));
+        let [old, new, newest, gateway] = [1, 2, 3, 4].map(|last| IpAddr::from([127, 0, 0, last]));
         let (answers, asked) = mpsc::channel();
         let asked = Mutex::new(asked);
         let host = Host::named("node", move |_| {
@@ -372,7 +392,19 @@ mod tests {
         name.state.lock().fresh_until = Some(Instant::now());
         assert_eq!(target(), None, "no link, and no recent answer");
         let _link = host.note_link(gateway);
-        assert_eq!(target(), Some(vec![new]), "the peer is where it was");
+        assert_eq!(target(), None, "the peer may have moved behind its gateway");
+        answer(new);
+        assert_eq!(target(), None, "that lookup began before the link");
+        answer(newest);
+        assert_eq!(target(), Some(vec![newest]));
+
+        let _link = host.note_link(gateway);
+        assert_eq!(target(), None, "the former link has yet to time out");
+        let _link = host.note_link(newest);
+        assert_eq!(target(), Some(vec![newest]), "the peer is where it was");
+        let _link = host.note_link(old);
+        answer(old);
+        assert_eq!(target(), Some(vec![old]), "an earlier lookup agrees");
     }
 
     #[test]
