@@ -372,7 +372,8 @@ def resize(old: Release) -> None:
         new.install(ENCRYPTED, access, f"maintenance.bucketAccess=true,maintenance.follow={place}")
         new.run_until("the standbys", lambda: len(kubelet.pods) == 3)
         pods = kubelet.pods.values()
-        new.run_until("their age", lambda: all(has_said(pod, "The standby has") for pod in pods))
+        age = "The standby has generation"
+        new.run_until("their age", lambda: all(has_said(pod, age) for pod in pods))
         old.send_message()
 
         address = old.pod(0).url("")

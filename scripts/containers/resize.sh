@@ -10,7 +10,7 @@ step() {
     commands=$(sed -n '/^## Resize a cluster/,/^## Rehearse/p' "$root/docs/backup.md" |
         awk -v step="$1." '/^[0-9]\. /{ here = $1 == step } /^ *```/{ code = !code; next } here && code')
     [[ -n $commands ]] || fail "step $1 of the manual has no commands"
-    sed -E "s,(@|next-|--replica-id |/biplane/)0\b,\1${2:-0},g" <<<"$commands"
+    sed -E "s,(@|next-|standby-|--replica-id |/biplane/)0\b,\1${2:-0},g" <<<"$commands"
 }
 
 # Runs the lines $2 on host $1 as an operator does, in a folder that only root can read.
