@@ -142,6 +142,21 @@ impl Scene {
             .collect()
     }
 
+    /// A node preallocates a segment unless that leaves less than a tenth of the disk free, and
+    /// then it warns.
+    fn expect_no_room_to_preallocate(&self, segment: &str) {
+        let disk = rustix::fs::statvfs(self.cluster.nodes.data(0)).unwrap();
+        // An eighth, because other tests may have freed space since.
+        assert!(
+            disk.f_bavail < disk.f_blocks / 8,
+            "{segment} is not preallocated, although the disk has room"
+        );
+        let log = self.cluster.nodes.log(0);
+        let is_warning =
+            |line: &str| line.contains("no disk space was reserved") && line.contains(segment);
+        assert!(log.lines().any(is_warning), "no warning names {segment}");
+    }
+
     fn start(&mut self) {
         self.nodes().for_each(|node| self.cluster.nodes.start(node));
     }
@@ -211,10 +226,9 @@ fn a_single_node_keeps_what_is_behind_damage_and_skips_it_once_it_is_accepted() 
     scene.cluster.nodes.stop_all();
     let active = fs::metadata(scene.segment(0, 0, 32)).unwrap();
     assert_eq!(active.len(), 4 * BATCH as u64);
-    assert!(
-        active.blocks() * 512 >= 1 << 20,
-        "the segment is preallocated"
-    );
+    if active.blocks() * 512 < 1 << 20 {
+        scene.expect_no_room_to_preallocate("topics/0/partitions/0/00000000000000000032.log");
+    }
     // A payload in one topic and a length in the other; the last byte of both.
     flip(&scene.segment(0, 0, 0), BATCH + 999);
     flip(&scene.segment(0, 1, 0), BATCH + 33);
