@@ -24,7 +24,7 @@ use biplane_wire::{RequestHeader, Typed};
 use futures::future::{Either, select};
 use tracing::{debug, trace, warn};
 
-pub(crate) use self::replies::Handle;
+pub(crate) use self::replies::{Handle, HttpReply};
 pub(crate) use self::requests::REQUESTS_MAX;
 use self::requests::{Requests, Ticket};
 use crate::core::{ClientFrame, ClientInput, ConnectionId};
@@ -71,14 +71,15 @@ impl ClientEvent {
     pub(crate) fn without_socket(
         id: ConnectionId,
         address: SocketAddr,
-        outbox: Sender<ClientFrame>,
+        outbox: Sender<HttpReply>,
+        limits: &Arc<Limits>,
         first: ClientInput,
     ) -> Self {
         Self::Opened {
             id,
             address,
             transport: TransportKind::Http,
-            handle: Handle::without_socket(outbox),
+            handle: Handle::without_socket(outbox, limits),
             first: Some(first),
         }
     }

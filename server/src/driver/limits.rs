@@ -104,12 +104,13 @@ pub(crate) fn shares(config: &Config) -> Shares {
 }
 
 /// A reply that no connection has queued yet. It counts as unwritten until this is dropped.
-pub(crate) struct HeldReply<'a> {
-    unwritten: &'a Unwritten,
+#[derive(Debug)]
+pub(crate) struct HeldReply {
+    unwritten: Arc<Unwritten>,
     bytes: usize,
 }
 
-impl Drop for HeldReply<'_> {
+impl Drop for HeldReply {
     fn drop(&mut self) {
         self.unwritten.change(self.bytes, 0);
     }
@@ -198,10 +199,13 @@ impl Limits {
         self.unwritten.bytes()
     }
 
-    pub(crate) fn hold_reply(&self, bytes: usize) -> HeldReply<'_> {
-        let unwritten = &*self.unwritten;
-        unwritten.change(0, bytes);
-        HeldReply { unwritten, bytes }
+    /// `None` for a small reply, which the memory of its connection covers.
+    pub(crate) fn hold_reply(&self, bytes: usize) -> Option<HeldReply> {
+        (bytes > SMALL_REQUEST_MAX).then(|| {
+            let unwritten = Arc::clone(&self.unwritten);
+            unwritten.change(0, bytes);
+            HeldReply { unwritten, bytes }
+        })
     }
 
     /// Follows the core after each turn of the loop.

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::requests::Ticket;
 use super::{ClientEvent, ListenerState, Listening, Outgoing};
 use crate::core::{ClientFrame, ClientInput, ConnectionId, EARLY_SENDS_MAX};
-use crate::driver::limits::Client;
+use crate::driver::limits::{Client, HeldReply, Limits};
 use crate::driver::net::vectored::Slices;
 use crate::driver::os::mailbox::Bell;
 use crate::driver::os::runtime::{self, Sender};
@@ -48,7 +48,14 @@ pub(crate) struct Handle {
 #[derive(Debug)]
 enum Outbox {
     Socket(Arc<Backlog>),
-    Http(Sender<ClientFrame>),
+    Http(Sender<HttpReply>, Arc<Limits>),
+}
+
+/// A reply on its way to an HTTP handler.
+#[derive(Debug)]
+pub(crate) struct HttpReply {
+    pub(crate) frame: ClientFrame,
+    pub(crate) held: Option<HeldReply>,
 }
 
 /// The replies that wait to be written.
@@ -186,14 +193,14 @@ impl Handle {
         Self { outbox, tickets }
     }
 
-    pub(super) fn without_socket(outbox: Sender<ClientFrame>) -> Self {
-        Self::new(Outbox::Http(outbox))
+    pub(super) fn without_socket(outbox: Sender<HttpReply>, limits: &Arc<Limits>) -> Self {
+        Self::new(Outbox::Http(outbox, Arc::clone(limits)))
     }
 
     fn backlog(&self) -> Option<&Backlog> {
         match &self.outbox {
             Outbox::Socket(backlog) => Some(backlog),
-            Outbox::Http(_) => None,
+            Outbox::Http(..) => None,
         }
     }
 
@@ -207,7 +214,10 @@ impl Handle {
     pub(crate) fn send(&self, frame: ClientFrame) -> bool {
         match &self.outbox {
             Outbox::Socket(backlog) => backlog.push(frame),
-            Outbox::Http(sender) => sender.try_send(frame).is_ok(),
+            Outbox::Http(sender, limits) => {
+                let held = limits.hold_reply(frame.size());
+                sender.try_send(HttpReply { frame, held }).is_ok()
+            }
         }
     }
 
@@ -237,7 +247,7 @@ impl Handle {
     pub(crate) fn close(&self) {
         match &self.outbox {
             Outbox::Socket(backlog) => backlog.close(),
-            Outbox::Http(sender) => _ = sender.close(),
+            Outbox::Http(sender, _) => _ = sender.close(),
         }
     }
 }

@@ -19,7 +19,7 @@ use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::context::ContextJson;
 use crate::core::{ClientFrame, ClientInput, ConnectionId, Credential, Identified, Input};
-use crate::driver::connection::ClientEvent;
+use crate::driver::connection::{ClientEvent, HttpReply};
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::runtime::{self, Sender, bounded};
 use crate::driver::queries::question::{Check, OwnedIdentifier, Question};
@@ -210,6 +210,7 @@ impl Web {
             id,
             call.head.peer,
             outbox,
+            &self.limits,
             ClientInput::ReadAs(caller.account, request),
         );
         if !self.events.send(event).await {
@@ -221,8 +222,9 @@ impl Web {
         );
         let _pending = (!wait.is_zero()).then(|| Pending(self, id));
         match runtime::timeout(READ_LIMIT + wait, replies.recv()).await {
-            Some(Ok(frame)) => {
-                self.leave_loop_with(frame.size()).await;
+            Some(Ok(HttpReply { frame, held })) => {
+                call.keep(held);
+                bulk::leave_loop_for(frame.size()).await;
                 match read_reply(frame).1 {
                     Outcome::Payload(payload) => Ok(payload),
                     Outcome::Code(code) => Err(Answer::error_number(code)),
@@ -235,13 +237,6 @@ impl Web {
             }
             Some(Err(_)) | None => Err(Answer::no_answer()),
         }
-    }
-
-    /// Moves a request with a large reply to the bulk thread. While the reply waits for that
-    /// thread, it counts against the memory budget.
-    pub(super) async fn leave_loop_with(&self, reply_bytes: usize) {
-        let _held = self.limits.hold_reply(reply_bytes);
-        bulk::leave_loop_for(reply_bytes).await;
     }
 
     /// Whose credential is this? `Err` holds the error code of the refusal.

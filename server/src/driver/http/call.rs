@@ -7,12 +7,14 @@ use std::net::SocketAddr;
 use biplane_metadata_plane::Freshness;
 use biplane_wire::request::{ConsumerGroupRequest, StreamRequest, TopicRequest};
 use biplane_wire::{ErrorCode, Identifier, Name};
+use parking_lot::Mutex;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use trillium_http::Method;
 
 use super::answer::Answer;
 use super::mismatch;
 use crate::core::Account;
+use crate::driver::limits::HeldReply;
 
 /// A request without its body.
 #[derive(Debug, Clone)]
@@ -69,6 +71,8 @@ pub(crate) struct Call {
     pub(crate) parameters: Vec<String>,
     /// The body.
     pub(crate) body: Vec<u8>,
+    /// The memory of the reply from which the answer is made, and then of the answer.
+    pub(crate) held: Mutex<Option<HeldReply>>,
 }
 
 impl Head {
@@ -143,6 +147,12 @@ pub(crate) fn identifier(text: &str) -> Result<Identifier<'_>, Answer> {
 }
 
 impl Call {
+    /// Counts `held` against the budget until the request ends, in place of what counted before.
+    /// The core admits polls meanwhile, and would give away memory that is uncounted for a moment.
+    pub(crate) fn keep(&self, held: Option<HeldReply>) {
+        *self.held.lock() = held;
+    }
+
     /// The path parameter at `index`.
     pub(crate) fn parameter(&self, index: usize) -> &str {
         self.parameters.get(index).map_or("", String::as_str)
@@ -299,6 +309,7 @@ pub(crate) mod tests {
                 },
                 parameters: Vec::new(),
                 body: body.as_bytes().to_vec(),
+                held: Mutex::default(),
             };
             call.json::<Body>().map_err(|answer| answer.status)
         };

@@ -436,12 +436,19 @@ impl Web {
             head,
             parameters,
             body,
+            held: parking_lot::Mutex::default(),
         };
         match admitted.caller {
             Some(caller) => {
                 let web = Arc::clone(self);
-                let served = async move { web.place(route, &call, &caller).await };
-                self.bulk.run_movable(served.boxed()).await
+                let served = async move {
+                    let answer = web.place(route, &call, &caller).await;
+                    call.keep(web.limits.hold_reply(answer.body.len()));
+                    (answer, call.held.into_inner())
+                };
+                // The connection counts the answer before this task yields to the loop again.
+                let (answer, _held) = self.bulk.run_movable(served.boxed()).await;
+                answer
             }
             None => match self.serve_public(route.endpoint, &call).await {
                 Ok(answer) | Err(answer) => answer,

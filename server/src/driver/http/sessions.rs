@@ -20,8 +20,8 @@ use super::Web;
 use super::answer::Answer;
 use super::ask::{self, Kind, Outcome};
 use super::call::Caller;
-use crate::core::{Account, ClientFrame, ClientInput, ConnectionId};
-use crate::driver::connection::ClientEvent;
+use crate::core::{Account, ClientInput, ConnectionId};
+use crate::driver::connection::{ClientEvent, HttpReply};
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::runtime::{self, Receiver, Sender, bounded};
 
@@ -183,9 +183,9 @@ impl Open {
 }
 
 /// Hands answers to those who wait for them, until the connection ends.
-async fn distribute(replies: Receiver<ClientFrame>, waiting: Arc<Waiting>) {
-    while let Ok(frame) = replies.recv().await {
-        match ask::read_reply(frame) {
+async fn distribute(replies: Receiver<HttpReply>, waiting: Arc<Waiting>) {
+    while let Ok(reply) = replies.recv().await {
+        match ask::read_reply(reply.frame) {
             (Some(number), outcome) => {
                 if let Some(sender) = waiting.requests.lock().remove(&number) {
                     let _ = sender.try_send(outcome);
@@ -244,6 +244,7 @@ impl Web {
             connection,
             address,
             outbox,
+            &self.limits,
             ClientInput::LogInAs(account, client),
         );
         if !self.events.send(event).await {
@@ -258,7 +259,7 @@ impl Web {
             events: self.events.clone(),
         };
         let outcome = match runtime::timeout(REGISTER_LIMIT, replies.recv()).await {
-            Some(Ok(frame)) => ask::read_reply(frame).1,
+            Some(Ok(reply)) => ask::read_reply(reply.frame).1,
             Some(Err(_)) | None => Outcome::Nothing,
         };
         match outcome {

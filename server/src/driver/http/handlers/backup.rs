@@ -11,7 +11,7 @@ use crate::core::Export;
 use crate::core::export::{Query, Reply, SurveyQuery};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
-use crate::driver::http::call::Caller;
+use crate::driver::http::call::{Call, Caller};
 use crate::driver::os::clock;
 use crate::driver::queries::question::Question;
 use crate::driver::threads::bulk;
@@ -22,14 +22,14 @@ const BYTES: &str = "application/octet-stream";
 
 impl Web {
     /// Notes for the metrics that a backup is complete. An empty survey checks the caller's rights.
-    pub(super) async fn note_backup(&self, caller: &Caller) -> Served {
+    pub(super) async fn note_backup(&self, call: &Call, caller: &Caller) -> Served {
         let survey = SurveyQuery::default();
-        let answer = self.export(caller, Query::Survey(survey)).await?;
+        let answer = self.export(call, caller, Query::Survey(survey)).await?;
         (self.status.backed_up_at).store(clock::wall_micros(), Ordering::Relaxed);
         Ok(answer)
     }
 
-    pub(super) async fn export(&self, caller: &Caller, query: Query) -> Served {
+    pub(super) async fn export(&self, call: &Call, caller: &Caller, query: Query) -> Served {
         let account = caller.account;
         let ask = |answer| Question::Export(Export { account, query }, answer);
         let exported = self.question(EXPORT_LIMIT, ask).await;
@@ -45,7 +45,8 @@ impl Web {
             Reply::Batches(parts) => {
                 let slices: Vec<&[u8]> = parts.iter().map(BodyPart::as_bytes).collect();
                 let bytes = slices.iter().map(|slice| slice.len()).sum();
-                self.leave_loop_with(bytes).await;
+                call.keep(self.limits.hold_reply(bytes));
+                bulk::leave_loop_for(bytes).await;
                 Answer::of(200, BYTES, slices.concat())
             }
         };
