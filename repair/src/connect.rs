@@ -101,7 +101,6 @@ pub enum HeldOp {
 
 /// The input of the connect test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 #[deprecated(note = "evicted ops always lead to a state transfer")]
 pub struct ConnectFacts {
     /// One below the first op the peer retains, clamped to `commit_max`.
@@ -116,7 +115,6 @@ pub struct ConnectFacts {
 
 /// The verdict of the connect test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 #[deprecated(note = "evicted ops always lead to a state transfer")]
 pub enum Connect {
     /// The segments reach the served range: the applied point may be raised to this op.
