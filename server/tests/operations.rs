@@ -88,7 +88,7 @@ cases! {
     manual::restore_a_single_node: Never,
     #[ignore = "slow: scripts/test-thorough"]
     manual::rotate_the_secret: UnderLoad,
-    manual::run_the_readme_cluster: Never,
+    manual::run_the_printed_cluster: Never,
     #[ignore = "slow: scripts/test-thorough"]
     manual::set_up: InSize,
     #[ignore = "slow: scripts/test-thorough"]

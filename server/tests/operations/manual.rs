@@ -1,4 +1,4 @@
-//! The procedures of `docs/operations.md` and the README's cluster, step by step as written there.
+//! The procedures of `docs/operations.md` and `docs/deployment.md`, step by step as written there.
 //! No case waits for anything that the text does not wait for.
 
 use std::fs;
@@ -51,15 +51,15 @@ pub(crate) fn set_up(variation: Variation) {
     it.finish();
 }
 
-/// The README's "Run a cluster", with other addresses, ports and path.
-pub(crate) fn run_the_readme_cluster(_: Variation) {
-    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
-    let readme = fs::read_to_string(readme).expect("the README");
-    let (_, section) = readme.split_once("## Run a cluster").expect("the section");
+/// The file of "Three nodes", with other addresses, ports and path.
+pub(crate) fn run_the_printed_cluster(_: Variation) {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/deployment.md");
+    let page = fs::read_to_string(page).expect("the page");
+    let (_, section) = page.split_once("## Three nodes").expect("the section");
     let (_, block) = section.split_once("```toml\n").expect("a toml block");
     let (block, commands) = block.split_once("```").expect("its end");
     for variable in [SECRET_VARIABLE, "IGGY_ROOT_USERNAME", "IGGY_ROOT_PASSWORD"] {
-        assert!(commands.contains(variable), "the README sets {variable}");
+        assert!(commands.contains(variable), "the page sets {variable}");
     }
     let mut cluster = Deployment::new(Setup::new(3));
     let mut config = block.replace("0.0.0.0", "127.0.0.1");
