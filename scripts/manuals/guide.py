@@ -1,21 +1,29 @@
-"""Runs the code of docs/applications.md, and the Python of README.md, as printed.
+"""Runs README.md, docs/getting-started.md and docs/applications.md, as printed.
 
 Only the addresses change, to free loopback ports, and rustc stands in for cargo: it links the Rust
 programs with the libraries that `cargo test --workspace` has built.
 """
 
+import re
 import shlex
+import signal
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 from chapters import parse_arguments, run_chapter
+from first_pages import getting_started, readme
 from lines import DEV_PORTS, NODE, configure, serve, start_dev
-from project import Project, blocks, write_python
+from project import Project, write_python
 from sandbox import Broken, Job, Sandbox, wait
 
 PRODUCERS = {"python": ".venv/bin/python producer.py", "rust": "cargo run --bin producer"}
-WORKERS = {"python": ".venv/bin/python worker.py", "rust": "cargo run --bin worker"}
+WORKERS = {
+    "python": ".venv/bin/python worker.py",
+    "rust": "cargo run --bin worker",
+    "loop": ".venv/bin/python group_loop.py",
+}
 # Prints lines such as `rust-3 19` until a file appears. The keys reach every partition. At most
 # eight orders wait for the workers, so that a starved machine builds up no backlog.
 ORDERS = """n=0; until [ -e enough ]; do
@@ -38,15 +46,30 @@ def lines_of(*files: Path) -> set[str]:
     return {line for file in files for line in file.read_text().split("\n")[:-1]}
 
 
-def use_dev(box: Sandbox) -> None:
-    port = start_dev(box)
+def use_dev(box: Sandbox) -> Job:
+    dev, port = start_dev(box)
     box.places["127.0.0.1:8090"] = f"127.0.0.1:{port}"
     box.places["127.0.0.1:8290"] = f"127.0.0.1:{port + 200}"
+    return dev
+
+
+def use_nodes(box: Sandbox, count: int) -> list[Job]:
+    port = configure(box, "cluster.toml", count)
+    box.places["127.0.0.1:8090"] = f"127.0.0.1:{port}"
+    return serve(box, *range(count))
+
+
+def create_topic_and_users(box: Sandbox, project: Project) -> None:
+    box.run(f"set -e\n{project.command('user create')}")
 
 
 def set_up(box: Sandbox, project: Project) -> None:
     project.install(box)
-    box.run(f"set -e\n{project.command('user create')}")
+    create_topic_and_users(box, project)
+
+
+def start_workers(box: Sandbox, project: Project) -> list[Job]:
+    return [box.start(f"env {project.command(work)}") for work in WORKERS.values()]
 
 
 def fails(job: Job, words: str) -> None:
@@ -55,22 +78,22 @@ def fails(job: Job, words: str) -> None:
     job.says(words)
 
 
-def readme(box: Sandbox, project: Project) -> None:
-    use_dev(box)
-    project.install(box)
-    box.run("echo hello | biplane produce shop orders --create")
-    program = "".join(text for language, text in blocks("README.md") if language == "python")
-    write_python(box, "readme.py", program)
-    box.prints(".venv/bin/python readme.py", "[b'hello', b'order 1']\n")
-
-
 def first_steps(box: Sandbox, project: Project) -> None:
-    use_dev(box)
-    set_up(box, project)
-    for number, language in enumerate(PRODUCERS, start=1):
-        produce = project.command(PRODUCERS[language])
-        work = project.command(WORKERS[language])
+    """A new user's way through the three pages, on one cluster."""
+    dev = use_dev(box)
+    project.install(box)
+    readme(box)
+    getting_started(box, dev)
+    create_topic_and_users(box, project)
+    tokens = box.run("cat *.token")
+    create_topic_and_users(box, project)
+    box.prints("cat *.token", tokens)
+    sends = [project.command(producer) for producer in PRODUCERS.values()]
+    for produce in sends:
         fails(box.spawn(produce.replace("checkout.token", "billing.token")), "Unauthorized")
+    sends.append(project.command("messages_key"))
+    works = map(project.command, WORKERS.values())
+    for number, (produce, work) in enumerate(zip(sends, works, strict=True), start=1):
         fails(box.spawn(work.replace("billing.token", "checkout.token")), "Unauthorized")
         box.run(produce)
         # This worker's work fails, so the next worker must get the same order.
@@ -78,7 +101,6 @@ def first_steps(box: Sandbox, project: Project) -> None:
         worker = box.start(f"env {work}")
         worker.says(f"ada order-{number}")
         worker.stop()
-    box.run(project.command("messages_key"))
     read = box.run(f"set -e\n{project.command('@base64d')}").splitlines()
     if list(dict.fromkeys(read)) != ["ada order-1", "ada order-2", "ada order-3"]:
         raise Broken(f"curl read {read}")
@@ -97,7 +119,7 @@ def tls(box: Sandbox, project: Project) -> None:
     set_up(box, project)
     for language, producer in PRODUCERS.items():
         box.run(f"{project.command('tls=true')}\necho {language} | {producer}")
-    if (stored := set(box.run("biplane consume shop orders").split())) != set(PRODUCERS):
+    if (stored := set(box.run("biplane consume cafe orders").split())) != set(PRODUCERS):
         raise Broken(f"the topic holds {stored}")
 
 
@@ -111,11 +133,11 @@ def tests(box: Sandbox, project: Project) -> None:
 
 
 class Shop:
-    """A producer and a worker of each language, with one topic and one consumer group."""
+    """All producers and workers of the guide, with one topic and one consumer group."""
 
     def __init__(self, box: Sandbox, project: Project) -> None:
         self.box = box
-        self.workers = [box.start(f"env {project.command(work)}") for work in WORKERS.values()]
+        self.workers = start_workers(box, project)
         self.outputs = [worker.stdout for worker in self.workers]
         self.inputs = [box.folder / f"{language}.sent" for language in PRODUCERS]
         self.producers: list[Job] = []
@@ -157,7 +179,7 @@ class Shop:
 
     def check_order(self) -> None:
         """Apart from duplicates, the topic holds each key's orders as they were sent."""
-        stored = dict.fromkeys(self.box.run("biplane consume shop orders").splitlines())
+        stored = dict.fromkeys(self.box.run("biplane consume cafe orders").splitlines())
         sent = [order for file in self.inputs for order in file.read_text().splitlines()]
 
         def key_of(order: str) -> str:
@@ -168,9 +190,7 @@ class Shop:
 
 
 def rolling_restart(box: Sandbox, project: Project) -> None:
-    port = configure(box, "cluster.toml", 3)
-    box.places["127.0.0.1:8090"] = f"127.0.0.1:{port}"
-    nodes = serve(box, 0, 1, 2)
+    nodes = use_nodes(box, 3)
     set_up(box, project)
     shop = Shop(box, project)
     shop.wait_for_progress()
@@ -183,13 +203,87 @@ def rolling_restart(box: Sandbox, project: Project) -> None:
     shop.wait_for_progress()
     shop.drain()
     box.until(
-        "biplane group describe shop orders billing --json | jq -e '[.partitions[].lag] == [0,0,0]'"
+        "biplane group describe cafe orders billing --json | jq -e '[.partitions[].lag] == [0,0,0]'"
     )
-    shop.stop_worker()
+    while shop.workers:
+        shop.stop_worker()
     shop.check_order()
 
 
-CHAPTERS = [readme, first_steps, tls, tests, rolling_restart]
+def reach_each(box: Sandbox, workers: list[Job], word: str) -> None:
+    """Sends to all partitions until each worker has printed the word. No order may be missed."""
+    outputs = [worker.stdout for worker in workers]
+    sent: set[str] = set()
+
+    def report() -> str:
+        return "\n".join([f"the {word} orders:", *(worker.report() for worker in workers)])
+
+    def send_round() -> bool:
+        if any(worker.has_ended() for worker in workers):
+            raise Broken(f"a worker has ended before {report()}")
+        for partition in range(3):
+            order = f"{word} {len(sent)}"
+            box.run(f"echo {order} | biplane produce cafe orders --partition {partition}")
+            sent.add(order)
+        return all(sent & lines_of(output) for output in outputs)
+
+    wait(report, send_round)
+    wait(report, lambda: sent <= lines_of(*outputs))
+
+
+def recreated_topic(box: Sandbox, project: Project) -> None:
+    use_nodes(box, 1)
+    set_up(box, project)
+    # One at a time, since each would otherwise create the group for the others.
+    for name, work in WORKERS.items():
+        worker = box.start(f"env {project.command(work)}")
+        reach_each(box, [worker], f"old-{name}")
+        box.run("biplane topic delete cafe orders --yes")
+        box.run("biplane topic create cafe orders --partitions 3")
+        # The rights went with the former topic.
+        worker.says("joining again after: Unauthorized")
+        create_topic_and_users(box, project)
+        reach_each(box, [worker], f"new-{name}")
+        worker.stop()
+
+
+def backlog(box: Sandbox, project: Project) -> None:
+    """With a pause of a day, the worker reaches the end only if empty partitions cause no pause."""
+    use_nodes(box, 1)
+    box.run("biplane topic create cafe orders --partitions 32")
+    set_up(box, project)
+    box.run("seq -f 'order %g' 2500 | biplane produce cafe orders --partition 31")
+    program, changes = re.subn("IDLE_PAUSE = .*", "IDLE_PAUSE = 86400", project.files["worker.py"])
+    if changes != 1:
+        raise Broken("worker.py does not name its pause")
+    write_python(box, "worker.py", program)
+    box.start(f"env {project.command(WORKERS['python'])}").says("order 2500")
+
+
+def ctrl_c_without_nodes(box: Sandbox, project: Project) -> None:
+    """Some workers have lost their node, and the others have never reached it."""
+    [node] = use_nodes(box, 1)
+    set_up(box, project)
+    workers = start_workers(box, project)
+    reach_each(box, workers, "first")
+    node.kill()
+    workers += start_workers(box, project)
+    for worker in workers:
+        # Python handles SIGINT from its start, so only SIGTERM shows the program's own handlers.
+        wait(worker.report, partial(worker.handles, signal.SIGTERM))
+    for worker in workers:
+        worker.stop(signal.SIGINT)
+
+
+CHAPTERS = [
+    first_steps,
+    tls,
+    tests,
+    rolling_restart,
+    recreated_topic,
+    backlog,
+    ctrl_c_without_nodes,
+]
 
 
 def main() -> int:

@@ -76,14 +76,14 @@ def send_and_rewind(box: Sandbox) -> None:
     box.prints("biplane consume shop payments --group billing", "first\nsecond\n")
 
 
-def start_dev(box: Sandbox) -> int:
-    """Returns the base port."""
+def start_dev(box: Sandbox) -> tuple[Job, int]:
+    """Also returns the base port."""
     port = box.claim_ports(DEV_PORTS)
     dev = box.start(f"biplane dev --base-port {port}")
     # Its nodes write while they stop, so they must end before the folder goes.
     box.cleanup.callback(dev.stop)
     dev.says("the cluster is ready")
-    return port
+    return dev, port
 
 
 def getting_started(box: Sandbox) -> None:

@@ -89,8 +89,13 @@ class Job:
         if words not in self.told():
             raise Broken(f"{words!r} is missing: {self.report()}")
 
-    def stop(self) -> None:
-        self.process.terminate()
+    def handles(self, number: signal.Signals) -> bool:
+        status = Path(f"/proc/{self.process.pid}/status").read_text()
+        caught = int(status.partition("SigCgt:")[2].split()[0], 16)
+        return bool(caught & (1 << (number - 1)))
+
+    def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
+        self.process.send_signal(number)
         self.ends_with(0)
 
     def kill(self) -> None:
