@@ -14,8 +14,9 @@ use crate::support::background::Background;
 fn outgrow_and_shrink(site: &mut Site, backup: impl Fn(&Site) -> Command, complaint: &str) {
     site.send((TOPICS[0], 0), 1, 10);
     succeeds(backup(site).args(["--keep", "2"]));
+    // Either file fits alone, so a failed run leaves one, whichever upload comes first.
     site.send((TOPICS[1], 0), 1, 600_000);
-    site.send((TOPICS[1], 1), 2, 600_000);
+    site.send((TOPICS[1], 1), 1, 600_000);
     for _ in 0..3 {
         assert_says(&ends_with(1, &mut backup(site)), complaint);
     }
@@ -41,11 +42,11 @@ fn the_files_of_failed_runs_give_way_in_a_bucket_with_a_quota() {
     );
     let told = succeeds(&mut s3.serves(program("verify", place())));
     assert_eq!(told.matches("is intact").count(), 2, "{told}");
-    // The one file that fits stays while a run can reuse it. A failure may have skipped its upload.
+    // The file of the failed runs stays while a run can reuse it, and then gives way.
     let served = s3.state().served.clone();
     let removed =
         (served.iter()).filter(|(method, key)| method == "DELETE" && key.ends_with(".batches"));
-    assert!(removed.count() <= 1);
+    assert_eq!(removed.count(), 1);
 }
 
 #[test]
