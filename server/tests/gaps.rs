@@ -1,7 +1,6 @@
 //! After a crash that may have lost messages no offset is given out again, and everything that
 //! counts or copies messages knows the offsets that were skipped.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use futures::StreamExt as _;
@@ -9,6 +8,7 @@ use iggy::prelude::{IggyClient, PollingStrategy};
 
 use crate::backup::site::{Content, STREAM, Site, TOPICS, files, messages, program, succeeds};
 use crate::support::deployment::LIMIT;
+use crate::support::server::old_program;
 use crate::support::wait_until;
 use crate::support::ways::{self, Entry, Transport};
 
@@ -99,9 +99,7 @@ fn counts_transfers_and_backups_know_a_gap_and_it_takes_no_space() {
 #[test]
 #[ignore = "needs an older release: scripts/rolling-upgrade"]
 fn a_gap_reaches_an_older_peer_and_none_is_made_beside_it() {
-    let Some(old) = std::env::var_os("BIPLANE_TEST_OLD_PROGRAM").map(PathBuf::from) else {
-        return println!("BIPLANE_TEST_OLD_PROGRAM is not set");
-    };
+    let old = old_program();
     let (mut site, content) = with_gaps();
     site.cluster.stop_all();
     site.cluster.wipe(2);

@@ -81,7 +81,9 @@ cases! {
     #[ignore = "slow: scripts/test-thorough"]
     manual::replace_every_disk: Fully,
     #[ignore = "slow: scripts/test-thorough"]
-    manual::restart_and_upgrade: UnderLoad,
+    manual::restart_in_turn: UnderLoad,
+    #[ignore = "needs an older release: scripts/rolling-upgrade"]
+    manual::upgrade_in_turn: UnderLoad,
     #[ignore = "slow: scripts/test-thorough"]
     manual::restore_a_cluster: UnderLoad,
     #[ignore = "slow: scripts/test-thorough"]

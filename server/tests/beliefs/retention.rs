@@ -1,6 +1,7 @@
 //! Expiry and size limits hold on every node, also where segments never fill up.
 
 use std::fs;
+use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::{served, topic_path, with_links};
 use crate::backup::site::{STREAM, Site, TOPICS};
 use crate::support::deployment::LIMIT;
 use crate::support::outages::JUMP;
-use crate::support::server::program_under_test;
+use crate::support::server::{old_program, program_under_test};
 use crate::support::wait_until;
 
 const MIB: u64 = 1 << 20;
@@ -119,16 +120,23 @@ fn a_topic_stays_near_its_size_limit_unless_an_offset_holds_it() {
     wait_segments(&site, |found| (SHARE..2 * SHARE).contains(&bytes(found)));
 }
 
-/// `scripts/rolling-upgrade` begins it with an earlier release.
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
+fn retention_goes_on_through_a_rolling_restart_and_takes_nothing_unread() {
+    roll_under_retention(&program_under_test());
+}
+
+#[test]
+#[ignore = "needs an older release: scripts/rolling-upgrade"]
 fn retention_goes_on_through_a_rolling_upgrade_and_takes_nothing_unread() {
+    roll_under_retention(&old_program());
+}
+
+fn roll_under_retention(first_program: &Path) {
     /// Two of these fill a segment.
     const LARGE: usize = 600 << 10;
     let mut site = Site::new(3);
-    if let Some(old) = std::env::var_os("BIPLANE_TEST_OLD_PROGRAM") {
-        (0..3).for_each(|node| site.cluster.install(node, old.as_ref()));
-    }
+    (0..3).for_each(|node| site.cluster.install(node, first_program));
     site.cluster
         .set_all("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "200ms");
     site.start();

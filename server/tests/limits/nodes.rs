@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use rustix::process::Pid;
 
-use crate::support::deployment::{Deployment, LOG_FILES, Listener, QUICK_REDIAL, Setup, memory_of};
+use crate::support::deployment::{
+    Deployment, LOG_FILES, Listener, QUICK_REDIAL, RootHash, Setup, memory_of,
+};
 use crate::support::web::{WebAnswer, WebRequest, send};
 use crate::support::{server, wait_until};
 
@@ -58,6 +60,7 @@ impl Start<'_> {
     /// Starts the processes and waits for nothing.
     pub(crate) fn launch(&self) -> Nodes {
         let mut deployment = Deployment::new(Setup {
+            root_hash: RootHash::Real,
             name: "limits",
             timers: "",
             listeners: &[Listener::Http, Listener::WebSocket],

@@ -111,7 +111,7 @@ fn never_read(address: SocketAddr) -> TcpStream {
 pub(crate) async fn a_crowd_does_not_keep_a_client_from_working() {
     let _alone = machine::alone();
     let crowd = crowd();
-    let mut cluster = Cluster::serving();
+    let mut cluster = Cluster::serving_with_real_hashes();
     let primary = cluster.primary();
     let address = cluster.address(primary);
     let client = connect(address).await.expect("a client");

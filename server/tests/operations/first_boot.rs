@@ -4,7 +4,7 @@ use super::scenario::Scenario;
 use super::upgrade::unpack;
 use super::variation::Variation;
 use super::workload::RUNTIME;
-use crate::support::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, RootHash, Setup};
 use crate::support::sdk::Application;
 use crate::support::{Credential, content};
 
@@ -13,7 +13,10 @@ pub(crate) const WAITS_FOR_ALL: &str = "IGGY_CLUSTER_FIRST_BOOT_WAITS_FOR_ALL_NO
 
 /// A cluster that only these nodes have ever joined.
 fn formed_by(nodes: &[usize], variation: Variation) -> Scenario {
-    let mut cluster = Deployment::new(variation.setup());
+    let mut cluster = Deployment::new(Setup {
+        root_hash: RootHash::Real,
+        ..variation.setup()
+    });
     cluster.start_each(nodes);
     cluster.wait_all_ready();
     let mut it = Scenario::adopt(cluster, variation, 2);
@@ -48,6 +51,7 @@ fn assert_forms(mut cluster: Deployment) {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_login_before_the_backups_have_joined_does_not_keep_a_cluster_from_forming() {
     let mut cluster = Deployment::new(Setup {
+        root_hash: RootHash::Real,
         proxies: true,
         ..Setup::new(3)
     });
@@ -69,7 +73,10 @@ fn a_login_before_the_backups_have_joined_does_not_keep_a_cluster_from_forming()
 /// The archive has the folders as the test above stops them on that build.
 #[test]
 fn a_first_boot_that_an_older_build_left_without_a_quorum_is_resumed() {
-    let mut cluster = Deployment::new(Setup::new(3));
+    let mut cluster = Deployment::new(Setup {
+        root_hash: RootHash::Real,
+        ..Setup::new(3)
+    });
     cluster.set_all(WAITS_FOR_ALL, "true");
     unpack("unformed-19b5dbe.tar.gz", &cluster);
     assert_forms(cluster);

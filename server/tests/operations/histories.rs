@@ -5,13 +5,12 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::levels::old_program;
 use super::manual::copy_directory;
 use super::upgrade::unpack;
 use crate::agreement::wait_reason;
 use crate::backup::site::{STREAM, Site, TOPICS, assert_says, flip, messages, succeeds};
 use crate::support::content;
-use crate::support::server::program_under_test;
+use crate::support::server::{old_program, program_under_test};
 
 fn volume(site: &Site, node: usize) -> PathBuf {
     site.path(&format!("volume-{node}"))

@@ -1,7 +1,7 @@
 //! The cluster's feature level: when it rises, what holds it, and the way back.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use super::crashes::kill_together;
@@ -13,7 +13,7 @@ use super::variation::{Variation, Varies};
 use crate::backup::site::{assert_says, flip};
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::server::program_under_test;
+use crate::support::server::{old_program, program_under_test};
 
 const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
 
@@ -121,12 +121,6 @@ fn a_single_node_has_a_level_and_refuses_a_folder_of_a_later_one() {
     cluster.start(0);
     assert_eq!(cluster.wait_exit(0).code(), Some(1));
     assert_says(&cluster.log(0), "the folder is at feature level 200");
-}
-
-pub(super) fn old_program() -> PathBuf {
-    let path = std::env::var_os("BIPLANE_TEST_OLD_PROGRAM");
-    path.expect("BIPLANE_TEST_OLD_PROGRAM is a build of 0.2.0 or later")
-        .into()
 }
 
 /// Puts one node after the other on `program`, and kills all while their builds differ.

@@ -11,7 +11,7 @@ use super::readiness::{fill_segments, is_try_again, wait_unready};
 use super::scenario::{Scenario, assert_no_service};
 use super::variation::Variation;
 use super::workload::STREAM;
-use crate::support::deployment::{Deployment, SECRET, SECRET_VARIABLE, Setup, success};
+use crate::support::deployment::{Deployment, RootHash, SECRET, SECRET_VARIABLE, Setup, success};
 use crate::support::dev_cluster::text;
 use crate::support::server;
 
@@ -22,7 +22,10 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
 
 /// Nodes that are configured as "Three nodes" says.
 fn configured(variation: Variation) -> Deployment {
-    let mut cluster = Deployment::new(variation.setup());
+    let mut cluster = Deployment::new(Setup {
+        root_hash: RootHash::Real,
+        ..variation.setup()
+    });
     cluster.set_all(WAITS_FOR_ALL, "true");
     cluster
 }
@@ -115,14 +118,17 @@ fn start_upgraded(it: &mut Scenario, node: usize) {
     wait_status(it, node);
 }
 
-/// "Restart and upgrade". With `BIPLANE_TEST_OLD_PROGRAM` the nodes begin on that binary.
-pub(crate) fn restart_and_upgrade(variation: Variation) {
-    let old = std::env::var_os("BIPLANE_TEST_OLD_PROGRAM").map(PathBuf::from);
-    let mut it = Scenario::start_with(variation, |setup| {
-        if let Some(old) = old {
-            setup.program = old;
-        }
-    });
+pub(crate) fn restart_in_turn(variation: Variation) {
+    restart_and_upgrade(variation, server::program_under_test());
+}
+
+pub(crate) fn upgrade_in_turn(variation: Variation) {
+    restart_and_upgrade(variation, server::old_program());
+}
+
+/// "Restart and upgrade", of nodes that begin on `first_program`.
+fn restart_and_upgrade(variation: Variation, first_program: PathBuf) {
+    let mut it = Scenario::start_with(variation, |setup| setup.program = first_program);
     let mut ballast = Ballast::create(&mut it.cluster);
     let first = it.target();
     for node in it.cluster.all_from(first) {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use super::deployment::{Deployment, LOG_FILES, Listener, QUICK_REDIAL, Setup};
+use super::deployment::{Deployment, LOG_FILES, Listener, QUICK_REDIAL, RootHash, Setup};
 use super::raw_client::{RawClient, RawNode};
 use super::raw_quic::RawQuic;
 use super::wait_until;
@@ -63,6 +63,15 @@ impl Cluster {
             ..Setup::new(NODES)
         };
         Self::launch(Transport::Tcp, QUICK_REDIAL, setup)
+    }
+
+    /// With logins that cost what those of users do.
+    pub(crate) fn serving_with_real_hashes() -> Self {
+        let setup = Setup {
+            root_hash: RootHash::Real,
+            ..Setup::new(NODES)
+        };
+        Self::launch(Transport::Tcp, "", setup)
     }
 
     /// With nodes that may have so many files open.

@@ -4,6 +4,7 @@
 //! Several deployments run at once. Their processes end with the value, also when a test fails.
 
 mod queries;
+mod root;
 mod setup;
 
 use std::fs;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 #[allow(unused_imports, reason = "benchmarks share this module")]
 pub(crate) use queries::success;
+pub(crate) use root::RootHash;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 #[allow(unused_imports, reason = "benchmarks share this module")]
 pub(crate) use setup::{LOG_FILES, Listener, Ports, QUICK_REDIAL, Setup};
@@ -232,7 +234,20 @@ impl Deployment {
     }
 
     pub(crate) fn start(&mut self, node: usize) {
+        if self.setup.root_hash == RootHash::Cheap && self.is_new_with_usual_root(node) {
+            root::store_cheap(&self.data(node), self.ports(node).tcp.port());
+        }
         self.start_with(node, &[]);
+    }
+
+    /// A wiped node is not new: its folder must stay empty.
+    fn is_new_with_usual_root(&self, node: usize) -> bool {
+        let environment = &self.nodes[node].environment;
+        let is_set = |name: &str, value: &str| environment.contains(&(name.into(), value.into()));
+        is_set("IGGY_ROOT_USERNAME", USER)
+            && is_set("IGGY_ROOT_PASSWORD", PASSWORD)
+            && !self.data(node).exists()
+            && !server::log(self.folder(), node).exists()
     }
 
     pub(crate) fn start_each(&mut self, nodes: &[usize]) {

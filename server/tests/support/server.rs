@@ -32,6 +32,14 @@ pub(crate) fn program_under_test() -> PathBuf {
     std::env::var_os("BIPLANE_TEST_PROGRAM").map_or_else(built, PathBuf::from)
 }
 
+/// A build of an earlier release. A test that needs one fails without it.
+#[allow(dead_code, reason = "benchmarks share this module")]
+pub(crate) fn old_program() -> PathBuf {
+    let path = std::env::var_os("BIPLANE_TEST_OLD_PROGRAM");
+    path.expect("set BIPLANE_TEST_OLD_PROGRAM, or run scripts/rolling-upgrade")
+        .into()
+}
+
 /// The data folder of a node.
 pub(crate) fn data(folder: &Path, node: usize) -> PathBuf {
     folder.join(format!("data-{node}"))

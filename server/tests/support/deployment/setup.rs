@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::LIMIT;
+use super::{LIMIT, RootHash};
 use crate::support::ports::ClaimedPort;
 use crate::support::server::{self, TIMERS};
 
@@ -84,6 +84,7 @@ pub(crate) struct Setup {
     /// A node that exits is started again, as a service manager would.
     pub(crate) supervised: bool,
     pub(crate) program: PathBuf,
+    pub(crate) root_hash: RootHash,
     /// Arguments of the shell's `ulimit`, for each node.
     pub(crate) ulimit: Option<String>,
     /// Where the deployment's folder is made.
@@ -106,6 +107,7 @@ impl Setup {
             proxies: false,
             supervised: false,
             program: server::program_under_test(),
+            root_hash: RootHash::default(),
             ulimit: None,
             parent_folder: std::env::temp_dir(),
             patience: LIMIT,
