@@ -1,8 +1,8 @@
 //! Every deliberate bug is found by the oracle that should find it, within its budget of seeds,
 //! or has a scripted scenario.
 //!
-//! Those that need many seeds or long runs wait for `SIMULATOR_MUTATIONS=all`; in a release build
-//! that takes some minutes. `simulate --mutations all --runs 5` measures them.
+//! Those that need many seeds or long runs wait for `scripts/test-long bugs`, which sets
+//! `SIMULATOR_MUTATIONS=all`. `simulate --mutations all --runs 5` measures them.
 
 use biplane_simulator::Profile;
 use biplane_simulator::mutations::measure::{objection, search};
