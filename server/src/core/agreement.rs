@@ -18,6 +18,7 @@ mod orders;
 mod origin;
 mod past;
 mod peers;
+mod queues;
 mod reliance;
 mod report;
 mod root;

@@ -9,11 +9,12 @@
 //!            └───► a quorum is sound ─► the node starts again, amnesic
 //! ```
 
-use biplane_journal::{DiskCompletion, DiskOp, DiskView, QueueId};
+use biplane_journal::{DiskCompletion, DiskOp, DiskView};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
 use tracing::warn;
 
 use super::peers::{Peer, Peers};
+use super::queues::FileQueue;
 use super::report::{Age, Report};
 use super::small_file::SmallFile;
 use crate::core::Output;
@@ -23,7 +24,6 @@ use crate::core::level::{Level, Record};
 use crate::core::monitor::Notice;
 use crate::core::network::Moment;
 
-const QUEUE: QueueId = QueueId(1 << 60 | 5);
 /// View change timeouts for which an old copy awaits newer ones, as an election does absent nodes.
 const AWAIT_TIMEOUTS: u64 = 12;
 
@@ -53,7 +53,7 @@ impl Copies {
         let counters = Counters::read(disk);
         Self {
             age: Age::Unjudged,
-            file: SmallFile::new(Counters::path(), QUEUE, counters.clone()),
+            file: SmallFile::new(Counters::path(), FileQueue::Counters, counters.clone()),
             counters,
             has_changed: true,
             due: 0,

@@ -2,13 +2,14 @@
 
 mod table;
 
-use biplane_journal::{DiskCompletion, DiskPath, DiskView, QueueId};
+use biplane_journal::{DiskCompletion, DiskPath, DiskView};
 use biplane_vsr::{Config, Quorums};
 use tracing::info;
 
 pub(in crate::core) use self::table::Feature;
 use self::table::Need;
 use super::peers::{Peer, Peers, Support};
+use super::queues::FileQueue;
 use super::report::Condition;
 use super::small_file::SmallFile;
 use crate::core::Output;
@@ -17,8 +18,6 @@ use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::{Level, LevelReport, Record};
 use crate::core::monitor::Notice;
 
-const JUMPS_QUEUE: QueueId = QueueId(1 << 60 | 3);
-const RECORD_QUEUE: QueueId = QueueId(1 << 60 | 4);
 /// How 0.2.0 stores that level 1 is in use. It is kept up for a node that goes back.
 const JUMPS_FILE: &str = "roster.jumps";
 
@@ -75,8 +74,12 @@ impl Features {
         let inherited = Record::of_older_build(logs_jumps);
         Self {
             record: stored.clone().unwrap_or(inherited),
-            record_file: SmallFile::new(Record::path(), RECORD_QUEUE, stored.unwrap_or_default()),
-            jumps_file: SmallFile::new(jumps_path, JUMPS_QUEUE, logs_jumps),
+            record_file: SmallFile::new(
+                Record::path(),
+                FileQueue::Level,
+                stored.unwrap_or_default(),
+            ),
+            jumps_file: SmallFile::new(jumps_path, FileQueue::Jumps, logs_jumps),
             gates: [Gate::Undecided; Feature::ALL.len()],
         }
     }

@@ -5,7 +5,7 @@
 
 mod rest;
 
-use biplane_journal::{DiskCompletion, DiskView, QueueId};
+use biplane_journal::{DiskCompletion, DiskView};
 use biplane_vsr::{Config, Quorums, ReplicaSet};
 use biplane_wire::{Command, Message, ReplicaId, View};
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use self::rest::Rest;
 use super::peers::{Peer, Peers, Support};
+use super::queues::FileQueue;
 use super::report::Report;
 use super::small_file::SmallFile;
 use crate::core::clients::{Admission, Pending};
@@ -20,7 +21,6 @@ use crate::core::freeze::{FreezeReport, Phase, Record};
 use crate::core::monitor::Planes;
 use crate::core::{Output, checked_json};
 
-const QUEUE: QueueId = QueueId(1 << 60 | 6);
 /// Heartbeat timeouts after which a node that has not answered all it admitted is left behind.
 const CLOSING_TIMEOUTS: u64 = 2;
 /// So many partitions delay the next review by a tick.
@@ -81,7 +81,7 @@ impl Freezing {
         let stored = Record::read(disk);
         let mut freezing = Self {
             record: Record::default(),
-            file: SmallFile::new(Record::path(), QUEUE, stored),
+            file: SmallFile::new(Record::path(), FileQueue::Freeze, stored),
             changed_at: 0,
             rest: Rest::default(),
             due: 0,

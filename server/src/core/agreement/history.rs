@@ -8,7 +8,7 @@ mod claim;
 mod notice;
 mod proposal;
 
-use biplane_journal::{DiskCompletion, DiskPath, DiskView, QueueId};
+use biplane_journal::{DiskCompletion, DiskPath, DiskView};
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::{History, Kinship, REGISTRY_FILE};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
@@ -20,6 +20,7 @@ use self::proposal::Ballot;
 use super::features::Features;
 use super::origin::Origin;
 use super::peers::{Peer, Peers, Relation};
+use super::queues::FileQueue;
 use super::report::Report;
 use super::small_file::SmallFile;
 use crate::core::cluster_identity::ClusterIdentity;
@@ -29,8 +30,6 @@ use crate::core::network::Moment;
 use crate::core::{Output, checked_json};
 
 const FILE: &str = "roster.history";
-const ORIGIN_QUEUE: QueueId = QueueId(1 << 60 | 9);
-const ID_QUEUE: QueueId = QueueId(1 << 60 | 12);
 /// Beats for which a node stays beside a cluster of strangers, so that they warn of it too.
 const FAREWELL_BEATS: u64 = 3;
 
@@ -91,10 +90,10 @@ impl Descent {
         let confirmed: Option<Confirmed> = checked_json::read(disk, &path(FILE));
         Self {
             is_origin_lost: origin.is_none() && exists(&path(Origin::FILE)),
-            origin_file: SmallFile::new(path(Origin::FILE), ORIGIN_QUEUE, origin.clone()),
+            origin_file: SmallFile::new(path(Origin::FILE), FileQueue::Origin, origin.clone()),
             origin,
             confirmed,
-            id_file: SmallFile::new(path(FILE), ID_QUEUE, confirmed),
+            id_file: SmallFile::new(path(FILE), FileQueue::HistoryId, confirmed),
             is_id_lost: confirmed.is_none()
                 && Record::read(disk).is_none()
                 && (exists(&path(FILE)) || exists(&Record::path())),

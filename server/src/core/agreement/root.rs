@@ -6,19 +6,19 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use biplane_journal::{DiskCompletion, DiskPath, QueueId};
+use biplane_journal::{DiskCompletion, DiskPath};
 use biplane_metadata_plane::RootUser;
 use biplane_vsr::mutated;
 use tracing::warn;
 use zeroize::Zeroizing;
 
+use super::queues::FileQueue;
 use super::report::Settings;
 use super::small_file::SmallFile;
 use crate::core::{Job, JobResult, Output};
 
 /// Name and hash, a line each.
 pub const ROOT_FILE: &str = "metadata/root.user";
-const QUEUE: QueueId = QueueId(1 << 60);
 /// Tokens of jobs; those of clients count up from 1.
 const TOKEN_MARK: u64 = 1 << 63;
 /// Hashes whose check is remembered.
@@ -57,7 +57,7 @@ impl Root {
             password,
             checks: BTreeMap::new(),
             last_token: TOKEN_MARK,
-            file: SmallFile::new(path, QUEUE, None).without_pause(),
+            file: SmallFile::new(path, FileQueue::Root, None).without_pause(),
         }
     }
 

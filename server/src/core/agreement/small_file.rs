@@ -1,7 +1,9 @@
 //! A small file that follows a value: one write at a time, repeated until it succeeds.
 
 use biplane_journal::retry::{Attempts, Pause};
-use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskRequest, QueueId};
+use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskRequest};
+
+use super::queues::FileQueue;
 
 /// Ticks until a write that failed is repeated.
 const RETRY_TICKS: u64 = 100;
@@ -9,15 +11,14 @@ const RETRY_TICKS: u64 = 100;
 #[derive(Debug)]
 pub(super) struct SmallFile<T> {
     path: DiskPath,
-    /// No other file uses it.
-    queue: QueueId,
+    queue: FileQueue,
     stored: T,
     attempts: Attempts<T>,
     pause: Pause,
 }
 
 impl<T: Clone + PartialEq> SmallFile<T> {
-    pub(super) fn new(path: DiskPath, queue: QueueId, stored: T) -> Self {
+    pub(super) fn new(path: DiskPath, queue: FileQueue, stored: T) -> Self {
         Self {
             path,
             queue,
@@ -63,7 +64,7 @@ impl<T: Clone + PartialEq> SmallFile<T> {
             None => DiskOp::Remove { path },
         };
         Some(DiskRequest {
-            queue: self.queue,
+            queue: self.queue.id(),
             token: 0,
             op,
         })
@@ -72,7 +73,7 @@ impl<T: Clone + PartialEq> SmallFile<T> {
     /// The value that is stored by `done`. Ignores the completions of other files.
     #[inline]
     pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<&T> {
-        if done.queue != self.queue {
+        if done.queue != self.queue.id() {
             return None;
         }
         if done.result.is_err() {

@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskRequest, GroupCommit, QueueId};
 use biplane_metadata_plane::MetadataPlane;
 
+use super::queues::FileQueue;
 use crate::core::Output;
 
-pub(super) const PROBE_QUEUE: QueueId = QueueId(1 << 60 | 1);
+const PROBE_QUEUE: QueueId = FileQueue::Probe.id();
 /// It is written, because a sync with nothing to write may never reach the device.
 const PROBE_FILE: &str = "disk.probe";
 const RETRY_TICKS: u64 = 10;

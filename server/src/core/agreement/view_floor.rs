@@ -3,12 +3,12 @@
 //! A partition whose id is used again starts far above it, which tells its frames from those of its
 //! predecessor. Reports carry the view too, so a node that has lost the file learns it again.
 
-use biplane_journal::{DiskCompletion, DiskPath, DiskRequest, DiskView, QueueId, read_file};
+use biplane_journal::{DiskCompletion, DiskPath, DiskRequest, DiskView, read_file};
 use biplane_wire::{View, xxh3};
 
+use super::queues::FileQueue;
 use super::small_file::SmallFile;
 
-const QUEUE: QueueId = QueueId(1 << 60 | 2);
 const FILE: &str = "partitions.view";
 const FILE_BYTES: u64 = 12;
 /// Views by which the file may lag, so that most elections cost no write. New partitions start 64
@@ -39,7 +39,7 @@ impl ViewFloor {
         let bytes = read_file(disk, &path(), FILE_BYTES).ok().flatten();
         let stored = bytes.and_then(|bytes| decode(bytes.as_bytes()));
         Self {
-            file: SmallFile::new(path(), QUEUE, stored.unwrap_or_default()),
+            file: SmallFile::new(path(), FileQueue::ViewFloor, stored.unwrap_or_default()),
         }
     }
 

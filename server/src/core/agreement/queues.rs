@@ -1,0 +1,26 @@
+//! The disk queues of the core's small files.
+
+use biplane_journal::QueueId;
+
+/// Sets these queues apart from those of the planes and the group commit.
+const CORE_MARK: u64 = 1 << 60;
+
+/// A completion names its file only by the queue, so no two files may share one.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum FileQueue {
+    Root = 0,
+    Probe = 1,
+    ViewFloor = 2,
+    Jumps = 3,
+    Level = 4,
+    Counters = 5,
+    Freeze = 6,
+    Origin = 9,
+    HistoryId = 12,
+}
+
+impl FileQueue {
+    pub(super) const fn id(self) -> QueueId {
+        QueueId(CORE_MARK | self as u64)
+    }
+}
