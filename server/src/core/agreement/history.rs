@@ -7,6 +7,7 @@
 mod claim;
 mod notice;
 mod proposal;
+mod relation;
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskView};
 use biplane_metadata_plane::MetadataPlane;
@@ -17,6 +18,7 @@ use tracing::info;
 
 use self::claim::{Claim, FIRST_LEVEL};
 use self::proposal::Ballot;
+use self::relation::{Folder, Other, Standpoint};
 use super::features::Features;
 use super::origin::Origin;
 use super::peers::{Peer, Peers, Relation};
@@ -141,38 +143,32 @@ impl Descent {
         let replica = metadata.replica();
         let quorum = Quorums::new(replica.config().replica_count).view_change;
         let before = self.history().id;
-        let is_empty = metadata.is_empty();
-        match is_empty {
+        match metadata.is_empty() {
             true => self.choose(peers, quorum),
             false => self.complete(peers, record),
         }
-        let own = self.claim(record);
-        let is_open = is_empty && own.history.id.or(own.history.origin).is_none();
-        let is_torn = is_open && holders(peers).any(|one| claim::opponents(one, peers) > 0);
-        // Older builds may have joined since a restore: on an empty folder, or below level 2.
-        let has_worked = replica.is_member() || replica.view().0 > 0 || is_empty;
-        let is_held = (peers.settings().level_max).is_some_and(|level| level < FIRST_LEVEL);
-        let is_mixed =
-            has_worked && record.level < FIRST_LEVEL && (is_held || !record.is_complete());
-        let fits_origin = |peer: &Peer| {
-            let mut older = record.builds().filter(|(_, build)| *build < FIRST_LEVEL);
-            own.history.origin.is_none() || is_mixed || older.any(|(node, _)| node == peer.id)
+        let own = Standpoint {
+            folder: self.folder(peers, metadata),
+            claim: self.claim(record),
+            record,
+            level_max: peers.settings().level_max,
         };
-        peers.relate(|peer| match peer.any_report().and_then(Claim::of_report) {
-            _ if is_torn && peer.has_data() => Relation::Stranger,
-            None if !peer.has_data() || fits_origin(peer) && own.admits_older() => Relation::Kin,
-            None => Relation::Stranger,
-            Some(theirs) if !peer.has_data() => match theirs.history.id == own.history.id {
-                true => Relation::Kin,
-                false => Relation::Newcomer,
-            },
-            Some(theirs) if !is_open && !own.fits(theirs) => Relation::Stranger,
-            Some(theirs) if is_empty && theirs.says_more_than(own) => Relation::Offering,
-            Some(_) => Relation::Kin,
-        });
+        peers.relate(|peer| own.relation(Other::of(peer)));
         let others = peers.those(|peer| !peer.is_stranger()).len();
         self.is_stopped = others + 1 < quorum || !replica.is_member();
         before.is_some() && before != self.history().id
+    }
+
+    fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> Folder {
+        let replica = metadata.replica();
+        let is_opposed = |report| claim::opponents(report, peers) > 0;
+        match metadata.is_empty() {
+            false if replica.is_member() || replica.view().0 > 0 => Folder::Used,
+            false => Folder::Unused,
+            true if self.confirmed.is_some() || self.origin.is_some() => Folder::Following,
+            true if holders(peers).any(is_opposed) => Folder::Torn,
+            true => Folder::Open,
+        }
     }
 
     fn claim(&self, record: &Record) -> Claim {
