@@ -24,6 +24,7 @@ use biplane_wire::{Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTarg
 pub use self::memory::{Kept, MemoryUse, PollSource};
 use self::recency::Contact;
 use self::waking::Clock;
+pub use self::writes::QueueUse;
 use crate::clients::lines::Lines;
 use crate::clients::polls::{Polled, Polls};
 use crate::clients::requests::Clients;

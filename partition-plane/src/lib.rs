@@ -293,6 +293,8 @@ pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
 pub use format::{
     batch, cipher, consumer_offsets, gap, offset_request, poll, purge_record, segments, status,
 };
+#[doc(hidden)]
+pub use group::QueueUse;
 pub use group::export::{Extent, Standing, SyncProgress};
 pub use group::recency::Recency;
 pub use group::terms::Prospect;

@@ -25,6 +25,7 @@ pub mod disk;
 pub(crate) mod export;
 pub(crate) mod fair_share;
 pub(crate) mod freeze;
+mod invariants;
 mod io;
 mod level;
 pub(crate) mod monitor;

@@ -3,9 +3,11 @@
 //! Nothing here decides what a node does. Calls reach the core as client frames, and its jobs
 //! (passwords, partition recovery) complete at the next tick, and those of shards at any step.
 
+mod bounds;
 mod connections;
 mod draws;
 mod facts;
+mod ledger;
 mod links;
 mod marks;
 mod mishaps;
@@ -30,6 +32,7 @@ use self::connections::Connections;
 use self::draws::Draws;
 use self::facts::Facts;
 pub(crate) use self::facts::directory;
+use self::ledger::Ledger;
 use self::marks::Marks;
 pub use self::mishaps::Mishap;
 use self::mishaps::Mishaps;
@@ -72,6 +75,7 @@ pub struct PlanesNode {
     threads: Threads,
     outputs: Vec<Output>,
     connections: Connections,
+    pub(crate) ledger: Ledger,
     /// By link, for the world to take; `None` closes it.
     link_replies: Vec<(u64, Option<Reply>)>,
     tools: Tools,
@@ -81,6 +85,7 @@ pub struct PlanesNode {
     /// Where batches end.
     draws: Draws,
     is_in_batch: bool,
+    steps: u64,
     /// Bytes of replies that slow clients have not read.
     unwritten: usize,
     /// Results of jobs, and the loads of links, for the next tick.
@@ -99,6 +104,8 @@ pub struct PlanesNode {
 
 /// Chance that a batch goes on after an input, in parts of a million. A tick ends it.
 const BATCH_PARTS: u32 = 850_000;
+/// Steps between two checks of the core's parts. Checking every step costs a sixth of a run.
+const CORE_CHECK_STEPS: u64 = 5;
 
 impl PlanesNode {
     /// Opens a node from what the disk holds after a crash.
@@ -150,6 +157,7 @@ impl PlanesNode {
             threads,
             outputs,
             connections: Connections::new(variation.has_tools),
+            ledger: Ledger::default(),
             link_replies: Vec::new(),
             tools: Tools::default(),
             marks: Marks::default(),
@@ -157,6 +165,7 @@ impl PlanesNode {
             variation,
             draws: Draws(!config.seed),
             is_in_batch: false,
+            steps: 0,
             unwritten: 0,
             results: Vec::new(),
             facts: Facts::default(),
@@ -243,11 +252,13 @@ impl PlanesNode {
         out: &mut Vec<Effect>,
     ) {
         self.is_in_batch = !ends_batch;
+        self.steps += 1;
         loop {
             let first = [Input::Unwritten(self.unwritten)].into_iter();
             let last = ends_batch.then_some(Input::EndOfBatch);
             for input in first.chain(inputs.drain(..)).chain(last) {
                 self.marks.note_input(&input);
+                self.ledger.note_input(&input);
                 let clock = self
                     .wall_micros
                     .saturating_add_signed(self.mishaps.clock_error());
@@ -303,6 +314,7 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Option<Input> {
+        self.ledger.note_output(&output);
         match output {
             Output::SendMetadata(to, message) | Output::SendPartition(to, message) => {
                 out.push(Effect::Send { to: to.0, message });
@@ -500,18 +512,9 @@ impl Machine for PlanesNode {
     }
 
     fn bounds(&self, out: &mut Vec<Bound>) {
-        for group in self.groups() {
-            if let Some(replica) = self.replica(group) {
-                core_bounds(group, replica, out);
-            }
-            if !group.is_metadata() {
-                let limits = self.core.partitions().limits();
-                let keys = self.plane(group).stored_offsets(group).len();
-                // Consumers and groups are counted apart, and stores in flight are let through.
-                let most = 2 * (limits.consumer_offsets_max as u64 + 128);
-                out.push(Bound::new(group, "stored positions", keys, most));
-            }
-        }
+        core_bounds(GroupId::METADATA, self.core.metadata().replica(), out);
+        self.planes()
+            .for_each(|plane| bounds::of_partitions(plane, out));
         let (sessions, most) = (self.core.metadata().status().sessions, self.sessions_max);
         out.push(Bound::new(GroupId::METADATA, "sessions", sessions, most));
     }
@@ -578,6 +581,9 @@ impl Machine for PlanesNode {
     }
 
     fn check_invariants(&self) {
+        if self.steps.is_multiple_of(CORE_CHECK_STEPS) {
+            self.core.check_invariants();
+        }
         self.core.metadata().check_invariants();
         self.planes().for_each(|plane| plane.check_invariants());
     }

@@ -11,6 +11,7 @@ mod audit;
 mod boot;
 mod calls;
 mod copies;
+mod departure;
 mod digests;
 mod faults;
 mod jobs;
@@ -177,6 +178,7 @@ pub struct World {
     work: BTreeMap<u8, Work>,
     pub(crate) history: History,
     rests_until: Option<Nanos>,
+    departure: Option<departure::Departure>,
     /// Since when groups of the healed cluster have had no primary.
     leaderless: BTreeMap<GroupId, Nanos>,
     pub(crate) failure: Option<Verdict>,
@@ -262,6 +264,7 @@ impl World {
             votes: marks::Votes::default(),
             history: History::default(),
             rests_until: None,
+            departure: None,
             leaderless: BTreeMap::new(),
             failure: None,
             trap: None,
@@ -390,6 +393,7 @@ impl World {
 
     fn handle(&mut self, event: Event) -> Option<Verdict> {
         match event {
+            _ if self.departure.is_some() && event.is_of_client() => {}
             Event::Tick { node, boot } => self.on_tick(node, boot),
             Event::GuestTick => self.tick_guests(),
             Event::Disk { node } => self.on_disk(node),
@@ -503,6 +507,7 @@ impl World {
                 }
                 None
             }
+            Phase::Liveness if self.departure.is_some() => self.check_departure(now),
             Phase::Liveness => self.check_liveness(now),
         }
     }

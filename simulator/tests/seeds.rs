@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use biplane_simulator::options::MachineKind;
-use biplane_simulator::{Options, Outcome, Profile, World, overrides, report};
+use biplane_simulator::{Options, Outcome, Profile, Verdict, World, overrides, report};
 
 use crate::sweep::Sweep;
 
@@ -27,7 +27,13 @@ fn run(options: Options) -> Outcome {
 fn sweep(profile: Profile, seeds: RangeInclusive<u64>) {
     let mut sweep = Sweep::default();
     for seed in seeds {
-        sweep.run(seed, profile, &["replicas=3"]);
+        let outcome = sweep.run(seed, profile, &["replicas=3"]);
+        if outcome.verdict == Verdict::Passed && outcome.options.machine == MachineKind::Planes {
+            let emptied = outcome
+                .counters
+                .get("nodes that keep nothing of their clients");
+            assert_eq!(emptied, 3, "seed {seed}");
+        }
     }
     sweep.finish();
 }

@@ -44,9 +44,12 @@ impl Lines {
         self.0.is_none()
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Write> {
+        self.0.iter().flat_map(|lines| lines.iter().flatten())
+    }
+
     pub(crate) fn bytes(&self) -> usize {
-        let writes = self.0.iter().flat_map(|lines| lines.iter().flatten());
-        writes.map(|write| write.request.size()).sum()
+        self.iter().map(|write| write.request.size()).sum()
     }
 
     /// The line for a new write. A 0.12 session stays in one line, because a write that a higher

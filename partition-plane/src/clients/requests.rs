@@ -76,6 +76,15 @@ impl Clients {
         self.places_taken[line as usize] < ADMITTED_DEPTHS * depth
     }
 
+    /// The admitted writes by [`Line`]. It counts them anew, so that it can check `has_place`.
+    pub(crate) fn count_admitted(&self) -> [usize; 2] {
+        let mut counts = [0; 2];
+        for admitted in &self.admitted {
+            counts[Line::of(&admitted.header) as usize] += 1;
+        }
+        counts
+    }
+
     /// A client operation.
     pub(crate) fn submit(
         &mut self,

@@ -11,6 +11,22 @@ use crate::node::context::Context;
 use crate::node::terms::Terms;
 use crate::storage::retention::rule;
 
+/// The writes of clients that one group has yet to answer, for checks of their limits.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct QueueUse {
+    /// Admitted sends.
+    pub sends: usize,
+    /// Admitted stores and deletes of offsets.
+    pub offset_writes: usize,
+    /// Writes in the lines that may wait beyond this tick.
+    pub waiting: usize,
+    /// The longest wait among those, in ticks.
+    pub waited_ticks: u64,
+    /// Those that have waited for longer than their terms allow.
+    pub overdue: usize,
+}
+
 impl Group {
     /// A client operation.
     pub(crate) fn submit(
@@ -58,6 +74,16 @@ impl Group {
 
     /// Refuses the waiting writes whose tokens are meant.
     pub(crate) fn withdraw(&mut self, is_meant: impl Fn(u64) -> bool, cx: &mut Context) {
+        // A held write must not begin to wait when the hold ends.
+        if let Some(held) = self.offers.held() {
+            for (.., terms) in held
+                .requests
+                .iter_mut()
+                .filter(|(token, ..)| is_meant(*token))
+            {
+                terms.wait_ticks = 0;
+            }
+        }
         for write in self.lines.extract(|write| is_meant(write.token)) {
             self.turn_away(&write, cx);
         }
@@ -137,5 +163,23 @@ impl Group {
         }
         self.clients
             .submit((write.token, write.request), gate, &mut self.part, cx)
+    }
+
+    pub(crate) fn queue_use(&self, now: u64) -> QueueUse {
+        let [sends, offset_writes] = self.clients.count_admitted();
+        let mut queue = QueueUse {
+            sends,
+            offset_writes,
+            waiting: 0,
+            waited_ticks: 0,
+            overdue: 0,
+        };
+        for write in self.lines.iter() {
+            let began = write.deadline - write.terms.wait_ticks;
+            queue.waiting += usize::from(write.terms.wait_ticks > 0);
+            queue.waited_ticks = queue.waited_ticks.max(now - began);
+            queue.overdue += usize::from(now > write.deadline);
+        }
+        queue
     }
 }

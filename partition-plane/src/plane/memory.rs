@@ -6,13 +6,21 @@ use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use super::slots::Slot;
-use crate::group::{Kept, MemoryUse, PollSource};
+use crate::group::{Kept, MemoryUse, PollSource, QueueUse};
 use crate::node::io::{Outputs, PollQuery};
 
 impl PartitionPlane {
     /// What a running group holds in memory.
     pub fn memory_use(&self, group: GroupId) -> Option<MemoryUse> {
         Some(self.running(group)?.memory_use())
+    }
+
+    /// The unanswered writes of each running group.
+    #[doc(hidden)]
+    pub fn queue_uses(&self) -> impl Iterator<Item = (GroupId, QueueUse)> {
+        self.slots
+            .iter()
+            .filter_map(|(id, slot)| Some((*id, slot.running()?.queue_use(self.cx.now))))
     }
 
     /// Where this poll would find its messages now.

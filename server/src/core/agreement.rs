@@ -13,6 +13,7 @@ mod folders;
 mod freezing;
 mod front;
 mod history;
+mod invariants;
 mod lead;
 mod orders;
 mod origin;

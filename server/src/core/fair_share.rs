@@ -41,6 +41,24 @@ impl<K: Ord + Copy> FairShare<K> {
         self.held
             .extend((held > amount).then(|| (holder, held - amount)));
     }
+
+    /// `taken` is all that the holders have yet to give back.
+    pub(crate) fn check_invariants(&self, taken: impl Iterator<Item = (K, usize)>) {
+        let mut held = BTreeMap::new();
+        for (holder, amount) in taken {
+            *held.entry(holder).or_insert(0) += amount;
+        }
+        assert!(held == self.held, "a pool counts what each holder has");
+        assert_eq!(
+            self.used,
+            held.values().sum::<usize>(),
+            "a pool counts what all holders have"
+        );
+        assert!(
+            self.used <= self.capacity || held.len() == 1,
+            "only a sole holder exceeds a pool"
+        );
+    }
 }
 
 #[cfg(test)]

@@ -189,6 +189,24 @@ impl Monitor {
             corrupt_prepares,
         }
     }
+
+    pub(super) fn check_invariants(&self, metadata: &MetadataPlane, now: u64) {
+        assert!(
+            self.catch_ups_due <= now + catch_up::CHECK_TICKS,
+            "catching up is checked regularly"
+        );
+        // Until then the metadata plane announces no deletion.
+        if metadata.is_topology_settled() {
+            let streams = metadata.state().streams();
+            let exists =
+                |group: &GroupId| group.is_metadata() || streams.partition(*group).is_some();
+            assert!(
+                self.views.last.keys().all(exists),
+                "a view is forgotten with its partition"
+            );
+            self.traffic.check_invariants(streams);
+        }
+    }
 }
 
 impl super::Core {

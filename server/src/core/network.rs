@@ -287,4 +287,11 @@ impl Network {
         });
         figures.unwrap_or_default()
     }
+
+    pub(super) fn check_invariants(&self, config: &Config, now: u64) {
+        for (peer, link) in &self.links {
+            assert_ne!(*peer, config.replica, "a link leads to a peer");
+            link.check_invariants(config.timers.heartbeat.into(), now);
+        }
+    }
 }

@@ -18,6 +18,8 @@ const DELETES_MAX: usize = 8;
 pub(super) struct Orphans {
     /// The tick of the next search.
     due: u64,
+    /// The partitions that the last search has visited.
+    visited: u64,
 }
 
 impl Orphans {
@@ -28,11 +30,23 @@ impl Orphans {
             return Vec::new();
         }
         let groups = || planes.partitions.groups();
-        self.due = tick + SEARCH_TICKS + groups().count() as u64 / PARTITIONS_PER_TICK;
+        self.visited = groups().count() as u64;
+        self.due = tick + self.pause();
         groups()
             .filter_map(|group| deletes(planes, group))
             .flatten()
             .collect()
+    }
+
+    fn pause(&self) -> u64 {
+        SEARCH_TICKS + self.visited / PARTITIONS_PER_TICK
+    }
+
+    pub(super) fn check_invariants(&self, now: u64) {
+        assert!(
+            self.due <= now + self.pause(),
+            "the next search is at most one pause away"
+        );
     }
 }
 

@@ -7,6 +7,7 @@
 use biplane_wire::ReplicaFrame;
 
 use super::Core;
+use super::invariants::Leftover;
 use super::monitor::Planes;
 
 /// Ticks between two counts while nothing comes in.
@@ -65,6 +66,20 @@ impl Room {
 
     fn on_counted(&mut self, tick: u64, bytes: u64) {
         (self.owed, self.counted) = (bytes, (tick, bytes));
+    }
+
+    pub(super) fn check_invariants(&self, now: u64) {
+        let (at, result) = self.counted;
+        assert!(at <= now, "the last count is in the past");
+        assert!(
+            result == u64::MAX || self.owed >= result,
+            "only a count frees disk space"
+        );
+    }
+
+    /// A smaller sum is not counted again, so it may stay.
+    pub(super) fn leftover(&self) -> Leftover {
+        (self.owed > self.free / 4).then_some("reserved disk space")
     }
 }
 

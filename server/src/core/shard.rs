@@ -25,6 +25,7 @@ pub use self::job::{ShardDone, ShardJob};
 pub(super) use self::prepares::Held;
 use self::prepares::Prepares;
 use super::budget::Shares;
+use super::invariants::{Leftover, first_left};
 
 /// The shard of a group. The partitions of a topic take turns, and so do topics and streams.
 pub(super) fn index_of(group: GroupId, count: usize) -> usize {
@@ -464,6 +465,32 @@ impl Shard {
                 Answer::Stored(cursors.into_iter().map(read).collect())
             }
         }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let is_own = |group| index_of(group, self.count) == self.index;
+        assert!(
+            self.count == 1 || self.plane.opened_groups().all(is_own),
+            "a group is in the shard that its inputs go to"
+        );
+        assert!(self.plane_out.is_empty(), "a shard passes all outputs on");
+        assert!(
+            self.questions.is_empty() || self.is_reading(),
+            "a question waits only while folders are read"
+        );
+        self.forwards.check_invariants();
+        self.prepares.iter().for_each(Prepares::check_invariants);
+    }
+
+    pub(super) fn leftover(&self) -> Leftover {
+        let queues = self.plane.queue_uses();
+        let writes = queues.map(|(_, queue)| queue.sends + queue.offset_writes + queue.waiting);
+        first_left([
+            ("a write in a partition", writes.sum()),
+            ("a watch", self.plane.watch_count()),
+            ("a question to a shard", self.questions.len()),
+        ])
+        .or(self.prepares().and_then(Prepares::leftover))
     }
 }
 

@@ -30,6 +30,7 @@ use self::routing::Gathering;
 pub(crate) use self::view::Partitions;
 use self::view::Passes;
 use super::budget::Shares;
+use super::invariants::{Leftover, first_left};
 use super::shard::{Held, Input, Output, Recovery, Shard, index_of};
 
 /// Shards of one node at most.
@@ -316,5 +317,46 @@ impl Shards {
                 out.push(Output::Plane(plane::Output::Disk(request)));
             }
         }
+    }
+
+    /// `is_awaited` says whether a request waits for the answer with a token.
+    pub(super) fn check_invariants(&self, is_awaited: impl Fn(u64) -> bool) {
+        assert!(self.slots[0].shard.is_some(), "the first shard stays");
+        assert!(self.relayed.is_empty(), "a step relays all inputs");
+        let mut held = Held::default();
+        for slot in &self.slots {
+            held = held.plus(slot.held);
+            slot.queue.check_invariants();
+            if let Some(shard) = &slot.shard {
+                assert_eq!(slot.held, shard.held(), "a slot knows what its shard holds");
+                shard.check_invariants();
+            }
+        }
+        assert_eq!(self.held, held, "the node holds what its shards hold");
+        assert!(
+            self.gatherings.keys().all(|token| is_awaited(*token)),
+            "answers are gathered for a request"
+        );
+        if let Some(polls) = &self.polls {
+            polls.check_invariants(is_awaited);
+        }
+    }
+
+    /// The writes in the lines of all partitions; `None` while a shard has inputs to take.
+    pub(super) fn waiting_writes(&self) -> Option<usize> {
+        let of_slot = |slot: &Slot| {
+            let shard = slot.shard.as_ref().filter(|_| slot.queue.is_empty())?;
+            let queues = shard.plane().queue_uses();
+            Some(queues.map(|(_, queue)| queue.waiting).sum::<usize>())
+        };
+        self.slots.iter().map(of_slot).sum()
+    }
+
+    pub(super) fn leftover(&self) -> Leftover {
+        let away = self.slots.len() - self.present().count();
+        self.present()
+            .find_map(Shard::leftover)
+            .or(self.polls.as_ref().and_then(Polls::leftover))
+            .or(first_left([("a shard on another thread", away)]))
     }
 }

@@ -233,4 +233,21 @@ impl Stop {
             && planes.metadata.is_topology_settled()
             && !unready.any(|(_, why)| is_unopened(why))
     }
+
+    pub(super) fn check_invariants(&self, sessions: &Sessions, now: u64) {
+        assert!(self.began <= now, "a stop began in the past");
+        assert_eq!(
+            sessions.is_draining(),
+            self.is_offline() || matches!(self.phase, Phase::Draining(_)),
+            "requests are refused from the drain on"
+        );
+        assert!(
+            self.saved.is_none() || matches!(self.phase, Phase::Flushing | Phase::Stopped),
+            "saving follows the disconnect"
+        );
+        assert!(
+            !self.has_unsaved || self.phase == Phase::Stopped,
+            "only the end of a stop gives data up"
+        );
+    }
 }

@@ -1,4 +1,5 @@
 //! O15: no queue and no table exceeds its named limit, and nothing grows while idle.
+//! `world/departure.rs` adds that nothing remains of clients that have gone.
 
 use std::collections::BTreeMap;
 

@@ -49,4 +49,13 @@ impl PlanesNode {
     pub(crate) fn watch_count(&self) -> usize {
         self.planes().map(|it| it.watch_count()).sum()
     }
+
+    /// Names something that the node still keeps for clients.
+    pub(crate) fn leftover(&self) -> Option<&'static str> {
+        let unreleased = self
+            .ledger
+            .has_unreleased()
+            .then_some("the memory of a request");
+        unreleased.or_else(|| self.core.leftover())
+    }
 }

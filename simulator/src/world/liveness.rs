@@ -131,7 +131,10 @@ impl World {
             }
             None if !self.audited() && now < self.phase_ends => None,
             None if self.rests(now) => None,
-            None => Some(self.final_check()),
+            None => match self.final_check() {
+                Verdict::Passed => self.begin_departure(now),
+                failure => Some(failure),
+            },
             Some(text) if now >= self.phase_ends => Some(self.unfinished(text)),
             Some(_) => None,
         }

@@ -2,6 +2,7 @@
 //! messages that were confirmed.
 
 mod agreement;
+mod balance;
 mod beliefs;
 mod disks;
 mod freeze;
@@ -238,12 +239,16 @@ impl Stage {
 
     /// The id of a new message, and the body that sends it.
     fn message(&mut self) -> (u128, Vec<u8>) {
+        self.message_by(Partitioning::PartitionId(0))
+    }
+
+    fn message_by(&mut self, partitioning: Partitioning<'_>) -> (u128, Vec<u8>) {
         let (id, mut batch) = (self.next().into(), BatchBuilder::new());
         batch.push(id, 1, &[7; 32], &[]).expect("a small batch");
         let metadata = SendMetadata {
             stream: FIRST,
             topic: FIRST,
-            partitioning: Partitioning::PartitionId(0),
+            partitioning,
             messages_count: 1,
         };
         (

@@ -299,4 +299,17 @@ impl Features {
         }
         warnings
     }
+
+    pub(super) fn check_invariants(&self) {
+        for feature in Feature::ALL {
+            if let Need::Level(level) = feature.row().1
+                && self.has(feature)
+            {
+                assert!(
+                    level <= self.record.level.max(self.level()),
+                    "a feature waits for its level"
+                );
+            }
+        }
+    }
 }

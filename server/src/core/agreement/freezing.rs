@@ -284,4 +284,15 @@ impl Freezing {
             false => tasks.join(", "),
         })
     }
+
+    pub(super) fn check_invariants(&self) {
+        match self.record.phase {
+            Phase::Open => assert!(!self.admission.is_closed(), "only a freeze closes a node"),
+            _ => assert_eq!(
+                self.admission,
+                self.judge_admission(),
+                "admission follows the phase of a freeze"
+            ),
+        }
+    }
 }

@@ -299,6 +299,19 @@ impl Descent {
     pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
         self.is_stopped.then(|| notice::of_strangers(peers))?
     }
+
+    pub(super) fn check_invariants(&self, record: &Record, metadata: &MetadataPlane) {
+        let id = self.history().id;
+        assert!(
+            id.is_none() || id == record.identity.map(ClusterIdentity::number),
+            "a confirmed id is the cluster's identity"
+        );
+        if let Some(stored) = self.id_file.stored()
+            && !metadata.is_empty()
+        {
+            assert_eq!(id, Some(stored.id), "a node with data keeps its history");
+        }
+    }
 }
 
 pub(super) fn warning(peers: &Peers) -> Option<Notice> {

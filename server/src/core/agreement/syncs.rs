@@ -99,4 +99,13 @@ impl Syncs {
         }
         matches!(self.probe, Probe::Done(from) if now >= from)
     }
+
+    pub(super) fn check_invariants(&self) {
+        let probes = self.queues.get(&PROBE_QUEUE);
+        assert_eq!(
+            probes.map_or(0, |queue| queue.outstanding),
+            u64::from(matches!(self.probe, Probe::Running(_))),
+            "a running probe is one write"
+        );
+    }
 }

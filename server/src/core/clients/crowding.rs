@@ -82,6 +82,17 @@ impl Crowding {
             step.end_session(client, epoch);
         }
     }
+
+    pub(super) fn check_invariants(&self, logins_refused: u64) {
+        assert!(
+            self.refusals <= logins_refused,
+            "room is made only for refused logins"
+        );
+        if self.evicted > 0 {
+            assert!(self.refusals > 0, "only a full table evicts");
+            assert!(self.last.is_some(), "an eviction is warned of");
+        }
+    }
 }
 
 /// The sessions that stay unless they are chosen, and how many others are being ended.

@@ -1,8 +1,8 @@
 //! Finds the handler of a request (chapter 07 section 3.2), and the request of a plane's reply.
 
-use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
 use biplane_metadata_plane::state::users::UserStatus;
+use biplane_metadata_plane::{Freshness, MetadataPlane};
 use biplane_partition_plane::Output as Partition;
 use biplane_partition_plane::status::BEFORE_HORIZON;
 use biplane_vsr::mutated;
@@ -18,7 +18,7 @@ use super::frozen::{Admission, Frozen, reads_partition};
 use super::groups::Groups;
 use super::identity::{self, user_of};
 use super::login::{self, CatchingUp, Logins};
-use super::pending::{Forwarded, Wait};
+use super::pending::{Forwarded, Pending, Wait};
 use super::reply::{self, Position};
 use super::route_views::RouteViews;
 use super::sends::Sends;
@@ -27,6 +27,7 @@ use super::step::{Refusal, Served, Step, has_metadata};
 use super::waiting::Reads;
 use super::{links, members, offsets, polls, purges, reads, resolve, writes};
 use crate::core::cluster_identity::KEYWORD;
+use crate::core::invariants::Leftover;
 use crate::core::io::{ClientInput, ConnectionId, Input};
 use crate::core::monitor::ClientCounts;
 use crate::core::shard::{Answer, Output as Shard};
@@ -130,6 +131,7 @@ impl Clients {
             step.sessions.retry_held();
         }
         self.groups.on_tick(step);
+        self.sends.forget_deleted(step.metadata);
         links::check_leases(step);
         self.crowding.make_room(step);
         self.reads.on_tick(step, &mut self.groups);
@@ -530,6 +532,32 @@ impl Clients {
 
     pub(in crate::core) fn end_all_waiting_reads(&mut self, step: &mut Step<'_>) {
         self.reads.give_all_up(step);
+    }
+
+    pub(in crate::core) fn check_invariants(
+        &self,
+        sessions: &Sessions,
+        pending: &Pending,
+        metadata: &MetadataPlane,
+        now: u64,
+    ) {
+        self.logins.check_invariants(pending, now);
+        self.sends.check_invariants(metadata);
+        self.reads.check_invariants(sessions, pending, now);
+        self.frozen.check_invariants(sessions, now);
+        self.groups.check_invariants(pending, metadata);
+        self.crowding.check_invariants(metadata.logins_refused());
+        self.route_views
+            .check_invariants(metadata.applied_timestamp());
+        let kept = self.logins.origins().chain(self.reads.origins());
+        sessions.check_invariants(kept.chain(self.frozen.origins()), pending);
+    }
+
+    pub(in crate::core) fn leftover(&self) -> Leftover {
+        let requests = self.logins.leftover().or(self.reads.leftover());
+        requests
+            .or(self.frozen.leftover())
+            .or(self.groups.leftover())
     }
 }
 

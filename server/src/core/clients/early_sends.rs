@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::request::{Origin, Request};
+use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{ConnectionId, Output};
 
 /// Early sends of one connection that have no answer yet.
@@ -17,12 +18,14 @@ pub(super) struct EarlySends {
     sends: BTreeMap<(ConnectionId, u64), Request>,
     unanswered: BTreeMap<ConnectionId, usize>,
     free_bytes: usize,
+    share_bytes: usize,
 }
 
 impl EarlySends {
     pub(super) fn new(free_bytes: usize) -> Self {
         Self {
             free_bytes,
+            share_bytes: free_bytes,
             ..Self::default()
         }
     }
@@ -67,5 +70,36 @@ impl EarlySends {
         if let Some(own @ 2..) = self.unanswered.remove(&origin.connection) {
             self.unanswered.insert(origin.connection, own - 1);
         }
+    }
+
+    pub(super) fn contains(&self, id: ConnectionId, number: u64) -> bool {
+        self.sends.contains_key(&(id, number))
+    }
+
+    /// The requests that are kept here.
+    pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
+        self.sends.values().map(|request| &request.origin)
+    }
+
+    /// `served` are all requests that any part keeps.
+    pub(super) fn check_invariants(&self, served: &[&Origin]) {
+        let mut unanswered = BTreeMap::new();
+        let mut bytes = 0;
+        for origin in served.iter().filter(|origin| origin.early_bytes > 0) {
+            let count = unanswered.entry(origin.connection).or_insert(0);
+            *count += 1;
+            assert!(*count <= EARLY_SENDS_MAX, "early sends keep their limit");
+            bytes += origin.early_bytes;
+        }
+        assert_eq!(self.unanswered, unanswered, "early sends are counted");
+        assert_eq!(
+            self.free_bytes + bytes,
+            self.share_bytes,
+            "an early send takes its bytes until its answer"
+        );
+    }
+
+    pub(super) fn leftover(&self) -> Leftover {
+        first_left([("an early send", self.share_bytes - self.free_bytes)])
     }
 }

@@ -6,8 +6,9 @@
 use biplane_wire::v12::code;
 use biplane_wire::{ClientCode, ErrorCode};
 
-use super::session::{Origin, Protocol};
+use super::session::{Origin, Protocol, Sessions};
 use super::step::Step;
+use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::Output;
 
 /// A 0.11 client gives a request 30 s, but tries each node for only so long and then gives up.
@@ -77,6 +78,26 @@ impl Frozen {
                 step.refuse(&origin, ErrorCode::TransientNotAccepted);
             }
         }
+    }
+
+    /// The requests that are kept here.
+    pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
+        self.delayed.iter()
+    }
+
+    pub(super) fn check_invariants(&self, sessions: &Sessions, now: u64) {
+        let is_early = self
+            .closed_at
+            .is_some_and(|tick| now < tick + PATIENCE_TICKS);
+        for origin in &self.delayed {
+            assert!(is_early, "a refusal is delayed only early in a freeze");
+            assert!(!sessions.is_draining(), "a drain delays no refusal");
+            assert_eq!(origin.size, 0, "a delayed refusal holds no memory");
+        }
+    }
+
+    pub(super) fn leftover(&self) -> Leftover {
+        first_left([("a delayed refusal", self.delayed.len())])
     }
 }
 

@@ -20,10 +20,11 @@ use biplane_wire::{ClientId, Codec as _, GroupId, Op, ReplicaId, v12};
 use super::holds::Holds;
 use super::members::{self, node_of};
 use super::moves::{Connected, Moves};
-use super::pending::Wait;
+use super::pending::{Pending, Wait};
 use super::resolve::{Ownership, Target};
 use super::step::{Step, Work};
 use super::unplaced::Unplaced;
+use crate::core::invariants::{Leftover, first_left};
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Cursor, Question};
 
@@ -303,6 +304,19 @@ impl Groups {
             }
         }
         self.unplaced = unplaced;
+    }
+
+    pub(super) fn check_invariants(&self, pending: &Pending, metadata: &MetadataPlane) {
+        self.holds.check_invariants(|token| pending.contains(token));
+        if self.followed == metadata.commit_min() {
+            self.holds.check_members(metadata.state());
+            self.moves.check_members(metadata.state());
+        }
+    }
+
+    pub(super) fn leftover(&self) -> Leftover {
+        let moving = first_left([("a paused partition", self.moving.len())]);
+        self.holds.leftover().or(self.moves.leftover()).or(moving)
     }
 }
 

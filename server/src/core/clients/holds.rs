@@ -11,6 +11,7 @@ use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane::{ConsumerKey, Output, PollQuery, Strategy};
 use biplane_wire::{ClientId, GroupId, v12};
 
+use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::Cursor;
 
 /// The longest hold of a 0.12 member. Its reader drops what it has read ahead when it learns of
@@ -228,5 +229,50 @@ impl Holds {
             .iter()
             .filter(|(_, holds)| holds.values().any(has_moved));
         moved.map(|(cursor, _)| *cursor).collect()
+    }
+
+    /// `is_pending` says whether a partition has yet to answer a token.
+    pub(super) fn check_invariants(&self, is_pending: impl Fn(u64) -> bool) {
+        assert!(
+            self.awaited.keys().all(|token| is_pending(*token)),
+            "holds await only requests that are under way"
+        );
+        for holds in self.all.values() {
+            assert!(!holds.is_empty(), "a cursor goes with its last hold");
+            for hold in holds.values() {
+                assert!(
+                    hold.last.is_some() || !hold.polls.is_empty(),
+                    "a hold has work or a poll"
+                );
+                assert!(
+                    hold.polls
+                        .iter()
+                        .all(|token| self.awaited.contains_key(token)),
+                    "the polls of a hold are awaited"
+                );
+            }
+        }
+    }
+
+    /// `state` is the one that was followed last.
+    pub(super) fn check_members(&self, state: &MetadataState) {
+        for (cursor, holds) in &self.all {
+            for (member, hold) in holds {
+                let (incarnation, may_poll) =
+                    standing(state, *cursor, *member).expect("only a member has a hold");
+                assert_eq!(
+                    hold.incarnation, incarnation,
+                    "a hold ends with its messages"
+                );
+                assert!(
+                    may_poll || hold.moved_at.is_some(),
+                    "the hold of a former owner has a limit"
+                );
+            }
+        }
+    }
+
+    pub(super) fn leftover(&self) -> Leftover {
+        first_left([("a hold", self.all.len())])
     }
 }

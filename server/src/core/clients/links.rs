@@ -21,7 +21,7 @@ use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 use crate::core::shard;
 
 /// Links of one session to one node; a further one closes the oldest.
-const LINKS_MAX: usize = 8;
+pub(super) const LINKS_MAX: usize = 8;
 /// Ticks between two checks of the leases.
 const LEASE_TICKS: u64 = 20;
 /// The bits of a key that depend on the user.

@@ -17,12 +17,13 @@ use tracing::{debug, warn};
 use super::attempts::Attempts;
 use super::identity::{Verifier, has_all_changes};
 use super::links;
-use super::pending::Wait;
+use super::pending::{Pending, Wait};
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Request};
 use super::step::{Gate, Step, Work, has_metadata};
 use super::waiting::Reads;
 use crate::core::agreement::Feature;
+use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{Account, ConnectionId, Credential, Job, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
@@ -221,6 +222,38 @@ impl Logins {
         let known = step.metadata.freshness(*round);
         let freshness = known.or_else(|| is_late.then(|| step.metadata.doubt()))?;
         Some((self.catching_up.pop_front()?.2, freshness))
+    }
+
+    /// The requests that are kept here.
+    pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
+        self.catching_up.iter().filter_map(|(.., wait)| match wait {
+            CatchingUp::Login(request) => Some(&request.origin),
+            CatchingUp::Identify(..) => None,
+        })
+    }
+
+    pub(super) fn check_invariants(&self, pending: &Pending, now: u64) {
+        for (_, deadline, _) in &self.catching_up {
+            assert!(
+                (now + 1..=now + FRESHNESS_TICKS).contains(deadline),
+                "a login waits no longer than its limit"
+            );
+        }
+        for (id, start) in &self.head_starts {
+            assert!(
+                self.origins().any(|login| login.connection == *id),
+                "a head start ends with its login's wait"
+            );
+            assert_eq!(
+                start.outcome.is_none(),
+                pending.contains(start.token),
+                "a head start has a token until its outcome"
+            );
+        }
+    }
+
+    pub(super) fn leftover(&self) -> Leftover {
+        first_left([("a login", self.catching_up.len())])
     }
 }
 

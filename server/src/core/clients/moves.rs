@@ -7,6 +7,7 @@ use biplane_metadata_plane::state::{GroupAddress, MetadataState};
 use biplane_partition_plane::ConsumerKey;
 use biplane_wire::{ClientId, v12};
 
+use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::Cursor;
 
 /// One membership.
@@ -103,5 +104,19 @@ impl Moves {
             .lost
             .get(&partition)
             .copied()
+    }
+
+    /// `state` is the one that was followed last.
+    pub(super) fn check_members(&self, state: &MetadataState) {
+        for (client, address) in self.0.keys() {
+            assert!(
+                state.memberships_of(*client).any(|group| group == *address),
+                "a share ends with its membership"
+            );
+        }
+    }
+
+    pub(super) fn leftover(&self) -> Leftover {
+        first_left([("the share of a member", self.0.len())])
     }
 }

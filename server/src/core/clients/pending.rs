@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use biplane_metadata_plane::Freshness;
 use biplane_wire::{ClientId, GroupId, RequestHeader, Typed};
 
-use super::session::{Origin, Request};
+use super::session::{Origin, Request, Sessions};
+use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{Account, ConnectionId, JobOwner};
 
 /// The partition that a request was passed to, and when.
@@ -107,5 +108,65 @@ impl Pending {
             }
         }
         tokens
+    }
+
+    pub(in crate::core) fn contains(&self, token: u64) -> bool {
+        self.waiting.contains_key(&token)
+    }
+
+    pub(super) fn get(&self, token: u64) -> Option<&Wait> {
+        Some(&self.waiting.get(&token)?.0)
+    }
+
+    pub(super) fn waits(&self) -> impl Iterator<Item = &Wait> {
+        self.waiting.values().map(|wait| &wait.0)
+    }
+
+    /// The requests that are kept here.
+    pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
+        self.waits().filter_map(|wait| match wait {
+            Wait::Parked(request) => Some(&request.origin),
+            Wait::Register(origin, ..)
+            | Wait::Logout(origin, _)
+            | Wait::Metadata(origin, ..)
+            | Wait::Partition(origin, _) => Some(origin),
+            Wait::HeadStart(..)
+            | Wait::Read(_)
+            | Wait::Identify(..)
+            | Wait::Eviction(_)
+            | Wait::StoredOffsets => None,
+        })
+    }
+
+    /// How many writes of open connections the partitions have yet to answer.
+    pub(in crate::core) fn connected_writes(&self, sessions: &Sessions) -> usize {
+        let counts = |wait: &&Wait| match wait {
+            Wait::Partition(origin, _) => {
+                !origin.is_ordered && sessions.get(origin.connection).is_some()
+            }
+            _ => false,
+        };
+        self.waits().filter(counts).count()
+    }
+
+    pub(in crate::core) fn check_invariants(&self) {
+        for (token, entry) in &self.waiting {
+            let (wait, forwarded) = &**entry;
+            assert!(
+                (1..=self.next_token).contains(token),
+                "no token is given out twice"
+            );
+            if let Wait::Partition(_, group) = wait {
+                assert_eq!(
+                    forwarded.map(|(to, _)| to),
+                    Some(*group),
+                    "a request waits for the partition that has it"
+                );
+            }
+        }
+    }
+
+    pub(in crate::core) fn leftover(&self) -> Leftover {
+        first_left([("a token", self.waiting.len())])
     }
 }

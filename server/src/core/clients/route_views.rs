@@ -33,6 +33,17 @@ impl RouteViews {
     pub(super) fn is_stale(applied_micros: u64, now_micros: u64) -> bool {
         now_micros.saturating_sub(applied_micros) >= RENEWAL_MICROS
     }
+
+    pub(super) fn check_invariants(&self, applied_micros: u64) {
+        assert!(
+            self.seconds <= SECONDS_MAX,
+            "routes leave room for elections"
+        );
+        assert!(
+            u64::from(self.seconds) <= applied_micros / SECOND_MICROS,
+            "routes add only time that the log has reached"
+        );
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::Topic;
 use biplane_partition_plane::{Input, Terms};
 use biplane_wire::v12::{Producer, status};
-use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Partitioning, SendMessages};
+use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Op, Partitioning, SendMessages};
 
 use super::pending::Wait;
 use super::resolve;
@@ -48,6 +48,8 @@ fn take_producer(body: &mut [u8]) -> Result<Option<Producer>, u32> {
 pub(super) struct Sends {
     /// The next turn in the round robin of balanced sends, by stream and topic.
     balance: BTreeMap<(u32, u32), u32>,
+    /// The metadata op at which `balance` was last cleared of deleted topics.
+    followed: Op,
 }
 
 impl Sends {
@@ -142,6 +144,24 @@ impl Sends {
         partition
             .and_then(|partition| GroupId::partition(stream, topic.id, partition.id))
             .ok_or(told(ErrorCode::PartitionNotFound))
+    }
+
+    pub(super) fn forget_deleted(&mut self, metadata: &MetadataPlane) {
+        let applied = metadata.commit_min();
+        if std::mem::replace(&mut self.followed, applied) != applied {
+            let streams = metadata.state().streams();
+            self.balance
+                .retain(|&(stream, topic), _| streams.topic_by_id(stream, topic).is_some());
+        }
+    }
+
+    pub(super) fn check_invariants(&self, metadata: &MetadataPlane) {
+        let streams = metadata.state().streams();
+        let exists = |&(stream, topic): &(u32, u32)| streams.topic_by_id(stream, topic).is_some();
+        assert!(
+            self.followed != metadata.commit_min() || self.balance.keys().all(exists),
+            "a round robin is forgotten with its topic"
+        );
     }
 }
 

@@ -194,6 +194,26 @@ impl Sequence {
             self.places.remove(last);
         }
     }
+
+    /// `is_kept` says whether the send with a number waits in the node, and `number_of` which send
+    /// a partition has under a token.
+    pub(super) fn check_invariants(
+        &self,
+        is_kept: impl Fn(u64) -> bool,
+        number_of: impl Fn(u64) -> Option<u64>,
+    ) {
+        let mut previous = None;
+        for place in &self.places {
+            assert!(previous < Some(place.number), "places ascend");
+            previous = Some(place.number);
+            let is_there = match place.stage {
+                Stage::Arrived => is_kept(place.number),
+                Stage::Forwarded(token) => number_of(token) == Some(place.number),
+                Stage::Refused => true,
+            };
+            assert!(is_there, "a send is where its place says: {place:?}");
+        }
+    }
 }
 
 /// A hash of the destination and the batch in the body of a send.

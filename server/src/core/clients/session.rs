@@ -4,6 +4,8 @@
 //! (chapter 07 section 3.3) and waiting reads are the exceptions: the connection goes on. Pings
 //! pass the queue.
 
+mod invariants;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
@@ -280,7 +282,7 @@ impl Sessions {
         self.is_draining = true;
     }
 
-    pub(super) fn is_draining(&self) -> bool {
+    pub(in crate::core) fn is_draining(&self) -> bool {
         self.is_draining
     }
 

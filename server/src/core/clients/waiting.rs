@@ -9,6 +9,8 @@
 //! A read that waits holds neither its connection nor memory for a reply. It polls in a turn of
 //! its connection, like any request, and its rights are checked again then.
 
+mod invariants;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::MetadataPlane;

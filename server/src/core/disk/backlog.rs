@@ -77,4 +77,22 @@ impl Backlog {
             behind_micros: self.behind_ticks * TICK_MICROS,
         }
     }
+
+    pub(in crate::core) fn check_invariants(&self) {
+        let Arrears {
+            unwritten_ticks,
+            unsynced_ticks,
+            ..
+        } = self.arrears;
+        assert!(
+            self.pace == DiskPace::KeepsUp || unwritten_ticks.max(unsynced_ticks) > 0,
+            "a disk is behind only while data waits for it"
+        );
+        if let Some((_, age)) = self.failure {
+            assert!(
+                age <= unsynced_ticks + 1,
+                "a failure is no older than the data that waits"
+            );
+        }
+    }
 }

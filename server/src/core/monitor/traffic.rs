@@ -42,15 +42,15 @@ impl Requests {
 }
 
 impl Traffic {
-    /// The counts of a partition's topic; `None` once the topic is deleted.
+    /// The counts of a partition's topic; `None` once the topic has no partitions.
     pub(in crate::core) fn of_partition(
         &mut self,
         streams: &Streams,
         group: GroupId,
     ) -> Option<&mut TopicTraffic> {
         let key = group.unpack()?;
-        streams.topic_by_id(key.stream, key.topic)?;
-        Some(self.0.entry((key.stream, key.topic)).or_default())
+        let topic = streams.topic_by_id(key.stream, key.topic)?;
+        (!topic.partitions.is_empty()).then(|| self.0.entry((key.stream, key.topic)).or_default())
     }
 
     pub(super) fn get(&self, stream: u32, topic: u32) -> Option<&TopicTraffic> {
@@ -63,6 +63,22 @@ impl Traffic {
         let topic = streams.topic_by_id(key.stream, key.topic);
         if topic.is_none_or(|it| it.partitions.is_empty()) {
             self.0.remove(&(key.stream, key.topic));
+        }
+    }
+
+    pub(super) fn check_invariants(&self, streams: &Streams) {
+        for (&(stream, topic), traffic) in &self.0 {
+            assert!(
+                streams.topic_by_id(stream, topic).is_some(),
+                "counts are forgotten with their topic"
+            );
+            for kind in [&traffic.send, &traffic.poll] {
+                assert_eq!(
+                    kind.requests,
+                    kind.buckets.iter().sum::<u64>(),
+                    "each request is in one bucket"
+                );
+            }
         }
     }
 }

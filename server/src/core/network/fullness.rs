@@ -90,4 +90,14 @@ impl Fullness {
     pub(super) fn limit(&self) -> Option<u64> {
         self.limit
     }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(self.window.ticks < WINDOW_TICKS, "a full window is closed");
+        assert!(self.samples.len() <= SAMPLES, "old samples are dropped");
+        assert_eq!(
+            self.limit.is_some(),
+            self.samples.len() == SAMPLES,
+            "the limit of a link rests on a full set of samples"
+        );
+    }
 }

@@ -116,6 +116,15 @@ impl Link {
     pub(super) fn is_slow(&self, busiest: u64) -> bool {
         self.backlog_ticks >= SLOW_TICKS && (1..busiest / 3 * 2).contains(&self.sent.per_second())
     }
+
+    pub(super) fn check_invariants(&self, heartbeat_timeout: u64, now: u64) {
+        let later = now + heartbeat_timeout;
+        assert!(
+            !self.sent.is_occupied(later) && !self.received.is_occupied(later),
+            "a long frame excuses silence for one timeout at most"
+        );
+        self.fullness.check_invariants();
+    }
 }
 
 #[cfg(test)]

@@ -54,6 +54,19 @@ impl Forwards {
             self.bytes = 0;
         }
     }
+
+    pub(super) fn check_invariants(&self) {
+        let sizes = self
+            .waiting
+            .iter()
+            .map(|output| size_of(output, Command::Prepare));
+        assert_eq!(
+            sizes.sum::<Option<usize>>(),
+            Some(self.bytes),
+            "the prepares that wait are counted"
+        );
+        assert!(self.bytes < BYTES_MAX, "a full batch of prepares leaves");
+    }
 }
 
 #[cfg(test)]

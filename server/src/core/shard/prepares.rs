@@ -18,6 +18,7 @@ use biplane_wire::{FrameBuffer, GroupId, Op, Operation, ReplicaFrame, RoutedRequ
 
 use super::{Input, Output};
 use crate::core::budget::{MemoryReport, Shares};
+use crate::core::invariants::Leftover;
 
 /// Measurements while one share of pending prepares arrives.
 const MEASUREMENTS: usize = 16;
@@ -77,7 +78,7 @@ impl Part {
 }
 
 /// What some shards held at their last measurements.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::core) struct Held {
     /// Bytes.
     uncommitted: usize,
@@ -434,6 +435,23 @@ impl Prepares {
                 held.cached + PARTS.iter().map(|part| part.counted(&held)).sum::<usize>();
             report.last += held.last;
         }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(
+            !self.holders.is_empty() || self.held().pending() + self.cached == 0,
+            "measured bytes have a holder"
+        );
+        assert!(
+            self.turn
+                .is_none_or(|(_, end)| end <= self.tick + TURN_TICKS),
+            "the turn of a repair ends"
+        );
+    }
+
+    /// A smaller sum is not measured again, so it may stay.
+    pub(super) fn leftover(&self) -> Leftover {
+        self.is_behind().then_some("memory for unflushed messages")
     }
 }
 

@@ -70,6 +70,20 @@ impl Queue {
         self.changes -= usize::from(input.changes_groups());
         Some(input)
     }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.inputs.is_empty()
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let mut counted = Self::default();
+        self.inputs.iter().for_each(|input| counted.note(input));
+        assert_eq!(
+            (self.weight, self.frame_bytes, self.changes),
+            (counted.weight, counted.frame_bytes, counted.changes),
+            "the sums of a queue are those of its inputs"
+        );
+    }
 }
 
 pub(super) struct Lending {

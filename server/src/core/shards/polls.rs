@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use biplane_partition_plane::{self as plane, Limits, PartitionPlane, PollSource};
 use biplane_wire::GroupId;
 
+use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::{Input, Output};
 
 /// Ticks after which a poll that waits is refused; clients try again.
@@ -194,6 +195,35 @@ impl Polls {
     #[inline]
     pub(in crate::core) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    pub(super) fn check_invariants(&self, is_awaited: impl Fn(u64) -> bool) {
+        assert!(
+            self.running.len() <= (self.capacity / self.reservation).max(1),
+            "reservations fit the share of replies"
+        );
+        assert!(
+            self.running.keys().all(|token| is_awaited(*token)),
+            "a reservation ends with its poll"
+        );
+        assert!(
+            !self.is_waiting() || !self.has_room(2),
+            "a poll waits only for memory"
+        );
+        for poll in &self.waiting {
+            assert!(is_awaited(poll.token), "a waiting poll has a request");
+            assert!(
+                (self.tick + 1..=self.tick + WAIT_TICKS).contains(&poll.deadline),
+                "a poll waits no longer than its limit"
+            );
+        }
+    }
+
+    pub(super) fn leftover(&self) -> Leftover {
+        first_left([
+            ("a waiting poll", self.waiting.len()),
+            ("memory for a reply", self.running.len() + self.unwritten),
+        ])
     }
 }
 

@@ -1,0 +1,37 @@
+//! What must hold of the agreement between any two steps.
+
+use biplane_metadata_plane::MetadataPlane;
+
+use super::Agreement;
+
+impl Agreement {
+    pub(in crate::core) fn check_invariants(&self, metadata: &MetadataPlane) {
+        for peer in self.peers.iter() {
+            let is_barred = self.barred.contains(peer.id);
+            let is_shunned = self.shunned.contains(peer.id);
+            assert_eq!(
+                self.admitted.contains(peer.id),
+                peer.is_linked() && !is_barred,
+                "the planes see the linked peers that are not barred"
+            );
+            assert!(is_barred || !is_shunned, "a shunned peer is not heard");
+            if peer.is_stranger() {
+                assert!(is_shunned, "a stranger is shunned");
+                assert!(peer.report.is_none(), "a stranger's report is set aside");
+            }
+        }
+        assert!(
+            self.is_stalled() || !self.is_silent(),
+            "only a stalled node falls silent"
+        );
+        assert!(
+            self.condition.view_floor <= self.view_floor.stored().0,
+            "a reported view floor is durable"
+        );
+        self.descent
+            .check_invariants(self.features.record(), metadata);
+        self.features.check_invariants();
+        self.freezing.check_invariants();
+        self.syncs.check_invariants();
+    }
+}

@@ -1,0 +1,81 @@
+//! What must hold of the reads between any two steps.
+
+use super::{READS_MAX, Reads, WAIT_TICKS_MAX};
+use crate::core::clients::pending::{Pending, Wait};
+use crate::core::clients::read_state::{Phase, Read, Seat};
+use crate::core::clients::session::{Origin, Sessions};
+use crate::core::invariants::{Leftover, first_left};
+
+impl Reads {
+    /// The requests that are kept here.
+    pub(in crate::core::clients) fn origins(&self) -> impl Iterator<Item = &Origin> {
+        self.all.values().map(|read| &read.origin)
+    }
+
+    pub(in crate::core::clients) fn check_invariants(
+        &self,
+        sessions: &Sessions,
+        pending: &Pending,
+        now: u64,
+    ) {
+        for read in self.all.values() {
+            self.check_phase(read, sessions, pending, now);
+        }
+        for (_, number) in self.timers.iter().chain(&self.by_connection) {
+            assert!(
+                self.all.contains_key(number),
+                "an ended read leaves the indexes"
+            );
+        }
+        let seats = self.all.values().filter_map(|read| match read.seat {
+            Seat::Taken(bytes) => Some((read.bound.user.id, bytes)),
+            Seat::Unneeded | Seat::Lacking => None,
+        });
+        self.memory.check_invariants(seats);
+        if self.all.len() > READS_MAX {
+            let is_seated = |number: &u64| self.all[number].seat != Seat::Lacking;
+            for (id, _) in sessions.sockets() {
+                assert!(
+                    self.of(id).filter(is_seated).count() <= READS_MAX,
+                    "a connection's waiting reads keep their limit"
+                );
+            }
+        }
+    }
+
+    fn check_phase(&self, read: &Read, sessions: &Sessions, pending: &Pending, now: u64) {
+        let id = read.origin.connection;
+        if read.phase == Phase::Polling {
+            let is_own =
+                |wait: &&Wait| matches!(wait, Wait::Read(number) if *number == read.number);
+            assert_eq!(
+                pending.waits().filter(is_own).count(),
+                1,
+                "a polling read has one token"
+            );
+            return;
+        }
+        let session = sessions.get(id).expect("a waiting read has a connection");
+        assert_eq!(
+            read.phase == Phase::Woken,
+            session.has_turn_for(read.number),
+            "a woken read has a turn"
+        );
+        assert!(
+            self.by_connection.contains(&(id, read.number)),
+            "a waiting read is found by its connection"
+        );
+        assert!(
+            self.timers.contains(&(read.deadline, read.number)),
+            "a waiting read has a deadline"
+        );
+        assert!(
+            read.wake_at <= now + WAIT_TICKS_MAX + 1,
+            "a read waits no longer than its limit"
+        );
+    }
+
+    pub(in crate::core::clients) fn leftover(&self) -> Leftover {
+        first_left([("a read", self.all.len() + self.held.len())])
+    }
+}

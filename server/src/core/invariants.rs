@@ -1,0 +1,66 @@
+//! What must hold of the core between any two steps, and once its clients have gone.
+//!
+//! Each part checks its own state. The simulator calls this every few steps; it walks all
+//! connections and requests, so a server does not.
+
+use super::Core;
+
+/// Names something that a part still keeps for clients.
+pub(super) type Leftover = Option<&'static str>;
+
+/// The first name whose count is not zero.
+pub(super) fn first_left<const N: usize>(counts: [(&'static str, usize); N]) -> Leftover {
+    counts
+        .into_iter()
+        .find_map(|(name, count)| (count > 0).then_some(name))
+}
+
+impl Core {
+    /// Checks all parts but the planes, which have their own checks.
+    ///
+    /// # Panics
+    ///
+    /// On the first invariant that does not hold.
+    #[doc(hidden)]
+    pub fn check_invariants(&self) {
+        let Self {
+            metadata,
+            sessions,
+            pending,
+            ..
+        } = self;
+        let now = self.tick;
+        assert!(self.work.is_empty(), "a step leaves no work");
+        self.agreement.check_invariants(metadata);
+        pending.check_invariants();
+        self.clients
+            .check_invariants(sessions, pending, metadata, now);
+        self.shards
+            .check_invariants(|token| pending.contains(token));
+        if let Some(waiting @ 1..) = self.shards.waiting_writes() {
+            assert!(
+                waiting <= pending.connected_writes(sessions),
+                "a write waits only while a connection accounts for its memory"
+            );
+        }
+        self.network
+            .check_invariants(metadata.replica().config(), now);
+        self.backlog.check_invariants();
+        self.room.check_invariants(now);
+        self.monitor.check_invariants(metadata, now);
+        self.orphans.check_invariants(now);
+        self.stop.check_invariants(sessions, now);
+    }
+
+    /// Names something that the node keeps for clients. A healthy node has nothing left soon after
+    /// its last connection has closed.
+    #[doc(hidden)]
+    pub fn leftover(&self) -> Option<&'static str> {
+        self.sessions
+            .leftover()
+            .or(self.clients.leftover())
+            .or(self.pending.leftover())
+            .or(self.shards.leftover())
+            .or(self.room.leftover())
+    }
+}

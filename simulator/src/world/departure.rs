@@ -1,0 +1,81 @@
+//! The last part of a run that has passed: the clients fall silent and hang up, without a logout.
+//! Each node must then give up all that it has kept for them (O15).
+
+use biplane_wire::GroupId;
+
+use super::{Event, Verdict, World};
+use crate::options::MachineKind;
+use crate::oracle::Violation;
+use crate::time::{Nanos, SECOND};
+use crate::v12::{Link, Order};
+
+/// Covers the longest wait of a request, and the lease of its session after that.
+const PATIENCE: Nanos = 40 * SECOND;
+
+pub(super) struct Departure {
+    deadline: Nanos,
+    /// The nodes that have yet to be seen without a leftover.
+    nodes: Vec<u8>,
+}
+
+impl Event {
+    pub(super) fn is_of_client(&self) -> bool {
+        matches!(
+            self,
+            Self::Call { .. }
+                | Self::Answer { .. }
+                | Self::Wake { .. }
+                | Self::Link(_)
+                | Self::Sdk(_)
+        )
+    }
+}
+
+impl World {
+    pub(super) fn begin_departure(&mut self, now: Nanos) -> Option<Verdict> {
+        if self.options.machine != MachineKind::Planes {
+            return Some(Verdict::Passed);
+        }
+        self.log(|| "---- the clients leave ----".to_owned());
+        self.departure = Some(Departure {
+            deadline: now + PATIENCE,
+            nodes: (0..self.options.replicas).collect(),
+        });
+        self.check_departure(now)
+    }
+
+    pub(super) fn check_departure(&mut self, now: Nanos) -> Option<Verdict> {
+        let mut departure = self.departure.take()?;
+        departure.nodes.retain(|&node| {
+            self.hang_up(node);
+            let Some(leftover) = self.leftover(node) else {
+                self.counters
+                    .add("nodes that keep nothing of their clients", 1);
+                return false;
+            };
+            if now >= departure.deadline {
+                let text = format!("the clients have gone, and n{node} still has {leftover}");
+                self.judge(Err(Violation::new("O15 bounds", GroupId::METADATA, text)));
+            }
+            now < departure.deadline
+        });
+        let is_over = departure.nodes.is_empty();
+        self.departure = Some(departure);
+        is_over.then_some(Verdict::Passed)
+    }
+
+    /// A connection stays until its bytes are released, because its end would hide their leak.
+    fn hang_up(&mut self, node: u8) {
+        let planes = self.nodes[usize::from(node)].planes();
+        for id in planes
+            .map(|planes| planes.ledger.settled())
+            .unwrap_or_default()
+        {
+            self.step_link(Order::Close(Link { node, id }));
+        }
+    }
+
+    fn leftover(&mut self, node: u8) -> Option<&'static str> {
+        self.nodes[usize::from(node)].planes()?.leftover()
+    }
+}
