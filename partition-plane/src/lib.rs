@@ -254,6 +254,7 @@ mod clients {
     pub(crate) mod requests;
     mod retries;
     mod roll;
+    pub(crate) mod stores;
 }
 mod purge;
 /// State transfer, both sides.
@@ -310,7 +311,7 @@ pub use node::pacing::DiskGrant;
 pub use node::peer_record::PeerRecord;
 pub use node::queues::QueueClass;
 pub use node::rows::REGISTRY_FILE;
-pub use node::terms::Terms;
+pub use node::terms::{StoreMode, Terms};
 pub use plane::PartitionPlane;
 pub use plane::conditions::{Conditions, Coordination, Features};
 pub use plane::handovers::Lead;

@@ -12,6 +12,7 @@ use super::confirmations::{Confirmation, Confirmations, Wait};
 use super::lines::Line;
 use super::retries::{self, Repeat};
 use super::roll::Roller;
+use super::stores::Ruling;
 use crate::format::cipher;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::fingerprint::Digest;
@@ -36,7 +37,7 @@ const ADMITTED_DEPTHS: usize = 3;
 pub(crate) enum Submitted {
     /// It was answered before the replica saw it.
     Answered,
-    /// The replica prepared, queued or refused it, and may have outputs.
+    /// The replica prepared, queued or refused it, or its answer waits for a file to be written.
     Proposed,
 }
 
@@ -44,6 +45,7 @@ pub(crate) enum Submitted {
 pub(crate) struct Gate {
     pub(crate) refusal: Option<u32>,
     pub(crate) space: Option<LogSpace>,
+    pub(crate) store: Ruling,
     /// These two are from its terms.
     pub(crate) created_after: Option<u64>,
     pub(crate) is_unadmitted: bool,
@@ -134,6 +136,17 @@ impl Clients {
             None | Some(Repeat::Retry) => check,
             Some(Repeat::New) => admission::check_new(&part.state, &header, request.body(), space),
             Some(Repeat::Refused(status)) => Check::Refuse(status),
+        };
+        // A store that gets no op needs neither a message at its offset nor room for its key.
+        let is_new = matches!(
+            check,
+            Check::Admit | Check::Refuse(status::INVALID_OFFSET | status::TOO_MANY_OFFSETS)
+        );
+        let check = match gate.store {
+            Ruling::Skip(key) if is_new => return self.skip_store(token, header, key, part, cx),
+            Ruling::Wait if is_new => Check::Refuse(status::NOT_ACCEPTED),
+            Ruling::NotOwned if is_new => Check::Refuse(status::NOT_OWNED),
+            _ => check,
         };
         match check {
             Check::Refuse(status) => reject(token, &header, status, part, cx),
@@ -255,6 +268,28 @@ impl Clients {
         self.confirmations.confirm(wait, answer, cx);
     }
 
+    /// Confirms a store that gets no op.
+    fn skip_store(
+        &mut self,
+        token: u64,
+        request: RoutedRequestHeader,
+        key: ConsumerKey,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> Submitted {
+        let reply = reply::duplicate(&request, &origin(part, cx));
+        let answer = confirmation(token, request, reply, part);
+        if cx.is_replicated() || part.state.offsets.committed(key).is_none() {
+            self.confirmations.confirm(None, answer, cx);
+            return Submitted::Answered;
+        }
+        // The committed offset may be that of an auto-commit, whose file no answer has waited for.
+        part.state.offsets.mark_dirty(key);
+        self.confirmations
+            .confirm(Some(Wait::Store(key)), answer, cx);
+        Submitted::Proposed
+    }
+
     /// Answers the operation that was just applied, if this node admitted it.
     pub(crate) fn on_applied(
         &mut self,
@@ -370,8 +405,8 @@ impl Clients {
         for prepare in unapplied(replica) {
             let header = prepare.header::<PrepareHeader>();
             state.dedup.began(header.client().0, header.request().0);
-            if let Some(key) = admission::stored_key(header.operation(), prepare.body()) {
-                state.offsets.promise(key);
+            if let Some((key, offset)) = admission::stored(header.operation(), prepare.body()) {
+                state.offsets.promise_offset(key, offset);
             }
         }
     }

@@ -257,6 +257,7 @@ mod tests {
             let gate = Gate {
                 refusal: None,
                 space: None,
+                store: crate::clients::stores::Ruling::Write,
                 created_after: None,
                 is_unadmitted: false,
             };

@@ -53,6 +53,14 @@ pub struct FileChange {
     pub value: Option<u64>,
 }
 
+/// The stores of one key that are prepared or queued.
+#[derive(Debug, Clone, Copy, Default)]
+struct Promised {
+    count: u32,
+    /// None of them has a higher offset.
+    ceiling: u64,
+}
+
 /// Stored positions of one partition.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumerOffsets {
@@ -60,7 +68,7 @@ pub struct ConsumerOffsets {
     eager: BTreeMap<ConsumerKey, u64>,
     dirty: BTreeSet<ConsumerKey>,
     /// Keys created by operations that are prepared or queued, to hold the limit at admission.
-    promised: BTreeMap<ConsumerKey, u32>,
+    promised: BTreeMap<ConsumerKey, Promised>,
     /// Keys per kind.
     limit: usize,
 }
@@ -106,7 +114,20 @@ impl ConsumerOffsets {
 
     /// A store of `key` was admitted and has not committed yet.
     pub fn promise(&mut self, key: ConsumerKey) {
-        *self.promised.entry(key).or_default() += 1;
+        self.promise_offset(key, 0);
+    }
+
+    /// Like [`Self::promise`], with the offset of the store.
+    pub(crate) fn promise_offset(&mut self, key: ConsumerKey, offset: u64) {
+        let promised = self.promised.entry(key).or_default();
+        promised.count += 1;
+        promised.ceiling = promised.ceiling.max(offset);
+    }
+
+    /// While stores of `key` are under way: a position that it does not pass through them.
+    pub(crate) fn ceiling(&self, key: ConsumerKey) -> Option<u64> {
+        let promised = self.promised.get(&key)?;
+        self.visible(key).max(Some(promised.ceiling))
     }
 
     /// The view changed: nothing admitted here is certain to commit, no promise is ours to keep.
@@ -154,9 +175,9 @@ impl ConsumerOffsets {
 
     /// An admitted store of `key` committed, or will not.
     pub fn release_promise(&mut self, key: ConsumerKey) {
-        if let Some(count) = self.promised.get_mut(&key) {
-            *count -= 1;
-            if *count == 0 {
+        if let Some(promised) = self.promised.get_mut(&key) {
+            promised.count -= 1;
+            if promised.count == 0 {
                 self.promised.remove(&key);
             }
         }

@@ -22,6 +22,8 @@ pub const INVALID_MESSAGES_SIZE: u32 = 4036;
 pub const INVALID_BATCH_CHECKSUM: u32 = 4039;
 /// The offset lies beyond the partition's last one.
 pub const INVALID_OFFSET: u32 = 4100;
+/// The member of a consumer group does not own the partition.
+pub(crate) const NOT_OWNED: u32 = 5009;
 /// A file could not be made durable.
 pub const CANNOT_SYNC: u32 = 10009;
 /// For the host alone: the send may be one that the replica has forgotten, as

@@ -5,6 +5,7 @@ use biplane_wire::FrameBuffer;
 use super::Group;
 use crate::clients::lines::{Line, Write};
 use crate::clients::requests::{Gate, Submitted, reject};
+use crate::clients::stores::{self, Ruling};
 use crate::format::status::NOT_ACCEPTED;
 use crate::node::arrears::DiskPace;
 use crate::node::context::Context;
@@ -106,6 +107,10 @@ impl Group {
         );
     }
 
+    fn judge_store(&self, write: &Write) -> Ruling {
+        stores::judge(&write.request, write.terms.store, &self.part.state.offsets)
+    }
+
     /// Whether load is all that keeps a write out.
     fn must_wait(&self, write: &Write, cx: &Context) -> bool {
         let line = Line::of(write.request.header());
@@ -116,6 +121,7 @@ impl Group {
             || space.is_some_and(|log| size <= log.frame_bytes_max && size as u64 > log.free_bytes);
         let is_busy = !self.clients.has_place(line, &self.part)
             || self.offers.is_holding()
+            || self.judge_store(write) == Ruling::Wait
             || awaits_flush && flusher.failures() == 0;
         is_busy
             && cx.now < write.deadline
@@ -154,6 +160,7 @@ impl Group {
         let gate = Gate {
             refusal: self.refusal(&write.terms, cx).or(overfull),
             space: self.storage.log.space(cx),
+            store: self.judge_store(&write),
             created_after: write.terms.created_after,
             is_unadmitted: write.terms.is_unadmitted,
         };

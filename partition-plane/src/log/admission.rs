@@ -159,8 +159,13 @@ pub(crate) fn check_new(
 
 /// The key under which a request stores a consumer offset, if it does.
 pub(crate) fn stored_key(operation: Operation, body: &[u8]) -> Option<ConsumerKey> {
+    stored(operation, body).map(|(key, _)| key)
+}
+
+/// The key and the consumer offset that a request stores, if it does.
+pub(crate) fn stored(operation: Operation, body: &[u8]) -> Option<(ConsumerKey, u64)> {
     let request = OffsetRequest::of(operation, body).ok()??;
-    request.offset.map(|_| request.key)
+    Some((request.key, request.offset?))
 }
 
 #[cfg(test)]

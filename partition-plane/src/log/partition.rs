@@ -120,12 +120,12 @@ impl Partition {
         let header = request.header::<RoutedRequestHeader>();
         let client = header.client().0;
         let number = header.request().0;
-        let key = admission::stored_key(header.operation(), request.body());
+        let stored = admission::stored(header.operation(), request.body());
         if let vsr::Admission::Refused { reason, .. } = self.admit(token, request, cx) {
             return Err(reason.code());
         }
-        if let Some(key) = key {
-            self.state.offsets.promise(key);
+        if let Some((key, offset)) = stored {
+            self.state.offsets.promise_offset(key, offset);
         }
         self.state.dedup.began(client, number);
         Ok(())

@@ -29,4 +29,22 @@ pub struct Terms {
     pub is_addition: bool,
     /// Ticks after which a poll is answered with what it has.
     pub poll_ticks: Option<u64>,
+    /// What the store of a consumer offset may change.
+    pub store: StoreMode,
+}
+
+/// How the primary treats the store of a consumer offset. The host chooses by what it knows of the
+/// caller, and the primary compares, since only it knows the stores under way.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StoreMode {
+    /// The store replaces the offset, also with a lower one.
+    #[default]
+    Overwrite,
+    /// The store never lowers the offset: at or below the committed one it succeeds without an op.
+    Raise,
+    /// The store gets no op. It succeeds at or below the committed offset, and else gets 5009.
+    Confirm,
+    /// The store succeeds without an op.
+    Discard,
 }

@@ -9,6 +9,7 @@ fn gate(accepts: bool) -> Gate {
     Gate {
         refusal: (!accepts).then_some(status::NOT_ACCEPTED),
         space: None,
+        store: Ruling::Write,
         created_after: None,
         is_unadmitted: false,
     }

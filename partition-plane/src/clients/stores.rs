@@ -1,0 +1,73 @@
+//! Whether the store of a consumer offset enters the log, by its [`StoreMode`].
+
+use biplane_wire::{FrameBuffer, RoutedRequestHeader};
+
+use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
+use crate::log::admission;
+use crate::node::terms::StoreMode;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ruling {
+    Write,
+    /// The store of this key succeeds without an op.
+    Skip(ConsumerKey),
+    /// The outcome depends on a store that has not committed yet.
+    Wait,
+    NotOwned,
+}
+
+/// Any request but a store is written.
+pub(crate) fn judge(request: &FrameBuffer, mode: StoreMode, offsets: &ConsumerOffsets) -> Ruling {
+    if mode == StoreMode::Overwrite {
+        return Ruling::Write;
+    }
+    let operation = request.header::<RoutedRequestHeader>().operation();
+    match admission::stored(operation, request.body()) {
+        Some((key, offset)) => compare(key, offset, mode, offsets),
+        None => Ruling::Write,
+    }
+}
+
+fn compare(key: ConsumerKey, offset: u64, mode: StoreMode, offsets: &ConsumerOffsets) -> Ruling {
+    let ceiling = offsets.ceiling(key);
+    match mode {
+        StoreMode::Overwrite => Ruling::Write,
+        StoreMode::Discard => Ruling::Skip(key),
+        // Also at the committed offset, which a store under way may be about to lower.
+        StoreMode::Raise if ceiling == Some(offset) => Ruling::Write,
+        _ if Some(offset) <= offsets.committed(key) => Ruling::Skip(key),
+        _ if Some(offset) <= ceiling => Ruling::Wait,
+        StoreMode::Raise => Ruling::Write,
+        StoreMode::Confirm => Ruling::NotOwned,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Ruling::{NotOwned, Wait, Write};
+    use super::StoreMode::{Confirm, Discard, Raise};
+    use super::*;
+
+    const KEY: ConsumerKey = ConsumerKey::Group(1);
+    const SKIP: Ruling = Ruling::Skip(KEY);
+
+    #[test]
+    fn a_store_is_compared_with_the_committed_offset_and_with_those_under_way() {
+        for (mode, under_way, expected) in [
+            (Raise, None, [SKIP, SKIP, Write, Write, Write]),
+            (Raise, Some(2), [SKIP, Write, Write, Write, Write]),
+            (Raise, Some(7), [SKIP, SKIP, Wait, Write, Write]),
+            (Confirm, None, [SKIP, SKIP, NotOwned, NotOwned, NotOwned]),
+            (Confirm, Some(7), [SKIP, SKIP, Wait, Wait, NotOwned]),
+            (Discard, Some(7), [SKIP; 5]),
+        ] {
+            let mut offsets = ConsumerOffsets::new(1);
+            offsets.store(KEY, 5);
+            if let Some(offset) = under_way {
+                offsets.promise_offset(KEY, offset);
+            }
+            let rulings = [4, 5, 6, 7, 8].map(|offset| compare(KEY, offset, mode, &offsets));
+            assert_eq!(rulings, expected, "{mode:?} behind {under_way:?}");
+        }
+    }
+}
