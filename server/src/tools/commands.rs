@@ -6,6 +6,7 @@ mod group;
 mod headers;
 mod list;
 mod login;
+mod members;
 mod place;
 mod produce;
 mod profile;

@@ -145,3 +145,49 @@ fn the_nodes_allow_a_seek_only_to_a_manager_and_without_members() {
     printed(seek(&manager));
     assert_eq!(site.run("consume s t --group g"), numbers(0..5));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_purge_and_a_deletion_name_the_live_members() {
+    let site = Site::start(1);
+    let client = sdk::connect(site.cluster.address(0)).await.unwrap();
+    for (topic, group) in [("t", "billing"), ("u", "audit")] {
+        site.run(&format!("topic create s {topic}"));
+        let [stream, topic, id] = ["s", topic, group].map(sdk::named);
+        client
+            .create_consumer_group(&stream, &topic, group)
+            .await
+            .unwrap();
+        client
+            .join_consumer_group(&stream, &topic, &id)
+            .await
+            .unwrap();
+    }
+    let token = site.run("user create app --consume s/t --with-token");
+    let mut limited = site.command("topic purge s t");
+    let limited = limited.env("BIPLANE_TOKEN", token.trim()).output().unwrap();
+    assert_fails(
+        limited,
+        1,
+        r#"group "billing" of topic "t" has 1 live member"#,
+    );
+
+    for (words, code) in [
+        ("topic delete 0 0", 1),
+        ("topic purge s t --yes", 0),
+        ("stream delete s --yes", 0),
+    ] {
+        let output = site.output(words);
+        let told = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{told}");
+        assert!(told.contains("stop the consumers first"), "{told}");
+        assert!(
+            told.contains(r#""billing" of topic "t" has a live member: client 0x"#),
+            "{told}"
+        );
+        assert_eq!(
+            told.contains("audit"),
+            words.starts_with("stream"),
+            "{told}"
+        );
+    }
+}

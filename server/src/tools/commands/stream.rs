@@ -4,9 +4,9 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::place::segment;
-use super::{Common, list, values};
+use super::{Common, list, members, values};
 use crate::tools::connect::Outcome;
-use crate::tools::status::table::number;
+use crate::tools::status::table::{items, number};
 use crate::tools::terminal::Consent;
 use crate::tools::words;
 
@@ -14,7 +14,7 @@ use crate::tools::words;
 pub(super) enum StreamCommand {
     /// List the streams that you may see, with their topics, messages and size
     List(Common),
-    /// Delete a stream with all its topics
+    /// Delete a stream with all its topics. Stop their consumers first
     Delete(DeleteArgs),
 }
 
@@ -49,6 +49,11 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let topics = words::counted(number(&stream["topics_count"]), "topic");
     let messages = words::messages(number(&stream["messages_count"]));
     let deed = format!("delete stream {name:?} with {topics} and {messages}");
+    members::warn(
+        &cluster,
+        &args.stream,
+        &Vec::from_iter(items(&stream["topics"])),
+    );
     args.consent.require_for(&cluster, &path, &stream, &deed)?;
     cluster.change(&stream, "DELETE", &path, &Value::Null)?;
     let json = json!({ "stream": name, "deleted": true });

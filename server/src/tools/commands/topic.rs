@@ -6,10 +6,10 @@ use biplane_wire::{ErrorCode, TlvField};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
-use super::Common;
 use super::list::{self, ListArgs};
 use super::place::{Place, segment};
 use super::values::{self, UNLIMITED};
+use super::{Common, members};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::status::table::{columns, items, number, word};
@@ -30,9 +30,9 @@ pub(super) enum TopicCommand {
     Describe(DescribeArgs),
     /// Change the limits, the name or the number of partitions of a topic
     Alter(AlterArgs),
-    /// Delete a topic with its messages and its consumer groups
+    /// Delete a topic with its messages and its consumer groups. Stop its consumers first
     Delete(DeleteArgs),
-    /// Delete all messages of a topic, and keep the topic
+    /// Delete all messages of a topic, and keep the topic. Stop its consumers first
     Purge(DeleteArgs),
     /// List the topics that you may see
     List(ListArgs),
@@ -383,6 +383,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let place = &named(place, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
     let deed = format!("delete {place} with {messages}");
+    members::warn(&cluster, &place.stream, &[&topic]);
     args.consent
         .require_for(&cluster, &path_of(place, &topic), &topic, &deed)?;
     let deleted = cluster.change(&topic, "DELETE", &path_of(place, &topic), &Value::Null);
@@ -399,6 +400,7 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
     let path = path_of(place, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
     let deed = format!("delete the {messages} of {place}");
+    members::warn(&cluster, &place.stream, &[&topic]);
     args.consent.require_for(&cluster, &path, &topic, &deed)?;
     let purged = cluster.change(&topic, "DELETE", &format!("{path}/purge"), &Value::Null);
     purged.map_err(|error| place.explain(error, "manage"))?;
