@@ -3,6 +3,7 @@
 
 mod bench;
 mod cancels;
+mod commit_modes;
 mod consumers;
 mod failover;
 mod fresh;
@@ -15,6 +16,7 @@ mod pipeline;
 mod retries;
 #[cfg(target_os = "linux")]
 mod shards;
+mod stale_stores;
 mod users;
 mod workers;
 

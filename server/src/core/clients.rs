@@ -13,6 +13,7 @@ mod attempts;
 mod claims;
 mod codec;
 mod crowding;
+mod delivery;
 mod dispatch;
 mod early_sends;
 mod frozen;

@@ -1,6 +1,6 @@
 //! A partition moves between members of the official client, one step at a time.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use iggy::prelude::*;
 use rustix::process::Signal;
@@ -10,7 +10,7 @@ use super::{done, ready};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::sdk::{connect, named};
 
-const PARTITIONS: u32 = 6;
+pub(super) const PARTITIONS: u32 = 6;
 
 /// A cluster with the group `g` of the topic `s/t`, in which no member times out.
 pub(super) fn with_group(
@@ -48,7 +48,7 @@ pub(super) fn with_group(
 }
 
 /// Sends two messages to each partition.
-fn fill(cluster: &mut Deployment) {
+pub(super) fn fill(cluster: &mut Deployment) {
     let token = cluster.renew_token(0);
     for partition in ["AA", "AQ", "Ag", "Aw", "BA", "BQ"] {
         let body = json!({
@@ -104,7 +104,7 @@ impl Member {
     }
 
     /// The offset of the next message; `None` if the partition looks empty.
-    async fn next(&self, partition: u32) -> Option<u64> {
+    pub(super) async fn next(&self, partition: u32) -> Option<u64> {
         let polled = self
             .poll(Some(partition), PollingStrategy::next(), 1)
             .await
@@ -113,7 +113,7 @@ impl Member {
         polled.messages.first().map(|message| message.header.offset)
     }
 
-    async fn wait_for_next(&self, partition: u32) -> u64 {
+    pub(super) async fn wait_for_next(&self, partition: u32) -> u64 {
         let polling = async {
             loop {
                 if let Some(offset) = self.next(partition).await {
@@ -172,6 +172,39 @@ async fn a_member_that_never_stores_holds_its_partition_until_the_timeout() {
     let [former, owner] = after_a_leave(&mut cluster).await;
     assert_eq!(owner.wait_for_next(1).await, 0);
     former.store(1, 0).await.expect_err("its time is over");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
+async fn only_a_member_that_rereads_and_polls_on_has_a_short_hold() {
+    let mut cluster = with_group(1, PARTITIONS, json!({}), "1h");
+    fill(&mut cluster);
+    // A leave deals the partitions out in turn: first among three members, later among four.
+    let rereader = Member::new(&cluster, 0).await;
+    let careful = Member::new(&cluster, 0).await;
+    let busy = Member::new(&cluster, 0).await;
+    let fourth = Member::new(&cluster, 0).await;
+    fourth.leave().await.unwrap();
+    for (member, partition, polls) in [(&rereader, 3, 2), (&careful, 4, 1), (&busy, 5, 2)] {
+        for _ in 0..polls {
+            assert_eq!(member.next(partition).await, Some(0));
+        }
+    }
+    fourth.join().await.unwrap();
+    Member::new(&cluster, 0).await.leave().await.unwrap();
+
+    assert_eq!(careful.next(5).await, None);
+    let polled_at = Instant::now();
+    assert_eq!(rereader.next(4).await, None);
+    assert_eq!(fourth.wait_for_next(3).await, 0);
+    assert!(
+        polled_at.elapsed() > Duration::from_secs(2),
+        "time for a commit on a timer"
+    );
+    assert_eq!(rereader.next(4).await, None, "it was served once");
+    assert_eq!(careful.next(5).await, None, "it has not polled since");
+    careful.store(4, 0).await.unwrap();
+    busy.store(5, 0).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -462,7 +462,7 @@ impl Clients {
             Shard::Plane(reply) => Some(reply),
             _ => None,
         };
-        self.groups.note_reply(token, reply);
+        self.groups.note_reply(token, reply, step.tick);
         let (wait, to) = step.pending.take_forwarded(token).unzip();
         if let (Some(wait), Some(Some(to)), Some(reply)) = (&wait, to, reply) {
             count_traffic(step, wait, to, reply);

@@ -9,7 +9,8 @@ use biplane_metadata_plane::io::Input;
 use biplane_metadata_plane::state::GroupAddress;
 use biplane_metadata_plane::state::groups::Group;
 use biplane_partition_plane::{
-    ConsumerKey, Input as PartitionInput, Output as PartitionOutput, PollQuery, Strategy, Terms,
+    ConsumerKey, Input as PartitionInput, Output as PartitionOutput, PollQuery, StoreMode,
+    Strategy, Terms,
 };
 use biplane_vsr::constants::TICK_MICROS;
 use biplane_vsr::mutated;
@@ -17,7 +18,7 @@ use biplane_wire::request::ConsumerGroupRequest;
 use biplane_wire::response::{PolledMessages, SyncReply};
 use biplane_wire::{ClientId, Codec as _, GroupId, Op, ReplicaId, v12};
 
-use super::holds::Holds;
+use super::holds::{Holds, standing};
 use super::members::{self, node_of};
 use super::moves::{Connected, Moves};
 use super::pending::{Pending, Wait};
@@ -68,8 +69,10 @@ impl Groups {
         self.holds.note_store(token, cursor, offset);
     }
 
-    pub(super) fn note_reply(&mut self, token: u64, reply: Option<&PartitionOutput>) {
-        self.holds.note_reply(token, reply);
+    pub(super) fn note_reply(&mut self, token: u64, reply: Option<&PartitionOutput>, now: u64) {
+        if let Some((cursor, member, batch)) = self.holds.note_reply(token, reply) {
+            self.moves.note_batch(cursor, member, batch, now);
+        }
     }
 
     pub(super) fn note_stored(&mut self, cursor: Cursor, stored: Option<u64>) {
@@ -80,7 +83,8 @@ impl Groups {
     pub(super) fn follow_assignments(&mut self, step: &Step<'_>) {
         let applied = step.metadata.commit_min();
         if std::mem::replace(&mut self.followed, applied) != applied {
-            self.holds.follow(step.metadata.state(), step.tick);
+            self.holds
+                .follow(step.metadata.state(), &self.moves, step.tick);
             self.moves.follow(step.metadata.state(), step.tick);
         }
     }
@@ -146,10 +150,14 @@ impl Groups {
         self.follow_assignments(step);
         let cursor = target.cursor();
         let connected = step.sessions.connected(member);
+        self.moves.note_poll(cursor, member);
         if self.moves.take_gain(cursor, member, connected) || target.ownership != Ownership::Full {
             return Some(PolledMessages::RESYNC);
         }
         let is_paused = strategy == Strategy::Next && self.moving.contains(&cursor);
+        if is_paused && self.holds.has_work(cursor, member) {
+            self.moves.note_reread(cursor, member);
+        }
         (is_paused || self.holds.blocks(cursor, member, strategy))
             .then(|| target.group.unpack().map_or(0, |key| key.partition))
     }
@@ -173,19 +181,66 @@ impl Groups {
         self.holds.note_poll(token, group, member, &query, state);
     }
 
-    /// Whether a member that has lost a partition may still store `offset` there.
-    pub(super) fn may_finish(
-        &self,
+    /// What a caller's store of `offset` may change; `None` if it is refused here. A former owner
+    /// must not undo the progress of another member, and a client repeats a refused store for ever.
+    pub(super) fn judge_store(
+        &mut self,
+        step: &Step<'_>,
+        target: Target,
+        member: ClientId,
+        offset: u64,
+    ) -> Option<StoreMode> {
+        let cursor = target.cursor();
+        let is_owner = target.ownership != Ownership::None;
+        // A 0.11 client polls at its own node, which knows the work and holds the partition.
+        let may_poll_elsewhere = step.sessions.connected(member) == Connected::Elsewhere;
+        let may_finish = self.holds.covers(cursor, member, offset)
+            || may_poll_elsewhere && self.has_just_lost(step, cursor, member);
+        let found = standing(step.metadata.state(), cursor, member);
+        let delivery = found.and_then(|_| self.moves.delivery(cursor, member));
+        let (Some((incarnation, _)), Some(delivery)) = (found, delivery) else {
+            return (is_owner || may_finish).then_some(StoreMode::Overwrite);
+        };
+        delivery.follow(incarnation, step.tick);
+        // Without an end, a member that has gone on to poll at its own node could never store.
+        let still_counts = |tick| !may_poll_elsewhere || is_recent(step, tick);
+        if delivery.purged_at(offset).is_some_and(still_counts) {
+            return Some(StoreMode::Discard);
+        }
+        if target.ownership == Ownership::Full {
+            delivery.note_store(offset, may_poll_elsewhere);
+        }
+        Some(match is_owner {
+            true if delivery.ends_at(offset) => StoreMode::Raise,
+            true => StoreMode::Overwrite,
+            false if may_finish => StoreMode::Raise,
+            false => StoreMode::Confirm,
+        })
+    }
+
+    fn has_just_lost(&self, step: &Step<'_>, cursor: Cursor, member: ClientId) -> bool {
+        let lost_at = self.moves.lost_at(cursor, member);
+        lost_at.is_some_and(|tick| is_recent(step, tick))
+    }
+
+    /// A member learns where to poll with auto-commit.
+    pub(super) fn note_poll_route(&mut self, cursor: Cursor, member: ClientId) {
+        if let Some(delivery) = self.moves.delivery(cursor, member) {
+            delivery.note_poll_route();
+        }
+    }
+
+    /// Whether another node would take a former owner's store for finished work, although the
+    /// member has read nothing of the partition.
+    pub(super) fn has_just_lost_unread(
+        &mut self,
         step: &Step<'_>,
         cursor: Cursor,
         member: ClientId,
-        offset: u64,
     ) -> bool {
-        // A 0.11 client polls at its own node, which knows the work and holds the partition.
-        let was_served_elsewhere = step.sessions.connected(member) == Connected::Elsewhere;
-        let lost_at = self.moves.lost_at(cursor, member);
-        let is_recent = lost_at.is_some_and(|tick| step.tick - tick < rebalance_ticks(step.policy));
-        self.holds.covers(cursor, member, offset) || was_served_elsewhere && is_recent
+        let delivery = self.moves.delivery(cursor, member);
+        let may_have_read = delivery.is_some_and(|delivery| delivery.may_have_read());
+        !may_have_read && self.has_just_lost(step, cursor, member)
     }
 
     pub(super) fn on_tick(&mut self, step: &mut Step<'_>) {
@@ -208,7 +263,7 @@ impl Groups {
     /// Ends the holds at their limit, and looks for stores that went through another node.
     fn check_holds(&mut self, step: &mut Step<'_>) {
         let timeout = rebalance_ticks(step.policy);
-        self.holds.expire(timeout, step.tick);
+        self.holds.expire(timeout, &self.moves, step.tick);
         let moved = self.holds.moved();
         if !moved.is_empty() {
             let token = step.pending.add(Wait::StoredOffsets);
@@ -236,7 +291,7 @@ impl Groups {
             let mut has_work = false;
             for cursor in partitions.iter().filter_map(|id| cursor_of(address, *id)) {
                 self.moving.insert(cursor);
-                has_work |= self.holds.pause(cursor, step.tick);
+                has_work |= self.holds.pause(cursor, &self.moves, step.tick);
             }
             if !has_work {
                 step.work.push_back(Work::EvenOut(address));
@@ -308,6 +363,7 @@ impl Groups {
 
     pub(super) fn check_invariants(&self, pending: &Pending, metadata: &MetadataPlane) {
         self.holds.check_invariants(|token| pending.contains(token));
+        self.moves.check_invariants();
         if self.followed == metadata.commit_min() {
             self.holds.check_members(metadata.state());
             self.moves.check_members(metadata.state());
@@ -328,6 +384,11 @@ fn find_group<'a>(
     let (stream, topic) = streams.topic(&target.stream, &target.topic).ok()?;
     let group = topic.group(&target.group)?;
     Some(((stream.id, topic.id, group.id), group))
+}
+
+/// Whether less than the rebalancing timeout has passed since `tick`.
+fn is_recent(step: &Step<'_>, tick: u64) -> bool {
+    step.tick - tick < rebalance_ticks(step.policy)
 }
 
 fn rebalance_ticks(policy: &Policy) -> u64 {

@@ -11,6 +11,8 @@ use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane::{ConsumerKey, Output, PollQuery, Strategy};
 use biplane_wire::{ClientId, GroupId, v12};
 
+use super::delivery::{Batch, Incarnation};
+use super::moves::{Moves, Polling};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::Cursor;
 
@@ -20,24 +22,66 @@ const READER_HOLD_TICKS: u64 = 300;
 /// For so long a 0.12 member with work is not told of the move, since its reader then discards the
 /// commits of that partition. It asks every second, which leaves it one more second to store.
 const READER_NOTICE_TICKS: u64 = 100;
+/// The hold of a member that rereads, from its first poll after the move. That poll shows that the
+/// member is through with its batch, and a commit on a timer has this long to follow.
+const REREADER_HOLD_TICKS: u64 = 300;
 
 /// The work of one member in one partition.
 struct Hold {
-    /// The revision that created the partition, and its purge generation.
-    incarnation: (u64, u64),
+    incarnation: Incarnation,
     /// The last offset that the member was served, until that is stored.
     last: Option<u64>,
     /// The tokens of its polls under way, which may bring it more.
     polls: BTreeSet<u64>,
     /// Its last poll was one by `next` of protocol 0.11.
     can_pause: bool,
-    /// The tick of the first move since its last poll.
-    moved_at: Option<u64>,
+    /// The first move since its last poll of this partition.
+    moved: Option<Move>,
+}
+
+#[derive(Clone, Copy)]
+struct Move {
+    tick: u64,
+    /// The member's count of polls at that tick.
+    polls: u64,
+    /// The tick at which that count was first seen to have grown.
+    polled_at: Option<u64>,
+}
+
+impl Hold {
+    fn note_move(&mut self, polling: Polling, now: u64) {
+        self.moved.get_or_insert(Move {
+            tick: now,
+            polls: polling.count,
+            polled_at: None,
+        });
+    }
+}
+
+struct Poll {
+    member: ClientId,
+    incarnation: Incarnation,
+    query: PollQuery,
+}
+
+impl Poll {
+    fn batch_in(&self, reply: &Output) -> Option<Batch> {
+        let Output::PollReply { reply, .. } = reply else {
+            return None;
+        };
+        let last = reply.last_offset?;
+        Some(Batch {
+            incarnation: self.incarnation,
+            first: (last + 1).saturating_sub(reply.count.into()),
+            last,
+            is_by_next: self.query.strategy == Strategy::Next,
+        })
+    }
 }
 
 /// A request whose reply changes what is in work.
 enum Awaited {
-    Poll { member: ClientId, auto_commit: bool },
+    Poll(Poll),
     Store(u64),
 }
 
@@ -49,7 +93,11 @@ pub(super) struct Holds {
 }
 
 /// The partition's incarnation, and whether `client` may poll it; `None` unless it is a member.
-fn standing(state: &MetadataState, cursor: Cursor, client: ClientId) -> Option<((u64, u64), bool)> {
+pub(super) fn standing(
+    state: &MetadataState,
+    cursor: Cursor,
+    client: ClientId,
+) -> Option<(Incarnation, bool)> {
     let (group, ConsumerKey::Group(id)) = cursor else {
         return None;
     };
@@ -89,8 +137,8 @@ impl Holds {
 
     /// Whether a 0.12 member is not to learn yet that it has lost the partition.
     pub(super) fn delays_notice(&self, cursor: Cursor, member: ClientId, now: u64) -> bool {
-        let moved_at = self.get(cursor, member).and_then(|hold| hold.moved_at);
-        moved_at.is_some_and(|tick| now < tick + READER_NOTICE_TICKS)
+        let moved = self.get(cursor, member).and_then(|hold| hold.moved);
+        moved.is_some_and(|moved| now < moved.tick + READER_NOTICE_TICKS)
     }
 
     /// A poll goes to its partition. That of a plain consumer is ignored.
@@ -114,22 +162,17 @@ impl Holds {
             last: None,
             polls: BTreeSet::new(),
             can_pause: false,
-            moved_at: None,
+            moved: None,
         });
         hold.polls.insert(token);
         hold.can_pause = query.strategy == Strategy::Next && !v12::is_key(member);
-        hold.moved_at = None;
-        let auto_commit = query.auto_commit;
-        self.awaited.insert(
-            token,
-            (
-                cursor,
-                Awaited::Poll {
-                    member,
-                    auto_commit,
-                },
-            ),
-        );
+        hold.moved = None;
+        let poll = Poll {
+            member,
+            incarnation,
+            query: *query,
+        };
+        self.awaited.insert(token, (cursor, Awaited::Poll(poll)));
     }
 
     /// A store goes to its partition.
@@ -139,35 +182,33 @@ impl Holds {
         }
     }
 
-    /// A request has ended, with the partition's reply if it got there.
+    /// A request has ended, with the partition's reply if it got there. Returns what the reply
+    /// serves to a member.
     #[inline]
-    pub(super) fn note_reply(&mut self, token: u64, reply: Option<&Output>) {
-        match self.awaited.remove(&token) {
-            Some((
-                cursor,
-                Awaited::Poll {
-                    member,
-                    auto_commit,
-                },
-            )) => {
-                let served = match reply {
-                    Some(Output::PollReply { reply, .. }) => reply.last_offset,
-                    _ => None,
-                };
+    pub(super) fn note_reply(
+        &mut self,
+        token: u64,
+        reply: Option<&Output>,
+    ) -> Option<(Cursor, ClientId, Batch)> {
+        match self.awaited.remove(&token)? {
+            (cursor, Awaited::Poll(poll)) => {
+                let batch = reply.and_then(|reply| poll.batch_in(reply));
+                let served = batch.map(|batch| batch.last);
                 let holds = self.all.get_mut(&cursor);
-                if let Some(hold) = holds.and_then(|holds| holds.get_mut(&member))
+                if let Some(hold) = holds.and_then(|holds| holds.get_mut(&poll.member))
                     && hold.polls.remove(&token)
                 {
                     hold.last = hold.last.max(served);
-                    self.note_stored(cursor, served.filter(|_| auto_commit));
+                    self.note_stored(cursor, served.filter(|_| poll.query.auto_commit));
                 }
+                Some((cursor, poll.member, batch?))
             }
-            Some((cursor, Awaited::Store(offset)))
-                if matches!(reply, Some(Output::Reply { status: 0, .. })) =>
-            {
-                self.note_stored(cursor, Some(offset));
+            (cursor, Awaited::Store(offset)) => {
+                if matches!(reply, Some(Output::Reply { status: 0, .. })) {
+                    self.note_stored(cursor, Some(offset));
+                }
+                None
             }
-            _ => {}
         }
     }
 
@@ -186,44 +227,55 @@ impl Holds {
     }
 
     /// Notes the moves in new metadata, and forgets work whose member or messages are gone.
-    pub(super) fn follow(&mut self, state: &MetadataState, now: u64) {
+    pub(super) fn follow(&mut self, state: &MetadataState, moves: &Moves, now: u64) {
         self.retain(|cursor, member, hold| {
             let Some((incarnation, may_poll)) = standing(state, cursor, member) else {
                 return false;
             };
             if !may_poll {
-                hold.moved_at.get_or_insert(now);
+                hold.note_move(moves.polling(cursor, member), now);
             }
             incarnation == hold.incarnation
         });
     }
 
     /// Begins a move ahead of the metadata, for the members whose polls can pause. Returns whether
-    /// any of them has work.
-    pub(super) fn pause(&mut self, cursor: Cursor, now: u64) -> bool {
+    /// any of them has work that it can be expected to store.
+    pub(super) fn pause(&mut self, cursor: Cursor, moves: &Moves, now: u64) -> bool {
         let holds = self.all.get_mut(&cursor).into_iter().flatten();
         let mut has_work = false;
-        for (_, hold) in holds.filter(|(_, hold)| hold.can_pause) {
-            hold.moved_at.get_or_insert(now);
-            has_work = true;
+        for (member, hold) in holds.filter(|(_, hold)| hold.can_pause) {
+            let polling = moves.polling(cursor, *member);
+            hold.note_move(polling, now);
+            has_work |= !polling.rereads;
         }
         has_work
     }
 
     /// Ends the holds that have reached their limit.
-    pub(super) fn expire(&mut self, timeout_ticks: u64, now: u64) {
-        self.retain(|_, member, hold| {
+    pub(super) fn expire(&mut self, timeout_ticks: u64, moves: &Moves, now: u64) {
+        self.retain(|cursor, member, hold| {
+            let Some(moved) = &mut hold.moved else {
+                return true;
+            };
+            let polling = moves.polling(cursor, member);
+            if polling.count > moved.polls {
+                let polled_at = *moved.polled_at.get_or_insert(now);
+                if polling.rereads && now - polled_at >= REREADER_HOLD_TICKS {
+                    return false;
+                }
+            }
             let limit = match v12::is_key(member) {
                 true => timeout_ticks.min(READER_HOLD_TICKS),
                 false => timeout_ticks,
             };
-            hold.moved_at.is_none_or(|tick| now - tick < limit)
+            now - moved.tick < limit
         });
     }
 
     /// Where work holds up a move.
     pub(super) fn moved(&self) -> Vec<Cursor> {
-        let has_moved = |hold: &Hold| hold.moved_at.is_some();
+        let has_moved = |hold: &Hold| hold.moved.is_some();
         let moved = self
             .all
             .iter()
@@ -244,6 +296,14 @@ impl Holds {
                     hold.last.is_some() || !hold.polls.is_empty(),
                     "a hold has work or a poll"
                 );
+                if let Some(Move {
+                    tick,
+                    polled_at: Some(polled_at),
+                    ..
+                }) = hold.moved
+                {
+                    assert!(tick <= polled_at, "a short hold begins after the move");
+                }
                 assert!(
                     hold.polls
                         .iter()
@@ -265,7 +325,7 @@ impl Holds {
                     "a hold ends with its messages"
                 );
                 assert!(
-                    may_poll || hold.moved_at.is_some(),
+                    may_poll || hold.moved.is_some(),
                     "the hold of a former owner has a limit"
                 );
             }

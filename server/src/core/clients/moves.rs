@@ -1,5 +1,6 @@
-//! Which partitions each 0.11 member of a consumer group has lately gained and lost. Metadata has
-//! only the present assignment, so the node compares it with the one that it saw last.
+//! The past of each 0.11 member of a consumer group: which partitions it has gained and lost, and
+//! how it has read them. Metadata has only the present assignment, so the node compares it with the
+//! one that it saw last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +8,7 @@ use biplane_metadata_plane::state::{GroupAddress, MetadataState};
 use biplane_partition_plane::ConsumerKey;
 use biplane_wire::{ClientId, v12};
 
+use super::delivery::{Batch, Delivery};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::Cursor;
 
@@ -22,6 +24,17 @@ struct Share {
     has_gained: bool,
     /// The member has asked this node for its partitions.
     has_synced: bool,
+    /// By partition.
+    deliveries: BTreeMap<u32, Delivery>,
+    polling: Polling,
+}
+
+/// How a member has polled at this node, in all partitions of its group.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Polling {
+    pub(super) count: u64,
+    /// It has asked for the same messages twice by `next`, so it may never store its last ones.
+    pub(super) rereads: bool,
 }
 
 /// Where a member has the connection on which it joined.
@@ -63,8 +76,10 @@ impl Moves {
             if std::mem::replace(&mut share.version, version) != version {
                 let earlier = std::mem::replace(&mut share.pollable, member.pollable().collect());
                 share.has_gained |= !share.pollable.is_subset(&earlier);
-                let lost = earlier.difference(&share.pollable);
-                share.lost.extend(lost.map(|partition| (*partition, now)));
+                for &partition in earlier.difference(&share.pollable) {
+                    share.lost.insert(partition, now);
+                    share.deliveries.entry(partition).or_default().note_loss();
+                }
             }
             Some(share)
         };
@@ -74,6 +89,46 @@ impl Moves {
                     self.0.insert((client, address), share);
                 }
             }
+        }
+    }
+
+    /// The membership, and the number of the partition.
+    fn share_mut(&mut self, cursor: Cursor, member: ClientId) -> Option<(&mut Share, u32)> {
+        let (address, partition) = locate(cursor)?;
+        Some((self.0.get_mut(&(member, address))?, partition))
+    }
+
+    /// `None` unless the client is a 0.11 member. The partition must exist.
+    pub(super) fn delivery(&mut self, cursor: Cursor, member: ClientId) -> Option<&mut Delivery> {
+        let (share, partition) = self.share_mut(cursor, member)?;
+        Some(share.deliveries.entry(partition).or_default())
+    }
+
+    pub(super) fn polling(&self, cursor: Cursor, member: ClientId) -> Polling {
+        let share = locate(cursor).and_then(|(address, _)| self.0.get(&(member, address)));
+        share.map(|share| share.polling).unwrap_or_default()
+    }
+
+    /// A poll arrives, whether or not it will be served.
+    pub(super) fn note_poll(&mut self, cursor: Cursor, member: ClientId) {
+        if let Some((share, _)) = self.share_mut(cursor, member) {
+            share.polling.count += 1;
+        }
+    }
+
+    /// Only a pause keeps a poll from bringing the member its work again.
+    pub(super) fn note_reread(&mut self, cursor: Cursor, member: ClientId) {
+        if let Some((share, _)) = self.share_mut(cursor, member) {
+            share.polling.rereads = true;
+        }
+    }
+
+    pub(super) fn note_batch(&mut self, cursor: Cursor, member: ClientId, batch: Batch, now: u64) {
+        if let Some((share, partition)) = self.share_mut(cursor, member) {
+            let delivery = share.deliveries.entry(partition).or_default();
+            delivery.follow(batch.incarnation, now);
+            share.polling.rereads |= delivery.is_repeated_by(batch);
+            delivery.note_batch(batch, share.pollable.contains(&partition));
         }
     }
 
@@ -89,8 +144,7 @@ impl Moves {
     /// resync restarts the client's round robin. A member that never syncs picks its partitions
     /// itself, and would only lose a poll.
     pub(super) fn take_gain(&mut self, cursor: Cursor, member: ClientId, at: Connected) -> bool {
-        let share = locate(cursor).and_then(|(address, _)| self.0.get_mut(&(member, address)));
-        share.is_some_and(|share| {
+        self.share_mut(cursor, member).is_some_and(|(share, _)| {
             std::mem::take(&mut share.has_gained)
                 && (share.has_synced || at == Connected::Elsewhere)
         })
@@ -104,6 +158,14 @@ impl Moves {
             .lost
             .get(&partition)
             .copied()
+    }
+
+    pub(super) fn check_invariants(&self) {
+        for share in self.0.values() {
+            for (partition, delivery) in &share.deliveries {
+                delivery.check_invariants(share.lost.contains_key(partition));
+            }
+        }
     }
 
     /// `state` is the one that was followed last.

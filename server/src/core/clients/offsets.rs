@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_partition_plane::consumer_offsets::Meaning;
-use biplane_partition_plane::{ConsumerKey, Input, OffsetReply, Recency};
+use biplane_partition_plane::{ConsumerKey, Input, OffsetReply, Recency, StoreMode};
 use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::{
     Codec as _, ConsumerKind, Cursor, DecodeError, ErrorCode, Identifier, Message, Operation, v12,
@@ -80,17 +80,18 @@ pub(super) fn write_offset(
     let is_store = request.origin.header.operation() == Operation::StoreConsumerOffset;
     let offset = rest.first_chunk().filter(|_| is_store);
     let offset = offset.copied().map(u64::from_le_bytes);
-    let may_finish = |(member, offset)| groups.may_finish(step, target.cursor(), member, offset);
-    let is_owner = (target.ownership != Ownership::None
-        || member.zip(offset).is_some_and(may_finish))
-        && target.has_generation(request.origin.context(), bound);
+    let mode = match member.zip(offset) {
+        Some((member, offset)) => groups.judge_store(step, target, member, offset),
+        None => (target.ownership != Ownership::None).then_some(StoreMode::Overwrite),
+    };
+    let may_write = mode.is_some() && target.has_generation(request.origin.context(), bound);
     if member.is_some() && is_seek(&request.origin, &named) {
         may_seek(step.metadata, &named, bound.user.id)?;
         if rest.starts_with(&BEFORE_START.to_le_bytes()) {
             meaning = Meaning::NothingRead;
             rest.to_mut()[..size_of::<u64>()].fill(0);
         }
-    } else if member.is_some() && !is_owner {
+    } else if member.is_some() && !may_write {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
     }
     if is_store {
@@ -111,8 +112,11 @@ pub(super) fn write_offset(
     let frame = frame.into_unique();
     let token = sends::submit_partition(step, request.origin, target.group, frame, |terms| {
         terms.wait_ticks = request.origin.wait_ticks();
+        terms.store = mode.unwrap_or_default();
     });
-    if let Some((token, offset)) = token.zip(offset) {
+    if let Some((token, offset)) = token.zip(offset)
+        && mode != Some(StoreMode::Discard)
+    {
         groups.note_store(token, (target.group, key), offset);
     }
     Ok(())

@@ -7,10 +7,12 @@ use biplane_wire::request::{AttachConsumerSession, GetConsumerOffset, PollMessag
 use biplane_wire::response::{NodeRole, PolledMessages, Routing};
 use biplane_wire::v12::{self, GetRoute, Route};
 use biplane_wire::{
-    ClientId, Codec as _, Consumer, ConsumerKind, ErrorCode, GroupId, PollingKind, PollingStrategy,
+    ClientCode, ClientId, Codec as _, Consumer, ConsumerKind, ErrorCode, GroupId, PollingKind,
+    PollingStrategy,
 };
 
 use super::groups::Groups;
+use super::holds::standing;
 use super::pending::Wait;
 use super::resolve::{self, Ownership, incarnation, resolve};
 use super::route_views::RouteViews;
@@ -162,7 +164,12 @@ pub(super) fn route(
     let target = resolve(step.metadata, &named, bound.user.id, member, default)?;
     groups.follow_assignments(step);
     let has_work = groups.holds().has_work(target.cursor(), bound.client);
-    if target.ownership == Ownership::None && !has_work {
+    let has_claim = target.ownership != Ownership::None || has_work;
+    let is_for_poll =
+        ClientCode::from_u32(origin.header.code()) == Some(ClientCode::GetPollRouting);
+    // The primary judges any member's store, by an offset that this request does not name.
+    let is_member = standing(step.metadata.state(), target.cursor(), bound.client).is_some();
+    if !has_claim && (is_for_poll || !is_member) {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
     }
     let primary = match request.answer {
@@ -172,6 +179,15 @@ pub(super) fn route(
             return Ok(());
         }
     };
+    let is_remote = primary.is_some_and(|primary| primary != step.policy.identity.replica);
+    if is_for_poll {
+        groups.note_poll_route(target.cursor(), bound.client);
+    } else if !has_claim
+        && is_remote
+        && groups.has_just_lost_unread(step, target.cursor(), bound.client)
+    {
+        return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
+    }
     let primary = primary.and_then(|primary| step.policy.identity.member(primary));
     let primary = primary.ok_or(ErrorCode::TransientNotAccepted)?;
     let routing = Routing {
