@@ -4,13 +4,17 @@
 //! A node answers for what it has served since it started. A move comes after the poll that brought
 //! the work, so the work is protected for at least the limit of a hold, counted from that poll.
 
+mod progress;
+
 use std::collections::BTreeMap;
 
 use biplane_partition_plane::ConsumerKey;
 use biplane_wire::request::StoreConsumerOffset;
 use biplane_wire::{ClientId, Codec as _, ConsumerKind, GroupId, Identifier, Operation};
 
+use self::progress::Progress;
 use super::Violation;
+use super::committed::Canon;
 use super::messages::offsets;
 use crate::machine::{Answer, Call, Machine, PollCall, PollFrom};
 use crate::v12::status::NOT_OWNED;
@@ -66,6 +70,7 @@ pub(crate) struct Work {
     /// Calls without an answer, by token.
     open: BTreeMap<u64, Asked>,
     batches: Vec<Batch>,
+    progress: Progress,
 }
 
 impl Work {
@@ -101,21 +106,21 @@ impl Work {
         };
         if let Some(incarnation) = incarnation(machine, cursor, member) {
             let tick = self.tick;
-            self.open.insert(
-                token,
-                Asked {
-                    cursor,
-                    member,
-                    kind,
-                    incarnation,
-                    tick,
-                },
-            );
+            let asked = Asked {
+                cursor,
+                member,
+                kind,
+                incarnation,
+                tick,
+            };
+            self.open.insert(token, asked);
+            self.progress.called(machine, token, asked);
         }
     }
 
     /// Forgets the work that is stored, too old, or without its member or its messages.
     pub(crate) fn review(&mut self, machine: &dyn Machine) {
+        self.progress.review(machine, &self.open);
         self.batches.retain(|Batch { poll, last, .. }| {
             let (group, id) = poll.cursor;
             let covers = |(key, offset)| key == ConsumerKey::Group(id) && offset >= *last;
@@ -142,11 +147,13 @@ impl Work {
             .retain(|batch| batch.poll.cursor != cursor || batch.last > offset);
     }
 
+    /// `log` is the canonical log of the call's partition.
     pub(crate) fn answered(
         &mut self,
         machine: &dyn Machine,
         token: u64,
         answer: &Answer,
+        log: Option<&Canon>,
     ) -> Result<(), Violation> {
         // The node may send an eviction unasked, and still serve the call.
         if matches!(answer, Answer::Evicted(_)) {
@@ -156,6 +163,7 @@ impl Work {
             return Ok(());
         };
         self.review(machine);
+        self.progress.answered(token, call, answer, log)?;
         let object = |what: &str, batch: &Batch| {
             let text = format!("{call:?} {what} {batch:?}");
             Err(Violation::new(NAME, call.cursor.0, text))

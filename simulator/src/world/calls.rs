@@ -165,8 +165,12 @@ impl World {
                 .answered(machine, (token, &answer), &self.oracles.committed);
             let is_gone = |group, offset| self.oracles.messages.is_gone(machine, group, offset);
             let judged = judged.and(self.cursors.answered((node, token), &answer, is_gone));
+            let group = self.calls.get(&token).and_then(|open| open.call.group());
+            let key =
+                group.and_then(|group| Some(self.log_key(node, group, &machine.facts(group)?)));
+            let log = key.and_then(|key| self.oracles.committed.canon(key));
             let work = self.work.entry(node).or_default();
-            let judged = judged.and(work.answered(machine, token, &answer));
+            let judged = judged.and(work.answered(machine, token, &answer, log));
             self.judge(judged);
         }
         self.mark_answer(token, &answer);

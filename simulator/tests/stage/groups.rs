@@ -91,24 +91,28 @@ impl Member {
         batch.expect("a batch").offset_last()
     }
 
+    fn store(&self, stage: &mut Stage, offset: u64) {
+        let id = Identifier::Numeric(self.group);
+        let store = StoreConsumerOffset {
+            consumer: Consumer {
+                kind: ConsumerKind::Group,
+                id,
+            },
+            stream: FIRST,
+            topic: FIRST,
+            partition: OptionalPartition(Some(0)),
+            offset,
+            ack: AckLevel::Quorum,
+        };
+        self.write(stage, Operation::StoreConsumerOffset, store.encode());
+    }
+
     /// Polls, works or stores. Returns the offset that it has finished.
     fn take_turn(&mut self, stage: &mut Stage) -> Option<u64> {
         match self.work.take() {
             None => self.work = self.poll(stage).map(|offset| (offset, WORK_TURNS)),
             Some((offset, 0)) => {
-                let id = Identifier::Numeric(self.group);
-                let store = StoreConsumerOffset {
-                    consumer: Consumer {
-                        kind: ConsumerKind::Group,
-                        id,
-                    },
-                    stream: FIRST,
-                    topic: FIRST,
-                    partition: OptionalPartition(Some(0)),
-                    offset,
-                    ack: AckLevel::Quorum,
-                };
-                self.write(stage, Operation::StoreConsumerOffset, store.encode());
+                self.store(stage, offset);
                 return Some(offset);
             }
             Some((offset, turns)) => self.work = Some((offset, turns - 1)),
@@ -117,7 +121,7 @@ impl Member {
     }
 }
 
-fn replace_members(stage: &mut Stage) {
+fn create_group(stage: &mut Stage) {
     stage.create_topic("replicated");
     stage.write(MESSAGES);
     let name = Name::new("g").expect("a short name");
@@ -127,6 +131,10 @@ fn replace_members(stage: &mut Stage) {
         name,
     };
     stage.request(Operation::CreateConsumerGroup, &group.encode());
+}
+
+fn replace_members(stage: &mut Stage) {
+    create_group(stage);
     let mut members = [(); 3].map(|()| Member::log_in(stage));
     for member in &members {
         member.change(stage, Operation::JoinConsumerGroup);
@@ -160,4 +168,43 @@ fn members_that_come_and_go_take_no_work_from_another() {
     // The runs with drawn faults check O34 across such changes.
     let settings = ["tiny=true", "diskslow=0"];
     assert_caught_with(Bug::WorkIsForgotten, "O34", &settings, replace_members);
+}
+
+/// A member repeats its store of offset 0, as the official client does, while another has the
+/// partition and after its return.
+fn repeat_an_old_store(stage: &mut Stage) {
+    use Operation::{JoinConsumerGroup, LeaveConsumerGroup};
+    create_group(stage);
+    let [visitor, former, third] = [(); 3].map(|()| Member::log_in(stage));
+    for member in [&visitor, &former, &third] {
+        member.change(stage, JoinConsumerGroup);
+    }
+    let finish = |stage: &mut Stage, member: &Member, offset| {
+        let polled = member.poll(stage);
+        stage.expect(
+            polled == Some(offset),
+            &format!("offset {offset} is next: {polled:?}"),
+        );
+        member.store(stage, offset);
+    };
+    // Each leave gives the partition to the member in the first place.
+    visitor.change(stage, LeaveConsumerGroup);
+    finish(stage, &former, 0);
+    visitor.change(stage, JoinConsumerGroup);
+    third.change(stage, LeaveConsumerGroup);
+    for offset in 1..3 {
+        finish(stage, &visitor, offset);
+        former.store(stage, 0);
+    }
+    visitor.change(stage, LeaveConsumerGroup);
+    former.store(stage, 0);
+    finish(stage, &former, 3);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_former_owner_undoes_no_progress() {
+    let settings = ["tiny=true", "diskslow=0"];
+    let oracle = "O34 no progress is undone";
+    assert_caught_with(Bug::WorkIsForgotten, oracle, &settings, repeat_an_old_store);
 }

@@ -1,9 +1,12 @@
 //! Consumers in groups: join, sync, poll what is assigned, store, leave.
 //!
 //! A member polls only what it believes to be its own, and learns by refusals that it is not any
-//! more. It stores positions late, so that partitions are in flight when others join.
+//! more. It stores positions late, so that partitions are in flight when others join. Each
+//! membership has one [`Habit`].
 
-use biplane_wire::request::{ConsumerGroupRequest, CreateConsumerGroup};
+use std::collections::BTreeMap;
+
+use biplane_wire::request::{ConsumerGroupRequest, CreateConsumerGroup, StoreConsumerOffset};
 use biplane_wire::response::PolledMessages;
 use biplane_wire::{
     AckLevel, Codec as _, ConsumerKind, ErrorCode, Identifier, Operation, PartitionKey, Verify,
@@ -16,6 +19,23 @@ use crate::requests;
 
 pub(super) const NO_MEMBER: u32 = ErrorCode::ConsumerGroupMemberNotFound.as_u32();
 
+/// The step of [`Habit::EveryNth`].
+const NTH: u64 = 3;
+
+/// How a member stores its offsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Habit {
+    /// It stores the end of its last batch, and gives up when that is refused.
+    Careful,
+    /// As the official client by default: it commits on read, and stores what it has handed out
+    /// in each partition, owned or not. It repeats a refused store, and one of offset 0, for ever.
+    Default,
+    /// It stores only multiples of [`NTH`], so it is served its last messages again and again.
+    EveryNth,
+}
+
+const HABITS: [Habit; 3] = [Habit::Careful, Habit::Default, Habit::EveryNth];
+
 /// Membership in a group, as the client believes.
 #[derive(Debug)]
 pub(super) struct Membership {
@@ -24,6 +44,37 @@ pub(super) struct Membership {
     assigned: Option<Vec<u32>>,
     /// The partition polled last and the offset behind what it brought.
     polled: Option<(u32, u64)>,
+    habit: Habit,
+    /// By partition: the last offset that it was served, until it has stored that.
+    unstored: BTreeMap<u32, u64>,
+}
+
+impl Membership {
+    /// The partition and the offset that the member would store at its call number `turn`.
+    fn due_store(&self, turn: u64) -> Option<(u32, u64)> {
+        let latest = self
+            .polled
+            .map(|(partition, next)| (partition, next.saturating_sub(1)));
+        match self.habit {
+            Habit::Careful => latest,
+            Habit::EveryNth => latest.map(|(partition, last)| (partition, last - last % NTH)),
+            Habit::Default => {
+                let place = (turn as usize).checked_rem(self.unstored.len())?;
+                let (&partition, &last) = self.unstored.iter().nth(place)?;
+                // The client's timer can fire before it has handed out the whole batch.
+                let is_early = latest == Some((partition, last)) && turn.is_multiple_of(5);
+                Some((partition, last.saturating_sub(is_early.into())))
+            }
+        }
+    }
+
+    fn note_stored(&mut self, store: &StoreConsumerOffset<'_>) {
+        if store.consumer.kind == ConsumerKind::Group && store.offset != 0 {
+            let stored = (store.partition.0, store.offset);
+            self.unstored
+                .retain(|partition, last| (Some(*partition), *last) != stored);
+        }
+    }
 }
 
 impl PlanesWorkload {
@@ -45,7 +96,8 @@ impl PlanesWorkload {
         let Some(assigned) = membership.assigned.clone() else {
             return Call::Sync { group, client };
         };
-        let polled = membership.polled;
+        let habit = membership.habit;
+        let due = membership.due_store(self.calls);
         let (stream, topic, id) = group;
         let key = |partition| PartitionKey {
             stream,
@@ -54,10 +106,10 @@ impl PlanesWorkload {
         };
         let (member, ack) = ((ConsumerKind::Group, id), AckLevel::Quorum);
         let pick = prng.pick(&assigned).copied();
-        match (prng.weighted(&[55, 25, 8, 4, 6, 2]), pick, polled) {
-            (0, Some(partition), _) => self.poll_in_group(key(partition), id, prng),
-            (1, _, Some((partition, next))) => {
-                self.write_offset(key(partition), member, Some(next.saturating_sub(1)), ack)
+        match (prng.weighted(&[55, 25, 8, 4, 6, 2]), pick, due) {
+            (0, Some(partition), _) => self.poll_in_group(key(partition), id, habit, prng),
+            (1, _, Some((partition, offset))) => {
+                self.write_offset(key(partition), member, Some(offset), ack)
             }
             (3, Some(partition), _) => self.write_offset(key(partition), member, None, ack),
             (4, ..) => self.metadata(
@@ -84,13 +136,25 @@ impl PlanesWorkload {
         self.metadata(Operation::CreateConsumerGroup, body)
     }
 
-    fn poll_in_group(&self, key: PartitionKey, consumer: u32, prng: &mut Prng) -> Call {
+    fn poll_in_group(
+        &self,
+        key: PartitionKey,
+        consumer: u32,
+        habit: Habit,
+        prng: &mut Prng,
+    ) -> Call {
+        let count = 1 + prng.exponential(6) as u32;
+        let commits_by_chance = prng.chance(250_000);
         let query = PollCall {
             consumer,
             as_group: true,
             from: PollFrom::Next,
-            count: 1 + prng.exponential(6) as u32,
-            auto_commit: prng.chance(250_000),
+            count,
+            auto_commit: match habit {
+                Habit::Careful => commits_by_chance,
+                Habit::Default => true,
+                Habit::EveryNth => false,
+            },
             primary_only: prng.chance(500_000),
         };
         self.poll_call(group_of(key), query)
@@ -138,10 +202,11 @@ impl PlanesWorkload {
         let partition = group.unpack().map(|key| key.partition);
         if let (Some(last), Some(partition)) = (last, partition) {
             membership.polled = Some((partition, last + 1));
+            membership.unstored.insert(partition, last);
         }
     }
 
-    /// A metadata request of a group was answered.
+    /// A request of a group was answered.
     pub(super) fn replied(&mut self, call: &Call, code: u32) {
         let Call::Request {
             operation, body, ..
@@ -166,7 +231,16 @@ impl PlanesWorkload {
                     group,
                     assigned: None,
                     polled: None,
+                    habit: HABITS[self.calls as usize % HABITS.len()],
+                    unstored: BTreeMap::new(),
                 });
+            }
+            Operation::StoreConsumerOffset if code == 0 => {
+                if let (Some(membership), Ok(store)) =
+                    (&mut self.membership, StoreConsumerOffset::decode(body))
+                {
+                    membership.note_stored(&store);
+                }
             }
             Operation::JoinConsumerGroup => self.directory_at = None,
             Operation::LeaveConsumerGroup | Operation::DeleteConsumerGroup => {
