@@ -184,3 +184,23 @@ fn a_complete_freeze_holds_through_partitions_and_power_cuts() {
     perform_seeds(&[1, 2], 3, &[], freeze_among_faults);
     perform_seeds(&[3], 5, &[], freeze_among_faults);
 }
+
+#[test]
+fn the_refusal_of_a_repeat_waits_for_the_thaw() {
+    perform_seeds(&[1], 3, &[], |stage| {
+        stage.create_topic("replicated");
+        log_in_everywhere(stage);
+        let mut producer = Producer::default();
+        freeze(stage, &mut producer);
+        stage.play.run(100);
+        producer.finish(stage);
+        let (_, send) = stage.send_to(0);
+        let first = stage.play.call(0, send.clone());
+        assert!(matches!(stage.wait(first), Some(Answer::Transient { .. })));
+        let repeat = stage.play.call(0, send);
+        stage.play.run(200);
+        assert!(stage.play.answer(repeat).is_none());
+        thaw(stage);
+        assert!(matches!(stage.wait(repeat), Some(Answer::Transient { .. })));
+    });
+}
