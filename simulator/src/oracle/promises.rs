@@ -45,6 +45,8 @@ pub struct Promises {
     views: BTreeMap<(u8, GroupKey), (View, View)>,
     /// What the first announcement of a view named above its commit point, by group and view.
     announced: BTreeMap<(GroupKey, View), Vec<Announced>>,
+    /// The latest view of each group that was announced, and the head that it started with.
+    started: BTreeMap<GroupKey, (View, Op)>,
     /// Views compared with disks.
     pub views_checked: u64,
     /// Recorded log views compared with what they stand for.
@@ -311,22 +313,25 @@ impl Promises {
         self.given.get(&(node, key))?.get(&op).copied()
     }
 
-    /// Whether a primary prepared another op of that number in a later view than the one in which
-    /// `identity` was prepared: that view started without it, so it was never committed and never
-    /// will be, and a replica that learns of it from a vote may drop it before it follows.
+    /// Whether a later view than the one in which `identity` was prepared started without it: its
+    /// primary prepared another op of that number, or it is the latest view and started below that
+    /// number. So the op was never committed, and a replica that learns of that view from a vote
+    /// may drop the op before it follows.
     #[must_use]
     pub fn is_superseded(&self, key: GroupKey, op: Op, identity: Checksum) -> bool {
         let of_group = self
             .prepared
             .range((key, View(0), Op::ZERO)..=(key, View(u32::MAX), Op(u64::MAX)));
-        let mut seen = false;
-        for (_, (_, prepared)) in of_group.filter(|((_, _, number), _)| *number == op) {
-            if seen && *prepared != identity {
+        let mut prepared_in = None;
+        for ((_, view, _), (_, prepared)) in of_group.filter(|((_, _, number), _)| *number == op) {
+            if *prepared == identity {
+                prepared_in = Some(*view);
+            } else if prepared_in.is_some() {
                 return true;
             }
-            seen |= *prepared == identity;
         }
-        false
+        let views = prepared_in.zip(self.started.get(&key));
+        views.is_some_and(|(earlier, (latest, head))| earlier < *latest && *head < op)
     }
 
     /// What a node promised of each of its groups, above what it has applied.

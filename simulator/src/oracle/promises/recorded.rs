@@ -43,6 +43,11 @@ impl Promises {
             return;
         };
         let place = (GroupKey::of(header.group(), &facts), header.frame.view());
+        let start = (header.frame.view(), header.op());
+        let latest = self.started.entry(place.0).or_insert(start);
+        if latest.0 < start.0 {
+            *latest = start;
+        }
         self.announced.entry(place).or_insert_with(|| {
             let named = suffix.iter().filter_map(|entry| entry.header);
             let open = named.filter(|named| named.op() > header.commit());
