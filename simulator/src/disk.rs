@@ -25,7 +25,7 @@ use biplane_journal::{
     DiskRequest, DiskVerb, DiskView, QueueId, ReadBuffer,
 };
 
-pub(crate) use self::boot::BootDisk;
+pub(crate) use self::boot::{BootDisk, Power};
 pub use self::content::{CrashMode, Damage, FileContent, SECTOR, Stray};
 pub(crate) use self::device::Speed;
 use self::device::{Device, syncs_of};

@@ -207,7 +207,9 @@ impl BareGroup {
             }
             ReplicaFrame::RepairPrepare(frame) => {
                 let header = prepare_header(frame.message());
-                if self.requester.admits(&self.view(), &header).is_err() {
+                if self.requester.admits(&self.view(), &header).is_err()
+                    && !self.replica.has_asked_for(&header)
+                {
                     return;
                 }
                 let prepare = frame.into_message().repair_to_prepare();
@@ -346,6 +348,10 @@ impl BareGroup {
     }
 
     fn serve(&self, request: &biplane_wire::RequestPreparesHeader, out: &mut Vec<Effect>) {
+        let to = request.frame.replica().0;
+        if let Some(message) = self.replica.answer_by_identity(request) {
+            return out.push(Effect::Send { to, message });
+        }
         let view = self.view();
         let config = self.replica.config();
         let facts = ServeFacts {
@@ -363,7 +369,6 @@ impl BareGroup {
             head: view.head,
             chunk_max: 16,
         };
-        let to = request.frame.replica().0;
         let source = LogSource(self.replica.log());
         serve(request, &facts, &source, |message| {
             out.push(Effect::Send { to, message });

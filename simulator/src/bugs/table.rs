@@ -92,7 +92,7 @@ pub const BUGS: &[Expectation<Bug>] = expect! {
     Bug::BudgetStaysFull, "budget-stays-full":
         ["O17"] in 20 of Net with &["replicas=3", "budget=32", "clients=8", "think=5"];
     Bug::DoubtedRecordUnserved, "doubted-record-unserved":
-        ["O17"] in 200 of Phantom with &["replicas=3", "misdirect=100"];
+        ["O17"] in 200 of Decay with &["replicas=3", "misdirect=100"];
     Bug::LeaseNotSkipped, "lease-not-skipped": ["O5"] in 20 of Crash with &["replicas=1"];
     Bug::SalvageMarksLast, "salvage-marks-last":
         ["O10"] in 200 of Crash with &["replicas=3", "recovery=true", "crash=700"];
@@ -100,8 +100,8 @@ pub const BUGS: &[Expectation<Bug>] = expect! {
         ["O1", "O14", "O17"] in 40 of Crash with &["replicas=3", "operator=true", "mishaps=true"];
     Bug::GroupsStayApart, "groups-stay-apart": ["O17"] in 20 of Crash with &["replicas=3"];
     Bug::OwnClockWins, "own-clock-wins": ["O25"] in 40 of Calm with &["replicas=3", "mishaps=true"];
-    Bug::GrantsOutliveIds, "grants-outlive-ids":
-        ["O26"] in 100 of Calm with &["replicas=3", "users=true", "clients=6", "requests=1500"];
+    Bug::GrantsOutliveIds, "grants-outlive-ids": ["O26"] in 20 of Calm with
+        &["replicas=3", "users=true", "churn=true", "clients=6", "requests=1500"];
     // Without O28, which would object before a batch is stored twice.
     Bug::HorizonIgnored, "horizon-ignored": ["O27"] in 20 of Net with
         &["replicas=1", "v12=4", "linkfaults=30000", "crash=700", "absence=100", "silent=O28"];

@@ -7,23 +7,44 @@ use biplane_server::core::boot::Folder;
 
 use super::{CrashMode, VirtualDisk};
 
+/// How long the power lasts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Power {
+    Steady,
+    /// For so many requests.
+    For(u64),
+    /// For so many requests after a damaged file was set aside. A count from the start of a boot
+    /// seldom ends there, behind the many writes of a salvage.
+    PastFencing(u64),
+}
+
+impl Power {
+    fn after(self, op: &DiskOp) -> Self {
+        let fences = matches!(op, DiskOp::Rename { to, .. } if to.as_str().ends_with(".fenced"));
+        match self {
+            Self::For(requests) => Self::For(requests - 1),
+            Self::PastFencing(requests) if fences => Self::For(requests),
+            Self::PastFencing(_) | Self::Steady => self,
+        }
+    }
+}
+
 /// Requests take no time here, and fail only for lack of room or power.
 pub(crate) struct BootDisk<'a> {
     disk: &'a mut VirtualDisk,
-    /// The requests after which the power fails.
-    requests_left: Option<u64>,
+    power: Power,
     has_failed: bool,
 }
 
 impl<'a> BootDisk<'a> {
     pub(crate) fn new(disk: &'a mut VirtualDisk) -> Self {
-        Self::with_power_for(disk, None)
+        Self::with_power(disk, Power::Steady)
     }
 
-    pub(crate) fn with_power_for(disk: &'a mut VirtualDisk, requests_left: Option<u64>) -> Self {
+    pub(crate) fn with_power(disk: &'a mut VirtualDisk, power: Power) -> Self {
         Self {
             disk,
-            requests_left,
+            power,
             has_failed: false,
         }
     }
@@ -54,12 +75,12 @@ impl Folder for BootDisk<'_> {
             self.has_failed = true;
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if self.requests_left == Some(0) || self.disk.is_powered_off() {
+        if self.power == Power::For(0) || self.disk.is_powered_off() {
             self.has_failed = true;
             self.disk.interrupt(op);
             return Err(io::ErrorKind::Interrupted.into());
         }
-        self.requests_left = self.requests_left.map(|left| left - 1);
+        self.power = self.power.after(op);
         self.disk.execute(op).map(drop).map_err(io::Error::other)
     }
 }

@@ -9,7 +9,7 @@ use super::nodes::crash_mode;
 use super::outages::Moment;
 use super::{Event, Phase, Verdict, World};
 use crate::bare::{BareConfig, BareNode, bare_groups};
-use crate::disk::{BootDisk, CrashMode, Damage};
+use crate::disk::{BootDisk, CrashMode, Damage, Power};
 use crate::machine::{Effect, Machine};
 use crate::options::{MachineKind, Variation};
 use crate::oracle::Violation;
@@ -27,7 +27,7 @@ enum Failure {
 /// A power cut during a boot.
 #[derive(Clone, Copy)]
 struct PowerCut {
-    after_requests: u64,
+    power: Power,
     mode: CrashMode,
 }
 
@@ -78,8 +78,8 @@ impl World {
                     seed,
                     wall_micros,
                 };
-                let mut disk =
-                    BootDisk::with_power_for(&mut this.disk, cut.map(|it| it.after_requests));
+                let power = cut.map_or(Power::Steady, |cut| cut.power);
+                let mut disk = BootDisk::with_power(&mut this.disk, power);
                 let variation = Variation {
                     slip: this.slip.take(),
                     ..self.variation
@@ -163,11 +163,16 @@ impl World {
         if prng.chance(300_000) && self.may_wipe(node) {
             self.damage_redo(node, &mut prng);
         }
-        let cut = PowerCut {
-            after_requests: prng.exponential(8),
-            mode: crash_mode(&mut prng),
+        let requests = prng.exponential(8);
+        let mode = crash_mode(&mut prng);
+        let power = if prng.chance(400_000) {
+            Power::For(requests)
+        } else if self.nodes[usize::from(node)].must_refill && prng.chance(700_000) {
+            Power::PastFencing(prng.below(6))
+        } else {
+            return None;
         };
-        prng.chance(400_000).then_some(cut)
+        Some(PowerCut { power, mode })
     }
 
     fn damage_redo(&mut self, node: u8, prng: &mut Prng) {
