@@ -120,6 +120,16 @@ impl Deframer {
         Some(GenericHeader::over(header).frame.size() as usize)
     }
 
+    /// Drops what has arrived of the [announced](Deframer::announced) frame, whatever its size.
+    /// Returns its unchecked header, and how many more bytes of the stream the caller must drop.
+    pub fn skip(&mut self) -> Option<([u8; HEADER_SIZE], usize)> {
+        let size = self.announced()?.max(HEADER_SIZE);
+        let header = *self.staging[self.head..].first_chunk()?;
+        let arrived = size.min(self.tail - self.head);
+        self.head += arrived;
+        Some((header, size - arrived))
+    }
+
     /// Where the next bytes of the stream go. Empty after a failure, and while complete frames
     /// that were not taken with [`Deframer::next`] fill the staging buffer.
     pub fn read_slice(&mut self) -> &mut [u8] {

@@ -104,6 +104,8 @@ pub mod status {
         PRODUCER_UNKNOWN = 94 "producer_unknown",
         /// A producer's batch must name its partition.
         PRODUCER_PARTITION_REQUIRED = 95 "producer_partition_required",
+        /// The topic's number of partitions is fixed.
+        PARTITION_RESIZE_DISABLED = 2023 "partition_resize_disabled",
         /// The option can be set only at creation.
         OPTION_NOT_UPDATABLE = 4103 "option_not_updatable",
         /// The option has no default to return to.
