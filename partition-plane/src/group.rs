@@ -102,7 +102,13 @@ impl Group {
         }
     }
 
-    fn answer_poll(&mut self, polled: Polled, cx: &mut Context) {
+    fn answer_poll(&mut self, mut polled: Polled, cx: &mut Context) {
+        if let Some(rebuilt) = polled.take_rebuilt() {
+            let stored = self.polls.finish(polled, self.part.key, cx);
+            return self
+                .clients
+                .answer_rebuilt(&rebuilt, &stored, &self.part, cx);
+        }
         let Some(polled) = polled.unless_overtaken(&self.part, cx) else {
             return;
         };
@@ -457,6 +463,6 @@ impl Group {
         self.withdraw(|_| true, cx);
         let held = self.offers.held().map(std::mem::take).unwrap_or_default();
         self.clients.close(held.requests, &self.part, cx);
-        self.polls.abandon(cx);
+        self.polls.abandon(&self.part, cx);
     }
 }

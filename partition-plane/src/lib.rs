@@ -251,6 +251,7 @@ mod clients {
     pub(crate) mod lines;
     mod poll_job;
     pub(crate) mod polls;
+    pub(crate) mod rebuilt;
     pub(crate) mod requests;
     mod retries;
     mod roll;

@@ -9,6 +9,7 @@ use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
 use super::bookmarks::{BOOKMARK_TICKS, Bookmark};
 use super::decryption::Decryption;
+use super::rebuilt::Rebuilt;
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
 use crate::format::cipher::Cipher;
 use crate::format::gap;
@@ -34,6 +35,8 @@ const PAUSE_POSITION: u64 = 1 << 40;
 pub(super) struct PollJob {
     pub(super) token: u64,
     pub(super) query: PollQuery,
+    /// The send for which the group itself reads.
+    pub(super) rebuilt: Option<Box<Rebuilt>>,
     pub(super) selection: Selection,
     pub(super) decryption: Decryption,
     /// Last committed offset when the poll was planned.
@@ -93,6 +96,7 @@ impl PollJob {
         Self {
             token,
             query,
+            rebuilt: None,
             selection,
             decryption: Decryption::default(),
             committed,

@@ -7,6 +7,8 @@ use biplane_wire::PartitionKey;
 
 use super::bookmarks::Bookmarks;
 use super::poll_job::{JobStep, PollJob};
+use super::rebuilt::Rebuilt;
+use super::requests::reject;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::{Start, Strategy};
 use crate::format::poll_reply::PollReply;
@@ -21,6 +23,8 @@ const DECRYPT_WARNING_TICKS: u64 = 6_000;
 /// With so many reads still queued for polls that are over, a new poll asks for none. Retries would
 /// lengthen the queue until no poll ended in time.
 const OVERDUE_READS_MAX: usize = 8;
+/// Rebuilt batches of a group that may wait for the disk.
+const COMPARISONS_MAX: usize = 16;
 
 /// Polls that wait for the disk, and how far consumer groups were served.
 #[derive(Debug, Default)]
@@ -39,6 +43,11 @@ pub(crate) struct Polls {
 pub(crate) struct Polled(PollJob);
 
 impl Polled {
+    /// The send for which the messages were read, if they are for no consumer.
+    pub(crate) fn take_rebuilt(&mut self) -> Option<Box<Rebuilt>> {
+        self.0.rebuilt.take()
+    }
+
     /// Refuses the poll if the stored offset at which it began has moved, or may have elsewhere.
     pub(crate) fn unless_overtaken(self, part: &Partition, cx: &mut Context) -> Option<Self> {
         let stored = || part.state.offsets.visible(self.0.query.key);
@@ -99,6 +108,24 @@ impl Polls {
         self.follow(job.advance(part, cx), job, part, cx)
     }
 
+    /// Reads the batch that a send may repeat, also if consumers cannot see it yet.
+    pub(crate) fn read_original(
+        &mut self,
+        rebuilt: Box<Rebuilt>,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Option<Polled> {
+        let query = rebuilt.query();
+        let first = rebuilt.place.base_offset;
+        let last = first + u64::from(query.count.saturating_sub(1));
+        let start = Start::Offset(first);
+        let comparisons = self.jobs.iter().filter(|job| job.rebuilt.is_some()).count();
+        let mut job = PollJob::new(rebuilt.token, query, start, last, &Terms::default(), cx);
+        job.may_read = self.overdue.len() < OVERDUE_READS_MAX && comparisons < COMPARISONS_MAX;
+        job.rebuilt = Some(rebuilt);
+        self.follow(job.advance(part, cx), job, part, cx)
+    }
+
     fn follow(
         &mut self,
         step: JobStep,
@@ -142,18 +169,15 @@ impl Polls {
         Some(Polled(job))
     }
 
-    /// Sends the reply. `commit` stores the offset that an auto-commit poll reached, or says with
-    /// which status the poll is rejected.
-    pub(crate) fn answer(
+    /// The plain messages of a poll, or its refusal.
+    pub(crate) fn finish(
         &mut self,
         Polled(job): Polled,
         key: PartitionKey,
-        cx: &mut Context,
-        commit: impl FnOnce((ConsumerKey, u64), &mut Context) -> Result<(), u32>,
-    ) {
-        let (token, query) = (job.token, job.query);
+        cx: &Context,
+    ) -> PollReply {
         if job.is_blocked && job.selection.count() == 0 {
-            return cx.refuse_poll(token);
+            return PollReply::refused(status::NOT_ACCEPTED);
         }
         let cipher = job.cipher(cx);
         let mut reply = job.selection.finish(key.partition, job.committed);
@@ -176,6 +200,20 @@ impl Polls {
                     PollReply::refused(status::CANNOT_DECRYPT)
                 });
         }
+        reply
+    }
+
+    /// Sends the reply. `commit` stores the offset that an auto-commit poll reached, or says with
+    /// which status the poll is rejected.
+    pub(crate) fn answer(
+        &mut self,
+        polled: Polled,
+        key: PartitionKey,
+        cx: &mut Context,
+        commit: impl FnOnce((ConsumerKey, u64), &mut Context) -> Result<(), u32>,
+    ) {
+        let PollJob { token, query, .. } = polled.0;
+        let mut reply = self.finish(polled, key, cx);
         if let Some(last) = reply.last_offset {
             if query.auto_commit
                 && let Err(status) = commit((query.key, last), cx)
@@ -190,9 +228,20 @@ impl Polls {
     }
 
     /// The history changed under the polls that wait for the disk.
-    pub(crate) fn abandon(&mut self, cx: &mut Context) {
+    pub(crate) fn abandon(&mut self, part: &Partition, cx: &mut Context) {
         self.bookmarks = Bookmarks::default();
-        self.jobs.drain(..).for_each(|it| cx.refuse_poll(it.token));
+        for job in self.jobs.drain(..) {
+            match job.rebuilt {
+                Some(send) => reject(
+                    send.token,
+                    send.request.header(),
+                    status::NOT_ACCEPTED,
+                    part,
+                    cx,
+                ),
+                None => cx.refuse_poll(job.token),
+            }
+        }
     }
 
     /// Forgets what was served to one consumer group, or to all.

@@ -10,6 +10,7 @@ use biplane_wire::{
 
 use super::confirmations::{Confirmation, Confirmations, Wait};
 use super::lines::Line;
+use super::rebuilt::Rebuilt;
 use super::retries::{self, Repeat};
 use super::roll::Roller;
 use super::stores::Ruling;
@@ -18,13 +19,14 @@ use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::fingerprint::Digest;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::{self, OWN_TOKEN};
+use crate::format::poll_reply::PollReply;
 use crate::format::reply::{self, Origin};
 use crate::format::status;
 use crate::log::admission::{self, Check, LogSpace};
 use crate::log::commit::Applied;
 use crate::log::dedup::Verdict;
 use crate::log::partition::Partition;
-use crate::log::receipts::{Judgement, Place};
+use crate::log::receipts::{Judgement, Original, Place};
 use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::terms::Terms;
@@ -33,12 +35,14 @@ use crate::node::terms::Terms;
 const ADMITTED_DEPTHS: usize = 3;
 
 /// What became of a submitted request.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum Submitted {
     /// It was answered before the replica saw it.
     Answered,
     /// The replica prepared, queued or refused it, or its answer waits for a file to be written.
     Proposed,
+    /// The group has to read a stored batch for [`Clients::answer_rebuilt`].
+    Rebuilt(Box<Rebuilt>),
 }
 
 /// What the group says of a request before it is checked.
@@ -113,9 +117,16 @@ impl Clients {
             Ok(()) if growth > 0 && request.size() + growth > cx.limits.message_bytes_max => {
                 Check::Refuse(status::INVALID_MESSAGES_SIZE)
             }
-            Ok(()) => match self.find_copy(&header, request.body(), &gate, part, cx) {
+            Ok(()) => match self.find_copy(&header, request.body(), growth, &gate, part, cx) {
                 Err(status) => Check::Refuse(status),
-                Ok(Some(place)) => {
+                Ok(Some(Original::Possible(place))) => {
+                    return Submitted::Rebuilt(Box::new(Rebuilt {
+                        token,
+                        request,
+                        place,
+                    }));
+                }
+                Ok(Some(Original::Certain(place))) => {
                     self.confirm_copy(token, header, place, part, cx);
                     return Submitted::Answered;
                 }
@@ -196,6 +207,7 @@ impl Clients {
         &self,
         header: &RoutedRequestHeader,
         batch: &[u8],
+        growth: usize,
         gate: &Gate,
         part: &mut Partition,
         cx: &mut Context,
@@ -233,7 +245,21 @@ impl Clients {
             false => part
                 .state
                 .receipts
-                .judge_producer(user, producer, batch, cx.now),
+                .judge_producer(user, producer, batch, growth, cx.now),
+        }
+    }
+
+    pub(crate) fn answer_rebuilt(
+        &mut self,
+        send: &Rebuilt,
+        stored: &PollReply,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
+        let header = send.request.header();
+        match send.compare(stored) {
+            Ok(()) => self.confirm_copy(send.token, *header, send.place, part, cx),
+            Err(status) => reject(send.token, header, status, part, cx),
         }
     }
 

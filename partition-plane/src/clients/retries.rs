@@ -262,7 +262,7 @@ mod tests {
                 is_unadmitted: false,
             };
             let submitted = clients.submit((5, frame), gate, part, cx);
-            if submitted == Submitted::Proposed {
+            if matches!(submitted, Submitted::Proposed) {
                 let (prepare, applied) = apply_next(part, cx);
                 assert_ne!(
                     prepare.request_checksum().is_zero(),

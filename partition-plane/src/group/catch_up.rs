@@ -75,7 +75,7 @@ impl Group {
             && let Some(event) = install.advance(&mut self.part, &mut self.storage, cx)
         {
             match event {
-                InstallEvent::HistoryDropped => self.polls.abandon(cx),
+                InstallEvent::HistoryDropped => self.polls.abandon(&self.part, cx),
                 InstallEvent::Published(generation) => {
                     self.purge.on_installed(generation, &mut self.part)
                 }

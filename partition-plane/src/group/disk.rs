@@ -76,7 +76,7 @@ impl Group {
         match storage.shedder.complete(&done, part, cx) {
             Shed::NotMine => {}
             Shed::Step => return,
-            Shed::Moved => return self.polls.abandon(cx),
+            Shed::Moved => return self.polls.abandon(&self.part, cx),
         }
         storage.checkpoints.complete(&done, part);
         storage.receipts.complete(&done);
@@ -241,7 +241,7 @@ impl Group {
             }
             Some(PurgeEvent::Emptied) => {
                 cx.provider.forget(self.part.id());
-                self.polls.abandon(cx);
+                self.polls.abandon(&self.part, cx);
                 self.polls.forget_served(None);
                 self.clients.on_files_gone(cx);
                 self.storage.flusher.abandon();

@@ -50,7 +50,7 @@ impl Group {
         };
         if self.lines.first(line).is_some() || self.must_wait(&write, cx) {
             self.lines.push(line, write);
-        } else if self.decide(write, cx) == Submitted::Proposed {
+        } else if self.decide(write, cx) {
             self.settle(cx);
         }
     }
@@ -155,7 +155,8 @@ impl Group {
         unmet.or((!accepts).then_some(NOT_ACCEPTED))
     }
 
-    fn decide(&mut self, write: Write, cx: &mut Context) -> Submitted {
+    /// Admits or answers a write; true if the group has to settle then.
+    fn decide(&mut self, write: Write, cx: &mut Context) -> bool {
         let overfull = self.storage.flusher.is_overfull(cx).then_some(NOT_ACCEPTED);
         let gate = Gate {
             refusal: self.refusal(&write.terms, cx).or(overfull),
@@ -168,8 +169,17 @@ impl Group {
         if gate.refusal == Some(NOT_ACCEPTED) {
             cx.refused.note(write.token);
         }
-        self.clients
-            .submit((write.token, write.request), gate, &mut self.part, cx)
+        let request = (write.token, write.request);
+        match self.clients.submit(request, gate, &mut self.part, cx) {
+            Submitted::Answered => false,
+            Submitted::Proposed => true,
+            Submitted::Rebuilt(rebuilt) => {
+                if let Some(polled) = self.polls.read_original(rebuilt, &self.part, cx) {
+                    self.answer_poll(polled, cx);
+                }
+                true
+            }
+        }
     }
 
     pub(crate) fn queue_use(&self, now: u64) -> QueueUse {

@@ -8,6 +8,7 @@
 mod saved;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use biplane_vsr::mutated;
 use biplane_wire::v12::status::{
@@ -20,6 +21,9 @@ use super::dedup::{Dedup, Verdict};
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::status;
 
+/// The latest batches of a producer whose repeats are recognised. Kafka's has as many in flight.
+const BATCHES_MAX: usize = 5;
+
 /// Where a batch went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
@@ -27,8 +31,16 @@ pub(crate) struct Place {
     pub(crate) base_offset: u64,
 }
 
-/// The place of an earlier copy, `None` to go on with the request, or the status that refuses it.
-pub(crate) type Judgement = Result<Option<Place>, u32>;
+/// A stored batch that a request repeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Original {
+    Certain(Place),
+    /// Its message ids differ, so only its messages can tell.
+    Possible(Place),
+}
+
+/// The earlier copy, `None` to go on with the request, or the status that refuses it.
+pub(crate) type Judgement = Result<Option<Original>, u32>;
 
 #[derive(Debug)]
 struct Receipt {
@@ -54,12 +66,37 @@ impl Content {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct StoredBatch {
+    sequence: u32,
+    content: Content,
+    /// As it is stored. The file of an older build does not say.
+    bytes: Option<NonZeroU32>,
+    place: Place,
+}
+
+impl StoredBatch {
+    /// Judges a batch of the same epoch and sequence, which would be stored in so many `bytes`.
+    fn judge(&self, content: Content, bytes: usize) -> Judgement {
+        // So a small request causes no large read.
+        let has_same_size = self.bytes.is_none_or(|own| own.get() as usize == bytes);
+        if content == self.content {
+            Ok(Some(Original::Certain(self.place)))
+        } else if content.count == self.content.count && has_same_size {
+            Ok(Some(Original::Possible(self.place)))
+        } else {
+            Err(PRODUCER_OUT_OF_ORDER)
+        }
+    }
+}
+
 #[derive(Debug)]
 struct ProducerRow {
     producer: Producer,
     /// The batch with sequence 0 of its epoch.
     first: Option<Content>,
-    last: Option<(Content, Place)>,
+    /// The latest batches of its epoch, oldest first.
+    recent: Vec<StoredBatch>,
     tick: u64,
 }
 
@@ -113,18 +150,30 @@ impl Receipts {
         );
         if let Some(producer) = Producer::unpack(header.request_checksum()) {
             let content = Content::of(batch);
-            let row = self.producers.get(&(producer.id, header.user_id()));
+            let row = self.producers.get_mut(&(producer.id, header.user_id()));
             let first = match producer.sequence {
                 0 => Some(content),
-                _ => row.and_then(|row| row.first),
+                _ => row.as_ref().and_then(|row| row.first),
             };
-            let last = Some((content, place));
+            let mut recent = row
+                .filter(|row| row.producer.epoch == producer.epoch)
+                .map_or_else(Vec::new, |row| std::mem::take(&mut row.recent));
+            if recent.len() == BATCHES_MAX {
+                recent.remove(0);
+            }
+            recent.reserve_exact(1);
+            recent.push(StoredBatch {
+                sequence: producer.sequence,
+                content,
+                bytes: NonZeroU32::new(batch.len() as u32),
+                place,
+            });
             self.put(
                 header.user_id(),
                 ProducerRow {
                     producer,
                     first,
-                    last,
+                    recent,
                     tick,
                 },
             );
@@ -148,7 +197,7 @@ impl Receipts {
         let is_send = header.operation() == Operation::SendMessages;
         let receipt = self.sessions.get(&header.client());
         if let Some(receipt) = receipt.filter(|it| is_send && it.request == request) {
-            return Ok(Some(receipt.place));
+            return Ok(Some(Original::Certain(receipt.place)));
         }
         let is_known = match window.check(client, header.user_id(), request) {
             Verdict::New => false,
@@ -167,12 +216,14 @@ impl Receipts {
         }
     }
 
-    /// Judges a new request by its producer, of which no other batch is in flight.
+    /// Judges a new request by its producer, of which no other batch is in flight. Encryption
+    /// would add `growth` bytes to it.
     pub(crate) fn judge_producer(
         &mut self,
         user: u32,
         producer: Producer,
         batch: &[u8],
+        growth: usize,
         tick: u64,
     ) -> Judgement {
         let Some(row) = self.producers.get(&(producer.id, user)) else {
@@ -185,14 +236,14 @@ impl Receipts {
                 ProducerRow {
                     producer,
                     first: None,
-                    last: None,
+                    recent: Vec::new(),
                     tick,
                 },
             );
             return Err(PRODUCER_UNKNOWN);
         };
         let known = row.producer;
-        match row.last {
+        match row.recent.last() {
             _ if producer.epoch < known.epoch => Err(PRODUCER_FENCED),
             _ if producer.epoch > known.epoch && producer.sequence == 0 => {
                 // Its client may have logged in as another user between two attempts.
@@ -210,11 +261,14 @@ impl Receipts {
                 }
             }
             None => Err(PRODUCER_UNKNOWN),
-            Some((last, place)) if (known, last) == (producer, Content::of(batch)) => {
-                Ok(Some(place))
-            }
-            Some((last, _)) if known.after(last.count) == producer => Ok(None),
-            Some(_) => Err(PRODUCER_OUT_OF_ORDER),
+            Some(last) if known.after(last.content.count) == producer => Ok(None),
+            Some(_) if producer.epoch > known.epoch => Err(PRODUCER_OUT_OF_ORDER),
+            Some(_) => row
+                .recent
+                .iter()
+                .rfind(|stored| stored.sequence == producer.sequence)
+                .ok_or(PRODUCER_OUT_OF_ORDER)?
+                .judge(Content::of(batch), batch.len() + growth),
         }
     }
 }

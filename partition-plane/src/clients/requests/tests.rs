@@ -137,7 +137,10 @@ fn a_close_tells_rejected_requests_from_undecided_ones() {
     let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
     let submitted = [false, true]
         .map(|accepts| clients.submit((5, batch_request(1)), gate(accepts), &mut part, &mut cx));
-    assert_eq!(submitted, [Submitted::Answered, Submitted::Proposed]);
+    assert!(matches!(
+        submitted[..],
+        [Submitted::Answered, Submitted::Proposed]
+    ));
     clients.close(Vec::new(), &part, &mut cx);
     let has =
         |at: usize, code| matches!(cx.out[at], Output::Reply { status, .. } if status == code);

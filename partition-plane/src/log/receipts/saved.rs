@@ -9,12 +9,21 @@
 //! producer: packed 16 | user 4 | first content 20 | last content 20 | op 8 | base offset 8
 //! content:  count 4, 0 for none | id of the first message 16
 //! ```
+//!
+//! An appendix follows, which releases up to 0.4.0 neither write nor read:
+//!
+//! ```text
+//! for each producer: batches 1 | those batches; then XXH3 8 of the whole file, with the same seed
+//! batch:    sequence 4 | content 20 | stored bytes 4, 0 for unknown | op 8 | base offset 8
+//! ```
+
+use std::num::NonZeroU32;
 
 use biplane_wire::v12::Producer;
 use biplane_wire::{Checksum, ClientId, Op};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Content, Place, ProducerRow, Receipt, Receipts};
+use super::{BATCHES_MAX, Content, Place, ProducerRow, Receipt, Receipts, StoredBatch};
 
 const NO_PLACE: Place = Place {
     op: Op::ZERO,
@@ -54,6 +63,27 @@ impl Reader<'_> {
         };
         Some((content.count > 0).then_some(content))
     }
+
+    fn batches(&mut self) -> Option<Vec<StoredBatch>> {
+        let [count] = self
+            .take()
+            .filter(|[count]| usize::from(*count) <= BATCHES_MAX)?;
+        let batches = (0..count).map(|_| {
+            Some(StoredBatch {
+                sequence: u32::from_le_bytes(self.take()?),
+                content: self.content()??,
+                bytes: NonZeroU32::new(u32::from_le_bytes(self.take()?)),
+                place: self.place()?,
+            })
+        });
+        batches.collect()
+    }
+
+    /// Whether the checksum of all that was read of `file` comes next.
+    fn take_checksum(&mut self, file: &[u8], messages: u64) -> bool {
+        let checksum = xxh3_64_with_seed(&file[..file.len() - self.0.len()], messages);
+        self.take() == Some(checksum.to_le_bytes())
+    }
 }
 
 impl Receipts {
@@ -74,8 +104,22 @@ impl Receipts {
             bytes.extend(row.producer.pack().0.to_le_bytes());
             bytes.extend(user.to_le_bytes());
             put_content(row.first, &mut bytes);
-            put_content(row.last.map(|(content, _)| content), &mut bytes);
-            put_place(row.last.map_or(NO_PLACE, |(_, place)| place), &mut bytes);
+            let last = row.recent.last();
+            put_content(last.map(|batch| batch.content), &mut bytes);
+            put_place(last.map_or(NO_PLACE, |batch| batch.place), &mut bytes);
+        }
+        bytes.extend(xxh3_64_with_seed(&bytes, messages).to_le_bytes());
+        if self.producers.is_empty() {
+            return Some(bytes);
+        }
+        for row in self.producers.values() {
+            bytes.push(row.recent.len() as u8);
+            for batch in &row.recent {
+                bytes.extend(batch.sequence.to_le_bytes());
+                put_content(Some(batch.content), &mut bytes);
+                bytes.extend(batch.bytes.map_or(0, NonZeroU32::get).to_le_bytes());
+                put_place(batch.place, &mut bytes);
+            }
         }
         bytes.extend(xxh3_64_with_seed(&bytes, messages).to_le_bytes());
         Some(bytes)
@@ -96,28 +140,96 @@ impl Receipts {
             };
             saved.sessions.insert(client, receipt);
         }
+        let mut rows = Vec::new();
         for _ in 0..producers {
             let producer = Producer::unpack(Checksum(u128::from_le_bytes(reader.take()?)))?;
             let user = u32::from_le_bytes(reader.take()?);
+            let first = reader.content()?;
+            let last_content = reader.content()?;
+            let place = reader.place()?;
+            let last = last_content.map(|content| StoredBatch {
+                sequence: producer.sequence,
+                content,
+                bytes: None,
+                place,
+            });
             let row = ProducerRow {
                 producer,
-                first: reader.content()?,
-                last: reader.content()?.zip(Some(reader.place()?)),
+                first,
+                recent: Vec::from_iter(last),
                 tick: 0,
             };
+            rows.push((user, row));
+        }
+        if !reader.take_checksum(file, messages) || saved.sessions.len() > self.capacity {
+            return None;
+        }
+        // Bytes of a longer file of an earlier stop may follow, also in place of the appendix.
+        let appendix: Option<Vec<_>> = rows.iter().map(|_| reader.batches()).collect();
+        let appendix = appendix.filter(|_| reader.take_checksum(file, messages));
+        for ((_, row), recent) in rows.iter_mut().zip(appendix.unwrap_or_default()) {
+            row.recent = recent;
+        }
+        for (user, row) in rows {
             saved.put(user, row);
         }
-        // Bytes of a longer file of an earlier stop may follow.
-        let checksum = xxh3_64_with_seed(&file[..file.len() - reader.0.len()], messages);
-        let is_valid =
-            reader.take()? == checksum.to_le_bytes() && saved.sessions.len() <= self.capacity;
-        is_valid.then(|| (self.sessions, self.producers) = (saved.sessions, saved.producers))
+        self.sessions = saved.sessions;
+        self.producers = saved.producers;
+        Some(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn without_an_intact_appendix_a_producer_keeps_its_last_batch() {
+        let batch = |sequence| StoredBatch {
+            sequence,
+            content: Content {
+                count: 1,
+                first_id: [1; 16],
+            },
+            bytes: NonZeroU32::new(300),
+            place: Place {
+                op: Op(3),
+                base_offset: sequence.into(),
+            },
+        };
+        let mut receipts = Receipts::new(4);
+        let receipt = Receipt {
+            request: 9,
+            place: NO_PLACE,
+            tick: 0,
+        };
+        receipts.sessions.insert(ClientId(5), receipt);
+        let row = ProducerRow {
+            producer: Producer::new(6, 1, 1),
+            first: None,
+            recent: vec![batch(0), batch(1)],
+            tick: 0,
+        };
+        receipts.put(0, row);
+        let file = receipts.save(7).unwrap();
+        let restored = |file: &[u8]| {
+            let mut receipts = Receipts::new(4);
+            receipts.restore(file, 7).unwrap();
+            receipts.producers[&(6, 0)].recent.clone()
+        };
+        assert_eq!(restored(&file), [batch(0), batch(1)]);
+        let last = StoredBatch {
+            bytes: None,
+            ..batch(1)
+        };
+        let appendix_at = 8 + 40 + 76 + 8;
+        for at in appendix_at..file.len() {
+            let mut damaged = file.clone();
+            damaged[at] ^= 1;
+            assert_eq!(restored(&damaged), [last]);
+            assert_eq!(restored(&file[..at]), [last]);
+        }
+    }
 
     #[test]
     fn only_an_intact_file_of_the_same_messages_counts() {

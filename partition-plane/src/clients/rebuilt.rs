@@ -1,0 +1,56 @@
+//! A producer's batch that may repeat a stored one under new message ids (chapter 12 section 12.4).
+//!
+//! The primary reads the stored batch as a poll does, and compares the messages.
+
+use biplane_wire::v12::status::PRODUCER_OUT_OF_ORDER;
+use biplane_wire::{Batch, FrameBuffer, Verify};
+
+use crate::format::batch::BatchHeader;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::poll::Strategy;
+use crate::format::poll_reply::PollReply;
+use crate::format::status;
+use crate::log::receipts::Place;
+use crate::node::io::PollQuery;
+
+/// A send that waits for the stored batch with its epoch, sequence and count.
+#[derive(Debug)]
+pub(crate) struct Rebuilt {
+    pub(super) token: u64,
+    /// Converted, and not encrypted.
+    pub(super) request: FrameBuffer,
+    pub(super) place: Place,
+}
+
+impl Rebuilt {
+    /// The poll that reads the stored batch. Its consumer plays no part.
+    pub(super) fn query(&self) -> PollQuery {
+        PollQuery {
+            key: ConsumerKey::Consumer(0),
+            strategy: Strategy::Offset(self.place.base_offset),
+            count: BatchHeader::read(self.request.body()).map_or(0, |batch| batch.count),
+            auto_commit: false,
+            primary_only: false,
+        }
+    }
+
+    /// Succeeds if that poll has found the same messages. A batch that cannot be read now is not
+    /// called different, since its producer would then store it again in a new epoch.
+    pub(super) fn compare(&self, stored: &PollReply) -> Result<(), u32> {
+        match &stored.body[..] {
+            _ if stored.status != 0 => Err(status::NOT_ACCEPTED),
+            [_prefix, batch] if contents(batch.as_bytes()).eq(contents(self.request.body())) => {
+                Ok(())
+            }
+            _ => Err(PRODUCER_OUT_OF_ORDER),
+        }
+    }
+}
+
+/// The payload and the user headers of each message.
+fn contents(batch: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    Batch::decode_prefix(batch, Verify::Layout)
+        .into_iter()
+        .flat_map(|(batch, _)| batch.frames())
+        .map(|frame| (frame.payload, frame.user_headers))
+}
