@@ -144,7 +144,8 @@ pub enum Outcome {
         /// Result code; 0 is success.
         code: u32,
     },
-    /// Nothing was committed on behalf of this submission: 51, 57, 58 or 59.
+    /// Nothing was committed on behalf of this submission: 51, 57, 58 or 59. For a topic whose
+    /// partitions are fixed it is 2019, and the reply has the code 2023 of protocol 0.12.
     Refused(ErrorCode),
 }
 

@@ -16,7 +16,7 @@ pub use stored::{OptionsMap, StoredOption, TopicSettings};
 use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 
 use setting::DEFAULTS;
-use stored::{GATHERED, PRIMARIES, SPREAD};
+use stored::{FIXED, GATHERED, PRIMARIES, RESIZE_POLICY, SPREAD};
 
 /// Largest segment and the default size of one, in bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
@@ -54,11 +54,13 @@ pub(crate) fn check_create(
 ) -> Result<BTreeMap<&'static str, Setting>, ErrorCode> {
     let mut settings = BTreeMap::new();
     for (key, value) in options.iter() {
-        if key != PRIMARIES {
-            let setting = parse_known(key, &value)?;
-            settings.insert(setting.key(), setting);
-        } else if !matches!(value.as_str(), Some(GATHERED | SPREAD)) {
-            return Err(ErrorCode::InvalidOptionValue);
+        match (key, value.as_str()) {
+            (PRIMARIES, Some(GATHERED | SPREAD)) | (RESIZE_POLICY, Some(FIXED)) => {}
+            (PRIMARIES, _) => return Err(ErrorCode::InvalidOptionValue),
+            _ => {
+                let setting = parse_known(key, &value)?;
+                settings.insert(setting.key(), setting);
+            }
         }
     }
     let segment_size = match settings.get("segment_size") {
@@ -124,7 +126,8 @@ fn parse_known(key: &str, value: &TlvField<'_>) -> Result<Setting, ErrorCode> {
 }
 
 /// The explicit block in canonical form (values that ask for the default are dropped) and the
-/// derived block with every other key at its default. `primaries` is stored only if it was `sent`.
+/// derived block with every other key at its default. Keys outside the catalogue are stored only
+/// if they were `sent`.
 pub(crate) fn canonical_blocks(
     settings: &BTreeMap<&'static str, Setting>,
     sent: &Options<'_>,
@@ -137,8 +140,10 @@ pub(crate) fn canonical_blocks(
             _ => default.encode(&mut derived),
         }
     }
-    if let Some((key, value)) = sent.iter().find(|(key, _)| *key == PRIMARIES) {
-        explicit.option(key, value.kind, value.data);
+    for key in [RESIZE_POLICY, PRIMARIES] {
+        if let Some(value) = sent.get(key) {
+            explicit.option(key, value.kind, value.data);
+        }
     }
     (explicit.into_bytes(), derived.into_bytes())
 }

@@ -28,6 +28,7 @@ mod outcomes;
 mod overtaken;
 mod removals;
 mod repairing;
+mod resize;
 mod reuse;
 mod shares;
 mod status;

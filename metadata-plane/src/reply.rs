@@ -36,6 +36,11 @@ pub fn committed(prepare: &PrepareHeader, applied: &Applied) -> Message {
 /// The answer to a request on whose behalf nothing was committed: a rejection in a result
 /// section. `commit` is the applied op of this replica.
 pub fn refusal(request: &RoutedRequestHeader, code: ErrorCode, commit: Op) -> Message {
+    refusal_with(request, code.as_u32(), commit)
+}
+
+/// The same with a code of either client protocol.
+pub(crate) fn refusal_with(request: &RoutedRequestHeader, code: u32, commit: Op) -> Message {
     let mut header = ReplyHeader::new(Command::Reply);
     header.frame.set_cluster(request.frame.cluster());
     header.frame.set_view(request.frame.view());
@@ -48,7 +53,7 @@ pub fn refusal(request: &RoutedRequestHeader, code: ErrorCode, commit: Op) -> Me
     header.set_timestamp(request.timestamp());
     header.set_request(request.request());
     header.set_operation(request.operation());
-    Message::from_parts(header, &result::rejection(code.as_u32()))
+    Message::from_parts(header, &result::rejection(code))
 }
 
 /// The result code of a committed reply; 0 where the reply has no result section.

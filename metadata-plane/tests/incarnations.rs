@@ -1,10 +1,12 @@
 //! Ids that are used again: the view in which new groups start, and deletions over a restart.
 
 use biplane_metadata_plane::io::{Input, Outcome};
+use biplane_metadata_plane::reply::code_of;
 use biplane_metadata_plane::state::topology::TopologyChange;
+use biplane_wire::v12::status::PARTITION_RESIZE_DISABLED;
 use biplane_wire::{Command, ErrorCode, Operation, View};
 
-use crate::support::bodies::{cat, create_topic, id, name};
+use crate::support::bodies::{cat, create_topic, id, name, named, partitions, text_option};
 use crate::support::cluster::{Answer, Client, Cluster};
 
 fn commit(cluster: &mut Cluster, client: &mut Client, operation: Operation, body: Vec<u8>) -> u32 {
@@ -240,4 +242,25 @@ fn a_change_for_one_incarnation_spares_a_successor_that_is_still_in_the_pipeline
     cluster.await_convergence();
     delete_as_seen(&mut cluster);
     assert_eq!(created_at(&cluster), None);
+}
+
+#[test]
+fn a_topic_with_fixed_partitions_keeps_them_while_its_creation_is_in_the_pipeline() {
+    for resize in [Operation::CreatePartitions, Operation::DeletePartitions] {
+        let (mut cluster, mut client) = with_topic();
+        let mut creator = Client::login(&mut cluster, 0, 8);
+        let policy = text_option("partition_resize_policy", "fixed");
+        let fixed = create_topic(0, 2, "fixed", &policy);
+        cluster.submit(0, &creator.request(Operation::CreateTopic, fixed));
+        let answer = cluster.call(
+            0,
+            &client.request(resize, partitions(0, &named("fixed"), 1)),
+        );
+        let Answer::Reply(reply, Outcome::Refused(_)) = answer else {
+            panic!("{resize:?} is not refused");
+        };
+        assert_eq!(code_of(&reply), PARTITION_RESIZE_DISABLED);
+        let mutable = partitions(0, &named("t"), 1);
+        assert_eq!(commit(&mut cluster, &mut client, resize, mutable), 0);
+    }
 }

@@ -54,7 +54,7 @@ use tracing::{debug, info};
 use self::agreement::{Agreement, Feature};
 pub use self::budget::{Pressure, Shares};
 pub(crate) use self::clients::{
-    AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, MemberRow, contexts, is_bind, is_cancel,
+    AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, HTTP_WAIT, MemberRow, contexts, is_bind, is_cancel,
     may_read_servers, members, options, send_target, user_of,
 };
 use self::clients::{Clients, Pending, Sessions, Step, Work};

@@ -7,20 +7,24 @@ mod commit_modes;
 mod consumers;
 mod failover;
 mod fresh;
+mod http_writes;
 mod input;
 mod members;
 mod moves;
 mod order;
+mod oversized;
 mod own_writes;
 mod pipeline;
+mod rebuilt;
 mod retries;
 #[cfg(target_os = "linux")]
 mod shards;
 mod stale_stores;
+mod topic_options;
 mod users;
 mod workers;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::web::{self, WebAnswer, WebRequest};
@@ -70,4 +74,11 @@ fn done(cluster: &Deployment, node: usize, token: &str, line: &str, body: Value)
         answer.text()
     );
     serde_json::from_slice(&answer.body).unwrap_or_default()
+}
+
+/// Creates the topic `s/t` with one partition and these options.
+fn create_topic(cluster: &Deployment, node: usize, token: &str, options: Value) -> Value {
+    done(cluster, node, token, "POST /streams", json!({"name": "s"}));
+    let topic = json!({"name": "t", "partitions_count": 1, "options": options});
+    done(cluster, node, token, "POST /streams/s/topics", topic)
 }

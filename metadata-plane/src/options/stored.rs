@@ -11,8 +11,12 @@ pub(super) const PRIMARIES: &str = "primaries";
 pub(super) const GATHERED: &str = "gathered";
 pub(super) const SPREAD: &str = "spread";
 
-/// Another such key, which clients neither send nor see: a release that closes segments early has
-/// set the topic's retention.
+/// A key of protocol 0.12, and the only value of it that is stored (chapter 12, section 15).
+pub(super) const RESIZE_POLICY: &str = "partition_resize_policy";
+pub(super) const FIXED: &str = "fixed";
+
+/// Another key outside the catalogue, which clients neither send nor see: a release that closes
+/// segments early has set the topic's retention.
 pub(crate) const PROMPT_RETENTION: &str = "prompt_retention";
 
 /// One stored option.
@@ -120,6 +124,12 @@ impl OptionsMap {
     pub fn spreads_primaries(&self) -> bool {
         let stored = self.entries.get(PRIMARIES);
         stored.is_some_and(|it| it.value == SPREAD.as_bytes())
+    }
+
+    /// Whether the primary refuses to add and delete partitions of the topic.
+    pub(crate) fn has_fixed_partitions(&self) -> bool {
+        let stored = self.entries.get(RESIZE_POLICY);
+        stored.is_some_and(|policy| policy.value == FIXED.as_bytes())
     }
 
     /// Whether segments also close by age and by the size limit. A topic whose retention an older

@@ -4,6 +4,7 @@
 //! - A creation of a stream or topic waits behind a deletion, and until no grant is stale.
 //! - A change of a user or of permissions waits behind another, and until no grant is stale.
 //! - A request for one incarnation waits behind every update or deletion, and is then checked.
+//! - So does a change of the number of partitions, also behind a new topic or new permissions.
 //!
 //! Requests keep their order, so none starves.
 
@@ -18,7 +19,7 @@ use biplane_wire::{
 
 use super::MetadataPlane;
 use super::grants::Grant;
-use super::subject;
+use super::{resize, subject};
 use crate::io::Output;
 use crate::state::permissions::Action;
 use crate::state::users::{User, UserStatus};
@@ -76,6 +77,7 @@ impl MetadataPlane {
         (creates || changes_rights(operation)) && self.removes_grants()
             || self.is_in_flight(is_ahead)
             || submission.created_at.is_some() && self.is_in_flight(subject::moves_names)
+            || resize::resizes(operation) && self.is_in_flight(resize::depends_on)
     }
 
     /// A new request of a caught-up primary.
@@ -200,8 +202,13 @@ impl MetadataPlane {
             )
             .err()
         });
+        let session = self.machine.table.get(header.client());
+        let is_fixed = session.is_some_and(|session| {
+            resize::is_forbidden(&self.machine.state, session.user_id, request)
+        });
         match replaced.or_else(|| self.lockout(&header, request.body())) {
             Some(code) => self.refuse(token, &header, code, out),
+            None if is_fixed => out.push(resize::refusal(token, &header, self.commit_min())),
             None => self.prepare(token, header, request, out),
         }
     }

@@ -23,6 +23,14 @@ pub(crate) struct Rebuilt {
 }
 
 impl Rebuilt {
+    pub(super) fn new(token: u64, request: FrameBuffer, place: Place) -> Box<Self> {
+        Box::new(Self {
+            token,
+            request,
+            place,
+        })
+    }
+
     /// The poll that reads the stored batch. Its consumer plays no part.
     pub(super) fn query(&self) -> PollQuery {
         PollQuery {

@@ -120,11 +120,7 @@ impl Clients {
             Ok(()) => match self.find_copy(&header, request.body(), growth, &gate, part, cx) {
                 Err(status) => Check::Refuse(status),
                 Ok(Some(Original::Possible(place))) => {
-                    return Submitted::Rebuilt(Box::new(Rebuilt {
-                        token,
-                        request,
-                        place,
-                    }));
+                    return Submitted::Rebuilt(Rebuilt::new(token, request, place));
                 }
                 Ok(Some(Original::Certain(place))) => {
                     self.confirm_copy(token, header, place, part, cx);

@@ -47,6 +47,7 @@ mod writes;
 
 pub(crate) use self::identity::user_of;
 pub(crate) use self::members::{MemberRow, members};
+pub(crate) use self::request::HTTP_WAIT;
 pub(crate) use codec::{is_bind, is_cancel};
 pub(super) use dispatch::Clients;
 pub(crate) use early_sends::EARLY_SENDS_MAX;

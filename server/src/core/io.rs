@@ -112,6 +112,8 @@ pub enum ClientInput {
     Resume,
     /// The connection is gone.
     Closed,
+    /// A send above the size limit, without its body. The core refuses it.
+    Oversized(Typed<RequestHeader>),
 }
 
 /// Work for the driver, to be started in this order.

@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use biplane_wire::response::TransportKind;
-use biplane_wire::{RequestHeader, Typed};
 use futures::future::{Either, select};
 use tracing::{debug, trace, warn};
 
@@ -59,7 +58,7 @@ pub(crate) enum ClientEvent {
         first: Option<ClientInput>,
     },
     /// A request from a socket, and what it holds of the limits.
-    Request(ConnectionId, Typed<RequestHeader>, Ticket),
+    Request(ConnectionId, ClientInput, Ticket),
     /// Anything else of an open connection.
     Input(ConnectionId, ClientInput),
     /// A question of the HTTP listener.
@@ -192,6 +191,14 @@ enum Outgoing {
 }
 
 impl Incoming {
+    /// The transport's own limit for the frame that has begun to arrive.
+    fn size_max(&self) -> usize {
+        match self {
+            Self::Messages(reader) => reader.size_max(),
+            Self::Bytes(_) | Self::Stream(_) => usize::MAX,
+        }
+    }
+
     /// Reads some bytes; `None` at the end of the stream, and when what arrived is no way to send a
     /// frame.
     async fn read(&mut self, out: &mut [u8], counts: &Counts) -> Option<usize> {
@@ -370,7 +377,7 @@ async fn run(
         listening,
         Arc::clone(&state),
     ));
-    let reading = Requests::new(id, incoming, client, Requests::share(&state), &state).run();
+    let reading = Requests::new(id, incoming, client, Requests::share(&state), &state).run(&socket);
     // A client that has only stopped sending may still read what is queued for it.
     let ended = match client.unless_closed(reading).await {
         Some(()) => Shutdown::Read,

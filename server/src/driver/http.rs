@@ -44,11 +44,12 @@ mod ui;
 mod writes;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::AtomicU64;
 
 use crate::config::{Http, Identity, WebSettings};
 use crate::core::ConnectionId;
 use crate::driver::connection::ClientEvent;
+use crate::driver::limits::Share;
 use crate::driver::net::tls::HttpTlsFiles;
 use crate::driver::os::mailbox::Post;
 use crate::driver::queries::question::Status;
@@ -82,7 +83,7 @@ pub(crate) struct Web {
     /// Requests seen.
     requests: AtomicU64,
     /// Partition writes in flight.
-    partition_writes: AtomicUsize,
+    partition_writes: Arc<Share>,
     /// Requests being handed to other nodes.
     forwards_in_flight: places::Places,
     /// Requests of known callers in progress.
@@ -153,7 +154,7 @@ impl Web {
             roster: setup.roster,
             last_connection: AtomicU64::new(FIRST_CONNECTION),
             requests: AtomicU64::new(0),
-            partition_writes: AtomicUsize::new(0),
+            partition_writes: Share::new(writes::NODE_WRITES_MAX),
             forwards_in_flight: places::Places::new(forward::FORWARDS_MAX),
         }
     }

@@ -13,7 +13,7 @@ use crate::support::deployment::Setup;
 use crate::support::raw_client::RawClient;
 use crate::support::{PASSWORD, USER};
 
-fn header(operation: Operation, session: u64, request: u64) -> RequestHeader {
+pub(super) fn header(operation: Operation, session: u64, request: u64) -> RequestHeader {
     let mut header = RequestHeader::new(Command::Request);
     header.set_client(ClientId(7));
     header.set_operation(operation);
@@ -25,13 +25,13 @@ fn header(operation: Operation, session: u64, request: u64) -> RequestHeader {
     header
 }
 
-fn post(link: &mut RawClient, header: RequestHeader, body: &[u8]) {
+pub(super) fn post(link: &mut RawClient, header: RequestHeader, body: &[u8]) {
     let frame = Message::from_parts(header, body).to_vec();
     link.post_frame(&frame).unwrap();
 }
 
 /// Logs in as root; the epoch of the session.
-fn log_in(link: &mut RawClient) -> u64 {
+pub(super) fn log_in(link: &mut RawClient) -> u64 {
     let version = ClientVersion {
         protocol: v12::VERSION,
         sdk_name: Name::new("raw").unwrap(),

@@ -393,3 +393,34 @@ fn only_a_member_is_told_to_synchronise() {
         assert_eq!(PolledMessages::decode(&reply).unwrap().partition, partition);
     }
 }
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_unread_sends_of_a_closed_connection_do_not_land_behind_those_of_the_next() {
+    let mut site = Site::start(3);
+    let mut old = site.pipeline(0);
+    let mut new = site.pipeline(0);
+    site.signal_backups(Signal::STOP);
+    old.send(1..=150);
+    old.assert_only_a_ping_is_answered();
+    old.send(151..=200);
+    let primary = site.primary;
+    site.cluster.wait("the node to stop reading", |cluster| {
+        let series = r#"biplane_limit_reached_total{limit="connection_requests"}"#;
+        let waits = cluster.metric(primary, series)?;
+        (waits > 0.0).then_some(()).ok_or(waits.to_string())
+    });
+    drop(old);
+    new.send([201]);
+    new.assert_only_a_ping_is_answered();
+    site.signal_backups(Signal::CONT);
+    new.complete_all_but(0);
+    // Stragglers would commit before this one.
+    new.send([202]);
+    new.complete_all_but(0);
+    let stored = site.stored(0);
+    assert!(
+        stored.is_sorted() && stored.ends_with(&[201, 202]),
+        "{stored:?}"
+    );
+}

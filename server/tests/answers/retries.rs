@@ -13,8 +13,8 @@ use crate::support::raw_client::{RawClient, RawError, send_body};
 
 const CLIENT: u128 = 77;
 const HELD: (&str, &str) = ("IGGY_NODE_FEATURE_LEVEL_MAX", "1");
-const ENCRYPTS: (&str, &str) = ("IGGY_ENCRYPTION_ENABLED", "true");
-const KEY: (&str, &str) = (
+pub(super) const ENCRYPTS: (&str, &str) = ("IGGY_ENCRYPTION_ENABLED", "true");
+pub(super) const KEY: (&str, &str) = (
     "IGGY_ENCRYPTION_KEY",
     "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=",
 );

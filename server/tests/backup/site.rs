@@ -279,13 +279,14 @@ impl Site {
 /// Leaves out what follows from the messages, the roster, or who is connected. Each login moves
 /// `metadata_op`.
 fn drop_figures(value: &mut Value) {
-    const FIGURES: [&str; 7] = [
+    const FIGURES: [&str; 8] = [
         "size",
         "messages_count",
         "segments_count",
         "current_offset",
         "members",
         "members_count",
+        "replication_factor",
         "metadata_op",
     ];
     match value {

@@ -16,6 +16,7 @@ use crate::support::dev_cluster::text;
 use crate::support::server::{old_program, program_under_test};
 
 const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
+const BUILD_LEVEL: u8 = 3;
 
 /// Waits until `biplane status` at the first node that runs says all of this.
 fn wait_told(cluster: &mut Deployment, phrases: &[&str]) {
@@ -54,12 +55,12 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
     wait_level(&mut cluster, 1);
     wait_told(
         &mut cluster,
-        &["level 1 of 2", "replica 2 has yet to report"],
+        &["level 1 of 3", "replica 2 has yet to report"],
     );
 
     cluster.set(2, HOLD, "1");
     cluster.start(2);
-    wait_told(&mut cluster, &["level 1 of 2", "replica 2 holds it"]);
+    wait_told(&mut cluster, &["level 1 of 3", "replica 2 holds it"]);
     // An empty node does not take its cluster for a new one.
     cluster.stop(&[1]);
     cluster.wipe(1);
@@ -68,14 +69,14 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
     assert!(cluster.data(1).join("roster.jumps").exists());
 
     restart_holding(&mut cluster, 2, "");
-    wait_level(&mut cluster, 2);
+    wait_level(&mut cluster, BUILD_LEVEL);
     cluster.kill(&[0, 1, 2]);
     flip(&cluster.data(1).join("roster.level"), 20);
     cluster.set_all(HOLD, "1");
     cluster.start_each(&[0, 1]);
-    wait_told(&mut cluster, &["level 2 of 2", "feature_level_not_held"]);
+    wait_told(&mut cluster, &["level 3 of 3", "feature_level_not_held"]);
     cluster.start(2);
-    wait_level(&mut cluster, 2);
+    wait_level(&mut cluster, BUILD_LEVEL);
 }
 
 #[test]
@@ -86,9 +87,9 @@ fn a_new_cluster_rises_without_a_node_that_never_joined() {
     cluster.start_each(&[0, 1]);
     wait_level(&mut cluster, 1);
     restart_holding(&mut cluster, 1, "");
-    wait_level(&mut cluster, 2);
+    wait_level(&mut cluster, BUILD_LEVEL);
     cluster.start(2);
-    wait_level(&mut cluster, 2);
+    wait_level(&mut cluster, BUILD_LEVEL);
 }
 
 #[test]
@@ -111,8 +112,10 @@ fn a_single_node_has_a_level_and_refuses_a_folder_of_a_later_one() {
     cluster.set(0, HOLD, "1");
     cluster.start(0);
     wait_level(&mut cluster, 1);
-    restart_holding(&mut cluster, 0, "");
+    restart_holding(&mut cluster, 0, "2");
     wait_level(&mut cluster, 2);
+    restart_holding(&mut cluster, 0, "");
+    wait_level(&mut cluster, BUILD_LEVEL);
     cluster.stop_all();
 
     let json = r#"{"level":200}"#;
@@ -168,20 +171,24 @@ fn go_forth_back_and_forth(variation: Variation) {
     roll(&mut scenario, &mut expiring, &old);
     scenario.cluster.set(1, HOLD, "");
     roll(&mut scenario, &mut expiring, &new);
-    wait_level(&mut scenario.cluster, 2);
+    wait_level(&mut scenario.cluster, BUILD_LEVEL);
+
+    scenario.cluster.stop(&[2]);
+    scenario.cluster.install(2, &old);
+    // 0.2.0 does not check the level.
+    if old_level > 1 {
+        scenario.cluster.start(2);
+        assert_eq!(scenario.cluster.wait_exit(2).code(), Some(1));
+        let refusal = format!("the folder is at feature level {BUILD_LEVEL}");
+        assert_says(&scenario.cluster.log(2), &refusal);
+    }
 
     // An older build may still join empty, and keeps that folder when it is upgraded.
-    scenario.cluster.stop(&[2]);
     scenario.cluster.wipe(2);
-    scenario.cluster.install(2, &old);
     scenario.cluster.start(2);
     scenario.cluster.wait_status(0);
-    if old_level == 1 {
-        wait_told(
-            &mut scenario.cluster,
-            &["replica 2 runs a build of feature level 1"],
-        );
-    }
+    let warning = format!("replica 2 runs a build of feature level {old_level}");
+    wait_told(&mut scenario.cluster, &[&warning]);
     scenario.cluster.stop(&[2]);
     scenario.cluster.install(2, &new);
     scenario.cluster.start(2);

@@ -67,17 +67,15 @@ async fn topology(client: &IggyClient, nodes: usize) {
     };
     let (all, mutable) = (nodes as u32, PartitionResizePolicy::Mutable);
     refused(
-        client.create_topic(shop, "orders", &with(2, mutable)).await,
+        client.create_topic(shop, "orders", &with(all + 1, mutable)).await,
         2018,
     );
-    refused(
-        client
-            .create_topic(shop, "orders", &with(all, PartitionResizePolicy::Fixed))
-            .await,
-        4042,
-    );
+    let fixed = with(all, PartitionResizePolicy::Fixed);
+    client.create_topic(shop, "fixed", &fixed).await.unwrap();
+    refused(client.create_partitions(shop, &id("fixed"), 1).await, 2023);
+    client.delete_topic(shop, &id("fixed")).await.unwrap();
     let created = client
-        .create_topic(shop, "orders", &with(all, mutable))
+        .create_topic(shop, "orders", &with(1, mutable))
         .await
         .unwrap();
     assert_eq!(created.partitions[0].members.len(), nodes);

@@ -103,6 +103,11 @@ impl Clients {
                     }
                 }
             }
+            ClientInput::Oversized(frame) => {
+                if let Some(origin) = step.sessions.pass_queue(id, frame, step.tick) {
+                    step.refuse(&origin, ErrorCode::TooBigMessagePayload);
+                }
+            }
             ClientInput::ReadAs(user, frame) => {
                 let client = transport_id(id);
                 if let Some(session) = step.sessions.get_mut(id) {

@@ -18,11 +18,9 @@ use super::polls::{self, OPEN_TICKS};
 use super::resolve::{self, Ownership, Target, resolve};
 use super::sends;
 use super::session::{Bound, Origin, Protocol, Request};
-use super::step::{Gate, Refusal, Served, Step, routed};
+use super::step::{Refusal, Served, Step, routed};
 use crate::core::agreement::Feature;
 
-/// For so long after its start a node may not have learnt the cluster's level.
-const LEVEL_LEARNT_MICROS: u64 = 5_000_000;
 /// The owner generation with which the HTTP listener marks a seek. No session has this epoch.
 pub(crate) const AS_MANAGER: u64 = u64::MAX;
 /// The offset that a seek stores for a group that is to read offset 0 next.
@@ -123,13 +121,9 @@ pub(super) fn write_offset(
 }
 
 fn may_store(step: &Step<'_>, meaning: Meaning) -> Result<(), ErrorCode> {
-    let uptime = step.wall_micros.abs_diff(step.started_micros);
-    match (meaning, step.agreement.gate(Feature::ReservedOffsets)) {
-        (Meaning::LastRead, _) | (_, Gate::Open) => Ok(()),
-        (_, Gate::Undecided) if uptime < LEVEL_LEARNT_MICROS => {
-            Err(ErrorCode::TransientNotAccepted)
-        }
-        _ => Err(ErrorCode::FeatureUnavailable),
+    match meaning {
+        Meaning::LastRead => Ok(()),
+        _ => step.require(Feature::ReservedOffsets, ErrorCode::FeatureUnavailable),
     }
 }
 

@@ -20,8 +20,8 @@ pub(crate) const UPDATABLE: u8 = 1;
 pub(crate) const RESETTABLE: u8 = 2;
 pub(crate) const READ_ONLY: u8 = 8;
 
-pub(super) const FACTOR: &str = "replication_factor";
-pub(super) const RESIZE: &str = "partition_resize_policy";
+pub(crate) const FACTOR: &str = "replication_factor";
+pub(crate) const RESIZE: &str = "partition_resize_policy";
 pub(super) const KEY_SOURCE: &str = "encryption_key_source";
 
 const MALFORMED: u32 = ErrorCode::InvalidCommand.as_u32();
@@ -42,7 +42,7 @@ pub(crate) fn catalog(scope: OptionScope, nodes: u8) -> Vec<OptionDescription> {
                 text(
                     RESIZE,
                     "mutable",
-                    "Always mutable: partitions can be added and deleted.",
+                    "Whether partitions can be added and deleted: mutable or fixed.",
                 ),
                 text(
                     "primaries",
@@ -52,7 +52,11 @@ pub(crate) fn catalog(scope: OptionScope, nodes: u8) -> Vec<OptionDescription> {
                 OptionDescription {
                     kind: TlvKind::U32,
                     default: u32::from(nodes).encode(),
-                    ..text(FACTOR, "", "Always the number of nodes.")
+                    ..text(
+                        FACTOR,
+                        "",
+                        "The least number of copies. Every node stores every partition.",
+                    )
                 },
             ];
             [describe_topic_options(), added].concat()
@@ -135,10 +139,12 @@ pub(super) fn creation(
             FACTOR => {
                 let factor = value.as_u32().map(u64::from).or(value.as_u64());
                 let factor = factor.or_else(|| value.as_str()?.parse().ok());
-                let is_all = factor.ok_or(BAD_VALUE)? == u64::from(nodes);
-                require(is_all, ErrorCode::InvalidReplicationFactor.as_u32())?;
+                let is_met = (1..=u64::from(nodes)).contains(&factor.ok_or(BAD_VALUE)?);
+                require(is_met, ErrorCode::InvalidReplicationFactor.as_u32())?;
             }
-            RESIZE => require(value.as_str() == Some("mutable"), BAD_VALUE)?,
+            RESIZE if value.as_str() != Some("fixed") => {
+                require(value.as_str() == Some("mutable"), BAD_VALUE)?
+            }
             "name" | "username" | "status" => return Err(BAD_VALUE),
             _ => _ = stored.option(key, value.kind, value.data),
         }
@@ -147,6 +153,12 @@ pub(super) fn creation(
     Ok(Some(
         [&body[..body.len() - options.bytes().len()], stored.bytes()].concat(),
     ))
+}
+
+/// Whether the request would store a topic's resize policy.
+pub(super) fn has_resize_policy(operation: Operation, body: &[u8]) -> bool {
+    operation == Operation::CreateTopic
+        && CreateTopic::decode(body).is_ok_and(|topic| topic.options.get(RESIZE).is_some())
 }
 
 /// An UpdateResource as an update of 0.11.

@@ -97,7 +97,9 @@ fn put_topic(policy: &Policy, topic: &TopicRecord<'_>, out: &mut Vec<u8>) {
     Bytes32(in_effect(topic, topic.explicit_options).bytes()).write(out);
     let nodes = u32::from(policy.identity.replica_count());
     let mut derived = in_effect(topic, topic.derived_options);
-    derived.option(RESIZE, TlvKind::STRING, b"mutable");
+    if topic.explicit_options.0.get(RESIZE).is_none() {
+        derived.option(RESIZE, TlvKind::STRING, b"mutable");
+    }
     derived.option(FACTOR, TlvKind::U32, &nodes.to_le_bytes());
     Bytes32(derived.bytes()).write(out);
 }

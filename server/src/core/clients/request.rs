@@ -1,6 +1,9 @@
 //! A client's request while the node serves it.
 
+use std::time::Duration;
+
 use biplane_metadata_plane::Freshness;
+use biplane_vsr::constants::TICK_MICROS;
 use biplane_wire::{Message, RequestHeader, Typed};
 
 use super::attempts::{Attempt, Past};
@@ -9,7 +12,7 @@ use crate::core::io::{ConnectionId, JobResult};
 use crate::core::shard::Answer;
 
 /// The HTTP listener gives a write 10 s, and its caller needs the refusal before that.
-const HTTP_WAIT_TICKS: u64 = 800;
+pub(crate) const HTTP_WAIT: Duration = Duration::from_secs(8);
 
 /// What a connection speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +63,11 @@ impl Origin {
     /// For how long a write may wait for its turn.
     pub(super) fn wait_ticks(&self) -> u64 {
         match self.protocol {
-            Protocol::Http => HTTP_WAIT_TICKS,
+            Protocol::Http => {
+                // The listener puts there for how long the write has waited already.
+                let waited = Duration::from_micros(self.header.timestamp());
+                HTTP_WAIT.saturating_sub(waited).as_micros() as u64 / TICK_MICROS
+            }
             Protocol::V11 | Protocol::V12 => WAIT_TICKS,
         }
     }

@@ -410,6 +410,23 @@ impl Sessions {
         None
     }
 
+    /// Counts a request that the caller answers at once.
+    pub(super) fn pass_queue(
+        &mut self,
+        id: ConnectionId,
+        frame: Typed<RequestHeader>,
+        tick: u64,
+    ) -> Option<Origin> {
+        let session = self.sessions.get_mut(&id)?;
+        session.last_active = tick;
+        session.unanswered += 1;
+        Some(Origin {
+            is_ordered: false,
+            protocol: session.protocol(),
+            ..Request::new(id, frame).origin
+        })
+    }
+
     /// Whether no request can be due, so that none needs to be looked for.
     #[inline]
     pub(in crate::core) fn is_idle(&self, applied: Op) -> bool {

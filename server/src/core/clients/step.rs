@@ -17,13 +17,16 @@ use super::frozen::Admission;
 use super::pending::{Pending, Wait};
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Protocol, Request, Sessions, transport_id};
-use crate::core::agreement::Agreement;
+use crate::core::agreement::{Agreement, Feature};
 use crate::core::io::{ClientFrame, ConnectionId, Job, Output};
 use crate::core::monitor::traffic::Traffic;
 use crate::core::room::Room;
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Answer, Question};
 use crate::core::shards::Shards;
+
+/// For so long after its start a node may not have learnt the cluster's level.
+const LEVEL_LEARNT_MICROS: u64 = 5_000_000;
 
 /// An input that waits for its plane.
 pub(in crate::core) enum Work {
@@ -126,6 +129,16 @@ pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedReq
 impl Step<'_> {
     pub(super) fn admission(&self) -> Admission {
         self.agreement.freezing.admission()
+    }
+
+    /// Fails with `refusal` unless the cluster has the level of a feature.
+    pub(super) fn require(&self, feature: Feature, refusal: ErrorCode) -> Result<(), ErrorCode> {
+        let uptime = self.wall_micros.abs_diff(self.started_micros);
+        match self.agreement.gate(feature) {
+            Gate::Open => Ok(()),
+            Gate::Undecided if uptime < LEVEL_LEARNT_MICROS => Err(ErrorCode::TransientNotAccepted),
+            Gate::Undecided | Gate::ClosedBy(_) => Err(refusal),
+        }
     }
 
     /// The `op` of a reply to a read is the session.

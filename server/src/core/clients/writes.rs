@@ -82,6 +82,12 @@ pub(super) fn write_metadata(
     };
     let converted = converted.map_err(Refusal::Status)?;
     let body = converted.as_deref().unwrap_or(body);
+    if options::has_resize_policy(operation, body) {
+        if origin.protocol == Protocol::V11 {
+            return Err(ErrorCode::UnsupportedOptionKey.into());
+        }
+        step.require(Feature::FixedPartitions, ErrorCode::InvalidOptionValue)?;
+    }
     let caller = Caller {
         user_id: Some(bound.user.id),
         client: bound.client,

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use biplane_wire::{
-    Command, Deframer, HEADER_SIZE, Message, Refusal, RequestHeader, SMALL_FRAME_SIZE_MAX,
-    STAGING_SIZE, Typed, v12,
+    Command, Deframer, HEADER_SIZE, Header as _, Message, Operation, Refusal, RequestHeader,
+    SMALL_FRAME_SIZE_MAX, STAGING_SIZE, Typed, v12,
 };
 use tracing::{debug, warn};
 
 use super::{ClientEvent, Incoming, ListenerState};
-use crate::core::ConnectionId;
+use crate::core::{ClientInput, ConnectionId};
 use crate::driver::limits::{
     ANONYMOUS_REQUEST_MAX, Busy, Client, Lease, RequestMemory, SMALL_REQUEST_MAX, Share, count,
 };
-use crate::driver::os::runtime;
+use crate::driver::os::runtime::{self, TcpStream};
 
 /// Requests that a connection may have in flight.
 pub(crate) const REQUESTS_MAX: usize = 160;
@@ -23,6 +23,9 @@ pub(crate) const REQUESTS_MAX: usize = 160;
 const REQUEST_BYTES_MAX: usize = 160 << 20;
 /// Pause of an anonymous connection that does not read its replies.
 const UNREAD_PAUSE: Duration = Duration::from_millis(50);
+/// The largest send above the size limit that is answered, and the time in which it must arrive.
+const DISCARDED_MAX: usize = 512 << 20;
+const DISCARD_LIMIT: Duration = Duration::from_secs(30);
 
 /// What a request holds until the core has finished with it.
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub(super) struct Requests<'a> {
     client: &'a Arc<Client>,
     state: &'a ListenerState,
     incoming: Incoming,
+    /// QUIC has none, and tells of the end of a connection by itself.
+    socket: Option<&'a TcpStream>,
     deframer: Deframer,
     /// What this connection may have in flight, and the least that a request takes of it.
     own: Arc<Share>,
@@ -71,6 +76,7 @@ impl<'a> Requests<'a> {
             client,
             state,
             incoming,
+            socket: None,
             deframer,
             own,
             cost_min: capacity(state) / REQUESTS_MAX,
@@ -79,21 +85,40 @@ impl<'a> Requests<'a> {
     }
 
     /// Reads until the stream ends, the client breaks a rule, or the node is gone.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, socket: &'a TcpStream) {
+        self.socket = Some(socket);
         while self.pass_on().await.is_some() {}
     }
 
     /// Reads one frame. Returns its header if it was a request and the node has it, and `None` when
     /// nothing more can be read.
     pub(super) async fn pass_on(&mut self) -> Option<Option<RequestHeader>> {
-        let (message, mut ticket) = self.next().await?;
+        let size = loop {
+            match self.deframer.announced() {
+                Some(size) => break size,
+                None => self.fill().await?,
+            }
+        };
+        let size_max = self
+            .incoming
+            .size_max()
+            .min(self.state.message_size_max as usize);
+        let fits = size <= size_max;
+        let (message, mut ticket) = match fits {
+            true => self.receive(size).await?,
+            false => Box::pin(self.discard(size, size_max)).await?,
+        };
         match check(message) {
             Ok(request) => {
                 if !self.client.is_logged_in() {
                     ticket.busy = self.client.protect();
                 }
                 let header = *request.header();
-                let event = ClientEvent::Request(self.id, request, ticket);
+                let input = match fits {
+                    true => ClientInput::Request(request),
+                    false => ClientInput::Oversized(request),
+                };
+                let event = ClientEvent::Request(self.id, input, ticket);
                 self.state.events.send(event).await.then_some(Some(header))
             }
             Err(refusal) => {
@@ -105,19 +130,47 @@ impl<'a> Requests<'a> {
         }
     }
 
-    async fn next(&mut self) -> Option<(Message, Ticket)> {
-        let size = loop {
-            match self.deframer.announced() {
-                Some(size) => break size,
-                None => self.fill().await?,
-            }
-        };
-        let size_max = self.state.message_size_max as usize;
-        if size > size_max {
-            count(&self.state.limits.counts.request_size);
+    /// Reads past a frame above the `limit`, if it is a send after a login, and returns its header
+    /// alone. A client reads no answer before it has written all.
+    async fn discard(&mut self, size: usize, limit: usize) -> Option<(Message, Ticket)> {
+        let connection = self.id;
+        let counts = &self.state.limits.counts;
+        count(&counts.request_size);
+        let (header, mut left) = self.deframer.skip()?;
+        let header = *RequestHeader::over(&header);
+        let is_send = header.frame.command_byte() == Command::Request as u8
+            && header.operation_byte() == Operation::SendMessages.as_u8();
+        // This also waits for a login that is in flight.
+        let ticket = self.admit(HEADER_SIZE).await?;
+        if !is_send || !self.client.is_logged_in() || size > DISCARDED_MAX {
+            warn!(
+                connection,
+                size, limit, "framing violation; closing the client connection"
+            );
+            return None;
         }
-        // The deframer refuses any other size.
-        let ticket = match (HEADER_SIZE..=size_max).contains(&size) {
+        warn!(
+            connection,
+            size,
+            limit,
+            "refusing a send above the size limit; send smaller batches, or raise \
+             message_bus.max_message_size and any limit of the WebSocket listener"
+        );
+        let body = async {
+            while left > 0 {
+                let room = self.deframer.read_slice();
+                let wanted = left.min(room.len());
+                left -= self.incoming.read(&mut room[..wanted], counts).await?;
+            }
+            Some(())
+        };
+        runtime::timeout(DISCARD_LIMIT, body).await??;
+        Some((Message::from_parts(header, &[]), ticket))
+    }
+
+    async fn receive(&mut self, size: usize) -> Option<(Message, Ticket)> {
+        // The deframer refuses a smaller size.
+        let ticket = match size >= HEADER_SIZE {
             true => Some(self.admit(size).await?),
             false => None,
         };
@@ -182,19 +235,27 @@ impl<'a> Requests<'a> {
                 return Some(ticket(own, None));
             }
         }
-        let (is_alone, cost) = (self.own.used() == 0, size.max(self.cost_min));
-        let own = match self.own.try_take(cost) {
-            Some(own) => own,
-            None => {
-                count(&limits.counts.connection_requests);
-                self.own.take(cost).await
-            }
+        let is_alone = self.own.used() == 0;
+        let cost = size.max(self.cost_min);
+        let admitted = async {
+            let own = match self.own.try_take(cost) {
+                Some(own) => own,
+                None => {
+                    count(&limits.counts.connection_requests);
+                    self.own.take(cost).await
+                }
+            };
+            let memory = match is_alone && size <= SMALL_REQUEST_MAX {
+                true => None,
+                false => Some(limits.admit_request(size).await),
+            };
+            ticket(own, memory)
         };
-        let memory = match is_alone && size <= SMALL_REQUEST_MAX {
-            true => None,
-            false => Some(limits.admit_request(size).await),
-        };
-        Some(ticket(own, memory))
+        // Unread sends of a client that has gone would land behind those of its next connection.
+        match self.socket {
+            Some(socket) => socket.unless_hung_up(admitted).await,
+            None => Some(admitted.await),
+        }
     }
 }
 

@@ -87,6 +87,7 @@ impl Limits {
             left: 0,
             mask: [0; 4],
             message: None,
+            size_max: self.message,
         };
         let limits = self;
         (incoming, Outgoing { writer, limits })
@@ -109,7 +110,7 @@ where
 enum End {
     #[error("the client closed it")]
     Closed,
-    #[error("a frame or message above the limit")]
+    #[error("a frame above the limit")]
     TooLarge,
     #[error("a message that is not one frame of the protocol")]
     NotOneFrame,
@@ -140,9 +141,15 @@ pub(crate) struct Incoming {
     left: usize,
     mask: [u8; 4],
     message: Option<Partial>,
+    size_max: usize,
 }
 
 impl Incoming {
+    /// The limit for the latest message. The caller enforces it, so that it can answer a send.
+    pub(super) fn size_max(&self) -> usize {
+        self.size_max
+    }
+
     /// Reads some bytes; `None` when the connection is to end. The last bytes of a message come
     /// only once it is known to be exactly one frame of the protocol.
     pub(super) async fn read(&mut self, out: &mut [u8], counts: &Counts) -> Option<usize> {
@@ -215,16 +222,13 @@ impl Incoming {
         let mut mask = header.mask.unwrap_or_default();
         match (header.opcode, self.message.is_some()) {
             (OpCode::Data(Data::Binary), false) | (OpCode::Data(Data::Continue), true) => {
-                let message = self.message.get_or_insert_default();
-                if length
-                    > self
-                        .limits
-                        .frame
-                        .min(self.limits.message - message.received)
-                {
-                    return Err(End::TooLarge);
+                match (&self.message, length <= self.limits.frame) {
+                    (None, true) => self.size_max = self.limits.message,
+                    (None, false) => self.size_max = self.limits.message.min(self.limits.frame),
+                    (Some(_), true) => {}
+                    (Some(_), false) => return Err(End::TooLarge),
                 }
-                message.is_final = header.is_final;
+                self.message.get_or_insert_default().is_final = header.is_final;
                 (self.left, self.mask) = (length, mask);
             }
             (OpCode::Control(kind), _) if header.is_final && length <= CONTROL_SIZE_MAX => {

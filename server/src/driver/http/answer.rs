@@ -222,7 +222,10 @@ const fn rule(code: ErrorCode) -> Option<(&'static str, &'static str)> {
             "max_topic_size",
             "must be at least 1 MiB, or beside a node of feature level 0 the `segment_size`",
         ),
-        E::InvalidReplicationFactor => ("replication_factor", "must be the number of nodes"),
+        E::InvalidReplicationFactor => (
+            "replication_factor",
+            "must be from 1 to the number of nodes",
+        ),
         E::InvalidMessagesCount => ("messages", "must hold at least one message"),
         E::InvalidOffset => ("offset", "must be that of a message in the partition"),
         _ => return None,

@@ -1,7 +1,7 @@
 //! From a handler to the node and back: requests of the client protocol go in, payloads or the
 //! answers of errors come out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use biplane_metadata_plane::options::Durability;
@@ -10,8 +10,8 @@ use biplane_wire::request::TopicRequest;
 use biplane_wire::v12::{self, Context};
 use biplane_wire::{
     ClientCode, ClientId, Command, ErrorCode, EvictionHeader, EvictionReason, HEADER_SIZE,
-    Header as _, Identifier, Message, Operation, ReplyHeader, RequestHeader, RequestNumber,
-    ResultSection, Typed,
+    Header as _, Identifier, Message, Operation, ReplicaId, ReplyHeader, RequestHeader,
+    RequestNumber, ResultSection, Typed,
 };
 
 use super::Web;
@@ -49,6 +49,7 @@ pub(crate) struct Kind {
     operation: u8,
     code: u32,
     context: Context,
+    waited: Duration,
 }
 
 impl Kind {
@@ -61,6 +62,7 @@ impl Kind {
             operation,
             code,
             context: Context::new(0, 0, 0),
+            waited: Duration::ZERO,
         }
     }
 
@@ -78,6 +80,11 @@ impl Kind {
             context: Context::new(created_at.unwrap_or(0), 0, 0),
             ..self
         }
+    }
+
+    /// A partition write that has used so much of its time to wait.
+    pub(crate) fn after(self, waited: Duration) -> Self {
+        Self { waited, ..self }
     }
 
     /// Without a context the request means the partition as it is now.
@@ -119,6 +126,7 @@ pub(crate) fn frame(
     header.set_request(RequestNumber(request));
     v12::set_operation(&mut header, kind.operation);
     header.set_code(kind.code);
+    header.set_timestamp(kind.waited.as_micros() as u64);
     kind.context.put(&mut header);
     v12::decode_request(Message::from_parts(header, body)).ok()
 }
@@ -295,6 +303,18 @@ impl Web {
             answer,
         };
         self.question(READ_LIMIT, event).await.unwrap_or_default()
+    }
+
+    /// The nodes that lead the partitions that a request may be for, if all are known.
+    pub(super) async fn primaries(&self, call: &Call) -> Option<BTreeSet<ReplicaId>> {
+        let target = call.topic().ok()?;
+        let event = |answer| Question::Primaries {
+            stream: owned(target.stream),
+            topic: owned(target.topic),
+            only: call.partition.get().copied(),
+            answer,
+        };
+        self.question(READ_LIMIT, event).await?
     }
 
     /// Asks a question whose refusal is an error code.

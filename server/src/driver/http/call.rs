@@ -3,10 +3,11 @@
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 
 use biplane_metadata_plane::Freshness;
 use biplane_wire::request::{ConsumerGroupRequest, StreamRequest, TopicRequest};
-use biplane_wire::{ErrorCode, Identifier, Name};
+use biplane_wire::{ErrorCode, Identifier, Name, OptionalPartition};
 use parking_lot::Mutex;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use trillium_http::Method;
@@ -73,6 +74,8 @@ pub(crate) struct Call {
     pub(crate) body: Vec<u8>,
     /// The memory of the reply from which the answer is made, and then of the answer.
     pub(crate) held: Mutex<Option<HeldReply>>,
+    /// The partition that it names, once its handler has read that.
+    pub(crate) partition: OnceLock<u32>,
 }
 
 impl Head {
@@ -147,6 +150,12 @@ pub(crate) fn identifier(text: &str) -> Result<Identifier<'_>, Answer> {
 }
 
 impl Call {
+    /// Notes the partition that the request names, and returns it for the client protocol.
+    pub(crate) fn aim_at(&self, partition: u32) -> OptionalPartition {
+        let _ = self.partition.set(partition);
+        OptionalPartition(Some(partition))
+    }
+
     /// Counts `held` against the budget until the request ends, in place of what counted before.
     /// The core admits polls meanwhile, and would give away memory that is uncounted for a moment.
     pub(crate) fn keep(&self, held: Option<HeldReply>) {
@@ -310,6 +319,7 @@ pub(crate) mod tests {
                 parameters: Vec::new(),
                 body: body.as_bytes().to_vec(),
                 held: Mutex::default(),
+                partition: OnceLock::new(),
             };
             call.json::<Body>().map_err(|answer| answer.status)
         };

@@ -1,12 +1,14 @@
 //! Who answers: this node, the metadata primary, or the partition's primary (chapter 08
 //! section 6).
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use biplane_metadata_plane::Freshness;
 use biplane_wire::{ErrorCode, ReplicaId};
+use futures::FutureExt as _;
 use trillium_http::Method;
 
 use super::Web;
@@ -23,6 +25,11 @@ pub(super) const FORWARDS_MAX: usize = 128;
 const BUDGET: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
+/// How long a node that has lost the lead may still take to answer. No less than a connection may
+/// take, so that a request which has not left is tried elsewhere.
+const DEPOSED_LIMIT: Duration = Duration::from_secs(2);
+/// Time between two looks at who leads, while a forwarded request is unanswered.
+const WATCH_PERIOD: Duration = Duration::from_millis(200);
 
 /// The raw pair, as a follower looks for it.
 fn asks_for_linearizable(head: &Head) -> bool {
@@ -44,6 +51,29 @@ fn place_of(route: Route, head: &Head) -> Place {
 /// True for answers after which another node may be tried.
 fn is_retryable(answer: &Answer) -> bool {
     answer.status == 307 || answer.is_not_accepted()
+}
+
+/// Gives a forwarded request up when its node has lost the lead and stays silent. The request may
+/// have committed, so it is not repeated. `leads` yields `None` while the primary is not known.
+async fn unless_deposed<F: Future<Output = Option<bool>>>(
+    handover: impl Future<Output = Handover>,
+    leads: impl Fn() -> F,
+) -> Handover {
+    let deposed = async {
+        let mut deposed_at: Option<Instant> = None;
+        while deposed_at.is_none_or(|since| since.elapsed() < DEPOSED_LIMIT) {
+            runtime::sleep(WATCH_PERIOD).await;
+            match leads().await {
+                Some(true) => deposed_at = None,
+                Some(false) => _ = deposed_at.get_or_insert_with(Instant::now),
+                None => {}
+            }
+        }
+    };
+    futures::select_biased! {
+        handover = handover.fuse() => handover,
+        () = deposed.fuse() => Handover::Late,
+    }
 }
 
 impl Web {
@@ -171,7 +201,9 @@ impl Web {
                 // It became the primary of the view and is not at work yet.
                 Some(id) if id == self.identity.replica.0 => {}
                 Some(id) => {
-                    if let Some(answer) = settled(self.hand(ReplicaId(id), &request).await) {
+                    let leads = || async move { Some(self.status.primary()? == id) };
+                    let handover = unless_deposed(self.hand(ReplicaId(id), &request), leads).await;
+                    if let Some(answer) = settled(handover) {
                         return answer;
                     }
                 }
@@ -183,8 +215,9 @@ impl Web {
         Answer::transport(503, "no_reachable_primary", reason)
     }
 
-    /// Asks the other nodes, each once; `own` is what this node said. The metadata primary comes
-    /// first: partitions gather there, and a frozen node would keep the request.
+    /// Asks the other nodes, each once; `own` is what this node said. A node that hangs would keep
+    /// the request, so the partition's primary comes first, and then the metadata primary, where
+    /// partitions gather.
     async fn to_partition(
         &self,
         route: Route,
@@ -200,12 +233,22 @@ impl Web {
         let started = Instant::now();
         let primary = self.status.primary();
         let mut members = Vec::from_iter(&self.identity.roster);
-        members.sort_by_key(|member| Some(member.replica.0) != primary);
+        let leaders = match call.partition.get() {
+            Some(_) => self.primaries(call).await.unwrap_or_default(),
+            None => BTreeSet::new(),
+        };
+        members.sort_by_key(|member| {
+            (
+                !leaders.contains(&member.replica),
+                Some(member.replica.0) != primary,
+            )
+        });
         for member in members {
             if member.replica == self.identity.replica || started.elapsed() >= BUDGET {
                 continue;
             }
-            let handover = self.hand(member.replica, &request).await;
+            let leads = || async { Some(self.primaries(call).await?.contains(&member.replica)) };
+            let handover = unless_deposed(self.hand(member.replica, &request), leads).await;
             let is_untrusted = matches!(handover, Handover::Untrusted(_));
             match settled(handover) {
                 // The primary may be a later node.

@@ -437,6 +437,7 @@ impl Web {
             parameters,
             body,
             held: parking_lot::Mutex::default(),
+            partition: std::sync::OnceLock::new(),
         };
         match admitted.caller {
             Some(caller) => {

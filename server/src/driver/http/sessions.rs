@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use biplane_wire::response::LoginReply;
@@ -22,9 +22,12 @@ use super::ask::{self, Kind, Outcome};
 use super::call::Caller;
 use crate::core::{Account, ClientInput, ConnectionId};
 use crate::driver::connection::{ClientEvent, HttpReply};
+use crate::driver::limits::Share;
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::runtime::{self, Receiver, Sender, bounded};
 
+/// Partition writes in flight of one session.
+const SESSION_WRITES_MAX: usize = 32;
 /// Answers that may lie in a session's box: more than it can have in flight.
 const OUTBOX_CAPACITY: usize = 64;
 /// How long a registration may take.
@@ -46,7 +49,7 @@ pub(crate) struct Entry {
     pub(crate) turn: AsyncMutex<()>,
     open: AsyncMutex<Option<Arc<Open>>>,
     /// Partition writes in flight.
-    pub(crate) writes: AtomicUsize,
+    pub(crate) writes: Arc<Share>,
 }
 
 /// A registered session.
@@ -99,7 +102,7 @@ impl Sessions {
             expires: caller.expires,
             turn: AsyncMutex::new(()),
             open: AsyncMutex::new(None),
-            writes: AtomicUsize::new(0),
+            writes: Share::new(SESSION_WRITES_MAX),
         });
         entries.insert(caller.key.clone(), Arc::clone(&entry));
         Ok(entry)

@@ -33,6 +33,8 @@ impl Serialize for Size {
 pub(crate) struct OptionsJson<'a> {
     explicit: Options32<'a>,
     derived: Options32<'a>,
+    /// Of a topic. It is not stored.
+    replication_factor: Option<u8>,
 }
 
 #[derive(Serialize)]
@@ -57,6 +59,14 @@ impl Serialize for OptionsJson<'_> {
                     },
                 );
             }
+        }
+        if let Some(factor) = self.replication_factor {
+            let factor = OptionJson {
+                value: factor.to_string(),
+                explicit: false,
+                kind: "uint32",
+            };
+            all.insert(options::FACTOR, factor);
         }
         all.serialize(serializer)
     }
@@ -142,16 +152,17 @@ impl<'a> From<StreamRecord<'a>> for StreamJson<'a> {
             options: OptionsJson {
                 explicit: stream.options,
                 derived: Options32::default(),
+                replication_factor: None,
             },
         }
     }
 }
 
-impl<'a> From<StreamDetails<'a>> for StreamJson<'a> {
-    fn from(details: StreamDetails<'a>) -> Self {
-        let topics = details.topics.into_iter().map(TopicJson::from).collect();
+impl<'a> StreamJson<'a> {
+    pub(crate) fn detailed(details: StreamDetails<'a>, nodes: u8) -> Self {
+        let topics = details.topics.into_iter();
         Self {
-            topics: Some(topics),
+            topics: Some(topics.map(|topic| TopicJson::new(topic, nodes)).collect()),
             ..Self::from(details.stream)
         }
     }
@@ -173,8 +184,8 @@ pub(crate) struct TopicJson<'a> {
     options: OptionsJson<'a>,
 }
 
-impl<'a> From<TopicRecord<'a>> for TopicJson<'a> {
-    fn from(topic: TopicRecord<'a>) -> Self {
+impl<'a> TopicJson<'a> {
+    pub(crate) fn new(topic: TopicRecord<'a>, nodes: u8) -> Self {
         Self {
             id: topic.id,
             created_at: topic.created_at,
@@ -193,12 +204,11 @@ impl<'a> From<TopicRecord<'a>> for TopicJson<'a> {
             options: OptionsJson {
                 explicit: topic.explicit_options,
                 derived: topic.derived_options,
+                replication_factor: Some(nodes),
             },
         }
     }
-}
 
-impl<'a> TopicJson<'a> {
     pub(crate) fn detailed(
         details: TopicDetails<'a>,
         contexts: &BTreeMap<u32, Context>,
@@ -217,7 +227,7 @@ impl<'a> TopicJson<'a> {
         });
         Self {
             partitions: Some(partitions.collect()),
-            ..Self::from(details.topic)
+            ..Self::new(details.topic, nodes)
         }
     }
 }
@@ -261,6 +271,7 @@ impl<'a> From<UserRecord<'a>> for UserJson<'a> {
             options: OptionsJson {
                 explicit: user.options,
                 derived: Options32::default(),
+                replication_factor: None,
             },
         }
     }

@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use biplane_wire::request::ClientRequest;
@@ -14,6 +13,8 @@ use super::answer::Answer;
 use super::ask::{Kind, Outcome};
 use super::call::{Call, Caller};
 use super::sessions::{Entry, Submitted};
+use crate::core::HTTP_WAIT;
+use crate::driver::limits::Lease;
 use crate::driver::os::runtime;
 
 /// How long a metadata write is repeated.
@@ -22,47 +23,36 @@ const REPLAY_BUDGET: Duration = Duration::from_secs(30);
 const REPLAY_PAUSE: Duration = Duration::from_millis(50);
 /// How long an attempt that is not answered is waited for.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
-/// How long a partition write is waited for.
+/// How long a partition write is waited for, with its wait for a place.
 const PARTITION_LIMIT: Duration = Duration::from_secs(10);
-/// Partition writes in flight of one session.
-const SESSION_WRITES_MAX: usize = 32;
 /// Partition writes in flight of the node.
-const NODE_WRITES_MAX: usize = 128;
+pub(super) const NODE_WRITES_MAX: usize = 128;
 
 /// A place among the partition writes in flight.
 struct Place {
     web: Arc<Web>,
     entry: Arc<Entry>,
+    _of_session: Lease,
+    _of_node: Lease,
 }
 
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.web.partition_writes.fetch_sub(1, Ordering::AcqRel);
-        self.entry.writes.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-/// Counts up unless the limit is reached.
-fn take(counter: &AtomicUsize, limit: usize) -> bool {
-    let taken = counter.fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
-        (count < limit).then_some(count + 1)
-    });
-    taken.is_ok()
-}
-
-fn place(web: &Arc<Web>, entry: &Arc<Entry>) -> Result<Place, Answer> {
-    if !take(&entry.writes, SESSION_WRITES_MAX) {
+/// Waits for a place. The session's comes first, so that no session fills the node's line.
+async fn place(web: &Arc<Web>, entry: &Arc<Entry>) -> Result<Place, Answer> {
+    let started = Instant::now();
+    let Some(of_session) = runtime::timeout(HTTP_WAIT, entry.writes.take(1)).await else {
         let reason = "Too many writes of this session are in flight";
         return Err(Answer::transport(429, "too_many_in_flight_writes", reason));
-    }
-    if !take(&web.partition_writes, NODE_WRITES_MAX) {
-        entry.writes.fetch_sub(1, Ordering::AcqRel);
+    };
+    let left = HTTP_WAIT.saturating_sub(started.elapsed());
+    let Some(of_node) = runtime::timeout(left, web.partition_writes.take(1)).await else {
         let reason = "Too many writes are in flight on this node";
         return Err(Answer::transport(503, "server_busy", reason));
-    }
+    };
     Ok(Place {
         web: Arc::clone(web),
         entry: Arc::clone(entry),
+        _of_session: of_session,
+        _of_node: of_node,
     })
 }
 
@@ -162,7 +152,7 @@ impl Web {
     /// future.
     ///
     /// # Errors
-    /// The answer of the error: a cap is reached, or there is no session.
+    /// The answer of the error: no place became free in time, or there is no session.
     pub(crate) async fn submit_partition(
         self: &Arc<Self>,
         call: &Call,
@@ -172,14 +162,17 @@ impl Web {
         late: &'static str,
     ) -> Result<PartitionWrite, Answer> {
         let entry = self.sessions.entry(caller, self.status.now_seconds())?;
-        let place = place(self, &entry)?;
+        let started = Instant::now();
+        let place = place(self, &entry).await?;
+        let waited = started.elapsed().min(HTTP_WAIT);
         let open = self.open(&entry, call.head.peer).await?;
-        let Some(submitted) = open.submit(kind, body).await else {
+        let Some(submitted) = open.submit(kind.after(waited), body).await else {
             self.sessions.forget(caller, &entry);
             return Err(Answer::no_answer());
         };
         Ok(PartitionWrite {
             submitted,
+            limit: PARTITION_LIMIT.saturating_sub(waited),
             late,
             caller: caller.clone(),
             place,
@@ -199,6 +192,7 @@ impl Web {
 /// A partition write in flight.
 pub(crate) struct PartitionWrite {
     submitted: Submitted,
+    limit: Duration,
     late: &'static str,
     caller: Caller,
     place: Place,
@@ -210,7 +204,7 @@ impl PartitionWrite {
     /// # Errors
     /// The answer of the error; 504 when it takes too long.
     pub(crate) async fn payload(self) -> Result<Vec<u8>, Answer> {
-        match self.submitted.outcome(PARTITION_LIMIT).await {
+        match self.submitted.outcome(self.limit).await {
             Outcome::Payload(payload) => Ok(payload),
             Outcome::Code(code) => Err(Answer::error_number(code)),
             Outcome::Evicted(_) => {

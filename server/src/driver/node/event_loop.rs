@@ -277,7 +277,7 @@ impl Node {
                 if self.listener.threads.count() > 1 {
                     self.wall_micros = clock::wall_micros();
                 }
-                self.step(Input::Client(id, ClientInput::Request(request)));
+                self.step(Input::Client(id, request));
             }
             ClientEvent::Input(id, input) => {
                 if matches!(input, ClientInput::Closed) {

@@ -1,10 +1,10 @@
 //! Answers what the HTTP listener asks beside the client protocol.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use biplane_wire::ErrorCode;
+use biplane_wire::{ErrorCode, GroupId, ReplicaId};
 
 use super::Node;
 use super::limit_gauges::{self, PeerQueues};
@@ -16,7 +16,7 @@ use crate::driver::os::reload;
 use crate::driver::os::runtime::Sender;
 use crate::driver::peer::Mesh;
 use crate::driver::queries::node_report::{self, LinkReport, NodeReport, Usage};
-use crate::driver::queries::question::{Question, Status};
+use crate::driver::queries::question::{OwnedIdentifier, Question, Status};
 use crate::driver::storage::file_disk::FileDisk;
 
 /// What the answers need beyond the core.
@@ -122,6 +122,14 @@ impl Node {
                     .map(|(stream, topic)| crate::core::contexts(metadata, &stream, &topic, only));
                 let _ = answer.try_send(found.unwrap_or_default());
             }
+            Question::Primaries {
+                stream,
+                topic,
+                only,
+                answer,
+            } => {
+                let _ = answer.try_send(self.primaries(&stream, &topic, only));
+            }
             Question::MaySend {
                 user_id,
                 stream,
@@ -162,6 +170,29 @@ impl Node {
                 let page = |()| self.planes().consumer_page(&query);
                 let _ = answer.try_send(may_see(account, &query).and_then(page));
             }
+        }
+    }
+
+    fn primaries(
+        &self,
+        stream: &OwnedIdentifier,
+        topic: &OwnedIdentifier,
+        only: Option<u32>,
+    ) -> Option<BTreeSet<ReplicaId>> {
+        let streams = self.core.metadata().state().streams();
+        let (stream, topic) = streams.topic(&stream.get()?, &topic.get()?).ok()?;
+        let primary_of = |id| {
+            let group = GroupId::partition(stream.id, topic.id, id)?;
+            let (_, primary) = self.core.partition_plane(group)?.route(group)?;
+            Some(primary)
+        };
+        match only {
+            Some(id) => Some([primary_of(id)?].into()),
+            None => topic
+                .partitions
+                .iter()
+                .map(|partition| primary_of(partition.id))
+                .collect(),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Durability;
@@ -74,6 +74,13 @@ pub(crate) enum Question {
         topic: OwnedIdentifier,
         only: Option<u32>,
         answer: Sender<BTreeMap<u32, Context>>,
+    },
+    /// Who leads a topic's partitions, or `only` one? `None` unless that is known of all.
+    Primaries {
+        stream: OwnedIdentifier,
+        topic: OwnedIdentifier,
+        only: Option<u32>,
+        answer: Sender<Option<BTreeSet<ReplicaId>>>,
     },
     /// May this user send there, and which durability has the topic?
     MaySend {

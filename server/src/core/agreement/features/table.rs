@@ -13,6 +13,7 @@ pub(in crate::core) enum Feature {
     SegmentSums,
     ReservedOffsets,
     Freezes,
+    FixedPartitions,
     DeepPipelines,
     TimedRoutes,
     ClientProtocol12,
@@ -40,13 +41,14 @@ pub(super) enum Need {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
         Self::SegmentSums,
         Self::ReservedOffsets,
         Self::Freezes,
+        Self::FixedPartitions,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -69,6 +71,7 @@ impl Feature {
             Self::SegmentSums      => ("segment sums",         Need::Level(Level(2))),
             Self::ReservedOffsets  => ("reserved offsets",     Need::Level(Level(2))),
             Self::Freezes          => ("freezes",              Need::Level(Level(2))),
+            Self::FixedPartitions  => ("fixed partitions",     Need::Level(Level(3))),
             Self::DeepPipelines    => ("deep pipelines",       Need::Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Need::Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),

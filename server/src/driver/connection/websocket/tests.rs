@@ -50,6 +50,14 @@ fn receive(frames: &[Vec<u8>], piece: usize) -> (Vec<u8>, Vec<u8>) {
     let (mut read, mut out) = (Vec::new(), vec![0; piece]);
     while let Some(count) = runtime::block_on(incoming.read(&mut out, &Counts::default())) {
         read.extend_from_slice(&out[..count]);
+        // As the reader of requests does once it has a header.
+        let size = read
+            .get(SIZE_AT)
+            .map(|size| u32::from_le_bytes(size.try_into().unwrap()));
+        if size.is_some_and(|size| size as usize > incoming.size_max()) {
+            read.clear();
+            break;
+        }
     }
     drop((incoming, outgoing));
     let mut answers = Vec::new();

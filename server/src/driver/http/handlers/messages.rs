@@ -10,8 +10,8 @@ use biplane_wire::response::{PolledMessages, SendConfirmations};
 use biplane_wire::v12::{DeferredPoll, PollHead, ReadLimits};
 use biplane_wire::{
     Batch, Batches, ClientCode, Codec as _, Consumer, ConsumerKind, ErrorCode, Identifier,
-    MessageFrame, OptionalPartition, PollingKind, PollingStrategy, SendMessages, SendMetadata,
-    TlvBlock, TlvField, Verify,
+    MessageFrame, Partitioning, PollingKind, PollingStrategy, SendMessages, SendMetadata, TlvBlock,
+    TlvField, Verify,
 };
 use serde::Serialize;
 use trillium_http::Method;
@@ -194,7 +194,7 @@ fn poll_query<'a>(
         )?,
         stream: target.stream,
         topic: target.topic,
-        partition: OptionalPartition(head.query_parsed("partition_id")?.or(Some(0))),
+        partition: call.aim_at(head.query_parsed("partition_id")?.unwrap_or(0)),
         strategy: PollingStrategy {
             kind: head
                 .query_with("kind", polling_kind)?
@@ -284,6 +284,9 @@ impl Web {
         bulk::leave_loop_for(call.body.len()).await;
         let body: SendBody = call.json()?;
         let partitioning = produce::partitioning(&body.partitioning)?;
+        if let Partitioning::PartitionId(partition) = partitioning {
+            call.aim_at(partition);
+        }
         let batch = produce::batch(&body.messages)?;
         let metadata = SendMetadata {
             stream,

@@ -99,7 +99,7 @@ struct OffsetJson {
 }
 
 /// A write must name its partition.
-fn named(partition: Option<u32>) -> Result<OptionalPartition, Answer> {
+fn named(call: &Call, partition: Option<u32>) -> Result<OptionalPartition, Answer> {
     let partition = partition.ok_or_else(|| {
         let refusal = Answer::error(ErrorCode::InvalidIdentifier);
         refusal.about(
@@ -107,7 +107,7 @@ fn named(partition: Option<u32>) -> Result<OptionalPartition, Answer> {
             "is missing, and must be a partition's number",
         )
     })?;
-    Ok(OptionalPartition(Some(partition)))
+    Ok(call.aim_at(partition))
 }
 
 impl Web {
@@ -151,7 +151,7 @@ impl Web {
             consumer: kind_name.consumer(consumer)?,
             stream,
             topic,
-            partition: named(body.partition_id)?,
+            partition: named(call, body.partition_id)?,
             offset: body.offset,
             ack: AckLevel::Quorum,
         });
@@ -174,7 +174,7 @@ impl Web {
             consumer: kind_name.consumer(consumer)?,
             stream,
             topic,
-            partition: named(partition)?,
+            partition: named(call, partition)?,
             ack: AckLevel::Quorum,
         });
         self.write_offset(call, caller, kind_name.encode(self, &request)?, None)
@@ -194,7 +194,7 @@ impl Web {
         context.owner_generation = AS_MANAGER;
         let (stream, topic, ack) = (target.stream, target.topic, AckLevel::Quorum);
         let consumer = KindName::GROUP.consumer(target.group)?;
-        let partition = OptionalPartition(Some(body.partition_id));
+        let partition = call.aim_at(body.partition_id);
         // What is stored is the last offset that was read.
         let offset = match body.next_offset {
             NextOffset::Start | NextOffset::At(0) => BEFORE_START,

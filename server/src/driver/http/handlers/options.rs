@@ -11,7 +11,7 @@ use biplane_wire::{Codec as _, ErrorCode, Name, TlvBuilder, TlvField, TlvKind};
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::core::options::{READ_ONLY, RESETTABLE, UPDATABLE, catalog, flags};
+use crate::core::options::{READ_ONLY, RESETTABLE, RESIZE, UPDATABLE, catalog, flags};
 use crate::driver::http::answer::{Answer, error_id};
 use crate::driver::http::call::Call;
 use crate::driver::http::mismatch::shown_key;
@@ -72,7 +72,9 @@ impl OptionValue {
             }
             (Some(setting), _) => setting.is_some(),
             (None, "primaries") => matches!(field.as_str(), Some("gathered" | "spread")),
-            (None, "partition_resize_policy") => field.as_str() == Some("mutable"),
+            (None, "partition_resize_policy") => {
+                matches!(field.as_str(), Some("mutable" | "fixed"))
+            }
             (None, "replication_factor") => field.as_str().is_some_and(is_number),
             (None, _) => true,
         }
@@ -95,8 +97,8 @@ pub(super) fn values_of(key: &str) -> &'static str {
         "size_of_messages_required_to_save" => "bytes, or a size like `1MiB`, up to 1 GiB",
         "preallocate_segments" => "true or false, and false if it would reserve more than 64 GiB",
         "primaries" => "`gathered` or `spread`",
-        "partition_resize_policy" => "`mutable`",
-        "replication_factor" => "the number of nodes",
+        "partition_resize_policy" => "`mutable`, or `fixed` once all nodes have feature level 3",
+        "replication_factor" => "from 1 to the number of nodes",
         _ => "a string of 1 to 255 bytes",
     }
 }
@@ -183,8 +185,23 @@ impl OptionValues {
             return Some((key, "must stand beside `options`".to_owned()));
         }
         let unsuited = keys().find(|key| !self.0[*key].suits(key));
-        // Only preallocation can be refused for the sake of other values.
-        let key = unsuited.or_else(|| keys().find(|key| *key == "preallocate_segments"))?;
+        // Only these two can be refused for the sake of other values, or of the feature level.
+        let preallocation = keys().find(|key| *key == "preallocate_segments");
+        let is_fixed =
+            matches!(self.0.get(RESIZE), Some(OptionValue::Text(policy)) if policy == "fixed");
+        let key = match (unsuited, preallocation) {
+            (Some(key), _) => key,
+            (None, Some(key)) if is_fixed => {
+                let rule = format!(
+                    "must be {}; `{key}` must be {}",
+                    values_of(RESIZE),
+                    values_of(key)
+                );
+                return Some((RESIZE, rule));
+            }
+            (None, Some(key)) => key,
+            (None, None) => is_fixed.then_some(RESIZE)?,
+        };
         Some((key, format!("must be {}", values_of(key))))
     }
 

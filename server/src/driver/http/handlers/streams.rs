@@ -38,7 +38,8 @@ impl Web {
         let payload = self.read(call, caller, &request).await?;
         let mut stream: StreamDetails<'_> = decode_present(&payload)?;
         stream.topics.sort_by_key(|topic| topic.id);
-        Ok(Answer::json(&StreamJson::from(stream)))
+        let nodes = self.identity.replica_count();
+        Ok(Answer::json(&StreamJson::detailed(stream, nodes)))
     }
 
     pub(super) async fn create_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
@@ -55,7 +56,8 @@ impl Web {
             |refusal| (body.options).explain(OptionScope::Stream, Purpose::Creation, refusal);
         let payload = self.write(call, caller, &request).await.map_err(explain)?;
         let stream: StreamDetails<'_> = decode(&payload)?;
-        Ok(Answer::json(&StreamJson::from(stream)))
+        let nodes = self.identity.replica_count();
+        Ok(Answer::json(&StreamJson::detailed(stream, nodes)))
     }
 
     pub(super) async fn update_stream(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {

@@ -129,7 +129,11 @@ impl Web {
         let payload = self.read(call, caller, &request).await?;
         let Counted(mut topics): Counted<TopicRecord<'_>> = decode(&payload)?;
         topics.sort_by_key(|topic| topic.id);
-        let topics: Vec<_> = topics.into_iter().map(TopicJson::from).collect();
+        let nodes = self.identity.replica_count();
+        let topics: Vec<_> = topics
+            .into_iter()
+            .map(|topic| TopicJson::new(topic, nodes))
+            .collect();
         Ok(Answer::json(&topics))
     }
 

@@ -59,6 +59,14 @@ pub(super) struct Readiness {
     pub(super) waiters: Vec<Waker>,
 }
 
+impl Readiness {
+    pub(super) fn wake_later(&mut self, waker: &Waker) {
+        if !self.waiters.iter().any(|waiter| waiter.will_wake(waker)) {
+            self.waiters.push(waker.clone());
+        }
+    }
+}
+
 /// For reading, then for writing.
 pub(super) type Directions = Arc<Mutex<[Readiness; 2]>>;
 

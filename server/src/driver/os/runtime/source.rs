@@ -50,9 +50,7 @@ impl<T: AsRawFd> Source<T> {
             let mut both = self.state.lock();
             let state = &mut both[direction as usize];
             if state.is_blocked {
-                if !state.waiters.iter().any(|it| it.will_wake(context.waker())) {
-                    state.waiters.push(context.waker().clone());
-                }
+                state.wake_later(context.waker());
                 drop(both);
                 self.register_here()?;
                 return Poll::Pending;
@@ -64,6 +62,16 @@ impl<T: AsRawFd> Source<T> {
                 result => return Poll::Ready(result),
             }
         }
+    }
+
+    /// Ready once the reactor has seen the end of the stream, even if bytes are still unread.
+    pub(super) fn poll_ended(&self, context: &Context<'_>) -> Poll<io::Result<()>> {
+        match &mut self.state.lock()[Direction::Read as usize] {
+            state if state.is_closed => return Poll::Ready(Ok(())),
+            state => state.wake_later(context.waker()),
+        }
+        self.register_here()?;
+        Poll::Pending
     }
 
     /// Makes `call` now, and notes whether the next would block.

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -90,6 +90,22 @@ impl TcpStream {
     pub(crate) fn is_hung_up(&self) -> bool {
         let mut socket = [PollFd::new(self, platform::HUNG_UP)];
         poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
+
+    /// The result of `future`, unless that has to wait and the other end stops sending.
+    pub(crate) async fn unless_hung_up<F: Future>(&self, future: F) -> Option<F::Output> {
+        let mut future = pin!(future);
+        let mut has_waited = false;
+        poll_fn(|context| match future.as_mut().poll(context) {
+            // The reactor may have yet to see the end.
+            Poll::Ready(_) if has_waited && self.is_hung_up() => Poll::Ready(None),
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending => {
+                has_waited = true;
+                self.0.poll_ended(context).map(|_| None)
+            }
+        })
+        .await
     }
 
     /// Sends small writes at once, or not.

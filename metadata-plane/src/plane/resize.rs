@@ -1,0 +1,50 @@
+//! Topics whose number of partitions is fixed (protocol specification, chapter 12, section 15).
+//!
+//! The primary checks at admission, so replicas that do not know the option do not diverge.
+
+use biplane_wire::request::PartitionsRequest;
+use biplane_wire::v12::status::PARTITION_RESIZE_DISABLED;
+use biplane_wire::{Codec as _, ErrorCode, FrameBuffer, Op, Operation, RoutedRequestHeader};
+
+use super::subject;
+use crate::io::{Outcome, Output};
+use crate::reply;
+use crate::state::MetadataState;
+use crate::state::permissions::Action;
+
+pub(super) fn resizes(operation: Operation) -> bool {
+    matches!(
+        operation,
+        Operation::CreatePartitions | Operation::DeletePartitions
+    )
+}
+
+/// Whether [`is_forbidden`] may judge otherwise after this operation.
+pub(super) fn depends_on(operation: Operation) -> bool {
+    use Operation::{CreateTopic, CreateTopicWithAssignments, UpdatePermissions};
+    subject::moves_names(operation)
+        || matches!(
+            operation,
+            CreateTopic | CreateTopicWithAssignments | UpdatePermissions
+        )
+}
+
+/// Whether the request would resize such a topic. Apply refuses a user who lacks the right.
+pub(super) fn is_forbidden(state: &MetadataState, user_id: u32, request: &FrameBuffer) -> bool {
+    if resizes(request.header::<RoutedRequestHeader>().operation())
+        && let Ok(wanted) = PartitionsRequest::decode(request.body())
+        && let Ok((stream, topic)) = state.streams().topic(&wanted.stream, &wanted.topic)
+    {
+        return topic.options.has_fixed_partitions()
+            && state.is_allowed(user_id, Action::ManageTopic(stream.id, topic.id));
+    }
+    false
+}
+
+pub(super) fn refusal(token: u64, request: &RoutedRequestHeader, commit: Op) -> Output {
+    Output::Reply {
+        token,
+        message: reply::refusal_with(request, PARTITION_RESIZE_DISABLED, commit),
+        outcome: Outcome::Refused(ErrorCode::InvalidPartitionsCount),
+    }
+}
