@@ -46,6 +46,7 @@ use crate::repair::{self, Repair, RepairStep};
 use crate::restart::divergence::{self, Inheritance};
 use crate::restart::membership::Membership;
 use crate::restart::older::Older;
+use crate::storage::torn::TornFolders;
 use crate::storage::{Storage, flush};
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::{Pull, Transfer};
@@ -67,6 +68,7 @@ pub(crate) struct Group {
     healing: Option<Box<Healing>>,
     /// An offer that waits for the digests of the segments here.
     held_target: Option<Box<(ReplicaId, Typed<StateTransferTargetHeader>)>>,
+    torn_folders: TornFolders,
     clock: Clock,
     contact: Contact,
 }
@@ -254,6 +256,7 @@ impl Group {
         self.storage.make_durable(&mut self.part, is_locked, cx);
         flush::evict(&mut self.part, self.offers.is_peer_behind(cx), cx);
         self.part.segments.trim_indexes();
+        self.remove_torn_folders(cx);
         let is_refilled = self.membership.is_amnesic() && self.is_refilled();
         self.membership
             .maintain((is_refilled, self.purge.is_due()), &self.part, cx);

@@ -8,6 +8,7 @@
 mod chain;
 mod checkpoint;
 mod damage;
+pub(crate) mod fenced;
 mod found;
 mod gaps;
 mod kept_writes;

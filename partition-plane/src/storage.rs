@@ -12,6 +12,7 @@ pub(crate) mod shed;
 pub(crate) mod superblock;
 mod sync;
 mod table;
+pub(crate) mod torn;
 pub(crate) mod wal;
 
 use biplane_wire::Op;

@@ -32,4 +32,5 @@ mod single;
 mod slow_syncs;
 mod stragglers;
 mod support;
+mod torn_folders;
 mod transfer_faults;

@@ -32,6 +32,8 @@ pub(crate) enum Reason {
     Diverged,
     /// A write that was not synced did not reach the disk.
     Torn,
+    /// They were set aside behind a torn write, and the segments have synced them again.
+    Refetched,
     /// They are not synced, and no checkpoint names their ops.
     BeyondCheckpoint,
     /// They were read, and do not verify.
@@ -55,7 +57,10 @@ impl Reason {
     }
 
     pub(crate) fn remove_folder(self, paths: &Paths) -> DiskOp {
-        let path = paths.dir().clone();
+        self.remove_tree(paths.dir().clone())
+    }
+
+    pub(crate) fn remove_tree(self, path: DiskPath) -> DiskOp {
         self.logged(DiskOp::RemoveTree { path })
     }
 
@@ -130,6 +135,14 @@ fn guarded(op: DiskOp) -> DiskOp {
             len: 1,
         },
         _ => paths::sync_dir(DiskPath::root()),
+    }
+}
+
+/// The path that `op` acts on; for a rename, the new one.
+pub(crate) fn target(op: &DiskOp) -> &DiskPath {
+    match op {
+        DiskOp::Rename { to, .. } => to,
+        other => other.path(),
     }
 }
 

@@ -80,6 +80,7 @@ impl Group {
         }
         storage.checkpoints.complete(&done, part);
         storage.receipts.complete(&done);
+        self.torn_folders.complete(&done);
         storage.retention.remover.complete(&done, part, cx);
         storage.reservation.complete(&done, part);
         if storage
@@ -227,6 +228,16 @@ impl Group {
             let is_replacing =
                 self.purge.is_running() || self.transfer.is_busy() || self.is_unreliable();
             self.storage.shed(is_replacing, &mut self.part, cx);
+        }
+    }
+
+    pub(super) fn remove_torn_folders(&mut self, cx: &mut Context) {
+        if self.torn_folders.is_waiting()
+            && self.part.replica.is_normal()
+            && !self.is_unreliable()
+            && !self.is_moving_files()
+        {
+            self.torn_folders.advance(&self.part, cx);
         }
     }
 

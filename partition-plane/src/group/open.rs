@@ -38,6 +38,7 @@ use crate::storage::checkpoints::Checkpoints;
 use crate::storage::opening::{self, Begin, Opening};
 use crate::storage::retention::rule;
 use crate::storage::superblock::Superblock;
+use crate::storage::torn::TornFolders;
 use crate::storage::wal::PrepareLog;
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::Transfer;
@@ -131,6 +132,7 @@ impl Group {
             repair: Repair::new(&part, cx),
             healing,
             held_target: None,
+            torn_folders: TornFolders::new(found.torn_folders, cx),
             contact: Contact::None,
             clock: Clock::new(cx.now),
             part,

@@ -18,6 +18,7 @@ use crate::format::owner::Owner;
 use crate::group::Group;
 use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
+use crate::recovery::fenced::Survey;
 use crate::recovery::strays::Stray;
 use crate::recovery::{self, Recovered, Verdict};
 
@@ -51,9 +52,15 @@ pub struct RecoveryResult {
 impl RecoveryJob {
     /// Reads the folders. Blocks on the disk and writes nothing.
     pub fn run(self, view: &dyn DiskView) -> RecoveryResult {
-        let read = |(spec, owner)| {
+        let mut survey = Survey::default();
+        let read = |(spec, owner): (GroupSpec, _)| {
             let settings = (&self.limits, &self.options);
-            let recovered = recovery::recover_with(self.identity, settings, &spec, owner, view);
+            let mut recovered = recovery::recover_with(self.identity, settings, &spec, owner, view);
+            if let Some(key) = spec.group.unpack()
+                && recovered.verdict == Verdict::Usable
+            {
+                recovered.torn_folders = survey.torn_folders(key, &recovered, view);
+            }
             (spec, recovered)
         };
         let read_shared = || Box::new(SharedFiles::read(self.identity, view));

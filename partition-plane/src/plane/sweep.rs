@@ -13,6 +13,7 @@ use super::slots::Slot;
 use crate::config::history::History;
 use crate::config::spec::NodeIdentity;
 use crate::format::paths::Paths;
+use crate::recovery::fenced;
 use crate::recovery::strays::{self, Fate, Stray};
 
 /// Folders that get the id of their history in one tick, at most.
@@ -34,7 +35,15 @@ impl fmt::Debug for Sweep {
 
 impl Sweep {
     pub(super) fn run(self, node: NodeIdentity, view: &dyn DiskView) -> Vec<Stray> {
-        let folders = strays::list(view).into_iter();
+        let listing = strays::list(view);
+        for (group, path) in &listing.fenced {
+            // The recovery of a partition's folder has judged the directories beside it.
+            let is_judged = self.known.contains(group) && listing.groups.contains(group);
+            if (self.is_own)(*group) && !is_judged {
+                fenced::log_kept(path);
+            }
+        }
+        let folders = listing.groups.into_iter();
         folders
             .filter(|group| (self.is_own)(*group) && !self.known.contains(group))
             .filter_map(|group| Stray::read(group, (self.history_id, self.revision), node, view))

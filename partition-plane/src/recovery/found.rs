@@ -4,6 +4,7 @@ use biplane_journal::{DiskOp, LoadedSuperblock, SuperblockRecord};
 use biplane_vsr as vsr;
 use biplane_wire::{Message, Op, View};
 
+use super::fenced::TornFolder;
 use super::ledger::{Faults, Ledger};
 use super::prepare_log::RecoveredLog;
 use super::scan::BatchMark;
@@ -116,6 +117,7 @@ pub struct Recovered {
     pub(crate) repairs: Vec<DiskOp>,
     /// Why some files or bytes are quarantined.
     pub(crate) cut: Option<String>,
+    pub(crate) torn_folders: Vec<TornFolder>,
     pub(crate) ledger: Ledger,
     pub(crate) faults: Faults,
     /// The table lists consumer offsets that were deleted before a crash.
@@ -167,6 +169,7 @@ impl Recovered {
             receipts: Vec::new(),
             repairs: Vec::new(),
             cut: None,
+            torn_folders: Vec::new(),
             ledger: Ledger::new(),
             faults: Faults::default(),
             lists_deleted_offsets: false,

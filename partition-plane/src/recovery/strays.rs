@@ -4,7 +4,7 @@ use biplane_journal::{DiskError, DiskPath, DiskView, SuperblockRecord, load_supe
 use biplane_wire::GroupId;
 
 use super::quarantine::fence_number;
-use super::{Folder, NodeIdentity, Recovered, Verdict, scan};
+use super::{Folder, NodeIdentity, Recovered, Verdict, fenced, scan};
 use crate::config::history::Kinship;
 use crate::format::owner::{self, Owner};
 use crate::format::paths::Paths;
@@ -58,22 +58,38 @@ fn was_deleted(owner: Option<Owner>, history_id: Option<u64>, revision: u64) -> 
     })
 }
 
-/// The partitions that have a folder.
-pub(crate) fn list(view: &dyn DiskView) -> Vec<GroupId> {
-    let numbers = |folder: String| {
-        let entries = DiskPath::new(&folder)
+/// The folders below all topics.
+#[derive(Default)]
+pub(crate) struct Listing {
+    /// The partitions that have a folder.
+    pub(crate) groups: Vec<GroupId>,
+    pub(crate) fenced: Vec<(GroupId, DiskPath)>,
+}
+
+pub(crate) fn list(view: &dyn DiskView) -> Listing {
+    let names = |folder: &str| {
+        let entries = DiskPath::new(folder)
             .ok()
             .and_then(|path| view.list(&path).ok());
-        (entries.into_iter().flatten()).filter_map(|entry| entry.name.parse::<u32>().ok())
+        entries.into_iter().flatten().map(|entry| entry.name)
     };
-    let mut groups = Vec::new();
+    let numbers = |folder: String| names(&folder).filter_map(|name| name.parse::<u32>().ok());
+    let mut listing = Listing::default();
     for stream in numbers("streams".to_owned()) {
         for topic in numbers(format!("streams/{stream}/topics")) {
-            let partitions = numbers(format!("streams/{stream}/topics/{topic}/partitions"));
-            groups.extend(partitions.filter_map(|id| GroupId::partition(stream, topic, id)));
+            let parent = format!("streams/{stream}/topics/{topic}/partitions");
+            let group_of = |id| GroupId::partition(stream, topic, id);
+            for name in names(&parent) {
+                listing.groups.extend(name.parse().ok().and_then(group_of));
+                if let Some(group) = fenced::partition_of(&name).and_then(group_of)
+                    && let Ok(path) = DiskPath::new(&format!("{parent}/{name}"))
+                {
+                    listing.fenced.push((group, path));
+                }
+            }
         }
     }
-    groups
+    listing
 }
 
 pub(super) fn read_owner(paths: &Paths, view: &dyn DiskView) -> Result<Option<Owner>, DiskError> {

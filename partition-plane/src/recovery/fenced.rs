@@ -1,0 +1,150 @@
+//! What the quarantine directories beside a partition hold.
+//!
+//! A power cut just after a roll can tear a segment that has successors, and the start sets those
+//! aside. Usually the peers have the same messages. Every other directory is left to the operator.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use biplane_journal::{DiskOp, DiskPath, DiskView};
+use biplane_wire::PartitionKey;
+
+use super::{Recovered, scan};
+use crate::format::paths::Paths;
+use crate::format::removal;
+use crate::format::segments::{self, Segment};
+use crate::format::walk::Walk;
+
+/// A quarantine directory with nothing but what lay behind a torn write.
+#[derive(Debug)]
+pub(crate) struct TornFolder {
+    pub(crate) path: DiskPath,
+    /// No message in it has another offset.
+    pub(crate) offsets: Vec<Range<u64>>,
+}
+
+pub(crate) fn log_kept(path: &DiskPath) {
+    tracing::warn!(%path, "a quarantined folder stays until an operator deletes it");
+}
+
+/// The partition that a quarantine directory of this name was made for.
+pub(super) fn partition_of(name: &str) -> Option<u32> {
+    name.split_once(".fenced.")?.0.parse().ok()
+}
+
+/// Finds the directories of many partitions, with one listing for neighbours of one topic.
+#[derive(Default)]
+pub(crate) struct Survey {
+    parent: Option<DiskPath>,
+    folders: Vec<DiskPath>,
+}
+
+impl Survey {
+    /// The torn folders of a partition, including the one that its repairs will make. The survey
+    /// logs the other directories.
+    pub(crate) fn torn_folders(
+        &mut self,
+        key: PartitionKey,
+        found: &Recovered,
+        view: &dyn DiskView,
+    ) -> Vec<TornFolder> {
+        let paths = Paths::new(key);
+        self.list(paths.parent(), view);
+        let is_own = |path: &&DiskPath| partition_of(path.name()) == Some(key.partition);
+        let earlier = self.folders.iter().filter(is_own);
+        let earlier = earlier.map(|path| (path, earlier_offsets(path, key, view)));
+        let created = found.repairs.iter().filter_map(|repair| match repair {
+            DiskOp::CreateDirs { path } => Some(path),
+            _ => None,
+        });
+        let planned = created.filter(is_own).map(|path| {
+            let names = planned_names(path, &found.repairs);
+            (path, torn_offsets(&names, paths.dir(), key, view))
+        });
+        let mut torn = Vec::new();
+        for (path, offsets) in earlier.chain(planned) {
+            let path = path.clone();
+            match offsets {
+                Some(offsets) => torn.push(TornFolder { path, offsets }),
+                None => log_kept(&path),
+            }
+        }
+        torn
+    }
+
+    fn list(&mut self, parent: DiskPath, view: &dyn DiskView) {
+        if self.parent.as_ref() != Some(&parent) {
+            let entries = view.list(&parent).unwrap_or_default().into_iter();
+            let fenced = entries.filter(|entry| partition_of(&entry.name).is_some());
+            self.folders = fenced.flat_map(|entry| parent.join(&entry.name)).collect();
+            self.parent = Some(parent);
+        }
+    }
+}
+
+/// The files that `repairs` put into `folder`.
+fn planned_names<'a>(folder: &DiskPath, repairs: &'a [DiskOp]) -> Vec<&'a str> {
+    let targets = repairs.iter().map(removal::target);
+    let inside = targets.filter(|path| path.parent().as_ref() == Some(folder));
+    inside.map(DiskPath::name).collect()
+}
+
+fn earlier_offsets(
+    folder: &DiskPath,
+    key: PartitionKey,
+    view: &dyn DiskView,
+) -> Option<Vec<Range<u64>>> {
+    let entries = view.list(folder).ok()?;
+    let names: Vec<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
+    // An install sets diverged segments aside without their indexes.
+    let has_index = names.iter().any(|name| name.ends_with(".index"));
+    if !has_index || entries.iter().any(|entry| entry.is_dir) {
+        return None;
+    }
+    torn_offsets(&names, folder, key, view)
+}
+
+/// The offsets that these files may have. `None` unless they are readable segments, which now lie
+/// in `folder`, and at most the end that was cut from the segment before them.
+fn torn_offsets(
+    names: &[&str],
+    folder: &DiskPath,
+    key: PartitionKey,
+    view: &dyn DiskView,
+) -> Option<Vec<Range<u64>>> {
+    let mut starts = BTreeSet::new();
+    let mut cut_segments = Vec::new();
+    for name in names {
+        let (digits, kind) = name.split_once('.')?;
+        let start: u64 = digits.parse().ok()?;
+        if *name == segments::log_name(start) || *name == segments::index_name(start) {
+            starts.insert(start);
+        } else {
+            kind.strip_prefix("log.")?.parse::<u64>().ok()?;
+            cut_segments.push(start);
+        }
+    }
+    let first = *starts.first()?;
+    let mut offsets = Vec::new();
+    match cut_segments[..] {
+        [] => {}
+        [start] if start < first => offsets.push(start..first),
+        _ => return None,
+    }
+    while let Some(start) = starts.pop_first() {
+        let path = folder.join(&segments::log_name(start)).ok()?;
+        let len = view.len(&path).ok()?.unwrap_or(0);
+        match starts.first() {
+            _ if len == 0 => {}
+            Some(following) => offsets.push(start..*following),
+            None => {
+                let mut walk = Walk::new(key.partition, Segment::empty(start), len, u64::MAX);
+                scan::run(view, &path, &mut walk, |_, _| {}).ok()?;
+                let (whole, _) = walk.finish();
+                // A replica that has the first message of a torn batch has all of them.
+                offsets.push(start..whole.next.saturating_add(u64::from(whole.size < len)));
+            }
+        }
+    }
+    Some(offsets)
+}

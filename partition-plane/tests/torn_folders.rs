@@ -1,0 +1,126 @@
+//! The segments behind a torn write leave their quarantine once the replica has their messages
+//! again. Nothing else does.
+
+use biplane_journal::{DiskOp, DiskPath, DiskView};
+use biplane_partition_plane::{Limits, TopicOptions};
+
+use crate::support::world::World;
+use crate::support::*;
+
+const PARENT: &str = "streams/1/topics/2/partitions";
+const NODE: usize = 1;
+const MESSAGES: u8 = 8;
+/// Enough for a repair and the sync round after it.
+const ROUND_TICKS: u64 = 800;
+
+fn path(name: &str) -> DiskPath {
+    DiskPath::new(&format!("{PARENT}/{name}")).unwrap()
+}
+
+fn fenced(world: &World) -> Vec<String> {
+    let entries = world.nodes[NODE].disk.list(&DiskPath::new(PARENT).unwrap());
+    let names = entries.unwrap().into_iter().map(|entry| entry.name);
+    names.filter(|name| name.contains(".fenced.")).collect()
+}
+
+/// Segments of three messages, which no round has synced. On the `victims` a power cut has left one
+/// batch of the first segment, and so many bytes of the next batch.
+fn torn(victims: &[usize], torn_bytes: usize) -> World {
+    let options = TopicOptions {
+        segment_size: 1_000,
+        ..TopicOptions::default()
+    };
+    let mut world = World::new(3, Limits::tiny(), spec(options), 1);
+    for number in 0..MESSAGES {
+        world.send(&[vec![number; 100]]);
+    }
+    world.converge(50);
+    let first = path("3/00000000000000000000.log");
+    for &victim in victims {
+        world.crash(victim, false);
+        let disk = &mut world.nodes[victim].disk;
+        let bytes = disk.get(&first).unwrap().to_vec();
+        disk.put(&first, &bytes[..bytes.len() / 3 + torn_bytes]);
+    }
+    world
+}
+
+/// `NODE` has set its segments aside and was killed, before any peer could help it.
+fn quarantined() -> World {
+    let mut world = torn(&[NODE], 0);
+    world.cut = vec![(0, NODE), (2, NODE)];
+    world.boot(NODE);
+    world.tick(ROUND_TICKS);
+    assert_eq!(fenced(&world), ["3.fenced.1"]);
+    world.crash(NODE, false);
+    world.cut.clear();
+    world
+}
+
+#[test]
+fn the_folder_goes_once_its_messages_are_synced_again() {
+    for torn_bytes in [0, 300] {
+        let mut world = torn(&[NODE], torn_bytes);
+        world.hold(
+            NODE,
+            |op| matches!(op, DiskOp::Sync { path } if path.name().ends_with("6.log")),
+        );
+        world.boot(NODE);
+        world.tick(300);
+        assert_eq!(fenced(&world), ["3.fenced.1"]);
+        world.release(NODE);
+        assert!(world.run_until(ROUND_TICKS, |world| fenced(world).is_empty()));
+        world.crash(NODE, true);
+        world.cut = vec![(0, NODE), (2, NODE)];
+        world.boot(NODE);
+        world.settle();
+        assert_eq!(world.status(NODE).unwrap().flushed_next, MESSAGES.into());
+        assert!(fenced(&world).is_empty());
+    }
+}
+
+#[test]
+fn the_folder_of_an_earlier_start_goes_and_that_of_a_divergence_stays() {
+    let mut world = quarantined();
+    let disk = &mut world.nodes[NODE].disk;
+    let segment = path("3.fenced.1/00000000000000000003.log");
+    let bytes = disk.get(&segment).unwrap().to_vec();
+    disk.put(&path("3.fenced.9/00000000000000000003.log"), &bytes);
+    world.boot(NODE);
+    world.tick(ROUND_TICKS);
+    assert_eq!(fenced(&world), ["3.fenced.9"]);
+}
+
+#[test]
+fn a_folder_with_anything_else_stays() {
+    for name in [
+        "superblock.a.0",
+        "prepares-7/prepares.wal",
+        "00000000000000000006.log.404",
+        "notes",
+    ] {
+        let mut world = quarantined();
+        let other = path(&format!("3.fenced.1/{name}"));
+        world.nodes[NODE].disk.put(&other, b"other");
+        world.boot(NODE);
+        world.tick(ROUND_TICKS);
+        assert_eq!(world.all_messages(NODE).len(), MESSAGES.into());
+        assert_eq!(fenced(&world), ["3.fenced.1"], "{name}");
+    }
+}
+
+#[test]
+fn the_last_copy_of_lost_messages_stays() {
+    for has_jumps in [true, false] {
+        let mut world = torn(&[0, 1, 2], 0);
+        for node in 0..3 {
+            world.nodes[node].conditions.features.jumps = has_jumps;
+            world.boot(node);
+        }
+        for _ in 0..2 * MESSAGES {
+            world.send(&[vec![99; 100]]);
+        }
+        world.tick(ROUND_TICKS);
+        assert_eq!(fenced(&world), ["3.fenced.1"], "jumps: {has_jumps}");
+    }
+}
