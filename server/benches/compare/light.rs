@@ -62,7 +62,7 @@ fn row(text: &str) -> Result<Row, &'static str> {
     })
 }
 
-fn seconds(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn seconds(text: &str) -> Result<Duration, &'static str> {
     match text.parse() {
         Ok(seconds @ 0.1..=3600.0) => Ok(Duration::from_secs_f64(seconds)),
         _ => Err("expected a number from 0.1 to 3600"),

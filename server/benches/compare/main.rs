@@ -6,6 +6,7 @@
 //! none, or two shards with one.
 //!
 //! With `--light` the client is `biplane bench`, and NATS JetStream may take the ceiling's place.
+//! With `--writes` it counts the device's writes under a steady load.
 
 mod ceiling;
 mod counts;
@@ -28,6 +29,7 @@ mod store;
 #[path = "../../tests/support/standalone.rs"]
 mod support;
 mod tables;
+mod writes;
 
 use std::path::PathBuf;
 
@@ -61,6 +63,8 @@ struct Arguments {
     mode: Mode,
     #[command(flatten)]
     light: light::Options,
+    #[command(flatten)]
+    writes: writes::WriteOptions,
     /// Repeat each large load at this share of its ceiling's rate, for the latency
     #[arg(long, value_name = "SHARE", value_parser = share)]
     offer: Option<f64>,
@@ -170,6 +174,15 @@ async fn compare(mut arguments: Arguments) {
         true => Load::ALL.to_vec(),
         false => arguments.loads,
     };
+    if arguments.writes.is_chosen() {
+        return writes::compare(
+            &contest,
+            &arguments.writes,
+            &arguments.nodes,
+            arguments.rounds,
+        )
+        .await;
+    }
     tables::print_probes(&Probes::run(&contest.dir).expect("the probes"));
     if arguments.light.is_chosen() {
         return light::compare(
