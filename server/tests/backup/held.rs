@@ -1,0 +1,81 @@
+//! Messages and offsets of a `persisted` topic that only the prepare logs have.
+
+use std::fs;
+use std::path::Path;
+
+use super::site::{Content, Site, TOPICS, messages, program, succeeds};
+
+const PERSISTED: &str = TOPICS[0];
+
+/// Whether a segment has all nine batches, each with its headers and 100 bytes.
+fn has_written(site: &Site, node: usize, topic: u32) -> bool {
+    let name = format!("streams/0/topics/{topic}/partitions/0/{:020}.log", 0);
+    fs::metadata(site.cluster.data(node).join(name)).is_ok_and(|file| file.len() == 9 * 404)
+}
+
+/// Three nodes with held ops, and what they serve.
+fn holding() -> (Site, Content) {
+    let mut site = Site::new(3);
+    // 0.4.0 knows no later level.
+    site.cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "2");
+    site.start();
+    site.create_topics();
+    // A consumer's first offset is written at once, and the messages before it too.
+    site.send((PERSISTED, 0), 1, 100);
+    site.store_offset(PERSISTED, 0);
+    site.cluster.wait("the offset files", |cluster| {
+        let file = "streams/0/topics/0/partitions/0/offsets/consumers/1";
+        let lacking = cluster
+            .all()
+            .find(|node| !cluster.data(*node).join(file).exists());
+        lacking.map_or(Ok(()), |node| Err(format!("not at node {node}")))
+    });
+    site.send((PERSISTED, 0), 8, 100);
+    site.store_offset(PERSISTED, 6);
+    site.send((TOPICS[1], 0), 9, 100);
+    let content = site.content(0);
+    assert_eq!(messages(&content, 0, 0).len(), 9);
+    site.assert_holds(&content);
+    // It waits until the later, `replicated` messages are synced.
+    succeeds(&mut site.backup(&site.path("backup")));
+    assert!((0..3).any(|node| has_written(&site, node, 1)));
+    assert!((0..3).any(|node| !has_written(&site, node, 0)));
+    (site, content)
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_backup_has_them_and_a_stop_writes_them() {
+    let (mut site, content) = holding();
+    site.cluster.stop_all();
+    assert!((0..3).all(|node| has_written(&site, node, 0)));
+    Site::restored(1, &site.path("backup")).assert_holds(&content);
+}
+
+/// With `BIPLANE_TEST_OLD_PROGRAM` the killed nodes go back to that build.
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_folders_of_killed_nodes_verify_restore_and_start() {
+    let (mut site, mut content) = holding();
+    // With one node down, the primary's own disk is part of every quorum.
+    let primary = site.cluster.primary();
+    site.cluster.kill(&[(primary + 1) % 3]);
+    site.send((PERSISTED, 0), 1, 100);
+    content.extend(site.content(primary));
+    site.cluster.kill(&site.cluster.running());
+    content.retain(|path, _| path.starts_with("/streams/0/topics/0"));
+    let assert_kept = |site: &mut Site| {
+        let mut expected = site.content(0);
+        expected.extend(content.clone());
+        site.assert_holds(&expected);
+    };
+    for node in 0..3 {
+        succeeds(&mut program("verify", &site.cluster.data(node)));
+        if let Some(older) = std::env::var_os("BIPLANE_TEST_OLD_PROGRAM") {
+            site.cluster.install(node, Path::new(&older));
+        }
+    }
+    assert_kept(&mut Site::restored(1, &site.cluster.data(primary)));
+    site.start();
+    assert_kept(&mut site);
+}
