@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::backup::site::succeeds;
 use crate::support::deployment::LIMIT;
 use crate::support::ports;
 
@@ -66,11 +67,16 @@ impl Scene {
     }
 
     fn command(&self, start: &Start) -> Command {
-        let program = env!("CARGO_BIN_EXE_biplane");
+        let mut program = PathBuf::from(env!("CARGO_BIN_EXE_biplane"));
+        if start.as_nobody {
+            // That user may not reach the build.
+            succeeds(Command::new("cp").arg(&program).arg(self.path("biplane")));
+            program = self.path("biplane");
+        }
         let mut command = match start.shell {
             Some(script) => {
                 let mut command = Command::new("sh");
-                command.args(["-c", script, "sh", program]);
+                command.args(["-c", script, "sh"]).arg(program);
                 command
             }
             None => Command::new(program),

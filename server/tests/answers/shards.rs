@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{done, ready};
 use crate::support::deployment;
-use crate::support::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, RootHash, Setup};
 use crate::support::raw_client::{RawClient, send_body};
 use crate::support::web_tls::Certificate;
 use crate::support::{PASSWORD, Random, server, wait_until};
@@ -97,7 +97,10 @@ fn the_allocation_decides_the_threads_and_their_cpus() {
 #[test]
 fn a_value_that_is_no_allocation_is_refused_before_anything_is_written() {
     for value in ["0", "-1", "3..3", "two", "numa:nodes=", "numa:speed=1"] {
-        let mut cluster = Deployment::new(Setup::new(1));
+        let mut cluster = Deployment::new(Setup {
+            root_hash: RootHash::Real,
+            ..Setup::new(1)
+        });
         cluster.set_all(ALLOCATION, value);
         cluster.start(0);
         assert_eq!(cluster.wait_exit(0).code(), Some(1), "{value}");

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::site::{Content, Site, TOPICS, messages, program, succeeds};
+use crate::support::server::{old_program, program_under_test};
 
 const PERSISTED: &str = TOPICS[0];
 
@@ -52,10 +53,19 @@ fn a_backup_has_them_and_a_stop_writes_them() {
     Site::restored(1, &site.path("backup")).assert_holds(&content);
 }
 
-/// With `BIPLANE_TEST_OLD_PROGRAM` the killed nodes go back to that build.
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn the_folders_of_killed_nodes_verify_restore_and_start() {
+    kill_and_start_with(&program_under_test());
+}
+
+#[test]
+#[ignore = "needs an older release: scripts/rolling-upgrade"]
+fn killed_nodes_go_back_with_held_ops() {
+    kill_and_start_with(&old_program());
+}
+
+fn kill_and_start_with(next_program: &Path) {
     let (mut site, mut content) = holding();
     // With one node down, the primary's own disk is part of every quorum.
     let primary = site.cluster.primary();
@@ -71,9 +81,7 @@ fn the_folders_of_killed_nodes_verify_restore_and_start() {
     };
     for node in 0..3 {
         succeeds(&mut program("verify", &site.cluster.data(node)));
-        if let Some(older) = std::env::var_os("BIPLANE_TEST_OLD_PROGRAM") {
-            site.cluster.install(node, Path::new(&older));
-        }
+        site.cluster.install(node, next_program);
     }
     assert_kept(&mut Site::restored(1, &site.cluster.data(primary)));
     site.start();
