@@ -67,7 +67,9 @@ async fn topology(client: &IggyClient, nodes: usize) {
     };
     let (all, mutable) = (nodes as u32, PartitionResizePolicy::Mutable);
     refused(
-        client.create_topic(shop, "orders", &with(all + 1, mutable)).await,
+        client
+            .create_topic(shop, "orders", &with(all + 1, mutable))
+            .await,
         2018,
     );
     let fixed = with(all, PartitionResizePolicy::Fixed);
