@@ -3,7 +3,11 @@
 use std::fs;
 use std::path::Path;
 
-use super::site::{Content, Site, TOPICS, messages, program, succeeds};
+use super::site::{
+    Content, STREAM, Site, TOPICS, assert_says, ends_with, files, messages, program, succeeds,
+};
+use crate::operations::forks::await_recorded_commit;
+use crate::support::raw_client::send_body;
 use crate::support::server::{old_program, program_under_test};
 
 const PERSISTED: &str = TOPICS[0];
@@ -86,4 +90,24 @@ fn kill_and_start_with(next_program: &Path) {
     assert_kept(&mut Site::restored(1, &site.cluster.data(primary)));
     site.start();
     assert_kept(&mut site);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn verify_notices_damage_to_the_newest_held_batch() {
+    const NEWEST: &[u8] = b"the newest message";
+    let mut site = Site::with_topics(3);
+    site.send((PERSISTED, 0), 3, 100);
+    site.send_body(&send_body(STREAM, PERSISTED, 0, 99, NEWEST));
+    await_recorded_commit(&mut site, 4);
+    site.cluster.kill_all();
+    let data = site.cluster.data(2);
+    succeeds(&mut program("verify", &data));
+    for (path, mut bytes) in files(&data) {
+        while let Some(at) = bytes.windows(NEWEST.len()).position(|text| text == NEWEST) {
+            bytes[at] ^= 1;
+            fs::write(data.join(&path), &bytes).unwrap();
+        }
+    }
+    assert_says(&ends_with(3, &mut program("verify", &data)), "prepares-");
 }

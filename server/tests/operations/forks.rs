@@ -37,7 +37,7 @@ fn await_lost_batches(site: &mut Site) {
 
 /// Waits until a start of node 2 would know that the one partition with messages has committed
 /// so many ops.
-fn await_recorded_commit(site: &mut Site, ops_min: u8) {
+pub(crate) fn await_recorded_commit(site: &mut Site, ops_min: u8) {
     site.cluster.wait("the commit point on node 2", |cluster| {
         let rows = fs::read(cluster.data(2).join("streams/views.superblocks")).unwrap_or_default();
         // The file ends with the seven bytes of the last commit point, and a checksum.
