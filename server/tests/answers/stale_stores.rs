@@ -123,3 +123,22 @@ async fn a_store_for_a_purged_batch_skips_no_new_message() {
     purge().await;
     assert_eq!(offset_after_store(&member, 0, 1).await, None);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_skips_ahead_after_a_purge_and_rewinds_on_purpose() {
+    let mut cluster = with_group(1, PARTITIONS, json!({}), "1h");
+    fill(&mut cluster);
+    let member = Member::new(&cluster, 0).await;
+    assert_eq!(member.next(0).await, Some(0));
+    member
+        .0
+        .purge_topic(&named("s"), &named("t"))
+        .await
+        .unwrap();
+    fill(&mut cluster);
+    assert_eq!(offset_after_store(&member, 0, 1).await, Some(1));
+
+    let polled = member.poll(Some(0), PollingStrategy::offset(0), 1).await;
+    assert_eq!(polled.unwrap().messages.len(), 1);
+    assert_eq!(offset_after_store(&member, 0, 0).await, Some(0));
+}

@@ -24,6 +24,8 @@ pub(super) struct Delivery {
     highest: Option<u64>,
     /// The tick at which this node found that a batch of the member was purged.
     purged_at: Option<u64>,
+    /// The highest offset served before any purge.
+    highest_purged: Option<u64>,
     /// The member has lost the partition, and has not gone on there since.
     is_interrupted: bool,
     /// Where the member stood before others went on. A store of that offset can cross the first
@@ -53,7 +55,7 @@ impl Delivery {
             .is_some_and(|latest| latest.incarnation != incarnation)
         {
             self.latest = None;
-            self.highest = None;
+            self.highest_purged = self.highest_purged.max(self.highest.take());
             self.left_at = None;
             self.purged_at = Some(now);
         }
@@ -79,8 +81,11 @@ impl Delivery {
     }
 
     /// If `offset` counts as one of a purged batch: the tick since which the purge is known.
-    pub(super) fn purged_at(&self, offset: u64) -> Option<u64> {
-        self.purged_at.filter(|_| Some(offset) > self.highest)
+    /// Beyond all that the member can have read, it skips ahead on purpose.
+    pub(super) fn purged_at(&self, offset: u64, may_poll_elsewhere: bool) -> Option<u64> {
+        let may_be_purged = may_poll_elsewhere || Some(offset) <= self.highest_purged;
+        self.purged_at
+            .filter(|_| may_be_purged && Some(offset) > self.highest)
     }
 
     /// The owner stores `offset`. If only another node serves it, its first store after the
@@ -93,8 +98,12 @@ impl Delivery {
     }
 
     /// Whether a store of `offset` says how far the member has read, and so is no rewind.
+    /// An owner that has chosen where to read rewinds on purpose.
     pub(super) fn ends_at(&self, offset: u64) -> bool {
-        self.latest.is_some_and(|latest| latest.last == offset) || self.left_at == Some(offset)
+        let latest = self
+            .latest
+            .filter(|latest| latest.is_by_next || self.is_interrupted);
+        latest.is_some_and(|latest| latest.last == offset) || self.left_at == Some(offset)
     }
 
     /// `was_lost` says whether the member has ever lost the partition.

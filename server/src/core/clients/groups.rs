@@ -204,7 +204,10 @@ impl Groups {
         delivery.follow(incarnation, step.tick);
         // Without an end, a member that has gone on to poll at its own node could never store.
         let still_counts = |tick| !may_poll_elsewhere || is_recent(step, tick);
-        if delivery.purged_at(offset).is_some_and(still_counts) {
+        if delivery
+            .purged_at(offset, may_poll_elsewhere)
+            .is_some_and(still_counts)
+        {
             return Some(StoreMode::Discard);
         }
         if target.ownership == Ownership::Full {

@@ -1,17 +1,18 @@
 //! O34: a former owner never undoes the progress of another member.
 //!
 //! A store is *stale* if its member does not own the partition, or if it repeats the last offset
-//! that the node has served to that member. It must not lower the offset. A member's store at or
-//! below the committed offset must not be refused either, because clients would repeat it.
+//! that the node has served to that member by `next`. It must not lower the offset. A member's
+//! store at or below the committed offset must not be refused either: clients would repeat it.
+//! These rules are those of protocol 0.11; 0.12 fences a former owner by its generation.
 
 use std::collections::BTreeMap;
 
 use biplane_partition_plane::ConsumerKey;
 use biplane_partition_plane::offset_request::OffsetRequest;
-use biplane_wire::{ClientId, Op, Operation, ReplyHeader};
+use biplane_wire::{ClientId, Op, Operation, ReplyHeader, v12};
 
 use super::{Asked, Cursor, Kind};
-use crate::machine::{Answer, Machine};
+use crate::machine::{Answer, Machine, PollFrom};
 use crate::oracle::Violation;
 use crate::oracle::committed::Canon;
 use crate::oracle::messages::{is_purge, offsets};
@@ -70,7 +71,9 @@ fn overwritten(log: &Canon, reply: &ReplyHeader, id: u32) -> Option<u64> {
 
 impl Progress {
     pub(super) fn called(&mut self, machine: &dyn Machine, token: u64, call: Asked) {
-        if let Kind::Store(offset) = call.kind {
+        if let Kind::Store(offset) = call.kind
+            && !v12::is_key(call.member)
+        {
             let committed = committed(machine, call.cursor);
             let store = Store {
                 call,
@@ -93,7 +96,10 @@ impl Progress {
             let may_have_more = open.values().any(|other| {
                 (other.cursor, other.member) == reader && matches!(other.kind, Kind::Poll(_))
             });
-            let last = self.served.get(&reader).map(|(_, last)| *last);
+            let last = self.served.get(&reader).and_then(|(poll, last)| {
+                matches!(poll.kind, Kind::Poll(query) if query.from == PollFrom::Next)
+                    .then_some(*last)
+            });
             let repeats = last == Some(store.offset) && !may_have_more;
             store.was_always_stale &= repeats || owns(machine, store.call) == Some(false);
             let committed = committed(machine, store.call.cursor);
