@@ -94,8 +94,8 @@ pub const BUGS: &[Expectation<Bug>] = expect! {
     Bug::DoubtedRecordUnserved, "doubted-record-unserved":
         ["O17"] in 200 of Decay with &["replicas=3", "misdirect=100"];
     Bug::LeaseNotSkipped, "lease-not-skipped": ["O5"] in 20 of Crash with &["replicas=1"];
-    Bug::SalvageMarksLast, "salvage-marks-last":
-        ["O10"] in 200 of Crash with &["replicas=3", "recovery=true", "crash=700"];
+    Bug::SalvageMarksLast, "salvage-marks-last": ["O10"] in 200 of Crash with
+        &["replicas=3", "recovery=true", "crash=700", "absence=100", "safety=10"];
     Bug::RootNotAdopted, "root-not-adopted":
         ["O1", "O14", "O17"] in 40 of Crash with &["replicas=3", "operator=true", "mishaps=true"];
     Bug::GroupsStayApart, "groups-stay-apart": ["O17"] in 20 of Crash with &["replicas=3"];
