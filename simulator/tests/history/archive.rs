@@ -143,8 +143,22 @@ impl Archive {
         self.wait(|play| leads(play, 0));
     }
 
+    /// Of the files that the running process has made: a start replaces the earlier ones.
+    fn redo_bytes(&mut self, node: u8) -> u64 {
+        if !self.site.play.is_running(node) {
+            return 0;
+        }
+        let files = self.site.play.files(node).into_iter();
+        files
+            .filter_map(|(path, len)| path.starts_with("commits/").then_some(len))
+            .sum()
+    }
+
+    /// Without the zeros of new redo files. Their size is fixed, and a node makes them at its first
+    /// small write, which falls within an event or behind it by chance.
     pub(super) fn measure(&mut self, event: impl FnOnce(&mut Self)) -> Cost {
         let before = NODES.map(|node| self.site.play.usage(node));
+        let redo_before = NODES.map(|node| self.redo_bytes(node));
         let began = self.waited;
         event(self);
         let mut cost = Cost {
@@ -154,7 +168,11 @@ impl Archive {
         for (node, before) in NODES.into_iter().zip(before) {
             let usage = self.site.play.usage(node);
             cost.read = cost.read.max(usage.read - before.read);
-            cost.written = cost.written.max(usage.written - before.written);
+            let zeros = self
+                .redo_bytes(node)
+                .saturating_sub(redo_before[usize::from(node)]);
+            let written = (usage.written - before.written).saturating_sub(zeros);
+            cost.written = cost.written.max(written);
             cost.memory = cost.memory.max(usage.memory);
         }
         cost
