@@ -13,7 +13,6 @@ mod finals;
 mod freezes;
 mod full_stores;
 mod generations;
-mod held;
 mod histories;
 mod later_runs;
 mod losses;

@@ -58,8 +58,7 @@ impl Group {
 
     pub(super) fn heal_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame, cx: &mut Context) {
         let (standing, healing) = (self.standing(), self.healing.get_or_insert_default());
-        self.storage.held.release();
-        healing.on_frame((from, frame), standing, &mut self.part, &self.storage, cx);
+        healing.on_frame((from, frame), standing, &mut self.part, cx);
     }
 
     /// A completion; `false` when it is another machine's.
