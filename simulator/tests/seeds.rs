@@ -63,6 +63,15 @@ fn planes_without_faults_pass_quickly() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn an_oversized_send_leaves_nothing_behind() {
+    let mut sweep = Sweep::default();
+    let outcome = sweep.run(6, Profile::Calm, &[]);
+    sweep.finish();
+    assert!(outcome.counters.get("ClientInput::Oversized") > 0);
+}
+
+#[test]
 #[ignore = "a sweep: scripts/test-long sweeps"]
 fn three_replicas_survive_many_more_seeds() {
     sweep(Profile::Lite, 11..=80);

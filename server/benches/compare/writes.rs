@@ -46,7 +46,7 @@ pub(crate) struct WriteOptions {
     #[arg(long, requires = "writes", default_value_t = 300)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Measured seconds of that load; the default spans two late flushes of each partition
+    /// Measured seconds of that load
     #[arg(long, requires = "writes", default_value = "240", value_parser = seconds)]
     span: Duration,
 }

@@ -14,7 +14,12 @@ impl Ledger {
         match input {
             Input::Client(id, ClientInput::Opened(..)) => _ = self.0.insert(*id, 0),
             Input::Client(id, ClientInput::Closed) => _ = self.0.remove(id),
-            Input::Client(id, ClientInput::Request(frame) | ClientInput::ReadAs(_, frame)) => {
+            Input::Client(
+                id,
+                ClientInput::Request(frame)
+                | ClientInput::ReadAs(_, frame)
+                | ClientInput::Oversized(frame),
+            ) => {
                 if let Some(bytes) = self.0.get_mut(id) {
                     *bytes += frame.message().size();
                 }

@@ -1,11 +1,13 @@
 //! The last part of a run that has passed: the clients fall silent and hang up, without a logout.
 //! Each node must then give up all that it has kept for them (O15).
 
-use biplane_wire::GroupId;
+use biplane_server::core::ClientInput;
+use biplane_wire::{ClientId, GroupId, Message, Operation, decode_client};
 
 use super::{Event, Verdict, World};
 use crate::options::MachineKind;
 use crate::oracle::Violation;
+use crate::requests;
 use crate::time::{Nanos, SECOND};
 use crate::v12::{Link, Order};
 
@@ -41,7 +43,19 @@ impl World {
             deadline: now + PATIENCE,
             nodes: (0..self.options.replicas).collect(),
         });
+        (0..self.options.replicas).for_each(|node| self.send_oversized(node));
         self.check_departure(now)
+    }
+
+    /// The last request of each 0.11 connection is too large, and must leave nothing behind either.
+    fn send_oversized(&mut self, node: u8) {
+        let planes = self.nodes[usize::from(node)].planes();
+        let open = planes.map(|planes| planes.ledger.settled());
+        for id in open.into_iter().flatten().filter(|id| *id < Link::FIRST_ID) {
+            let header = requests::header(Operation::SendMessages, ClientId(id.into()), 1, 1 << 40);
+            let frame = decode_client(Message::from_parts(header, &[])).expect("a valid request");
+            self.feed_link(Link { node, id }, ClientInput::Oversized(frame));
+        }
     }
 
     pub(super) fn check_departure(&mut self, now: Nanos) -> Option<Verdict> {
