@@ -1,5 +1,5 @@
 //! `biplane may-stop`: whether the cluster keeps its quorum without one node, and whether the
-//! replica certificates let that node come back.
+//! certificates let that node come back.
 //!
 //! It asks `/health/ready` of the other nodes of the roster. That takes no login, so a stop hook
 //! works whatever has become of the passwords.
@@ -7,8 +7,9 @@
 //! During a rolling restart some nodes serve HTTP as the running node does, and others as the
 //! edited configuration file says. So it asks each in both ways.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ use super::words;
 use crate::config::{Config, Identity, RosterNode, Variables};
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::hosts::Host;
-use crate::driver::net::tls::{self, TlsError};
+use crate::driver::net::tls::{self, Findings, TlsError};
 use crate::driver::node::CURRENT_CONFIG;
 use crate::driver::os::runtime;
 
@@ -57,7 +58,7 @@ struct MayStopArgs {
 pub fn command() -> clap::Command {
     MayStopArgs::augment_args(clap::Command::new(NAME)).about(
         "Check that a majority is ready without this node. Exit code 0: it may stop; 1: not \
-         checked; 3: the cluster needs it, or a replica certificate must be renewed first",
+         checked; 3: the cluster needs it, or a certificate must be renewed first",
     )
 }
 
@@ -70,7 +71,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
             ExitCode::SUCCESS
         }
         Ok(Verdict::BadCertificate) => {
-            words::complain("the node must not stop: renew the replica certificates first");
+            words::complain("the node must not stop: renew the certificates first");
             ExitCode::from(NEEDED)
         }
         Ok(Verdict::Needed) => {
@@ -154,8 +155,15 @@ async fn check(args: &MayStopArgs) -> Result<Verdict, Box<dyn std::error::Error>
             Some(Ok(())) => {
                 // This check has its own limits. Under `--timeout`, a silent peer that the
                 // majority does not need would turn a yes into a no.
-                let obstacles = tls::obstacles_to_rejoin(&config, own.0).await;
+                let mut obstacles = tls::obstacles_to_rejoin(&config, own.0).await;
+                let (unchecked, problems): (Vec<_>, Vec<_>) = (Findings::of(&config).problems)
+                    .into_iter()
+                    .partition(|problem| is_out_of_reach(problem, running.is_some()));
+                obstacles.extend(problems.iter().map(TlsError::to_string));
                 if obstacles.is_empty() {
+                    for file in unchecked {
+                        words::complain(format_args!("warning: not checked: {file}"));
+                    }
                     return Ok(Verdict::MayStop);
                 }
                 verdict = Verdict::BadCertificate;
@@ -173,6 +181,21 @@ async fn check(args: &MayStopArgs) -> Result<Verdict, Box<dyn std::error::Error>
             Some(left) if !left.is_zero() => runtime::sleep(PAUSE.min(left)).await,
             _ => return Ok(verdict),
         }
+    }
+}
+
+/// Whether the node may well read a file that this command cannot: the command may run as another
+/// user, in another directory, or on another host.
+fn is_out_of_reach(problem: &TlsError, sees_data_folder: bool) -> bool {
+    let TlsError::Unreadable { path, source, .. } = problem else {
+        return false;
+    };
+    let is_same_place =
+        sees_data_folder && path.is_absolute() || path.parent().is_some_and(Path::is_dir);
+    match source.kind() {
+        ErrorKind::PermissionDenied => true,
+        ErrorKind::NotFound => !is_same_place,
+        _ => false,
     }
 }
 

@@ -194,14 +194,4 @@ impl Credentials {
             key: key.into(),
         })
     }
-
-    /// True when the leaf has this name or address.
-    fn names(&self, name: &rustls::pki_types::ServerName<'_>) -> bool {
-        let Some(leaf) = self.chain.first() else {
-            return false;
-        };
-        rustls::server::ParsedCertificate::try_from(leaf)
-            .and_then(|parsed| rustls::client::verify_server_name(&parsed, name))
-            .is_ok()
-    }
 }

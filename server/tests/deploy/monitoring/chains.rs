@@ -1,6 +1,7 @@
 //! An intermediate or a root certificate that expires before its leaf.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
@@ -10,7 +11,7 @@ use time::{Duration, OffsetDateTime};
 use super::site::ensure;
 use crate::support::deployment::{Deployment, Listener, SECRET, SECRET_VARIABLE, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::web_tls::Certificate;
+use crate::support::web_tls::{Authority, Certificate};
 
 const EXPIRY: &str = "biplane_certificate_expiry_timestamp_seconds{listener=\"cluster";
 const EXPIRED: &str = "biplane_warnings{warning=\"certificate_expired";
@@ -190,4 +191,69 @@ fn a_listener_for_clients_takes_a_renewal_with_an_expired_cross_certificate() {
     cluster.signal(0, Signal::HUP);
     // The warning concerns the chain in use.
     cluster.wait_sum(0, EXPIRED, |count| count > 0.0);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn may_stop_refuses_a_renewal_with_which_the_node_cannot_come_back() {
+    let cluster = &mut Deployment::new(Setup::new(3));
+    let folder = cluster.folder().to_owned();
+    let authority = Authority::new(&folder);
+    let [good, elsewhere] = [("good", "127.0.0.1"), ("elsewhere", "127.0.0.9")]
+        .map(|(name, address)| Certificate::issue(&folder, name, address, 90, Some(&authority)));
+    let section = |node: usize| {
+        format!(
+            "[cluster.tls]\nenabled = true\ncert_file = '{0}/{node}.cert'\n\
+             key_file = '{0}/{node}.key'\nca_file = '{1}'\n",
+            folder.display(),
+            authority.cert.display()
+        )
+    };
+    for node in cluster.all() {
+        cluster.renew(node, &good.cert, &good.key);
+        cluster.configure_with(node, &section(node));
+    }
+    cluster.start_all();
+    wait_verdict(cluster, 2, 0, "may stop");
+    let missing = folder.join("missing");
+    for (cert, key, reason) in [
+        (
+            &elsewhere.cert,
+            &elsewhere.key,
+            "does not name this node's address",
+        ),
+        (&good.cert, &missing, "cluster.tls.key_file: cannot read"),
+        (&missing, &good.key, "cluster.tls.cert_file: cannot read"),
+        (&good.cert, &good.cert, "holds no private key"),
+        (&good.cert, &elsewhere.key, "cluster.tls.cert_file"),
+    ] {
+        cluster.renew(2, cert, key);
+        wait_verdict(cluster, 2, 3, reason);
+    }
+    cluster.renew(2, &good.cert, &good.key);
+    let for_clients = format!(
+        "[tcp.tls]\nenabled = true\ncert_file = {:?}\nkey_file = {missing:?}\n",
+        good.cert
+    );
+    cluster.configure_with(2, &(section(2) + for_clients.as_str()));
+    wait_verdict(cluster, 2, 3, "tcp.tls.key_file");
+
+    cluster.configure_with(2, &section(2));
+    fs::set_permissions(&good.key, fs::Permissions::from_mode(0o000)).unwrap();
+    // Root reads any file, unless it gives up its capabilities.
+    let mut command = Command::new("setpriv");
+    if fs::read(&good.key).is_ok() {
+        command.args(["--bounding-set=-all", "--inh-caps=-all"]);
+    }
+    command
+        .arg(cluster.binary(2))
+        .args("may-stop --replica-id 2 --timeout 1m --config".split(' '));
+    command
+        .arg(folder.join("node-2.toml"))
+        .env("IGGY_ENV_PATH", folder.join("none.env"));
+    let output = command.output().unwrap();
+    assert!(
+        output.status.success() && text(&output).contains("warning: not checked"),
+        "{output:?}"
+    );
 }

@@ -1,4 +1,5 @@
-//! What a boot would find in the certificate files of a configuration, for `biplane config check`.
+//! What a boot would find in the certificate files of a configuration, for `biplane config check`
+//! and `biplane may-stop`.
 
 use std::path::Path;
 

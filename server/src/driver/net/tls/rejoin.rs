@@ -15,6 +15,7 @@ use futures_rustls::rustls::version::TLS13;
 use super::expiry::Expiry;
 use super::read_chain;
 use super::replica::{CA_KEY, KEYS, distrust};
+use super::served::flaw;
 use super::trust::{Bundle, Trust};
 use crate::config::{Config, RosterNode};
 use crate::driver::net::hosts::Host;
@@ -23,8 +24,8 @@ use crate::driver::os::runtime::{self, TcpStream};
 /// How long a replica port may take to show its chain.
 const SHOW_LIMIT: Duration = Duration::from_secs(3);
 
-/// A sentence for each chain that has expired or is not trusted, among the chain of the node `own`
-/// and those of the running peers that it dials.
+/// A sentence for each chain that a handshake would refuse, among the chain of the node `own` and
+/// those of the running peers that it dials.
 pub(crate) async fn obstacles_to_rejoin(config: &Config, own: u8) -> Vec<String> {
     let section = &config.cluster.tls;
     if !section.enabled || section.self_signed {
@@ -40,7 +41,8 @@ pub(crate) async fn obstacles_to_rejoin(config: &Config, own: u8) -> Vec<String>
         let expiry = Expiry::of(&chain, Bundle::certificates(bundle.as_ref()));
         let reason = match expiry.filter(Expiry::has_passed) {
             Some(expiry) => expiry.to_string(),
-            None => distrust(bundle.as_ref()?, &chain)?,
+            None => flaw(chain.first()?, Some(&node.ip))
+                .or_else(|| distrust(bundle.as_ref()?, &chain))?,
         };
         Some(format!(
             "node {:?}: {}: {reason}",

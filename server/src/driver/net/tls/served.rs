@@ -119,20 +119,36 @@ impl Source {
     }
 
     pub(super) fn check(&self, credentials: &Credentials, file: &Path) -> Result<(), TlsError> {
-        let now = expiry::now();
-        let has = |name: &str| ServerName::try_from(name).is_ok_and(|it| credentials.names(&it));
-        let reason = match (Fields::of(&credentials.chain[0]), &self.required) {
-            (Some(leaf), _) if now < leaf.not_before => {
-                "the certificate is not valid yet".to_owned()
-            }
-            (Some(leaf), _) if leaf.not_after < now => "the certificate has expired".to_owned(),
-            (_, Some(own)) if !has(own) => format!(
-                "the certificate does not name this node's address {own}; peers will refuse it"
-            ),
-            _ => return Ok(()),
-        };
-        Err(invalid(self.keys.cert_file, file, reason))
+        match flaw(&credentials.chain[0], self.required.as_deref()) {
+            Some(reason) => Err(invalid(self.keys.cert_file, file, reason)),
+            None => Ok(()),
+        }
     }
+}
+
+/// Why a leaf is refused whoever has issued it. Peers ask for the `required` name or address.
+pub(super) fn flaw(leaf: &CertificateDer<'_>, required: Option<&str>) -> Option<String> {
+    let now = expiry::now();
+    match (Fields::of(leaf), required) {
+        (Some(fields), _) if now < fields.not_before => {
+            Some("the certificate is not valid yet".to_owned())
+        }
+        (Some(fields), _) if fields.not_after < now => {
+            Some("the certificate has expired".to_owned())
+        }
+        (_, Some(own)) if !names(leaf, own) => Some(format!(
+            "the certificate does not name this node's address {own}; peers will refuse it"
+        )),
+        _ => None,
+    }
+}
+
+fn names(leaf: &CertificateDer<'_>, name: &str) -> bool {
+    ServerName::try_from(name).is_ok_and(|name| {
+        rustls::server::ParsedCertificate::try_from(leaf)
+            .and_then(|parsed| rustls::client::verify_server_name(&parsed, &name))
+            .is_ok()
+    })
 }
 
 /// Gives each handshake the current chain.
