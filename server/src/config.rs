@@ -302,11 +302,15 @@ pub fn read_file(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
 
 /// Wipes and removes the secrets of a table.
 fn forget(table: &mut Table) {
-    for key in schema::keys().filter(|key| key.kind == schema::Kind::Secret) {
-        if let Some(Value::String(text)) = &mut layers::remove(table, key.path) {
-            text.zeroize();
+    fn wipe(value: Value) {
+        match value {
+            Value::String(mut text) => text.zeroize(),
+            Value::Array(entries) => entries.into_iter().for_each(wipe),
+            _ => {}
         }
     }
+    let secrets = schema::keys().filter(|key| key.kind.is_secret());
+    (secrets.filter_map(|key| layers::remove(table, key.path))).for_each(wipe);
 }
 
 /// Who this node is and whom it talks to.

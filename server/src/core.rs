@@ -41,6 +41,7 @@ pub(crate) mod spans;
 mod stop;
 mod topology;
 pub(crate) mod traces;
+pub(crate) mod used_keys;
 
 use std::collections::VecDeque;
 
@@ -562,9 +563,8 @@ impl Core {
         monitor::CoreReport {
             drained: self.agreement.is_drained(),
             freeze: self.freeze_report(),
-            feature_level: self
-                .agreement
-                .level_report(self.metadata.replica().config()),
+            feature_level: (self.agreement).level_report(self.metadata.replica().config()),
+            encryption_keys: self.agreement.key_report(),
             disk: self.backlog.report(),
             ..(self.monitor).report(planes, identity, clients, self.wall_micros)
         }

@@ -14,6 +14,7 @@ mod freezes;
 mod full_stores;
 mod generations;
 mod histories;
+mod key_changes;
 mod later_runs;
 mod losses;
 mod lost_site;

@@ -193,8 +193,8 @@ impl Polls {
                             key.topic,
                             key.partition,
                             offset,
-                            "a message does not decrypt; check that encryption.enabled and \
-                         encryption.key are the same on all nodes"
+                            "a message does not decrypt; its key belongs in encryption.key or \
+                             encryption.previous_keys, on all nodes"
                         );
                     }
                     PollReply::refused(status::CANNOT_DECRYPT)

@@ -117,7 +117,7 @@ pub(super) fn place_of(
     if operation != Operation::SendMessages {
         return None;
     }
-    let sent = Digest::of_request(operation, body).storable(cx.cipher_for(operation))?;
+    let sent = Digest::of_request(operation, body);
     let is_copy = |entry: &&Resident| {
         let prepare = entry.message.header::<PrepareHeader>();
         // Another login of the client may have used the number for other messages.
@@ -128,7 +128,7 @@ pub(super) fn place_of(
         prepare.client() == header.client()
             && prepare.request() == header.request()
             && entry.count() > 0
-            && content() == Some(sent)
+            && content().is_some_and(|known| sent.is_stored_as(known, cx.cipher_for(operation)))
     };
     let copy = state
         .resident
@@ -160,9 +160,9 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
     let client = header.client().0;
     let number = header.request().0;
     let plain = Digest::of_request(operation, body);
-    let sent = plain.storable(cx.cipher_for(operation)).unwrap_or(plain);
+    let is_sent = |known| plain.is_stored_as(known, cx.cipher_for(operation));
     // The two differ if the client has filled in fields of the batch that the server overwrites.
-    let is_same = |known| known == sent || Some(known) == Digest::recomputed(operation, body);
+    let is_same = |known| is_sent(known) || Some(known) == Digest::recomputed(operation, body);
     let trail = dedup.trail(client);
     let key = dedup.key(client, header.user_id(), number);
     let remembered = key
@@ -182,7 +182,7 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
     }
     let canceled = (!has_other).then(|| cx.fingerprints.contents(canceled_key(header)).next());
     match canceled.flatten().flatten() {
-        Some(own) if own != sent => Comparison::Different,
+        Some(own) if !is_sent(own) => Comparison::Different,
         Some(_) if dedup.is_in_window((client, number)) => Comparison::Same,
         _ if is_unseen && has_other => Comparison::PartlyUnseen,
         _ if is_unseen => Comparison::Unseen,

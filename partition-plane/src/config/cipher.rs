@@ -19,6 +19,12 @@ pub trait Cipher: Send + Sync + RefUnwindSafe {
     /// Decrypts `text` in place. False when the tag does not match.
     fn decrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool;
 
+    /// Further keys, numbered from 0. They only decrypt, and recognise the retries of sends that
+    /// were admitted under them.
+    fn previous(&self, _number: usize) -> Option<&dyn Cipher> {
+        None
+    }
+
     /// False while the key may differ from that of the stored messages. Sends are refused then.
     fn is_trusted(&self) -> bool {
         true
@@ -37,6 +43,11 @@ pub trait Cipher: Send + Sync + RefUnwindSafe {
 
     /// Sees every batch that commits here, so that the host can check its key against it.
     fn on_committed(&self, _batch: &[u8]) {}
+}
+
+/// The key that encrypts, and then the previous ones.
+pub(crate) fn all_keys(cipher: &dyn Cipher) -> impl Iterator<Item = &dyn Cipher> {
+    std::iter::once(cipher).chain((0..).map_while(|number| cipher.previous(number)))
 }
 
 /// A [`Cipher`] as an option of the plane. Only clones are equal.

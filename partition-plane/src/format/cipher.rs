@@ -10,6 +10,7 @@ use biplane_wire::{BatchHeader, FrameBuffer, RoutedRequestHeader, xxh3};
 use super::batch::BATCH_HEADER;
 use super::gap;
 use super::poll_reply::BodyPart;
+use crate::config::cipher::all_keys;
 pub use crate::config::cipher::{Cipher, NONCE_BYTES, SharedCipher, TAG_BYTES};
 
 /// Bytes by which encryption grows a payload, or a block of user headers.
@@ -132,6 +133,7 @@ impl Spread<'_> {
 pub(crate) fn decrypt_batches(cipher: &dyn Cipher, batches: &[BodyPart]) -> Result<BodyPart, u64> {
     let mut buffer = cipher.buffer(batches.iter().map(|part| part.as_bytes().len()).sum());
     let (mut parts, mut at) = (batches.iter().map(BodyPart::as_bytes), 0);
+    let mut key = cipher;
     while let Some(part) = parts.next() {
         let mut header = *BatchHeader::over(part).ok_or(0_u64)?;
         // The header of a batch that is sent in part is a part of its own.
@@ -140,7 +142,15 @@ pub(crate) fn decrypt_batches(cipher: &dyn Cipher, batches: &[BodyPart]) -> Resu
             stored => stored,
         };
         let (head, out) = buffer.as_mut_bytes()[at..].split_at_mut(BATCH_HEADER);
-        let written = decrypt_frames(cipher, stored, out).map_err(|rest| {
+        // A batch has one key, which is nearly always that of the batch before it.
+        let decrypted = decrypt_frames(key, stored, out).or_else(|rest| {
+            let written;
+            (key, written) = all_keys(cipher)
+                .find_map(|other| Some((other, decrypt_frames(other, stored, out).ok()?)))
+                .ok_or(rest)?;
+            Ok(written)
+        });
+        let written = decrypted.map_err(|rest: &[u8]| {
             let delta = rest.get(OFFSET_DELTA_AT..).and_then(<[u8]>::first_chunk);
             let delta = delta.map_or(0, |it| u32::from_le_bytes(*it));
             header.base_offset().saturating_add(delta.into())
@@ -218,7 +228,7 @@ pub fn first_message_end(head: &[u8; HEAD_BYTES]) -> Option<usize> {
 }
 
 /// Whether `cipher` decrypts the first message of a stored batch. `None` for a gap batch and for a
-/// damaged message: they say nothing about a key.
+/// damaged message: they say nothing about a key. Its previous keys are not tried.
 pub fn decrypts_first(cipher: &dyn Cipher, batch: &[u8]) -> Option<bool> {
     let end = first_message_end(batch.first_chunk()?)?;
     let bytes = batch.get(BATCH_HEADER..end)?;

@@ -11,7 +11,7 @@ use std::num::NonZeroU64;
 use biplane_wire::{Batch, Checksum, Operation, Verify, xxh3};
 
 use super::batch::BatchHeader;
-use super::cipher::Cipher;
+use crate::config::cipher::{Cipher, all_keys};
 
 const TAG_SHIFT: u32 = 126;
 const LOGIN_MASK: u64 = u64::MAX >> 2;
@@ -49,6 +49,13 @@ impl Digest {
     pub(crate) fn storable(self, cipher: Option<&dyn Cipher>) -> Option<Self> {
         cipher.map_or(Some(self), |cipher| {
             cipher.keyed_hash(self.0.get()).map(Self::new)
+        })
+    }
+
+    /// Whether `stored` is its storable form under any key: the key may change before a retry.
+    pub(crate) fn is_stored_as(self, stored: Self, cipher: Option<&dyn Cipher>) -> bool {
+        cipher.map_or(self == stored, |cipher| {
+            all_keys(cipher).any(|key| self.storable(Some(key)).unwrap_or(self) == stored)
         })
     }
 }

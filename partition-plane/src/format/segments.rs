@@ -123,6 +123,8 @@ pub struct Segments {
     pinned: BTreeSet<u64>,
     /// Rises whenever a sealed segment may have come, gone or changed.
     changes: u64,
+    /// No batch on disk is older. It is 0 after a start, which reads no old batch.
+    timestamp_floor: u64,
 }
 
 impl Segments {
@@ -143,6 +145,7 @@ impl Segments {
             list: list.into(),
             sums: Sums::default(),
             changes: 0,
+            timestamp_floor: 0,
             gap_runs: GapRuns::default(),
             segment_size: segment_size.max(1),
         }
@@ -183,6 +186,13 @@ impl Segments {
             .iter()
             .find(|segment| segment.size > 0)
             .map(|segment| segment.start)
+    }
+
+    /// At most the oldest base timestamp on disk; `None` without a batch.
+    pub(crate) fn min_timestamp(&self) -> Option<u64> {
+        let oldest = self.list.iter().find(|segment| segment.size > 0)?;
+        let first = oldest.index.first().filter(|entry| entry.position == 0);
+        Some(first.map_or(self.timestamp_floor, |entry| entry.timestamp))
     }
 
     /// Newest base timestamp on disk, or 0.
@@ -282,6 +292,9 @@ impl Segments {
 
     /// Every write of `plan` completed.
     pub fn apply(&mut self, plan: FlushPlan) {
+        if let (None, Some(first)) = (self.first_offset(), plan.batches.first()) {
+            self.timestamp_floor = first.base_timestamp;
+        }
         for part in &plan.parts {
             if part.creates {
                 self.begin_at(part.start);
@@ -452,6 +465,7 @@ impl Segments {
             self.sums.remove(self.list[0].start);
             let oldest = self.list.pop_front()?;
             self.pinned.remove(&oldest.start);
+            self.timestamp_floor = self.timestamp_floor.max(oldest.max_timestamp);
             let totals = self
                 .totals
                 .take()

@@ -1,7 +1,7 @@
 //! What a partition retains, and what its consumer offsets keep from being deleted. Nothing here
 //! changes anything.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use biplane_wire::GroupId;
 
@@ -30,6 +30,18 @@ impl PartitionPlane {
     pub fn has_data(&self, group: GroupId) -> bool {
         let part = self.running(group).map(|it| it.part());
         part.is_some_and(|part| part.replica.is_member() && !part.needs_state())
+    }
+
+    /// Bounds for the timestamps of the messages that a group retains; `None` if it has none. The
+    /// lower bound may be far too low, since this reads no file.
+    pub fn retained_timestamps(&self, group: GroupId) -> Option<RangeInclusive<u64>> {
+        let part = self.running(group)?.part();
+        let mut unflushed = (part.state.resident.iter())
+            .filter(|entry| entry.count() > 0 && entry.next_offset > part.segments.next_offset())
+            .map(|entry| entry.timestamp);
+        let oldest = (part.segments.min_timestamp()).or_else(|| unflushed.clone().next())?;
+        let newest = unflushed.next_back();
+        Some(oldest..=newest.unwrap_or(part.segments.max_timestamp()))
     }
 
     /// How many polls and watches have begun beyond the end of a partition that is led here.

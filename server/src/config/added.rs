@@ -4,6 +4,8 @@
 //! table can: both that struct and [`Added`] are deserialized from it. What a key means is said in
 //! [`super::schema`].
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 
 use super::problem::Problems;
@@ -14,6 +16,7 @@ use super::{layers, structure};
 #[derive(Deserialize)]
 pub(crate) struct Added {
     pub(crate) cluster: Cluster,
+    pub(crate) encryption: Encryption,
     pub(crate) node: Node,
     pub(crate) partition: Partition,
     pub(crate) quic: Quic,
@@ -43,6 +46,12 @@ pub(crate) struct FrontPorts {
     pub(crate) tcp: u16,
     pub(crate) websocket: u16,
     pub(crate) quic: u16,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Encryption {
+    #[serde(default)]
+    pub(crate) retired_keys: BTreeSet<String>,
 }
 
 #[derive(Deserialize)]

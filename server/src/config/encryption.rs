@@ -1,9 +1,10 @@
-//! `encryption.key`. A [`Config`] has no field for it, so it travels with the [`Variables`].
+//! The keys for encryption at rest. A [`Config`] has no field for them, so they travel with the
+//! [`Variables`].
 
 use std::path::Path;
 
 use base64ct::{Base64, Encoding as _};
-use toml::Table;
+use toml::{Table, Value};
 use zeroize::Zeroizing;
 
 use super::problem::Problems;
@@ -11,6 +12,11 @@ use super::{Config, ConfigError, Variables, forget, layers, read_file};
 
 const KEY: &str = "encryption.key";
 const VARIABLE: &str = "IGGY_ENCRYPTION_KEY";
+const PREVIOUS: &str = "encryption.previous_keys";
+const PREVIOUS_VARIABLE: &str = "IGGY_ENCRYPTION_PREVIOUS_KEYS";
+const RETIRED: &str = "encryption.retired_keys";
+/// A poll may have to try each, and every node report names them.
+const PREVIOUS_KEYS_MAX: usize = 16;
 
 fn decode(text: &str) -> Option<Zeroizing<[u8; 32]>> {
     let mut key = Zeroizing::new([0; 32]);
@@ -24,6 +30,19 @@ fn key_of(table: &Table) -> Option<&str> {
     key.filter(|it| !it.is_empty())
 }
 
+fn list_of<'a>(table: &'a Table, path: &str) -> Vec<&'a str> {
+    let entries = layers::get(table, path).and_then(Value::as_array);
+    entries
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .collect()
+}
+
+fn is_fingerprint(text: &str) -> bool {
+    blake3::Hash::from_hex(text).is_ok_and(|hash| hash.to_hex().as_str() == text)
+}
+
 /// Checks a table that still has its secrets.
 pub(super) fn validate(table: &Table, problems: &mut Problems) {
     if !layers::is_enabled(table, "encryption") {
@@ -34,6 +53,19 @@ pub(super) fn validate(table: &Table, problems: &mut Problems) {
         Some(key) => problems.check(decode(key).is_some(), KEY, format!("must be {form}")),
         None => problems.add("encryption.enabled", format!("needs {KEY}: {form}")),
     }
+    let previous = list_of(table, PREVIOUS);
+    let are_keys = previous.iter().all(|key| decode(key).is_some());
+    problems.check(are_keys, PREVIOUS, format!("each entry must be {form}"));
+    let rule = format!("must have at most {PREVIOUS_KEYS_MAX} entries");
+    problems.check(previous.len() <= PREVIOUS_KEYS_MAX, PREVIOUS, rule);
+    // An operator may have put the key itself there.
+    problems.values.remove(RETIRED);
+    let rule = "each entry must be a key's fingerprint, as `biplane status` prints it";
+    problems.check(
+        list_of(table, RETIRED).into_iter().all(is_fingerprint),
+        RETIRED,
+        rule,
+    );
 }
 
 /// The warning of a key that is set while encryption is off. The table still has its secrets.
@@ -48,11 +80,17 @@ impl Variables {
     pub(crate) fn encryption_key(&self) -> Option<Zeroizing<[u8; 32]>> {
         decode(self.get(VARIABLE)?)
     }
+
+    /// The valid keys among `encryption.previous_keys`.
+    pub(crate) fn previous_encryption_keys(&self) -> impl Iterator<Item = Zeroizing<[u8; 32]>> {
+        let list = self.get(PREVIOUS_VARIABLE).unwrap_or_default();
+        list.split(['[', ']', ',', '"']).filter_map(decode)
+    }
 }
 
 impl Config {
-    /// [`Config::load`] of `file`, or [`Config::find`] without one. An `encryption.key` of the file
-    /// is added to `variables`, where `Node::boot` looks for it.
+    /// [`Config::load`] of `file`, or [`Config::find`] without one. The encryption keys of the file
+    /// are added to `variables`, where `Node::boot` looks for them.
     ///
     /// # Errors
     /// [`ConfigError`] with the first rule that fails.
@@ -65,6 +103,11 @@ impl Config {
         let mut table = layers::read(&text, &mut Problems::default());
         if let Some(key) = key_of(&table) {
             variables.set_default(VARIABLE, key);
+        }
+        let previous = Zeroizing::new(list_of(&table, PREVIOUS).join(","));
+        if !previous.is_empty() {
+            let list = Zeroizing::new(format!("[{}]", *previous));
+            variables.set_default(PREVIOUS_VARIABLE, &list);
         }
         forget(&mut table);
         Ok(config)

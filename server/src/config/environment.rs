@@ -65,7 +65,7 @@ pub(super) fn overlay(
         problems
             .places
             .insert(path.clone(), Place::Variable(name.to_owned()));
-        if kind != Kind::Secret {
+        if !kind.is_secret() {
             problems.values.insert(path.clone(), value.to_string());
         } else {
             problems.values.remove(&path);

@@ -36,6 +36,7 @@ pub fn example() -> String {
                 _ => "8090",
             },
             ("", schema::Kind::Whole(_)) => "1",
+            ("", schema::Kind::Secrets | schema::Kind::Texts) => "[]",
             ("", _) => "\"\"",
             (default, _) => default,
         };

@@ -5,7 +5,7 @@ use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table, Value};
 
 use super::problem::{Place, Problem, Problems};
-use super::schema::{self, Kind};
+use super::schema;
 
 /// Reads a file's text and notes where each value stands.
 pub(super) fn read(text: &str, problems: &mut Problems) -> Table {
@@ -96,7 +96,7 @@ impl Reader<'_> {
 /// True for a secret and for whatever a wrong file has below one.
 pub(super) fn is_secret(path: &str) -> bool {
     let path = pattern(path);
-    schema::keys().any(|key| key.kind == Kind::Secret && path.starts_with(key.path))
+    schema::keys().any(|key| key.kind.is_secret() && path.starts_with(key.path))
 }
 
 pub(super) fn join(path: &str, name: &str) -> String {

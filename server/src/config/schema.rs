@@ -16,6 +16,8 @@ pub(super) enum Kind {
     Text,
     /// A string that is never shown.
     Secret,
+    /// An array of such strings.
+    Secrets,
     /// `true` or `false`.
     Flag,
     /// A whole number of at most so much.
@@ -30,6 +32,12 @@ pub(super) enum Kind {
     CpuAllocation,
     /// A duration of at most `u32::MAX` seconds, or a word (chapter 09 section 4.3).
     Expiry,
+}
+
+impl Kind {
+    pub(super) fn is_secret(self) -> bool {
+        matches!(self, Self::Secret | Self::Secrets)
+    }
 }
 
 /// What a key does in this server.

@@ -178,7 +178,7 @@ fn read(key: &Key, value: &mut Value, from_variable: bool) -> Result<(), String>
                 .ok_or_else(|| string(", such as \"64 MiB\""))?;
             ConfigSize::parse(text).map(drop)
         }
-        Kind::Texts => {
+        Kind::Texts | Kind::Secrets => {
             let texts = value
                 .as_array()
                 .map(|array| array.iter().all(Value::is_str));

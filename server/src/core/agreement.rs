@@ -14,6 +14,7 @@ mod freezing;
 mod front;
 mod history;
 mod invariants;
+mod keys;
 mod lead;
 mod orders;
 mod origin;
@@ -45,6 +46,7 @@ use self::features::Features;
 use self::folders::Folders;
 use self::freezing::Freezing;
 use self::history::Descent;
+use self::keys::Keys;
 use self::lead::{Causes, Leadership};
 pub(crate) use self::origin::Origin;
 use self::peers::{Peer, Peers};
@@ -60,8 +62,9 @@ pub(super) use self::view_floor::ViewFloor;
 use super::clients::{Gate, Work};
 use super::cluster_identity::ClusterIdentity;
 use super::level::LevelReport;
-use super::monitor::Notice;
+use super::monitor::{Notice, Planes};
 use super::network::{Moment, Reported, RoundTrips};
+use super::used_keys::OtherKeys;
 use super::{Core, Halt, JobResult, Output, shard};
 
 /// What this node knows of its peers, and has made of it.
@@ -74,6 +77,7 @@ pub(super) struct Agreement {
     syncs: Syncs,
     view_floor: ViewFloor,
     features: Features,
+    keys: Keys,
     pub(super) freezing: Freezing,
     copies: Copies,
     clock: Clock,
@@ -94,11 +98,13 @@ impl Agreement {
     pub(super) fn new(
         config: &biplane_vsr::Config,
         settings: Settings,
+        other_keys: OtherKeys,
         password: Option<Password>,
         view_floor: ViewFloor,
         disk: &dyn DiskView,
     ) -> Self {
         Self {
+            keys: Keys::read(disk, &settings, other_keys),
             peers: Peers::new(config, settings),
             descent: Descent::read(disk),
             folders: Folders::default(),
@@ -190,7 +196,7 @@ impl Agreement {
 
     /// The setting, or the old copy, for which this node cannot be relied on.
     pub(super) fn odd_setting(&self) -> Option<Notice> {
-        let differing = self.verdict.reason(&self.peers);
+        let differing = self.verdict.reason(&self.peers).or(self.keys.reason());
         (self.descent.reason(&self.peers).or(differing)).or(self.copies.reason())
     }
 
@@ -301,6 +307,7 @@ impl Core {
         self.agreement.syncs.note_completion(done, self.tick);
         self.agreement.view_floor.note_completion(done, self.tick);
         self.agreement.features.note_completion(done, self.tick);
+        self.agreement.keys.note_completion(done, self.tick);
         self.agreement.copies.note_completion(done, self.tick);
         if self.agreement.descent.note_completion(done, self.tick)
             || self.agreement.freezing.note_completion(done, self.tick)
@@ -368,6 +375,12 @@ impl Core {
         self.judge_settings(out);
         let now = self.moment();
         self.agreement.judge_features(&self.metadata, now, out);
+        (self.agreement).judge_keys(self.metadata.replica(), self.tick, out);
+        if self.monitor.is_ready()
+            && let Some(planes) = Planes::of(&self.metadata, &self.shards)
+        {
+            self.agreement.review_keys(planes, now);
+        }
         self.work
             .extend(self.agreement.new_history().map(Work::Shard));
         let Agreement { descent, peers, .. } = &mut self.agreement;
@@ -437,7 +450,7 @@ impl Core {
             is_empty: metadata.is_empty(),
             has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
         };
-        let mut verdict = Verdict::of(&it.peers, &mut it.root, own, self.tick, out);
+        let mut verdict = Verdict::of(&it.peers, &it.keys, &mut it.root, own, self.tick, out);
         verdict.may_conclude &= !own.is_empty || it.descent.is_decided(&it.peers);
         if std::mem::replace(&mut it.verdict, verdict) != verdict {
             metadata.trust(
@@ -501,7 +514,7 @@ impl Core {
             is_stopping: self.stop.is_stopping(),
             is_disk_full: self.is_disk_full,
             is_stalled: it.condition.is_stalled,
-            is_outvoted: it.verdict.is_outvoted,
+            has_odd_key: it.verdict.is_outvoted || it.keys.must_leave(),
         };
         let (beat, leadership) = (
             metadata.replica().config().timers.beat(),

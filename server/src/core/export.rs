@@ -91,7 +91,8 @@ impl Core {
                 let survey = Survey {
                     cluster: self.policy.identity.cluster_name.clone(),
                     node: self.policy.identity.own().name.clone(),
-                    key_fingerprint: None,
+                    key_fingerprint: self.agreement.used_keys().latest(),
+                    used_keys: self.agreement.used_keys().clone(),
                     restore: None,
                     history: self.agreement.history().id,
                     first_root: Some(xxh3(metadata.first_root().password_hash.as_bytes())),

@@ -169,6 +169,7 @@ impl Monitor {
             drained: false,
             freeze: Default::default(),
             feature_level: Default::default(),
+            encryption_keys: Vec::new(),
             disk: DiskReport::default(),
             possible_losses: self.losses.total,
             polls_beyond_end: planes

@@ -93,6 +93,7 @@ impl Core {
             agreement: Agreement::new(
                 metadata.replica().config(),
                 settings,
+                setup.other_keys,
                 setup.root_password,
                 view_floor,
                 disk,

@@ -7,6 +7,7 @@ use biplane_state_transfer::{CHUNK_BYTES_MAX, CHUNK_PIECES_MAX};
 
 use super::agreement::{Password, Settings};
 use super::level::Level;
+use super::used_keys::OtherKeys;
 use crate::config::{Config, Identity};
 
 /// The server version told to clients.
@@ -45,6 +46,7 @@ pub struct Setup {
     pub(super) memory: Option<super::Shares>,
     /// What the node compares with its peers.
     pub(super) shared: Settings,
+    pub(super) other_keys: OtherKeys,
     pub(super) root_password: Option<Password>,
 }
 
@@ -92,6 +94,7 @@ pub struct Host {
     pub cipher: Option<partition::cipher::SharedCipher>,
     /// Tells the cipher's key from others.
     pub key_fingerprint: Option<String>,
+    pub(crate) other_keys: OtherKeys,
     /// The root password that the node was started with.
     pub root_password: Option<String>,
     /// New at every start.
@@ -107,6 +110,7 @@ impl Host {
             page_cache_id: 0,
             cipher: None,
             key_fingerprint: None,
+            other_keys: OtherKeys::default(),
             root_password: None,
             random,
         }
@@ -126,6 +130,8 @@ impl Setup {
         setup.limit_memory(host.memory);
         setup.shards = host.shards;
         setup.shared.key = host.key_fingerprint;
+        setup.shared.previous_keys = host.other_keys.previous.clone();
+        setup.other_keys = host.other_keys;
         setup.root_password = host.root_password.map(|it| Password(it.into()));
         let (options, safety) = (&mut setup.partition_options, config.safety());
         setup.policy.is_encrypted = host.cipher.is_some();
@@ -166,6 +172,7 @@ impl Setup {
             first_tick: 0,
             memory: None,
             shared: reported_keys(config),
+            other_keys: OtherKeys::default(),
             root_password: None,
             policy: Policy {
                 identity,

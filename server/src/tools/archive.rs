@@ -36,6 +36,7 @@ use self::generations::Generation;
 use self::superseded::Superseded;
 use super::store::{Access, Fetched, Location, MANIFEST, Store, StoreError};
 use crate::core::export::Offsets;
+use crate::core::used_keys::UsedKeys;
 
 const SNAPSHOT: &str = ".snapshot";
 const METADATA: &str = "metadata";
@@ -46,6 +47,8 @@ const FORMAT: &str = "1";
 const FORMAT_ENCRYPTED: &str = "2";
 /// Of a backup that keeps earlier generations, whose files builds without them would remove.
 const FORMAT_GENERATIONS: &str = "3";
+/// Of a backup whose key has changed, which builds with one key would restore as half readable.
+const FORMAT_KEYS: &str = "4";
 
 /// Why a backup cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +92,9 @@ pub(super) struct Manifest {
     /// Of the key that the messages are encrypted with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_fingerprint: Option<String>,
+    /// Once the key has changed; see [`Manifest::keys`].
+    #[serde(default, skip_serializing_if = "UsedKeys::is_unchanged")]
+    pub(super) used_keys: UsedKeys,
     /// The ids that `biplane restore` gave to the nodes, if it made this cluster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) restores: BTreeSet<String>,
@@ -137,6 +143,11 @@ impl Part {
 }
 
 impl Manifest {
+    /// All keys that its cluster has used.
+    pub(super) fn keys(&self) -> UsedKeys {
+        self.used_keys.clone().with(&self.key_fingerprint)
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         let chunks = self.partitions.values().flat_map(|part| &part.chunks);
         chunks.map(|chunk| chunk.bytes).sum()
@@ -164,6 +175,7 @@ impl Manifest {
     pub(super) fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string(self).expect("its keys are numbers") + "\n";
         let format = match self.key_fingerprint {
+            _ if !self.used_keys.is_unchanged() => FORMAT_KEYS,
             _ if self.keep > 1 => FORMAT_GENERATIONS,
             Some(_) => FORMAT_ENCRYPTED,
             None => FORMAT,
@@ -302,7 +314,7 @@ impl Archive {
         if head != first_line(format, json) {
             return Err(self.damaged(file, "its checksum does not match"));
         }
-        if ![FORMAT, FORMAT_ENCRYPTED, FORMAT_GENERATIONS].contains(&format) {
+        if ![FORMAT, FORMAT_ENCRYPTED, FORMAT_GENERATIONS, FORMAT_KEYS].contains(&format) {
             let place = self.location.to_string();
             return Err(ArchiveError::Newer(place, format.to_owned()));
         }

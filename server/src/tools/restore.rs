@@ -386,8 +386,13 @@ fn complete(
     let (copied_bytes, forecast) = finished?;
     let partitions = words::counted(standby.record.partitions.len() as u64, "partition");
     let messages = words::messages(standby.record.all_pieces().map(Piece::messages).sum());
-    let key = (source.key_fingerprint()?)
-        .map_or("", |_| ", encrypted with the encryption.key of the source");
+    let key = match source.key_fingerprint()? {
+        _ if source.used_keys().required().count() > 1 => {
+            ", encrypted with the encryption.key and encryption.previous_keys of the source"
+        }
+        Some(_) => ", encrypted with the encryption.key of the source",
+        None => "",
+    };
     let gaps = match gaps {
         0 => String::new(),
         count => format!(

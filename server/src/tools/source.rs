@@ -23,7 +23,9 @@ use super::progress::Progress;
 use super::store::{Access, Location, StoreError};
 use super::words;
 use crate::core::group_specs;
+use crate::core::used_keys::UsedKeys;
 use crate::driver::storage::boot_folder::FINGERPRINT;
+use crate::driver::storage::file_disk::FileView;
 
 // The flags with which `restore` and `verify` open a backup. A doc comment would become their help.
 #[derive(Debug, clap::Args)]
@@ -235,6 +237,13 @@ impl Source<'_> {
                 (manifest.key_fingerprint.as_ref()).map(|text| format!("{text}\n").into_bytes())
             ),
             Origin::Node(path) => files::read(&path.join(FINGERPRINT)),
+        }
+    }
+
+    pub(super) fn used_keys(&self) -> UsedKeys {
+        match &self.origin {
+            Origin::Backup { manifest, .. } => manifest.keys(),
+            Origin::Node(path) => UsedKeys::read(&FileView::of(path)),
         }
     }
 

@@ -192,6 +192,18 @@ pub(super) const KEYS: &[Key] = &[
         "encrypt payloads and user headers at rest; the same on all nodes",
     ),
     key("encryption.key", Secret, "\"\"", "base64 of 32 bytes"),
+    key(
+        "encryption.previous_keys",
+        super::Kind::Secrets,
+        "",
+        "up to 16 further keys, which only decrypt",
+    ),
+    key(
+        "encryption.retired_keys",
+        super::Kind::Texts,
+        "",
+        "fingerprints of keys that were used, and that the node may start without",
+    ),
     key("memory_pool.enabled", Flag, "true", "buffer pool").internal(),
     key(
         "memory_pool.size",

@@ -22,6 +22,8 @@ const OWN_KEYS: [&str; 19] = [
     "node.connections_max",
     "node.login_timeout",
     "node.feature_level_max",
+    "encryption.previous_keys",
+    "encryption.retired_keys",
     "cluster.first_boot_waits_for_all_nodes",
     "partition.flush_delay",
     "partition.sync_delay",

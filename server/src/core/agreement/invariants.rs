@@ -31,6 +31,7 @@ impl Agreement {
         self.descent
             .check_invariants(self.features.record(), metadata);
         self.features.check_invariants();
+        self.keys.check_invariants(self.peers.settings());
         self.freezing.check_invariants();
         self.syncs.check_invariants();
     }

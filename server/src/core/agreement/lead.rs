@@ -29,7 +29,8 @@ pub(super) struct Causes {
     pub(super) is_stopping: bool,
     pub(super) is_disk_full: bool,
     pub(super) is_stalled: bool,
-    pub(super) is_outvoted: bool,
+    /// It is outvoted on the key, or its peers cannot decrypt with its key.
+    pub(super) has_odd_key: bool,
 }
 
 /// The end of the last fault.
@@ -89,7 +90,7 @@ impl Leadership {
         if self.view.map(|it| it.0) != view {
             self.view = view.map(|view| (view, now));
         }
-        let has_fault = causes.is_disk_full || causes.is_stalled || causes.is_outvoted;
+        let has_fault = causes.is_disk_full || causes.is_stalled || causes.has_odd_key;
         if has_fault {
             let unfit_beats = match self.fault.map(|it| (now - it.last_tick, it.unfit_beats)) {
                 Some((0 | 1, beats)) => beats,

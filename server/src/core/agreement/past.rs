@@ -1,13 +1,17 @@
-//! What a node makes of its data's past: the history, and within it the level and old copies.
+//! What a node makes of its data's past: the history, and in it the level, keys and old copies.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::History;
 use biplane_vsr::Replica;
 
 use super::copies::Consequence;
+use super::freezing::hears_majority;
+use super::keys::Standing;
 use super::{Agreement, Feature, history};
 use crate::core::cluster_identity::ClusterIdentity;
+use crate::core::monitor::Planes;
 use crate::core::network::Moment;
+use crate::core::used_keys::{KeyReport, UsedKeys};
 use crate::core::{Output, shard};
 
 impl Agreement {
@@ -52,6 +56,47 @@ impl Agreement {
         self.condition.logs_retention = self.has(Feature::RetentionMarkers);
         // A single node reserves its offsets ahead instead.
         self.condition.logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
+    }
+
+    pub(super) fn judge_keys(&mut self, metadata: &Replica, now: u64, out: &mut Vec<Output>) {
+        if self.peers.settings().key.is_none() {
+            return;
+        }
+        let standing = Standing {
+            is_informed: self.condition.has_data && hears_majority(&self.peers, metadata.config()),
+            may_change: self.has(Feature::KeyChanges),
+        };
+        out.extend(
+            self.keys
+                .update(&self.peers, standing, now)
+                .map(Output::Disk),
+        );
+        self.peers.set_used_keys(self.keys.used());
+    }
+
+    /// For a node that is ready.
+    pub(super) fn review_keys(&mut self, planes: Planes<'_>, own: Moment) {
+        if planes.metadata.replica().leads() {
+            let now = Moment {
+                micros: self.time(own.micros),
+                ..own
+            };
+            self.keys.review(&self.peers, planes, now);
+        }
+    }
+
+    /// Whether the node must take no send, because a peer might be unable to decrypt it.
+    #[inline]
+    pub(in crate::core) fn refuses_sends(&self) -> bool {
+        self.is_outvoted() || !self.keys.may_encrypt()
+    }
+
+    pub(in crate::core) fn used_keys(&self) -> &UsedKeys {
+        self.keys.used()
+    }
+
+    pub(in crate::core) fn key_report(&self) -> Vec<KeyReport> {
+        self.keys.report(self.peers.settings())
     }
 
     pub(super) fn judge_copy(

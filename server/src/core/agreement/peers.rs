@@ -16,6 +16,7 @@ use crate::core::Output;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Moment, Outlets, Reported, RoundTrips};
+use crate::core::used_keys::UsedKeys;
 
 /// Ticks for which a 0.12 login is put off for the first report on a new link.
 const FIRST_REPORT_TICKS: u64 = 200;
@@ -268,6 +269,15 @@ impl Peers {
         if before
             .is_none_or(|before| before.level < record.level || before.identity != record.identity)
         {
+            self.hasten();
+        }
+    }
+
+    pub(super) fn set_used_keys(&mut self, used: &UsedKeys) {
+        let is_implied = used.0.keys().eq(&self.own.settings.key);
+        let told = (!is_implied).then_some(used);
+        if self.own.used_keys.as_ref() != told {
+            self.own.used_keys = told.cloned();
             self.hasten();
         }
     }

@@ -17,6 +17,7 @@ pub(super) enum FileQueue {
     Freeze = 6,
     Origin = 9,
     HistoryId = 12,
+    Keys = 14,
 }
 
 impl FileQueue {

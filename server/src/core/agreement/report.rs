@@ -3,7 +3,7 @@
 //! It is the JSON body of a [`Mark::Report`]. A field that is missing means no, so a report leaves
 //! out what is rarely true: every link carries a report for each beat.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;
 
 use biplane_partition_plane::History;
@@ -17,6 +17,7 @@ use super::origin::Origin;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, Outlets, Waits};
+use crate::core::used_keys::UsedKeys;
 
 /// Bytes of a body that is read.
 const BODY_MAX: usize = 16 << 10;
@@ -38,6 +39,9 @@ pub(in crate::core) struct Settings {
     /// The fingerprint of the key for encryption at rest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) key: Option<String>,
+    /// Those of the keys that only decrypt.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(in crate::core) previous_keys: BTreeSet<String>,
     /// The root user that the node begins its state with.
     pub(in crate::core) root_name: String,
     pub(in crate::core) root_hash: String,
@@ -51,6 +55,11 @@ pub(in crate::core) struct Settings {
 impl Settings {
     /// The key among the `limits` that bounds the prepares of a partition in flight.
     pub(in crate::core) const PIPELINE_DEPTH: &str = "partition.prepare_queue_depth";
+
+    /// Whether the node can decrypt with the key of this fingerprint.
+    pub(super) fn has_key(&self, key: &str) -> bool {
+        self.key.as_deref() == Some(key) || self.previous_keys.contains(key)
+    }
 }
 
 /// What is known of the folder that a node has started from: see [`super::copies`].
@@ -141,6 +150,9 @@ pub(super) struct Report {
     pub(super) lineage: Option<Lineage>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<Stand>,
+    /// `None` if the key of its settings is the only one that it has used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) used_keys: Option<UsedKeys>,
     pub(super) counters: Counters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,

@@ -10,6 +10,7 @@
 
 use biplane_vsr::{Quorums, ReplicaSet};
 
+use super::keys::Keys;
 use super::peers::{Peer, Peers};
 use super::report::{Report, Settings};
 use super::root::Root;
@@ -25,7 +26,8 @@ pub(super) struct Verdict {
     /// See [`biplane_vsr::Replica::trust`].
     pub(super) trusted: ReplicaSet,
     pub(super) may_conclude: bool,
-    /// A majority has another key: this node must neither encrypt nor decrypt.
+    /// A majority has another key, or the key has changed to one that this node lacks. This
+    /// node must neither encrypt nor decrypt.
     pub(super) is_outvoted: bool,
     /// This node is the one to mend.
     is_odd: bool,
@@ -45,6 +47,7 @@ impl Verdict {
     /// Starts the checks of passwords that it lacks, and counts those peers as undecided.
     pub(super) fn of(
         peers: &Peers,
+        keys: &Keys,
         root: &mut Root,
         own: Own,
         now: u64,
@@ -53,10 +56,14 @@ impl Verdict {
         let settings = peers.settings();
         let other_count = peers.reporting(|it| it.settings.nodes != settings.nodes);
         let same = peers.reporting(|_| true).minus(other_count);
-        let other_key = peers
-            .reporting(|it| it.settings.key != settings.key)
-            .minus(other_count);
         let with_data = peers.reporting(|it| it.condition.has_data);
+        let is_first_boot = own.is_empty && with_data.is_empty();
+        let other_key = peers
+            .reporting(|report| match is_first_boot {
+                true => report.settings.key != settings.key,
+                false => keys.differs(settings, report),
+            })
+            .minus(other_count);
         let holders = with_data.minus(other_count);
         let mut verdict = Self {
             other_count,
@@ -99,11 +106,15 @@ impl Verdict {
             verdict.may_conclude = is_first || peers.iter().any(|it| it.is_older());
             verdict.is_odd = !differing.union(other_count).is_empty();
         } else {
-            let shares_key =
-                |one: &Report| peers.reporting(|it| it.settings.key == one.settings.key);
+            let shares_key = |one: &Report| {
+                reports(other_key)
+                    .filter(|(_, other)| other.settings.key == one.settings.key)
+                    .count()
+            };
             let majority = Quorums::new(settings.nodes).view_change;
-            let is_majority = |it: &Report| shares_key(it).minus(other_count).len() >= majority;
-            verdict.is_outvoted = reports(other_key).any(|it| is_majority(it.1));
+            let is_majority = |report: &Report| shares_key(report) >= majority.into();
+            verdict.is_outvoted = reports(other_key)
+                .any(|(_, report)| is_majority(report) || keys.has_missed_change(settings, report));
             verdict.is_odd = verdict.is_outvoted || other_count.len() > same.len() + 1;
         }
         verdict
@@ -145,10 +156,10 @@ impl Verdict {
                  and --fresh",
             ),
             (
-                "encryption.enabled or encryption.key",
+                "encryption.enabled, encryption.key or encryption.previous_keys",
                 self.other_key,
-                "restart the node that has the wrong key with the right one; if it refuses, with \
-                 --fresh too",
+                "restart the node that lacks a key of its cluster with the keys of the others; if \
+                 it refuses, with --fresh too",
             ),
         ];
         let serious = rows.into_iter().filter_map(|(what, nodes, advice)| {

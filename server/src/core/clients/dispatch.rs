@@ -283,7 +283,7 @@ impl Clients {
             (_, None) => return Err(Refusal::Evict(EvictionReason::NoSession)),
             (_, Some(_)) if step.metadata.is_recovering() => return TRY_AGAIN,
             (_, Some(_)) if step.admission().is_closed() => self.frozen.turn_away(step, origin),
-            (SendMessages, Some(_)) if step.agreement.is_outvoted() => return TRY_AGAIN,
+            (SendMessages, Some(_)) if step.agreement.refuses_sends() => return TRY_AGAIN,
             (SendMessages, Some(bound)) => self.sends.send(step, request, bound)?,
             (StoreConsumerOffset | DeleteConsumerOffset, Some(bound)) => {
                 offsets::write_offset(step, &mut self.groups, &request, bound)?;

@@ -18,6 +18,7 @@ use super::readiness::Readiness;
 use crate::core::disk::DiskReport;
 use crate::core::freeze::FreezeReport;
 use crate::core::level::LevelReport;
+use crate::core::used_keys::KeyReport;
 
 /// Partition groups that are named in a report.
 pub(crate) const GROUPS_NAMED_MAX: usize = 200;
@@ -44,6 +45,8 @@ pub(crate) struct CoreReport {
     pub(crate) drained: bool,
     pub(crate) freeze: FreezeReport,
     pub(crate) feature_level: LevelReport,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) encryption_keys: Vec<KeyReport>,
     pub(crate) disk: DiskReport,
     /// Losses, or possible losses, that the `replicated` policy permits.
     pub(crate) possible_losses: u64,

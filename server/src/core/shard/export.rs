@@ -6,6 +6,8 @@ use biplane_partition_plane::{self as plane, BodyPart, ConsumerKey, PartitionPla
 use biplane_wire::{GroupId, Op, View};
 use serde::{Deserialize, Serialize};
 
+use crate::core::used_keys::UsedKeys;
+
 /// Consumer offsets after which a survey leaves out the extents of further partitions.
 const SURVEY_OFFSETS_MAX: usize = 100_000;
 /// Bytes after which a read takes no further batch.
@@ -88,9 +90,11 @@ pub(crate) struct ReadQuery {
 pub(crate) struct Survey {
     pub(crate) cluster: String,
     pub(crate) node: String,
-    /// Of the key for encryption at rest. The driver fills it in.
+    /// Of the key for encryption at rest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key_fingerprint: Option<String>,
+    #[serde(default, skip_serializing_if = "UsedKeys::is_unchanged")]
+    pub(crate) used_keys: UsedKeys,
     /// The id that `biplane restore` gave to the data folder. The driver fills it in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) restore: Option<Box<str>>,

@@ -160,6 +160,10 @@ impl Node {
             page_cache_id: folder.page_cache_id(),
             cipher: encryption.as_ref().map(Encryption::cipher),
             key_fingerprint: encryption.as_ref().map(Encryption::fingerprint),
+            other_keys: encryption
+                .as_ref()
+                .map(Encryption::other_keys)
+                .unwrap_or_default(),
             root_password: root::given_password(&settings.variables, settings.with_default_root),
             ..Host::new(shares, random)
         };

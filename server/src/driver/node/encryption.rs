@@ -12,11 +12,15 @@
 //! | set | none | the key's | starts, and judges by the first message that arrives |
 //! | set | none | another | refuses |
 //! | set | none | none | the same as with the key's, and takes no send while it is refilled |
+//!
+//! A previous key counts as the key does. Once the key has changed, the node also refuses to start
+//! without any key of its [record](UsedKeys) that the operator has not retired.
 
 mod aes;
 mod samples;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use biplane_partition_plane::cipher::SharedCipher;
@@ -24,29 +28,33 @@ use biplane_wire::Recycler;
 
 use self::aes::Key;
 pub(crate) use self::watch::Watch;
-use self::watch::{Evidence, Watched};
+use self::watch::{Evidence, Proof, Watched};
 use crate::config::{Config, ConfigError, Variables};
+use crate::core::used_keys::{OtherKeys, UsedKeys};
 use crate::core::{Input, boot};
 use crate::driver::node::BootError;
 use crate::driver::os::mailbox::Post;
 use crate::driver::queries::question::Status;
 use crate::driver::storage::boot_folder::{BootFolder, FINGERPRINT};
-use crate::driver::storage::file_disk::DataFolder;
+use crate::driver::storage::file_disk::{DataFolder, FileView};
 
 /// The keys that a refusal names.
 pub(crate) const SECTION: &str = "encryption.";
 /// What to do about every refusal.
 pub(crate) const ADVICE: &str = "set encryption.enabled and encryption.key (IGGY_ENCRYPTION_KEY) \
      as they were when the messages were stored, the same on all nodes; no message was changed. \
-     Only if no node has an encrypted message, delete encryption.fingerprint in the data folder \
-     to change them";
+     After a change of the key, keep the earlier ones in encryption.previous_keys, or give up \
+     their messages by naming their fingerprints in encryption.retired_keys. Only if no node has \
+     an encrypted message, delete encryption.fingerprint and encryption.keys in the data folder \
+     to begin anew";
 const DOES_NOT_DECRYPT: &str =
     "does not decrypt the stored messages: they have another key, or are not encrypted";
 
-/// A key that nothing in the data folder speaks against.
+/// Keys that nothing in the data folder speaks against.
 pub(crate) struct Encryption {
     cipher: Arc<Watched>,
     evidence: Evidence,
+    other_keys: OtherKeys,
 }
 
 impl Encryption {
@@ -67,33 +75,89 @@ impl Encryption {
             })
         };
         let stored = BootFolder::of(folder.path()).run(|it| boot::read(it, FINGERPRINT))?;
+        let stored = stored.map(|text| text.trim().to_owned());
+        let used = UsedKeys::read(&FileView::of(folder.path()));
+        let is_encrypted = stored.is_some() || !used.is_empty();
         if !config.encryption.enabled {
-            let reason = "is false, but the messages are encrypted";
-            return stored.map_or(Ok(None), |_| Err(refused("enabled", reason)));
+            return match is_encrypted {
+                true => Err(refused(
+                    "enabled",
+                    "is false, but the messages are encrypted",
+                )),
+                false => Ok(None),
+            };
         }
-        let key = variables.encryption_key();
-        let key = Key::new(&*key.ok_or_else(|| refused("key", "is missing"))?);
-        let is_known = stored.as_ref().map(|it| it.trim() == key.fingerprint());
-        let sampled = samples::decrypt(&key, folder.path());
-        let is_trusted = match (sampled, is_known) {
-            (Some(false), _) => return Err(refused("key", DOES_NOT_DECRYPT)),
-            (None, Some(false)) => {
-                return Err(refused("key", "is not the key of the last start"));
+        let key = variables
+            .encryption_key()
+            .ok_or_else(|| refused("key", "is missing"))?;
+        let all = [key]
+            .into_iter()
+            .chain(variables.previous_encryption_keys());
+        let keys: Vec<Key> = all.map(|bytes| Key::new(&bytes)).collect();
+        let held = fingerprints(&keys);
+        let retired = config.added().encryption.retired_keys;
+        let is_given = |key: &String| held.contains(key) || retired.contains(key);
+        if let Some(lacking) = used.required().find(|key| !is_given(key)) {
+            let reason = format!("lacks a key that has been used, with the fingerprint {lacking}");
+            return Err(refused("previous_keys", &reason));
+        }
+
+        // The messages of a retired key decrypt with none, and say nothing about the others.
+        let has_retired = used.has_retired() || !retired.is_empty();
+        let sampled = samples::decrypting(&keys, folder.path())
+            .filter(|found| !(found.is_empty() && has_retired && is_encrypted));
+        let is_known = !used.is_empty() || stored.as_ref().is_some_and(is_given);
+        let folders_key = (stored.iter())
+            .map(|key| {
+                format!(
+                    "; the folder's key has the fingerprint {}",
+                    key.escape_debug()
+                )
+            })
+            .collect::<String>();
+        let proven = match sampled.as_deref() {
+            Some([]) => return Err(refused("key", &format!("{DOES_NOT_DECRYPT}{folders_key}"))),
+            Some([key, ..]) => Some(*key),
+            None if is_encrypted && !is_known => {
+                return Err(refused(
+                    "key",
+                    &format!("is not the key of the last start{folders_key}"),
+                ));
             }
-            (Some(true), _) | (None, Some(true)) => true,
             // Nothing can arrive at a new single node.
-            (None, None) => !config.cluster.enabled && !folder.path().join("streams").exists(),
+            None => (!config.cluster.enabled && !folder.path().join("streams").exists())
+                .then_some(&keys[0]),
         };
-        if is_trusted && is_known != Some(true) {
-            key.write_fingerprint(folder.path())?;
+        let mut found = fingerprints(sampled.iter().flatten().copied());
+        found.extend(stored.filter(is_given));
+        if let Some(key) = proven.filter(|_| !is_known) {
+            aes::write_fingerprint(key.fingerprint(), folder.path())?;
+            found.insert(key.fingerprint().to_owned());
         }
-        let (cipher, evidence) =
-            Watched::new(key, is_trusted, sampled.is_some(), Arc::clone(memory));
-        Ok(Some(Self { cipher, evidence }))
+        let proof = match sampled {
+            Some(_) => Proof::Message,
+            None if is_known || proven.is_some() => Proof::Fingerprint,
+            None => Proof::None,
+        };
+        let other_keys = OtherKeys {
+            previous: fingerprints(&keys[1..]),
+            retired,
+            found,
+        };
+        let (cipher, evidence) = Watched::new(keys, proof, has_retired, Arc::clone(memory));
+        Ok(Some(Self {
+            cipher,
+            evidence,
+            other_keys,
+        }))
     }
 
     pub(crate) fn fingerprint(&self) -> String {
         self.cipher.key().fingerprint().to_owned()
+    }
+
+    pub(crate) fn other_keys(&self) -> OtherKeys {
+        self.other_keys.clone()
     }
 
     /// For the partitions.
@@ -108,7 +172,12 @@ impl Encryption {
         status: &Arc<Status>,
         stop: &Post<Input>,
     ) -> std::io::Result<Watch> {
-        status.set_key_fingerprint(self.cipher.key().fingerprint());
         self.evidence.watch(folder.path(), status, stop)
     }
+}
+
+fn fingerprints<'a>(keys: impl IntoIterator<Item = &'a Key>) -> BTreeSet<String> {
+    keys.into_iter()
+        .map(|key| key.fingerprint().to_owned())
+        .collect()
 }

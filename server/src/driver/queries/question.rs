@@ -136,7 +136,6 @@ pub(crate) struct Status {
     is_frozen: AtomicBool,
     pub(crate) time: SharedTime,
     readiness: Mutex<Arc<Readiness>>,
-    key_fingerprint: Mutex<Option<String>>,
     pub(crate) cluster: Mutex<Option<ClusterIdentity>>,
     /// The id that `biplane restore` gave to the data folder.
     pub(crate) restore: Mutex<Option<String>>,
@@ -188,15 +187,6 @@ impl Status {
 
     pub(crate) fn set_readiness(&self, readiness: Arc<Readiness>) {
         *self.readiness.lock() = readiness;
-    }
-
-    /// Of the key for encryption at rest.
-    pub(crate) fn key_fingerprint(&self) -> Option<String> {
-        self.key_fingerprint.lock().clone()
-    }
-
-    pub(crate) fn set_key_fingerprint(&self, fingerprint: &str) {
-        *self.key_fingerprint.lock() = Some(fingerprint.to_owned());
     }
 
     pub(crate) fn update(&self, metadata: &MetadataPlane, own: ReplicaId) {

@@ -17,6 +17,7 @@ use serde::Serialize;
 use super::primaries::are_enough;
 use super::{BackupArgs, BackupError};
 use crate::core::export::{READ_BYTES_MAX, ReadQuery, Survey, SurveyQuery};
+use crate::core::used_keys::UsedKeys;
 use crate::driver::os::runtime;
 use crate::tools::connect::{Cluster, Error, Node, NodeList, Request};
 
@@ -79,7 +80,9 @@ pub(super) struct Client {
     /// By node, in the last survey.
     have_answered: Mutex<Vec<bool>>,
     cluster: String,
-    key_fingerprint: Option<String>,
+    /// Those of the node that answered first.
+    first_keys: UsedKeys,
+    keys: Mutex<UsedKeys>,
     restores: Mutex<BTreeSet<String>>,
     history: Mutex<History>,
     first_roots: Mutex<BTreeSet<u64>>,
@@ -114,7 +117,8 @@ impl Client {
             have_answered: Mutex::default(),
             list,
             cluster: own.cluster,
-            key_fingerprint: own.key_fingerprint,
+            first_keys: own.used_keys.with(&own.key_fingerprint),
+            keys: Mutex::default(),
             restores: Mutex::default(),
             history: Mutex::default(),
             first_roots: Mutex::default(),
@@ -126,9 +130,9 @@ impl Client {
         &self.cluster
     }
 
-    /// Of the key that the messages are encrypted with.
-    pub(super) fn key_fingerprint(&self) -> Option<&str> {
-        self.key_fingerprint.as_deref()
+    /// The keys that the nodes which have answered a survey have used.
+    pub(super) fn keys(&self) -> UsedKeys {
+        self.keys.lock().clone()
     }
 
     /// The ids that `biplane restore` gave to the nodes that have answered a survey.
@@ -145,6 +149,7 @@ impl Client {
     pub(super) fn forget_history(&self) {
         *self.history.lock() = History::default();
         self.restores.lock().clear();
+        *self.keys.lock() = UsedKeys::default();
     }
 
     /// Whether a node that has answered a survey was set up with this hash of root's password.
@@ -201,7 +206,8 @@ impl Client {
             let found = format!("as node {:?} of cluster {:?}", survey.node, survey.cluster);
             return Err(Failure::Unexpected(name, found));
         }
-        if survey.key_fingerprint != self.key_fingerprint {
+        let keys = survey.used_keys.clone().with(&survey.key_fingerprint);
+        if !keys.is_related(&self.first_keys) {
             let found = "with other encryption settings than the node that answered first";
             return Err(Failure::Unexpected(name, found.into()));
         }
@@ -211,6 +217,7 @@ impl Client {
             return Err(Failure::Unexpected(name, found.into()));
         }
         history.id = history.id.or(survey.history);
+        self.keys.lock().add_for_backup(&keys);
         self.restores
             .lock()
             .extend(survey.restore.as_deref().map(String::from));

@@ -196,6 +196,7 @@ impl Feed<'_> {
             })
         };
         let has_same_past = client.history().id == last.manifest.history
+            && client.keys() == last.manifest.keys()
             && client.restores().is_subset(&last.manifest.restores);
         if !wanted.iter().all(is_same) || !has_same_past {
             return Ok(false);

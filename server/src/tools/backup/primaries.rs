@@ -310,6 +310,7 @@ mod tests {
                 cluster: String::new(),
                 node: String::new(),
                 key_fingerprint: None,
+                used_keys: Default::default(),
                 restore: None,
                 history: None,
                 first_root: None,

@@ -160,7 +160,8 @@ fn attempt(
         began_at,
         number: archive.next_number(),
         keep,
-        key_fingerprint: client.key_fingerprint().map(str::to_owned),
+        key_fingerprint: client.keys().latest(),
+        used_keys: client.keys(),
         restores: &earlier.restores | &client.restores(),
         history: client.history().id,
         // Otherwise the generations of nightly runs would be gone in minutes.

@@ -15,6 +15,7 @@ use super::segments::lengths;
 use super::target::{Target, create_dirs_unsynced};
 use super::{Node, RestoreError};
 use crate::core::boot::Origin;
+use crate::core::used_keys::UsedKeys;
 use crate::driver::storage::boot_folder::FINGERPRINT;
 use crate::tools::archive::Manifest;
 use crate::tools::files::FileError;
@@ -67,6 +68,9 @@ pub(super) fn finish(
     }
     if let Some(fingerprint) = source.key_fingerprint()? {
         target.write(FINGERPRINT, &fingerprint)?;
+    }
+    if let Some(record) = source.used_keys().encode() {
+        target.write(UsedKeys::FILE, &record)?;
     }
     let origin = Origin {
         digest: xxh3(digest.finalize().as_bytes()),

@@ -36,7 +36,8 @@ pub(super) fn check_metadata(
     let Some(manifest) = source.manifest() else {
         return other("it is the copy of a node");
     };
-    if manifest.cluster != basis.cluster || manifest.key_fingerprint != basis.key_fingerprint {
+    let keys = basis.used_keys.clone().with(&basis.key_fingerprint);
+    if manifest.cluster != basis.cluster || !manifest.keys().is_related(&keys) {
         return other("its cluster has another name or encryption key");
     }
     let (now, then) = (&manifest.restores, &basis.restores);

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cuts::{Cuts, Piece};
 use super::whole::Whole;
+use crate::core::used_keys::UsedKeys;
 use crate::tools::archive::Manifest;
 
 const MAGIC: &str = "biplane-restore";
@@ -43,6 +44,8 @@ pub(super) struct Basis {
     pub(super) number: u64,
     pub(super) began_at: u64,
     pub(super) key_fingerprint: Option<String>,
+    #[serde(default, skip_serializing_if = "UsedKeys::is_unchanged")]
+    pub(super) used_keys: UsedKeys,
     pub(super) restores: BTreeSet<String>,
     pub(super) history: Option<u64>,
     #[serde(skip)]
@@ -56,6 +59,7 @@ impl Basis {
             number: manifest.number,
             began_at: manifest.began_at,
             key_fingerprint: manifest.key_fingerprint.clone(),
+            used_keys: manifest.used_keys.clone(),
             restores: manifest.restores.clone(),
             history: manifest.history,
             snapshot,

@@ -20,6 +20,7 @@ use super::segments::Folder;
 use super::{Node, RestoreError};
 use crate::core::boot::formats::LEVELS_MARKER;
 use crate::core::boot::{CLEAN_STOP, Origin, RESTORING, UNUSED};
+use crate::core::used_keys::UsedKeys;
 use crate::driver::os::platform;
 use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
 use crate::driver::storage::file_disk::LOCK;
@@ -34,7 +35,13 @@ const READERS: &str = "restore.readers";
 /// How often both sides of a handover look.
 pub(super) const HANDOVER_PERIOD: Duration = Duration::from_millis(20);
 /// What a finish writes beside `metadata` and `streams`.
-const MARKS: [&str; 4] = [CLEAN_STOP, FINGERPRINT, RESTORE_ID, Origin::FILE];
+const MARKS: [&str; 5] = [
+    CLEAN_STOP,
+    FINGERPRINT,
+    UsedKeys::FILE,
+    RESTORE_ID,
+    Origin::FILE,
+];
 /// What a start that has failed may have noted about the identity and the generation of its finish.
 const START_NOTES: [&str; 6] = [
     "commits",

@@ -1,6 +1,6 @@
 //! The table of `biplane status`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use serde_json::Value;
@@ -44,6 +44,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     }
     freeze(&mut out, status);
     feature_level(&mut out, status);
+    encryption_keys(&mut out, status);
     reasons(&mut out, status);
     warnings(&mut out, status);
     damage(&mut out, status);
@@ -179,6 +180,32 @@ fn feature_level(out: &mut String, status: &ClusterStatus) {
     let _ = writeln!(out, "\nfeature level {cluster} of {build}");
     for obstacle in items(&report["obstacles"]) {
         let _ = writeln!(out, "  {}", word(obstacle));
+    }
+}
+
+/// What each node does with each key, and whether the key can be retired.
+fn encryption_keys(out: &mut String, status: &ClusterStatus) {
+    let mut keys: BTreeMap<String, Vec<(&NodeStatus, &Value)>> = BTreeMap::new();
+    for node in &status.nodes {
+        for key in items(node.field("/encryption_keys")) {
+            keys.entry(word(&key["fingerprint"]))
+                .or_default()
+                .push((node, key));
+        }
+    }
+    for (fingerprint, reports) in keys {
+        let any_says = |field: &str| reports.iter().any(|(_, key)| key[field] == true);
+        let need = match any_says("may_be_needed") {
+            true => "retained messages may need it",
+            false if reports.iter().all(|(_, key)| key["role"] == "retired") => continue,
+            false if any_says("was_used") => "no retained message needs it",
+            false => "it has not been used",
+        };
+        let roles = reports
+            .iter()
+            .map(|(node, key)| format!("{} {}", name(node), word(&key["role"])));
+        let roles = Vec::from_iter(roles).join(", ");
+        let _ = writeln!(out, "\nencryption key {fingerprint}\n  {roles}; {need}");
     }
 }
 

@@ -14,6 +14,7 @@ pub(in crate::core) enum Feature {
     ReservedOffsets,
     Freezes,
     FixedPartitions,
+    KeyChanges,
     DeepPipelines,
     TimedRoutes,
     ClientProtocol12,
@@ -41,7 +42,7 @@ pub(super) enum Need {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -49,6 +50,7 @@ impl Feature {
         Self::ReservedOffsets,
         Self::Freezes,
         Self::FixedPartitions,
+        Self::KeyChanges,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -72,6 +74,7 @@ impl Feature {
             Self::ReservedOffsets  => ("reserved offsets",     Need::Level(Level(2))),
             Self::Freezes          => ("freezes",              Need::Level(Level(2))),
             Self::FixedPartitions  => ("fixed partitions",     Need::Level(Level(3))),
+            Self::KeyChanges       => ("key changes",          Need::Level(Level(3))),
             Self::DeepPipelines    => ("deep pipelines",       Need::Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Need::Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),

@@ -38,7 +38,6 @@ impl Web {
             Reply::Metadata(payload) => Answer::of(200, BYTES, payload),
             Reply::Survey(mut survey) => {
                 bulk::leave_loop().await;
-                survey.key_fingerprint = self.status.key_fingerprint();
                 survey.restore = self.status.restore.lock().as_deref().map(Box::from);
                 Answer::json(&survey)
             }

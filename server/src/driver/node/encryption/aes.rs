@@ -51,12 +51,12 @@ impl Key {
     pub(super) fn fingerprint(&self) -> &str {
         &self.fingerprint
     }
+}
 
-    pub(super) fn write_fingerprint(&self, folder: &Path) -> Result<(), FolderError> {
-        let (path, text) = (folder.join(FINGERPRINT), format!("{}\n", self.fingerprint));
-        let written = boot_folder::replace(&path, text.as_bytes());
-        written.map_err(|source| FolderError::Unusable { path, source })
-    }
+pub(super) fn write_fingerprint(fingerprint: &str, folder: &Path) -> Result<(), FolderError> {
+    let path = folder.join(FINGERPRINT);
+    let written = boot_folder::replace(&path, format!("{fingerprint}\n").as_bytes());
+    written.map_err(|source| FolderError::Unusable { path, source })
 }
 
 impl Cipher for Key {

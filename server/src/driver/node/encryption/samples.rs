@@ -1,19 +1,22 @@
-//! Tries a key on a few messages of the segment files.
+//! Tries keys on a few messages of the segment files.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use biplane_partition_plane::cipher::{self, Cipher, HEAD_BYTES};
+use biplane_partition_plane::cipher::{self, HEAD_BYTES};
 use biplane_partition_plane::segments::{INDEX_ENTRY_BYTES, IndexEntry};
 use biplane_wire::FRAME_SIZE_MAX_LIMIT;
+
+use super::aes::Key;
 
 /// Messages that a key must fail on before the others are left untried.
 const SAMPLES_MAX: usize = 256;
 
-/// Whether `key` decrypts any of the messages that are tried; `None` when there is none. What
+/// The keys that decrypt any of the messages that are tried; `None` when there is none. What
 /// cannot be read is passed over: recovery deals with it.
-pub(super) fn decrypt(key: &dyn Cipher, folder: &Path) -> Option<bool> {
+pub(super) fn decrypting<'a>(keys: &'a [Key], folder: &Path) -> Option<Vec<&'a Key>> {
     let partitions = numbered(folder.join("streams"))
         .flat_map(|stream| numbered(stream.join("topics")))
         .flat_map(|topic| numbered(topic.join("partitions")));
@@ -22,11 +25,28 @@ pub(super) fn decrypt(key: &dyn Cipher, folder: &Path) -> Option<bool> {
     let results = logs.flat_map(|log| {
         // Apache Iggy lets an operator turn encryption on in the middle of a segment.
         let positions = [Some(0), last_indexed(&log)].into_iter().flatten();
-        positions.filter_map(move |at| cipher::decrypts_first(key, &first_message(&log, at)?))
+        positions.filter_map(move |at| key_of(keys, &first_message(&log, at)?))
     });
     let mut results = results.take(SAMPLES_MAX).peekable();
     results.peek()?;
-    Some(results.any(|decrypts| decrypts))
+    let mut found = BTreeSet::new();
+    for number in results.flatten() {
+        found.insert(number);
+        if found.len() == keys.len() {
+            break;
+        }
+    }
+    Some(found.into_iter().map(|number| &keys[number]).collect())
+}
+
+/// Which of the keys decrypts a batch, if any does; `None` if the batch says nothing about keys.
+pub(super) fn key_of(keys: &[Key], batch: &[u8]) -> Option<Option<usize>> {
+    for (number, key) in keys.iter().enumerate() {
+        if cipher::decrypts_first(key, batch)? {
+            return Some(Some(number));
+        }
+    }
+    Some(None)
 }
 
 fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {

@@ -8,18 +8,18 @@
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use biplane_journal::ReadBuffer;
-use biplane_partition_plane::cipher::{self, Cipher, NONCE_BYTES, TAG_BYTES};
+use biplane_partition_plane::cipher::{Cipher, NONCE_BYTES, TAG_BYTES};
 use biplane_wire::Recycler;
 use crossbeam::channel::{self, Receiver, RecvTimeoutError, Sender};
 use tracing::{error, info, warn};
 
-use super::aes::Key;
+use super::aes::{Key, write_fingerprint};
 use super::{ADVICE, DOES_NOT_DECRYPT, SECTION, samples};
 use crate::core::Input;
 use crate::driver::node::NodeEnd;
@@ -31,8 +31,22 @@ const READY_PAUSE: Duration = Duration::from_millis(10);
 /// Pause between two searches of the data folder, and between two tries to write the fingerprint.
 const FOLDER_PAUSE: Duration = Duration::from_secs(1);
 
+/// What the data folder has shown of the keys at the start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Proof {
+    None,
+    Fingerprint,
+    /// A fingerprint, and a message that decrypts.
+    Message,
+}
+
 struct State {
-    key: Key,
+    /// The first one encrypts.
+    keys: Vec<Key>,
+    /// The fingerprint of the key that has decrypted the first message.
+    proven: OnceLock<String>,
+    /// A message that no key decrypts may be of a retired one.
+    has_retired: bool,
     /// The fingerprint is on disk.
     is_trusted: AtomicBool,
     /// A message was tried.
@@ -58,15 +72,17 @@ pub(crate) struct Watch(Arc<State>);
 
 impl Watched {
     pub(super) fn new(
-        key: Key,
-        is_trusted: bool,
-        is_judged: bool,
+        keys: Vec<Key>,
+        proof: Proof,
+        has_retired: bool,
         memory: Arc<dyn Recycler>,
     ) -> (Arc<Self>, Evidence) {
         let state = Arc::new(State {
-            key,
-            is_trusted: is_trusted.into(),
-            is_judged: is_judged.into(),
+            keys,
+            proven: OnceLock::new(),
+            has_retired,
+            is_trusted: (proof != Proof::None).into(),
+            is_judged: (proof == Proof::Message).into(),
             is_wrong: false.into(),
         });
         let (sender, verdicts) = channel::bounded(1);
@@ -79,7 +95,7 @@ impl Watched {
     }
 
     pub(super) fn key(&self) -> &Key {
-        &self.state.key
+        &self.state.keys[0]
     }
 }
 
@@ -90,6 +106,10 @@ impl Cipher for Watched {
 
     fn decrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
         self.key().decrypt(nonce, text, tag)
+    }
+
+    fn previous(&self, number: usize) -> Option<&dyn Cipher> {
+        Some(self.state.keys.get(number + 1)?)
     }
 
     fn keyed_hash(&self, value: u64) -> Option<u64> {
@@ -106,19 +126,26 @@ impl Cipher for Watched {
 
     fn on_committed(&self, batch: &[u8]) {
         if !self.state.is_judged.load(SeqCst)
-            && let Some(decrypts) = cipher::decrypts_first(self.key(), batch)
-            && self.state.judge(decrypts)
+            && let Some(found) = samples::key_of(&self.state.keys, batch)
+            && self
+                .state
+                .judge(found.map(|number| &self.state.keys[number]))
         {
-            let _ = self.verdicts.try_send(decrypts);
+            let _ = self.verdicts.try_send(found.is_some());
         }
     }
 }
 
 impl State {
     /// True for the first verdict, which alone counts.
-    fn judge(&self, decrypts: bool) -> bool {
+    fn judge(&self, decrypting: Option<&Key>) -> bool {
+        match decrypting {
+            Some(key) => _ = self.proven.set(key.fingerprint().to_owned()),
+            None if self.has_retired => return false,
+            None => {}
+        }
         let is_first = !self.is_judged.swap(true, SeqCst);
-        if is_first && !decrypts {
+        if is_first && decrypting.is_none() {
             self.is_wrong.store(true, SeqCst);
         }
         is_first
@@ -158,9 +185,10 @@ impl Evidence {
             // Read first: a node that is ready has all its files.
             let is_ready = status.readiness().is_ready();
             if is_ready || search_at <= Instant::now() {
-                let found = samples::decrypt(&state.key, &folder);
-                if found.is_some_and(|decrypts| state.judge(decrypts)) {
-                    break found;
+                if let Some(found) = samples::decrypting(&state.keys, &folder)
+                    && state.judge(found.first().copied())
+                {
+                    break Some(!found.is_empty());
                 }
                 search_at = Instant::now() + FOLDER_PAUSE;
             }
@@ -180,9 +208,11 @@ impl Evidence {
     /// The fingerprint is durable before the first message is encrypted.
     fn trust(&self, folder: &Path) {
         let (state, mut has_warned) = (&self.state, false);
+        // Without a message the node is ready, so its cluster has accepted its own key.
+        let fingerprint = (state.proven.get()).map_or(state.keys[0].fingerprint(), String::as_str);
         // The cipher and the watch hold the state for as long as the node runs.
         while !state.is_trusted.load(SeqCst) && Arc::strong_count(state) > 1 {
-            match state.key.write_fingerprint(folder) {
+            match write_fingerprint(fingerprint, folder) {
                 Ok(()) => state.is_trusted.store(true, SeqCst),
                 Err(error) => {
                     if !std::mem::replace(&mut has_warned, true) {

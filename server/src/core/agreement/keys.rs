@@ -1,0 +1,276 @@
+//! Which key this node may encrypt with, and how long an earlier one is needed.
+//!
+//! A new key enters the [record](UsedKeys) once every peer has reported that it can decrypt with
+//! it. From then on a node that lacks it is the one to mend, and an absent peer stops nothing.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
+use biplane_vsr::ReplicaSet;
+use tracing::info;
+
+use super::peers::{Peer, Peers};
+use super::queues::FileQueue;
+use super::report::{Report, Settings};
+use super::small_file::SmallFile;
+use crate::core::monitor::{Notice, Planes};
+use crate::core::network::Moment;
+use crate::core::used_keys::{KeyReport, OtherKeys, Period, UsedKeys};
+
+/// Between two looks at all partitions.
+const REVIEW_TICKS: u64 = 100;
+
+/// Why the node does not encrypt with its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    /// It has several keys, and has yet to hear which of them its cluster uses.
+    Cluster,
+    Peers(ReplicaSet),
+    Level,
+    Disk,
+}
+
+/// What the keys need to know of the node.
+#[derive(Clone, Copy)]
+pub(super) struct Standing {
+    /// It has data, and hears a majority.
+    pub(super) is_informed: bool,
+    /// The feature level allows a second key.
+    pub(super) may_change: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Keys {
+    used: UsedKeys,
+    file: SmallFile<UsedKeys>,
+    retired: BTreeSet<String>,
+    wait: Option<Wait>,
+    review_due: u64,
+}
+
+impl Keys {
+    pub(super) fn read(disk: &dyn DiskView, own: &Settings, others: OtherKeys) -> Self {
+        let stored = UsedKeys::read(disk);
+        let mut used = stored.clone().with(&others.found);
+        if used.is_empty() && own.previous_keys.is_empty() {
+            used = used.with(&own.key);
+        }
+        for (key, usage) in &mut used.0 {
+            // The start was refused if the operator has not retired such a key.
+            usage.is_retired = !own.has_key(key);
+        }
+        let is_current = own.key.as_ref().is_none_or(|key| used.is_current(key));
+        Self {
+            used,
+            file: SmallFile::new(UsedKeys::path(), FileQueue::Keys, stored),
+            retired: others.retired,
+            review_due: 0,
+            wait: (!is_current).then_some(Wait::Cluster),
+        }
+    }
+
+    pub(super) fn used(&self) -> &UsedKeys {
+        &self.used
+    }
+
+    #[inline]
+    pub(super) fn may_encrypt(&self) -> bool {
+        self.wait.is_none()
+    }
+
+    pub(super) fn must_leave(&self) -> bool {
+        matches!(self.wait, Some(Wait::Peers(_) | Wait::Level))
+    }
+
+    #[inline]
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.file.note_completion(done, now);
+    }
+
+    /// Whether either node lacks a key that the other one uses.
+    pub(super) fn differs(&self, own: &Settings, peer: &Report) -> bool {
+        let theirs = &peer.settings;
+        let (Some(own_key), Some(their_key)) = (&own.key, &theirs.key) else {
+            return own.key != theirs.key;
+        };
+        let is_theirs_used =
+            (peer.used_keys.as_ref()).is_none_or(|used| used.is_current(their_key));
+        is_theirs_used && !own.has_key(their_key)
+            || self.used.is_current(own_key) && !theirs.has_key(own_key)
+            || self.lacks_required(own, peer)
+    }
+
+    /// Whether the peer shows that this node's cluster has used a key which the node lacks.
+    pub(super) fn has_missed_change(&self, own: &Settings, peer: &Report) -> bool {
+        (peer.used_keys.as_ref()).is_some_and(|used| used.is_related(&self.used))
+            && self.lacks_required(own, peer)
+    }
+
+    fn lacks_required(&self, own: &Settings, peer: &Report) -> bool {
+        let mut required = peer.used_keys.iter().flat_map(UsedKeys::required);
+        required.any(|key| {
+            !own.has_key(key) && !self.retired.contains(key) && !self.used.0.contains_key(key)
+        })
+    }
+
+    /// Takes what the peers know, begins to use the node's key if it may, and stores the record.
+    pub(super) fn update(
+        &mut self,
+        peers: &Peers,
+        node: Standing,
+        now: u64,
+    ) -> Option<DiskRequest> {
+        let own = peers.settings();
+        let key = own.key.as_ref()?;
+        for report in peers.iter().filter_map(Peer::kin_report) {
+            if report.condition.has_data && report.settings.nodes == own.nodes {
+                self.merge(own, report);
+            }
+        }
+        self.used.trim();
+        let has_encrypted = self.may_encrypt() && self.used.is_current(key);
+        self.wait = self.obstacle(key, peers, node);
+        if self.wait.is_none() && !self.used.is_current(key) {
+            info!(
+                fingerprint = key,
+                "the node begins to encrypt with this key"
+            );
+            let period = &mut self.used.0.entry(key.clone()).or_default().period;
+            *period = Period {
+                number: period
+                    .number
+                    .saturating_add(period.ended_at.is_some().into()),
+                ..Period::default()
+            };
+        }
+        if self.used.is_unchanged() {
+            return None;
+        }
+        if !has_encrypted && !self.file.stored().is_current(key) {
+            self.wait = self.wait.or(Some(Wait::Disk));
+        }
+        self.file.store(&self.used, UsedKeys::encode, now)
+    }
+
+    /// A key that this node lacks stays out, so that no peer's wrong key can refuse its next start.
+    fn merge(&mut self, own: &Settings, peer: &Report) {
+        let only_key;
+        let theirs = match &peer.used_keys {
+            Some(used) => used,
+            None => {
+                only_key = UsedKeys::default().with(&peer.settings.key);
+                &only_key
+            }
+        };
+        for (key, usage) in &theirs.0 {
+            let is_retired = usage.is_retired || self.retired.contains(key);
+            if own.has_key(key) || is_retired || self.used.0.contains_key(key) {
+                let known = self.used.0.entry(key.clone()).or_default();
+                known.period = known.period.max(usage.period);
+                known.is_retired = !own.has_key(key);
+            }
+        }
+    }
+
+    fn obstacle(&self, key: &str, peers: &Peers, node: Standing) -> Option<Wait> {
+        if self.used.is_current(key) {
+            return None;
+        }
+        if self.used.is_empty() {
+            return (!node.is_informed).then_some(Wait::Cluster);
+        }
+        let has_key = |report: &Report| report.settings.has_key(key);
+        let lacking = peers.those(|peer| !peer.kin_report().is_some_and(has_key));
+        match lacking.is_empty() {
+            true => (!node.may_change).then_some(Wait::Level),
+            false => Some(Wait::Peers(lacking)),
+        }
+    }
+
+    /// Ends the periods of keys that no node has as its `encryption.key`, and finds those whose
+    /// messages are gone. Only a primary that is ready knows enough of all partitions.
+    pub(super) fn review(&mut self, peers: &Peers, planes: Planes<'_>, now: Moment) {
+        if self.used.is_unchanged() || now.tick < self.review_due {
+            return;
+        }
+        self.review_due = now.tick + REVIEW_TICKS;
+        let of_peers = peers.iter().map(|peer| Some(&peer.kin_report()?.settings));
+        // While a node is absent or waits, its operator may yet go back to the earlier key.
+        let chosen: Option<Vec<&String>> = of_peers
+            .chain([Some(peers.settings())])
+            .map(|node| node?.key.as_ref().filter(|key| self.used.is_current(key)))
+            .collect();
+        for (key, usage) in &mut self.used.0 {
+            let period = &mut usage.period;
+            if let Some(end) = period.ended_at {
+                period.is_unneeded =
+                    period.is_unneeded || retained(planes).all(|times| *times.start() > end);
+            } else if chosen.as_ref().is_some_and(|keys| !keys.contains(&key)) {
+                // A clock that was ahead has left timestamps in the future.
+                let newest = retained(planes).map(|times| *times.end());
+                period.ended_at = Some(newest.fold(now.micros, u64::max));
+            }
+        }
+    }
+
+    pub(super) fn reason(&self) -> Option<Notice> {
+        let (why, advice) = match self.wait? {
+            Wait::Cluster | Wait::Disk => return None,
+            Wait::Peers(lacking) => {
+                let ids = Vec::from_iter(lacking.iter().map(|id| id.to_string()));
+                (
+                    format!("replica {} has not reported it", ids.join(", ")),
+                    "start the nodes that are down; if one lacks the key, swap this node's keys \
+                     back, and first add the new key to encryption.previous_keys on every node",
+                )
+            }
+            Wait::Level => (
+                "a change of the key needs feature level 3".to_owned(),
+                "swap this node's keys back; upgrade all nodes, and remove node.feature_level_max",
+            ),
+        };
+        let message =
+            format!("the node neither leads nor encrypts: its encryption.key is new, and {why}");
+        Some(Notice::new("key_not_shared", message, advice))
+    }
+
+    pub(super) fn report(&self, own: &Settings) -> Vec<KeyReport> {
+        let held = own.key.iter().chain(&own.previous_keys);
+        let all: BTreeSet<&String> = held.chain(self.used.0.keys()).collect();
+        let describe = |key: &String| KeyReport {
+            fingerprint: key.clone(),
+            role: match own.key.as_ref() == Some(key) {
+                true if self.may_encrypt() => "encrypts",
+                true => "waits",
+                false if own.has_key(key) => "decrypts",
+                false => "retired",
+            },
+            was_used: self.used.0.contains_key(key),
+            may_be_needed: (self.used.0.get(key)).is_some_and(|usage| !usage.period.is_unneeded),
+        };
+        all.into_iter().map(describe).collect()
+    }
+
+    pub(super) fn check_invariants(&self, own: &Settings) {
+        assert!(
+            self.used.required().all(|key| own.has_key(key)),
+            "a node can start again with the keys that it has"
+        );
+        assert!(
+            !self.may_encrypt() || own.key.iter().all(|key| self.used.is_current(key)),
+            "a node encrypts only with a recorded key"
+        );
+    }
+}
+
+/// Bounds for the timestamps of each partition that has messages.
+fn retained(planes: Planes<'_>) -> impl Iterator<Item = RangeInclusive<u64>> {
+    planes.metadata.state().topology().filter_map(move |spec| {
+        let plane = planes.partitions.of(spec.group);
+        match plane.has_data(spec.group) {
+            true => plane.retained_timestamps(spec.group),
+            false => Some(0..=0),
+        }
+    })
+}

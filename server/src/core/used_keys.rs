@@ -1,0 +1,143 @@
+//! Which keys have encrypted a cluster's messages. Nodes store and report this record, and backups
+//! keep it. It names each key by its fingerprint.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Not;
+
+use biplane_journal::{DiskPath, DiskView};
+use serde::{Deserialize, Serialize};
+
+use super::checked_json;
+
+/// Retired keys that a record remembers.
+const RETIRED_MAX: usize = 16;
+
+/// How far a key has come. Of two, the greater is the later.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Period {
+    /// Rises when the cluster goes back to the key.
+    pub(super) number: u32,
+    /// No message under the key has a later timestamp. `None` while nodes may encrypt with it.
+    pub(super) ended_at: Option<u64>,
+    /// All messages of that age are gone.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(super) is_unneeded: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct KeyUse {
+    pub(super) period: Period,
+    /// The operator has let this node start without the key.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(super) is_retired: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UsedKeys(pub(super) BTreeMap<String, KeyUse>);
+
+impl UsedKeys {
+    /// It exists once the key has changed.
+    pub(crate) const FILE: &str = "encryption.keys";
+
+    pub(super) fn path() -> DiskPath {
+        DiskPath::new(Self::FILE).expect("letters and a dot")
+    }
+
+    /// Empty if the file is missing or damaged: messages and peers tell it again.
+    pub(crate) fn read(disk: &dyn DiskView) -> Self {
+        checked_json::read(disk, &Self::path()).unwrap_or_default()
+    }
+
+    /// The content of its file, if it needs one.
+    pub(crate) fn encode(&self) -> Option<Vec<u8>> {
+        (!self.is_unchanged()).then(|| checked_json::encode(self).into_bytes())
+    }
+
+    /// Adds keys that other evidence names.
+    pub(crate) fn with<'a>(mut self, keys: impl IntoIterator<Item = &'a String>) -> Self {
+        for key in keys {
+            self.0.entry(key.clone()).or_default();
+        }
+        self
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether the key has never changed, so that one fingerprint says all.
+    pub(crate) fn is_unchanged(&self) -> bool {
+        self.0.len() < 2
+    }
+
+    /// The keys without which no node starts.
+    pub(crate) fn required(&self) -> impl Iterator<Item = &String> {
+        (self.0.iter()).filter_map(|(key, usage)| (!usage.is_retired).then_some(key))
+    }
+
+    pub(crate) fn has_retired(&self) -> bool {
+        self.0.values().any(|usage| usage.is_retired)
+    }
+
+    /// Whether nodes may encrypt with `key`.
+    pub(super) fn is_current(&self, key: &str) -> bool {
+        (self.0.get(key)).is_some_and(|usage| usage.period.ended_at.is_none())
+    }
+
+    /// The one key to name where a format has room for no more.
+    pub(crate) fn latest(&self) -> Option<String> {
+        self.required()
+            .max_by_key(|key| self.is_current(key))
+            .cloned()
+    }
+
+    /// Whether both can be of one cluster: they share a key, or neither has any.
+    pub(crate) fn is_related(&self, other: &Self) -> bool {
+        self.is_empty() && other.is_empty() || self.0.keys().any(|key| other.0.contains_key(key))
+    }
+
+    /// Adds a node's record to that of a backup, which may have copied messages that are gone now.
+    pub(crate) fn add_for_backup(&mut self, of_node: &Self) {
+        for (key, theirs) in &of_node.0 {
+            let own = self.0.entry(key.clone()).or_insert(*theirs);
+            own.period = own.period.max(theirs.period);
+            own.period.is_unneeded = false;
+            own.is_retired &= theirs.is_retired;
+        }
+    }
+
+    /// Forgets the oldest retired keys, so that the record always fits a report.
+    pub(super) fn trim(&mut self) {
+        while self.0.len() - self.required().count() > RETIRED_MAX {
+            let retired = self.0.iter().filter(|(_, usage)| usage.is_retired);
+            let oldest = retired.min_by_key(|(_, usage)| usage.period.ended_at.unwrap_or(u64::MAX));
+            if let Some(key) = oldest.map(|(key, _)| key.clone()) {
+                self.0.remove(&key);
+            }
+        }
+    }
+}
+
+/// What a node is started with beside the key that encrypts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OtherKeys {
+    /// `encryption.previous_keys`.
+    pub(crate) previous: BTreeSet<String>,
+    /// `encryption.retired_keys`.
+    pub(crate) retired: BTreeSet<String>,
+    /// The keys that the data folder shows to have been used, whatever its record says.
+    pub(crate) found: BTreeSet<String>,
+}
+
+/// A key as `biplane status` shows it.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct KeyReport {
+    pub(super) fingerprint: String,
+    /// `encrypts`, `waits`, `decrypts` or `retired`.
+    pub(super) role: &'static str,
+    pub(super) was_used: bool,
+    /// A retained message may be encrypted with it.
+    pub(super) may_be_needed: bool,
+}
