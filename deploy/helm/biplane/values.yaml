@@ -21,13 +21,17 @@ auth:
   # existing Secret its key is previous-shared-secret.
   previousSharedSecret: ""
 
-# Encryption at rest. Choose it before the first message; the key cannot be changed.
+# Encryption at rest. Choose it before the first message.
 encryption:
   enabled: false
   # A Secret with the key encryption-key. Without it the chart makes one from `key`.
   existingSecret: ""
   # openssl rand -base64 32
   key: ""
+  # Keys that only decrypt. An existing Secret has them as previous-encryption-keys: [KEY,KEY]
+  previousKeys: []
+  # Fingerprints of the keys that the nodes may start without.
+  retiredKeys: []
 
 tls:
   # A kubernetes.io/tls Secret for all client listeners. Its certificate names the Services and every

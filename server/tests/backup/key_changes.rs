@@ -8,7 +8,7 @@ use biplane_wire::Operation;
 use super::site::{
     STREAM, Site, TOPICS, assert_says, ends_with, listed, messages, program, succeeds,
 };
-use super::standby::{Follower, back_up, limit_size, wait_for_removal};
+use super::standby::{Follower, back_up, finish, limit_size, wait_for_removal};
 use crate::agreement::{one_leader_among, wait_reason};
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
@@ -105,6 +105,11 @@ fn two_rolling_restarts_change_the_key_beside_a_feed_and_a_standby() {
     let follower = Follower::start(standby, standby.restore(0, &backup));
     follower.wait_to_have(&first);
     let mut feed = Background::start(site.backup(&backup).args(["--every", "1s"]));
+    wait_until("the feed's first run", LIMIT, || {
+        (listed(&mut site.backup(&backup))[0] != first)
+            .then_some(())
+            .ok_or(feed.told())
+    });
     for node in 0..3 {
         restart(site, node, &[OLD, NEW]);
         site.send(PLACE, 1, 10);
@@ -120,7 +125,8 @@ fn two_rolling_restarts_change_the_key_beside_a_feed_and_a_standby() {
     assert_eq!(feed.exit(), None, "{}", feed.told());
     feed.terminate();
     succeeds(&mut site.backup(&backup));
-    follower.wait_to_have(&listed(&mut site.backup(&backup))[0]);
+    let last = listed(&mut site.backup(&backup)).remove(0);
+    follower.wait_to_have(&last);
     drop(follower);
 
     // An absent peer no longer keeps a node from encrypting.
@@ -141,8 +147,10 @@ fn two_rolling_restarts_change_the_key_beside_a_feed_and_a_standby() {
     site.cluster.stop_all();
 
     let copy = &mut Site::new(1);
-    for (target, source, count) in [(standby, backup, 8), (copy, site.cluster.data(2), 11)] {
-        assert_says(&succeeds(&mut target.restore(0, &source)), "previous_keys");
+    let of_backup = finish(standby, 0, &backup, &last);
+    let of_node = copy.restore(0, &site.cluster.data(2));
+    for (target, mut restore, count) in [(standby, of_backup, 8), (copy, of_node, 11)] {
+        assert_says(&succeeds(&mut restore), "previous_keys");
         assert_refuses(target, 0, &[NEW], &old);
         restart(target, 0, &[NEW, OLD]);
         assert_count(target, count);

@@ -31,6 +31,7 @@
   "auth.existingSecret excludes auth.rootPassword and the shared secrets" (and .auth.existingSecret (or .auth.rootPassword .auth.sharedSecret .auth.previousSharedSecret))
   "an encryption key needs encryption.enabled" (and (not .encryption.enabled) (or .encryption.key .encryption.existingSecret))
   "encryption.existingSecret excludes encryption.key" (and .encryption.key .encryption.existingSecret)
+  "encryption.previousKeys needs encryption.key" (and .encryption.previousKeys (not .encryption.key))
   "tls.caKey needs tls.existingSecret" (and .tls.caKey (not .tls.existingSecret))
   "front.enabled needs 3 or 5 replicas" (and .front.enabled (eq (int .replicas) 1))
   "front.host needs front.enabled" (and .front.host (not .front.enabled))

@@ -37,6 +37,13 @@ env:
   - name: IGGY_ENCRYPTION_KEY
     valueFrom:
       secretKeyRef: { name: {{ .Values.encryption.existingSecret | default $name | quote }}, key: encryption-key }
+  - name: IGGY_ENCRYPTION_PREVIOUS_KEYS
+    valueFrom:
+      secretKeyRef: { name: {{ .Values.encryption.existingSecret | default $name | quote }}, key: previous-encryption-keys, optional: true }
+  {{- with .Values.encryption.retiredKeys }}
+  - name: IGGY_ENCRYPTION_RETIRED_KEYS
+    value: {{ toJson . | quote }}
+  {{- end }}
   {{- end }}
   {{- range $key, $value := merge (dict) ($bucket.env | default dict) (.Values.env | default dict) }}
   - name: {{ $key | quote }}

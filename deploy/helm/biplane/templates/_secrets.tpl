@@ -56,17 +56,31 @@ A key is missing if there are no volumes or nothing tells. Plain volumes have an
 {{- toJson $used }}
 {{- end -}}
 
+{{/* The previous encryption keys as JSON, from a list of the root context and a Secret's name. */}}
+{{- define "biplane.keysIn" -}}
+{{- $stored := include "biplane.stored" (append . "previous-encryption-keys") }}
+{{- regexFindAll "[A-Za-z0-9+/]{43}=" $stored -1 | default list | toJson }}
+{{- end -}}
+
 {{/* From a list of the root context and the used Secrets. */}}
 {{- define "biplane.checkKey" -}}
 {{- $root := first . }}
 {{- $used := last . }}
 {{- $values := $root.Values.encryption }}
 {{- $wanted := $values.key | default (include "biplane.stored" (list $root $values.existingSecret "encryption-key")) }}
+{{- $previous := $values.previousKeys | default (include "biplane.keysIn" (list $root $values.existingSecret) | fromJsonArray) }}
 {{- /* The chart's own copy counts without volumes too: backups need it. */}}
 {{- range $secret := list $used.encryption (include "biplane.ownSecret" $root) }}
 {{- $held := include "biplane.stored" (list $root $secret "encryption-key") }}
-{{- if and $held (ne (trim $held) (trim $wanted)) }}
-{{- fail (printf "the Secret %s holds the encryption key of this release, and the values give another or none. Give that key. To start afresh, uninstall, save the key for your backups, and delete the volumes and that Secret" $secret) }}
+{{- $heldPrevious := include "biplane.keysIn" (list $root $secret) | fromJsonArray }}
+{{- $isSwap := and (has (trim $wanted) $heldPrevious) (has (trim $held) $previous) }}
+{{- if and $held (ne (trim $held) (trim $wanted)) (not $isSwap) }}
+{{- fail (printf "the Secret %s holds the encryption key of this release, and the values give another or none. Give that key, or first add the new one to encryption.previousKeys and then swap the two. To start afresh, uninstall, save the key for your backups, and delete the volumes and that Secret" $secret) }}
+{{- end }}
+{{- range $heldPrevious }}
+{{- if not (or (has . $previous) (eq . (trim $wanted)) $values.retiredKeys) }}
+{{- fail (printf "the Secret %s holds a previous encryption key that the values lack. Give it, or save it for your backups and name its fingerprint in encryption.retiredKeys" $secret) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if and (hasKey $used "encryption") (eq (empty $used.encryption) $values.enabled) }}

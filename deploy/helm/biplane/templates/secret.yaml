@@ -14,6 +14,9 @@
 {{- with .Values.encryption }}
 {{- if and .enabled (not .existingSecret) }}
 {{- $_ := set $data "encryption-key" (required "set encryption.key or encryption.existingSecret" .key) }}
+{{- with .previousKeys }}
+{{- $_ := set $data "previous-encryption-keys" (toJson .) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if $data }}

@@ -41,6 +41,9 @@ spec:
         # Each round of a rotation restarts the pods.
         biplane/shared-secrets: {{ list .Values.auth.sharedSecret (.Values.auth.previousSharedSecret | default "") | toJson | sha256sum | quote }}
         {{- end }}
+        {{- with .Values.encryption.previousKeys }}
+        biplane/encryption-keys: {{ list $.Values.encryption.key . | toJson | sha256sum | quote }}
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
