@@ -323,6 +323,7 @@ pub use plane::siblings::Rows;
 pub use plane::usage::Hold;
 pub use plane::watches::WatchReport;
 pub use recovery::ledger::Damage;
+pub use recovery::strays::FolderOwner;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

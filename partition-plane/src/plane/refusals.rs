@@ -106,6 +106,16 @@ impl PartitionPlane {
         self.unavailable().next().map(|(_, cause)| cause)
     }
 
+    /// The groups that are [`biplane_vsr::Unready::DirectoryMissing`] because a folder of another
+    /// history or partition has the place of theirs.
+    pub fn foreign_folders(&self) -> impl Iterator<Item = GroupId> + '_ {
+        self.refused.iter().copied().filter(|group| {
+            matches!(self.slots.get(group), Some(Slot::Refused(refused))
+                if matches!(refused.refusal, Refusal::DirectoryMissing)
+                    && refused.fate != Fate::Remove)
+        })
+    }
+
     /// Now and then queues closed groups for [`PartitionPlane::take_recovery_job`]; whether any
     /// wait. The host calls it after each tick on which no such job is queued or running, and
     /// finishes its jobs in order.

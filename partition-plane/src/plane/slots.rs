@@ -200,7 +200,12 @@ impl PartitionPlane {
                 return self.unsettle(group, Slot::Marking(Box::new((spec, recovered))));
             }
             Memory::DirectoryMissing => {
-                let reason = Unready::DirectoryMissing.to_string();
+                let reason = match recovered.fate {
+                    Fate::Remove => Unready::DirectoryMissing.to_string(),
+                    Fate::SetAside(_) => {
+                        "the directory is of another history or partition".to_owned()
+                    }
+                };
                 cx.out.push(Output::Fenced { group, reason });
                 self.refuse(spec, Refusal::DirectoryMissing);
                 return self.set_fate(group, recovered.fate);

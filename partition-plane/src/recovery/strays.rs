@@ -58,6 +58,33 @@ fn was_deleted(owner: Option<Owner>, history_id: Option<u64>, revision: u64) -> 
     })
 }
 
+/// What a partition's folder says of the log that has written it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FolderOwner {
+    /// See [`Log::created_revision`](crate::Log::created_revision).
+    pub created_revision: u64,
+    /// See [`Log::created_at`](crate::Log::created_at).
+    pub created_at: u64,
+    /// The id of its [`History`](crate::History), if that was known.
+    pub history_id: Option<u64>,
+}
+
+impl FolderOwner {
+    /// The file that says so. Without it, a folder is judged by its revision alone.
+    pub const FILE: &str = owner::FILE_NAME;
+
+    /// `None` if that file is missing or cannot be read.
+    pub fn read(group: GroupId, view: &dyn DiskView) -> Option<Self> {
+        let owner = read_owner(&Paths::new(group.unpack()?), view).ok()??;
+        Some(Self {
+            created_revision: owner.revision,
+            created_at: owner.created_at,
+            history_id: owner.history_id,
+        })
+    }
+}
+
 /// The folders below all topics.
 #[derive(Default)]
 pub(crate) struct Listing {

@@ -30,9 +30,9 @@ mod syncs;
 mod view_floor;
 
 use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
-use biplane_metadata_plane::io as metadata;
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
+use biplane_metadata_plane::{MetadataPlane, io as metadata};
 use biplane_partition_plane::{self as partition, DiskPace, Lead};
 use biplane_vsr::{PeerQuery, Quorums, ReplicaSet};
 use biplane_wire::{Command, ReplicaFrame, ReplicaId, View};
@@ -46,6 +46,7 @@ use self::features::Features;
 use self::folders::Folders;
 use self::freezing::Freezing;
 use self::history::Descent;
+pub(crate) use self::history::stored_history_id;
 use self::keys::Keys;
 use self::lead::{Causes, Leadership};
 pub(crate) use self::origin::Origin;
@@ -96,7 +97,7 @@ pub(super) struct Agreement {
 
 impl Agreement {
     pub(super) fn new(
-        config: &biplane_vsr::Config,
+        metadata: &MetadataPlane,
         settings: Settings,
         other_keys: OtherKeys,
         password: Option<Password>,
@@ -105,8 +106,8 @@ impl Agreement {
     ) -> Self {
         Self {
             keys: Keys::read(disk, &settings, other_keys),
-            peers: Peers::new(config, settings),
-            descent: Descent::read(disk),
+            peers: Peers::new(metadata.replica().config(), settings),
+            descent: Descent::read(disk, metadata),
             folders: Folders::default(),
             barriers: Barriers::default(),
             root: Root::new(password),

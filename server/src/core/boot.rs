@@ -17,14 +17,14 @@ use std::io;
 
 use biplane_journal::DiskOp;
 use biplane_metadata_plane::{RECOVERY_MARK, RESTORED_MARK};
-use biplane_partition_plane::{PartitionPlane, REGISTRY_FILE};
+use biplane_partition_plane::{FolderOwner, PartitionPlane, REGISTRY_FILE};
 use tracing::warn;
 
 pub(crate) use self::folder::read;
 pub use self::folder::{FileError, Folder};
 pub use self::orders::{Order, OrderKind};
-pub(crate) use super::agreement::Origin;
 pub use super::agreement::ROOT_FILE;
+pub(crate) use super::agreement::{Origin, stored_history_id};
 use super::counters::{self, Counters};
 use super::{Core, OpenFailure, Output, Setup, checked_json};
 
@@ -179,6 +179,14 @@ pub fn begin_run(folder: &mut dyn Folder) -> Result<(), FileError> {
 /// The disk fails; the next start then recovers as after a crash.
 pub fn end_run(folder: &mut dyn Folder) -> Result<(), FileError> {
     folder::write(folder, CLEAN_STOP, "")
+}
+
+/// Removes the mark by which a partition's `directory` belongs to another history.
+pub(crate) fn adopt(folder: &mut dyn Folder, directory: &str) -> Result<(), FileError> {
+    let path = folder::path(&format!("{directory}/{}", FolderOwner::FILE));
+    folder::execute(folder, DiskOp::Remove { path })?;
+    let path = folder::path(directory);
+    folder::execute(folder, DiskOp::SyncDir { path })
 }
 
 /// Marks the folder of a stopped node that may lack what it has acknowledged. The node neither

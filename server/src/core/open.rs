@@ -91,7 +91,7 @@ impl Core {
         let mut core = Self {
             policy: setup.policy,
             agreement: Agreement::new(
-                metadata.replica().config(),
+                &metadata,
                 settings,
                 setup.other_keys,
                 setup.root_password,

@@ -3,6 +3,7 @@
 //! The commands work on the data folder of a stopped node, because a cluster that needs them may
 //! accept no login. They only leave markers; the planes act on those at the next start.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,7 +13,7 @@ use biplane_wire::GroupId;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
 use super::files::partition_folder;
-use super::source::{Severity, Source};
+use super::source::{Foreign, Severity, Source, SourceError};
 use crate::config::{Config, ConfigError, Variables, read_file};
 use crate::core::boot::orders::parse_group;
 use crate::core::boot::{self, Order, OrderKind};
@@ -35,6 +36,15 @@ enum Action {
         /// primary
         #[arg(value_parser = parse_group)]
         group: Option<GroupId>,
+        #[command(flatten)]
+        location: Location,
+    },
+    /// Make this node open partition directories that were put back from a restored node
+    Adopt {
+        /// STREAM/TOPIC/PARTITION by number, as `biplane verify` prints it; without any, every
+        /// such directory
+        #[arg(value_parser = parse_partition)]
+        partitions: Vec<GroupId>,
         #[command(flatten)]
         location: Location,
     },
@@ -74,6 +84,10 @@ enum RecoverError {
     Config(#[from] ConfigError),
     #[error(transparent)]
     Folder(#[from] FolderError),
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error("nothing was adopted: partition {0}: {1}")]
+    NoCopy(String, &'static str),
     #[error("a node is running on {}: stop it first", .0.display())]
     Running(PathBuf),
     #[error("the data folder {} does not exist: name it with --data or --config", .0.display())]
@@ -112,6 +126,10 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     let outcome = match action {
         Action::Rejoin(location) => rejoin(&location),
         Action::ForceLead { group, location } => force_lead(&location, group),
+        Action::Adopt {
+            partitions,
+            location,
+        } => adopt(&location, &partitions),
         Action::AcceptDamage {
             partitions,
             location,
@@ -233,12 +251,64 @@ fn has_segment(folder: &Path) -> bool {
         })
 }
 
+fn foreign_folders(location: &Location) -> Result<BTreeMap<GroupId, Foreign>, RecoverError> {
+    // Reading takes a lock of its own.
+    let folder = Stopped::open(location)?.folder.path().to_owned();
+    Ok(Source::with_node(&folder, |source| {
+        Foreign::find(&folder, &source.metadata.state)
+    })?)
+}
+
+fn adopt(location: &Location, partitions: &[GroupId]) -> Result<String, RecoverError> {
+    let mut found = foreign_folders(location)?;
+    for group in partitions {
+        let why = match found.get(group) {
+            Some(Foreign::Copy) => continue,
+            Some(other) => other.words(),
+            None => "it has no directory of another history; see `biplane verify`",
+        };
+        return Err(RecoverError::NoCopy(group_number(*group), why));
+    }
+    found.retain(|group, whose| {
+        *whose == Foreign::Copy && (partitions.is_empty() || partitions.contains(group))
+    });
+    if found.is_empty() {
+        return Ok("No directory is a copy from another history; nothing was changed.".to_owned());
+    }
+    let node = Stopped::open(location)?;
+    for group in found.keys() {
+        BootFolder::of(node.folder.path())
+            .run(|files| boot::adopt(files, &partition_folder(*group)))?;
+    }
+    let peers = match node.is_single_node() {
+        true => "",
+        false => {
+            "\nBefore any start, give EVERY node its directory of the same restored cluster, and \
+             adopt it there.\nIf a node still has its own, move these away instead: they are \
+             refilled from that node."
+        }
+    };
+    let names = Vec::from_iter(found.into_keys().map(group_number)).join(", ");
+    Ok(format!(
+        "The next start opens: {names}.\nMessages and offsets are those of the copy.{peers}"
+    ))
+}
+
 fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, RecoverError> {
     if let Some(group) = group.filter(|it| *it != GroupId::METADATA) {
         // Reading takes a lock of its own.
         let folder = Stopped::open(location)?.folder.path().to_owned();
         if !may_exist(&folder, group) {
             return Err(RecoverError::UnknownPartition(group_number(group)));
+        }
+    }
+    for (partition, whose) in foreign_folders(location).unwrap_or_default() {
+        if group.is_none_or(|group| group == partition) {
+            let name = group_number(partition);
+            eprintln!(
+                "biplane: warning: this order empties {name}: {}",
+                whose.words()
+            );
         }
     }
     let node = Stopped::open(location)?;

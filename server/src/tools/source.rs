@@ -1,6 +1,7 @@
 //! What `restore` and `verify` read: a backup, or the data folder of a stopped node.
 
 mod backup;
+mod foreign;
 mod node;
 mod older;
 
@@ -15,6 +16,7 @@ use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_wire::GroupId;
 
 pub(super) use self::backup::Checked;
+pub(super) use self::foreign::Foreign;
 use super::archive::generations::Generation;
 use super::archive::{Archive, ArchiveError, Manifest};
 use super::deadline::parse_timeout;

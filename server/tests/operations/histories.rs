@@ -8,9 +8,13 @@ use serde_json::json;
 use super::manual::copy_directory;
 use super::upgrade::unpack;
 use crate::agreement::wait_reason;
-use crate::backup::site::{STREAM, Site, TOPICS, assert_says, flip, messages, succeeds};
+use crate::backup::site::{
+    STREAM, Site, TOPICS, assert_says, ends_with, flip, messages, program, succeeds,
+};
 use crate::support::content;
+use crate::support::deployment::LIMIT;
 use crate::support::server::{old_program, program_under_test};
+use crate::support::wait_until;
 
 fn volume(site: &Site, node: usize) -> PathBuf {
     site.path(&format!("volume-{node}"))
@@ -251,6 +255,9 @@ fn deleting_a_topic_keeps_the_foreign_folders_in_its_place() {
     let streams = site.cluster.data(0).join("streams");
     fs::remove_dir_all(&streams).unwrap();
     fs::rename(volume(&site, 0).join("streams"), streams).unwrap();
+    let mut adopt = program("recover", "adopt".as_ref());
+    adopt.args(["0/0/0", "--data"]).arg(site.cluster.data(0));
+    assert_says(&ends_with(1, &mut adopt), "of another partition");
     site.cluster.start(0);
     wait_reason(&mut site, 0, "directory_missing");
     site.renew_token();
@@ -267,13 +274,88 @@ fn upgraded_folders_get_the_id_without_a_second_start() {
     unpack("cluster-23503f6.tar.gz", &site.cluster);
     site.start();
     for node in site.cluster.all() {
-        site.cluster.wait("the id in a folder", |cluster| {
-            let path = cluster
+        wait_owner(
+            site.cluster
                 .data(node)
-                .join("streams/0/topics/0/partitions/0/owner");
-            let owner = fs::read(path).unwrap_or_default();
-            let has_id = owner.get(16..24).is_some_and(|id| id != [0_u8; 8]);
-            has_id.then_some(()).ok_or(format!("{owner:?}"))
-        });
+                .join("streams/0/topics/0/partitions/0"),
+        );
     }
+}
+
+/// The id of the history in a partition's folder, once it has one.
+fn wait_owner(folder: PathBuf) -> Vec<u8> {
+    wait_until("the id in a folder", LIMIT, || {
+        let owner = fs::read(folder.join("owner")).unwrap_or_default();
+        let id = owner.get(16..24).filter(|id| *id != [0_u8; 8]);
+        id.map(<[u8]>::to_vec).ok_or(format!("{owner:?}"))
+    })
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn folders_from_a_restored_node_are_named_as_such_and_can_be_adopted() {
+    for nodes in [1, 3] {
+        let mut site = Site::with_topics(nodes);
+        site.send_to_all(3, 10);
+        let backup = site.path("backup");
+        succeeds(&mut site.backup(&backup));
+        site.cluster.stop_all();
+        let mut restored = Site::restored(nodes, &backup);
+        let expected = restored.content(0);
+        let folders = |site: &Site| {
+            let of_node = |data: PathBuf| {
+                [0, 1].map(|topic| data.join(format!("streams/0/topics/{topic}/partitions/0")))
+            };
+            Vec::from_iter((0..nodes).flat_map(|node| of_node(site.cluster.data(node))))
+        };
+        for folder in folders(&restored) {
+            wait_owner(folder);
+        }
+        restored.cluster.stop_all();
+        for (copy, own) in folders(&restored).into_iter().zip(folders(&site)) {
+            fs::remove_dir_all(&own).unwrap();
+            fs::rename(copy, own).unwrap();
+        }
+        site.cluster.start_all();
+        let reason = wait_reason(&mut site, 0, "directory_missing").to_string();
+        assert_says(&reason, "of another history");
+        assert!(reason.contains("recover adopt") && !reason.contains("force-lead"));
+        site.cluster.stop_all();
+        for node in 0..nodes {
+            let mut verify = program("verify", &site.cluster.data(node));
+            assert_says(&ends_with(3, &mut verify), "recover adopt");
+            site.cluster.recover(node, &["adopt", "0/0/0"]);
+            site.cluster.recover(node, &["adopt"]);
+            succeeds(&mut verify);
+        }
+        site.start();
+        site.assert_holds(&expected);
+        site.send_to_all(1, 10);
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_single_node_that_has_lost_its_id_opens_its_folders_after_a_short_run() {
+    let mut site = Site::with_topics(1);
+    let target = format!("/streams/{STREAM}/topics/{}/partitions", TOPICS[0]);
+    site.call("POST", &target, json!({ "partitions_count": 300 }));
+    site.send((TOPICS[0], 302), 1, 10);
+    site.cluster.wait_all_ready();
+    site.cluster.stop_all();
+    let data = site.cluster.data(0);
+    let folder = data.join("streams/0/topics/0/partitions/0");
+    let id = wait_owner(folder.clone());
+    for name in ["roster.history", "roster.level"] {
+        fs::remove_file(data.join(name)).unwrap();
+    }
+    site.cluster.start(0);
+    wait_until("an id", LIMIT, || {
+        fs::metadata(data.join("roster.history")).map_err(|error| error.to_string())
+    });
+    site.cluster.stop_all();
+    site.start();
+    assert_eq!(wait_owner(folder), id);
+    let polled = site.cluster.raw(0).poll(STREAM, TOPICS[0], 302, 0, 9);
+    assert_eq!(polled.unwrap().messages.len(), 1);
 }

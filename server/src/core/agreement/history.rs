@@ -9,9 +9,11 @@ mod notice;
 mod proposal;
 mod relation;
 
+use std::collections::BTreeMap;
+
 use biplane_journal::{DiskCompletion, DiskPath, DiskView};
 use biplane_metadata_plane::MetadataPlane;
-use biplane_partition_plane::{History, Kinship, REGISTRY_FILE};
+use biplane_partition_plane::{FolderOwner, History, Kinship, REGISTRY_FILE};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
 use serde::{Deserialize, Serialize};
 use tracing::info;
@@ -85,21 +87,27 @@ enum Stay {
 }
 
 impl Descent {
-    pub(super) fn read(disk: &dyn DiskView) -> Self {
+    pub(super) fn read(disk: &dyn DiskView, metadata: &MetadataPlane) -> Self {
         let path = |name| DiskPath::new(name).expect("letters and a dot");
         let exists = |path: &DiskPath| disk.len(path) != Ok(None);
         let origin: Option<Origin> = checked_json::read(disk, &path(Origin::FILE));
-        let confirmed: Option<Confirmed> = checked_json::read(disk, &path(FILE));
+        let stored: Option<Confirmed> = checked_json::read(disk, &path(FILE));
+        let has_run = exists(&path(REGISTRY_FILE));
+        let has_no_id = stored.is_none() && Record::read(disk).is_none();
+        // Peers tell a node its id again. Without any, a new id would disown its folders.
+        let is_alone = metadata.replica().config().replica_count == 1;
+        let confirmed = match has_no_id && has_run && is_alone {
+            true => named_by_folders(metadata, disk),
+            false => stored,
+        };
         Self {
             is_origin_lost: origin.is_none() && exists(&path(Origin::FILE)),
             origin_file: SmallFile::new(path(Origin::FILE), FileQueue::Origin, origin.clone()),
             origin,
             confirmed,
-            id_file: SmallFile::new(path(FILE), FileQueue::HistoryId, confirmed),
-            is_id_lost: confirmed.is_none()
-                && Record::read(disk).is_none()
-                && (exists(&path(FILE)) || exists(&Record::path())),
-            has_run: exists(&path(REGISTRY_FILE)),
+            id_file: SmallFile::new(path(FILE), FileQueue::HistoryId, stored),
+            is_id_lost: has_no_id && (exists(&path(FILE)) || exists(&Record::path())),
+            has_run,
             oldest_stream_at: None,
             is_stopped: false,
             stay: Stay::Arriving,
@@ -312,6 +320,30 @@ impl Descent {
             assert_eq!(id, Some(stored.id), "a node with data keeps its history");
         }
     }
+}
+
+/// The id of the history in the folder of a stopped node.
+pub(crate) fn stored_history_id(disk: &dyn DiskView) -> Option<u64> {
+    let stored: Confirmed = checked_json::read(disk, &DiskPath::new(FILE).ok()?)?;
+    Some(stored.id)
+}
+
+/// The id that most folders of the node's partitions have.
+fn named_by_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<Confirmed> {
+    let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
+    for spec in metadata.state().topology() {
+        if let Some(owner) = FolderOwner::read(spec.group, disk)
+            && owner.created_at == spec.created_at
+            && let Some(id) = owner.history_id
+        {
+            *counts.entry(id).or_default() += 1;
+        }
+    }
+    let (id, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+    let streams = metadata.state().streams().by_id().values();
+    let began_at = streams.map(|stream| stream.created_at).min()?;
+    info!("the partitions' folders give the history its id {id:016x} again");
+    Some(Confirmed { id, began_at })
 }
 
 pub(super) fn warning(peers: &Peers) -> Option<Notice> {

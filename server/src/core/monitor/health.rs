@@ -98,8 +98,13 @@ impl Watch {
             .partitions
             .planes()
             .find_map(|plane| plane.unavailable_cause());
-        let now =
-            Readiness::of(node, metadata, planes.partitions.unready()).with_unavailable(cause);
+        let foreign = planes
+            .partitions
+            .planes()
+            .flat_map(|plane| plane.foreign_folders());
+        let now = Readiness::of(node, metadata, planes.partitions.unready())
+            .with_unavailable(cause)
+            .with_foreign(foreign.count() as u64);
         let groups: u64 = now.reasons().iter().map(|reason| reason.count).sum();
         let ready = now.is_ready();
         self.due = tick

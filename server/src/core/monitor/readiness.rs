@@ -245,6 +245,29 @@ impl Readiness {
         self
     }
 
+    /// Corrects the reason of missing directories, of which `count` are there but foreign.
+    pub(super) fn with_foreign(mut self, count: u64) -> Self {
+        let is_missing = |reason: &&mut Reason| reason.code == Unready::DirectoryMissing.code();
+        let Some(reason) = self
+            .reasons
+            .iter_mut()
+            .find(is_missing)
+            .filter(|_| count > 0)
+        else {
+            return self;
+        };
+        let why = "of another history or partition, such as one from a restored node";
+        reason.message = match count < reason.count {
+            true => format!("{}, and for {count} of them it is {why}", reason.message),
+            false => format!("the partition's directory is {why}"),
+        };
+        let advice = "start any nodes that are down; if this lasts, stop the node, and see what \
+                      `biplane verify` says of each directory. Put the node's own back, or keep a \
+                      copy of the same partition with `biplane recover adopt`";
+        reason.advice = Some(advice.to_owned());
+        self
+    }
+
     pub(crate) fn reasons(&self) -> &[Reason] {
         &self.reasons
     }

@@ -1,5 +1,6 @@
 //! The data folder of a stopped node, or a copy of it, as a source. Nothing in it changes.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -15,11 +16,11 @@ use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Lack, Sink, StoppedNode};
 use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
-use biplane_wire::{Op, PrepareHeader, ReplicaId};
+use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId};
 
 use super::Severity::{Bookkeeping, Data, Incomplete, Tail};
 use super::older::{self, WithoutDerived};
-use super::{Finding, Origin, Partitions, Source, SourceError};
+use super::{Finding, Foreign, Origin, Partitions, Source, SourceError};
 use crate::core::boot::{self, formats};
 use crate::driver::node::root;
 use crate::driver::storage::file_disk::{FileView, LOCK};
@@ -34,6 +35,7 @@ struct Node<'a> {
     stopped_cleanly: bool,
     view: &'a dyn DiskView,
     partitions: StoppedNode<'a>,
+    foreign: BTreeMap<GroupId, Foreign>,
 }
 
 pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result<T, SourceError> {
@@ -92,6 +94,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     let partitions = StoppedNode::open(identity, &view);
     let shared = partitions.shared_damage();
     findings.extend(shared.map(|text| Finding::new(Bookkeeping, None, text)));
+    let foreign = Foreign::find(path, &metadata.state);
     Ok(work(Source {
         title: format!("data folder of node {replica} of {replica_count}"),
         origin: Origin::Node(path),
@@ -102,6 +105,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
                 && path.join(boot::CLEAN_STOP).exists(),
             view: &view,
             partitions,
+            foreign,
         },
     }))
 }
@@ -276,7 +280,10 @@ impl Partitions for Node<'_> {
     }
 
     fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding> {
-        self.findings(spec, &mut |bytes| progress.add(bytes))
+        let mut findings = self.findings(spec, &mut |bytes| progress.add(bytes));
+        let foreign = self.foreign.get(&spec.group);
+        findings.extend(foreign.map(|whose| Finding::new(Data, Some(spec.group), whose.words())));
+        findings
     }
 
     fn read(

@@ -1,0 +1,52 @@
+//! The partition folders of a stopped node that its next start would not open.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use biplane_metadata_plane::state::MetadataState;
+use biplane_partition_plane::{FolderOwner, History, Kinship};
+use biplane_wire::GroupId;
+
+use crate::core::boot::stored_history_id;
+use crate::driver::storage::file_disk::FileView;
+
+/// Whose folder has the place of a partition's own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::tools) enum Foreign {
+    /// That of the same partition in another history.
+    Copy,
+    OtherPartition,
+}
+
+impl Foreign {
+    pub(in crate::tools) fn find(root: &Path, state: &MetadataState) -> BTreeMap<GroupId, Self> {
+        let files = FileView::of(root);
+        let history = History::with_id(stored_history_id(&files));
+        let judged = state.topology().filter_map(|spec| {
+            let owner = FolderOwner::read(spec.group, &files)?;
+            let is_same = owner.created_revision == spec.created_revision
+                && owner.created_at == spec.created_at;
+            let foreign = match history.compare(History::with_id(owner.history_id)) {
+                Kinship::Other if is_same => Self::Copy,
+                Kinship::Other => Self::OtherPartition,
+                // A node may stop before it has removed the folder of a deleted partition.
+                _ if is_same || owner.created_revision != spec.created_revision => return None,
+                _ => Self::OtherPartition,
+            };
+            Some((spec.group, foreign))
+        });
+        judged.collect()
+    }
+
+    pub(in crate::tools) fn words(self) -> &'static str {
+        match self {
+            Self::Copy => {
+                "its directory is a copy from another history, such as a restored node's; \
+                 `biplane recover adopt` keeps its messages"
+            }
+            Self::OtherPartition => {
+                "its directory is of another partition; put the right one back, or move it away"
+            }
+        }
+    }
+}
