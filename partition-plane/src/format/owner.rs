@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Its write is not synced and may fail, so that it costs a new partition no sync and keeps no node
-//! from starting on a full disk. The next opening writes a missing or damaged file again.
+//! from starting on a full disk. A missing or damaged file is written after the next opening.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_wire::xxh3;

@@ -13,9 +13,9 @@ pub(crate) struct Lineage {
     pub(crate) history_id: Option<u64>,
     /// The revision and the time of each creation.
     creations: BTreeMap<GroupId, (u64, u64)>,
-    /// The partitions that were there before the id, so that their folders may lack it.
+    /// The partitions whose folders may lack the id, or the whole file `owner`.
     pub(crate) unnamed: VecDeque<GroupId>,
-    /// The same partitions with their revisions, also once they have left that queue.
+    /// The partitions that were there before the id, with their revisions.
     older_than_id: BTreeSet<(GroupId, u64)>,
 }
 

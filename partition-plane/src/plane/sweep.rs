@@ -61,6 +61,9 @@ impl PartitionPlane {
     /// Adds the id to the folders that opened without it, as all do after an upgrade or a restore.
     pub(super) fn name_history_in_folders(&mut self) {
         let cx = &mut self.cx;
+        if cx.disk.is_full {
+            return;
+        }
         for _ in 0..NAMED_PER_TICK {
             let Some(group) = cx.lineage.unnamed.pop_front() else {
                 return;

@@ -93,6 +93,9 @@ impl Opening {
                 },
             )
         } else {
+            if awaits_owner(&recovered) {
+                cx.lineage.unnamed.push_back(spec.group);
+            }
             repair_steps(&spec, &paths, &mut recovered, row.map(|_| first), cx)
         };
         Some(Self {
@@ -139,6 +142,12 @@ impl Opening {
     }
 }
 
+/// A folder without the file `owner` gets it once the disk is known to have room. After an upgrade
+/// all lack it, and would use up the reserve of a full disk.
+fn awaits_owner(recovered: &Recovered) -> bool {
+    recovered.verdict == Verdict::Usable && recovered.owner.is_none()
+}
+
 /// The disk work that makes a folder usable, and the superblock that it leaves. `recovered` becomes
 /// what the folder holds then.
 fn repair_steps(
@@ -148,6 +157,7 @@ fn repair_steps(
     of_row: Option<SuperblockRecord>,
     cx: &Context,
 ) -> (Vec<DiskOp>, LoadedSuperblock) {
+    let is_named_later = awaits_owner(recovered);
     let mut steps = std::mem::take(&mut recovered.repairs);
     if recovered.verdict == Verdict::Stale {
         steps.extend([
@@ -162,7 +172,7 @@ fn repair_steps(
         steps.extend(quarantine_steps(paths, number, loaded.record));
     }
     steps.extend(folder_steps(paths));
-    if let Some(mut owner) = cx.lineage.owner(spec) {
+    if let Some(mut owner) = cx.lineage.owner(spec).filter(|_| !is_named_later) {
         // A node that has yet to learn its history again leaves the folder's as it is.
         owner.history_id = (owner.history_id).or_else(|| recovered.owner?.history_id);
         steps.extend((recovered.owner != Some(owner)).then(|| owner.write(paths)));

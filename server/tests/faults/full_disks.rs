@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
+use serde_json::json;
 
 use super::client::REFUSED;
 use super::record::Place;
@@ -171,4 +172,41 @@ fn a_node_starts_on_a_full_disk_with_and_without_its_reserve() {
         it.wait_equal();
         it.write(1);
     }
+}
+
+#[test]
+#[ignore = "needs user namespaces: scripts/test-long system"]
+fn an_upgrade_on_a_full_disk_leaves_the_reserve_to_the_operator() {
+    const PARTITIONS: u32 = 300;
+    let mut site = crate::backup::site::Site::new(1);
+    let disk = SmallDisk::mount(site.cluster.data(0));
+    let owner = |number| disk.file(&format!("streams/0/topics/0/partitions/{number}/owner"));
+    site.cluster.start_by(0, disk.server(), &[]);
+    site.cluster.wait_all_ready();
+    site.renew_token();
+    site.create_topics();
+    let more = json!({ "partitions_count": PARTITIONS - 3 });
+    site.call("POST", "/streams/0/topics/0/partitions", more);
+    site.send(("persisted", PARTITIONS - 1), 1, 10);
+    site.cluster.wait_all_ready();
+    site.cluster.stop_all();
+    // As 0.3.0 leaves its folders.
+    (0..PARTITIONS).for_each(|number| fs::remove_file(owner(number)).unwrap());
+    disk.fill();
+
+    site.cluster.start_by(0, disk.server(), &[]);
+    site.renew_token();
+    site.call("DELETE", "/streams/0/topics/1", json!({}));
+    let named = || {
+        (0..PARTITIONS)
+            .filter(|number| fs::exists(owner(*number)).unwrap())
+            .count()
+    };
+    assert_eq!(named(), 0);
+    fs::remove_file(disk.file("filler")).unwrap();
+    site.cluster.wait("all owners", |_| {
+        (named() == PARTITIONS as usize)
+            .then_some(())
+            .ok_or(named().to_string())
+    });
 }
