@@ -3,7 +3,7 @@
 use crate::support::shim;
 use std::process::Command;
 use std::thread;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use base64ct::{Base64, Base64UrlUnpadded, Encoding as _};
 use ring::rand::SystemRandom;
@@ -366,4 +366,27 @@ fn fetches_are_bounded() {
     });
     assert_eq!(mock.requests("/hangs").len(), 1);
     assert_eq!(mock.requests("/loop").len(), 4);
+}
+
+/// A fetch runs on a blocking thread, as lookups of names and reads of the web UI's files do.
+#[test]
+#[ignore = "timed: scripts/test-thorough"]
+fn an_idle_node_wakes_when_blocking_work_ends() {
+    let mock = Mock::start();
+    let signer = Signer::new();
+    let issuers = ["/a", "/b", "/c", "/d", "/e", "/f", "/g", "/h"];
+    for issuer in issuers {
+        mock.set(issuer, Response::Slow(signer.key_set()));
+    }
+    let cluster = WebCluster::start(1, &issuers.map(|issuer| entry(&mock, issuer, 1)).concat());
+    create_user(&cluster, &cluster.root(), "guest", false);
+    let mut waits = issuers.map(|issuer| {
+        let token = signer.token(issuer);
+        assert!(mock.requests(issuer).is_empty());
+        let began = Instant::now();
+        assert!(is_accepted(&cluster, &token));
+        began.elapsed()
+    });
+    waits.sort_unstable();
+    assert!(waits[4] < Duration::from_millis(500), "{waits:?}");
 }

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 pub(crate) enum Response {
     /// A status and a body.
     Plain(u16, String),
+    /// 200 and this body, after 50 ms.
+    Slow(String),
     /// 302 to this path.
     Redirect(&'static str),
     /// It keeps the connection open and sends nothing.
@@ -97,6 +99,10 @@ fn serve(mut socket: TcpStream, state: &Mutex<State>) -> Option<()> {
     let (status, more, body) = match response {
         None => (200, String::new(), String::new()),
         Some(Response::Plain(status, body)) => (status, String::new(), body),
+        Some(Response::Slow(body)) => {
+            thread::sleep(Duration::from_millis(50));
+            (200, String::new(), body)
+        }
         Some(Response::Redirect(to)) => (302, format!("location: {to}\r\n"), String::new()),
         Some(Response::Hang) => {
             state.lock().hanging.push(socket);

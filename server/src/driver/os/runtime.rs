@@ -109,7 +109,8 @@ where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
 {
-    async_std::task::spawn_blocking(work)
+    // The function of async-std awaits the work in a task whose wake-up the reactor would miss.
+    spawn(async_global_executor::spawn_blocking(work))
 }
 
 /// Waits.
