@@ -159,8 +159,8 @@ pub mod snapshot;
 pub mod state;
 
 pub use plane::{
-    BootOptions, Config, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane, OpenError,
-    RECOVERY_MARK, RESTORED_MARK, RootUser, Start, Status, Tick, Timers, find_damage,
+    BootOptions, Config, Expected, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane,
+    OpenError, RECOVERY_MARK, RESTORED_MARK, RootUser, Start, Status, Tick, Timers, find_damage,
 };
 
 #[cfg(doctest)]

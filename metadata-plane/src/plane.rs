@@ -52,6 +52,7 @@ pub use freshness::{FRESHNESS_TICKS, Freshness};
 pub use host::{Start, Tick};
 pub use mark::{RECOVERY_MARK, RESTORED_MARK};
 pub use status::Status;
+pub use subject::Expected;
 
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Input, Output};
@@ -136,7 +137,9 @@ impl MetadataPlane {
                 self.with_disk(out, |storage, disk| storage.complete(completion, disk));
             }
             Input::Peer { replica, connected } => self.on_peer(replica, connected, out),
-            Input::Submit { token, request } => self.on_submit(token, request, None, out),
+            Input::Submit { token, request } => {
+                self.on_submit(token, request, Expected::default(), out)
+            }
             Input::Register {
                 token,
                 client,
@@ -169,11 +172,27 @@ impl MetadataPlane {
         request: biplane_wire::FrameBuffer,
         out: &mut Vec<Output>,
     ) {
+        let expected = Expected {
+            created_at: Some(created_at),
+            ..Expected::default()
+        };
+        self.submit_if(expected, token, request, out);
+    }
+
+    /// As [`Self::submit_for`]. A purge or resize of a topic whose partitions are not as expected
+    /// gets [`HISTORY_UNAVAILABLE`](biplane_wire::v12::status::HISTORY_UNAVAILABLE).
+    pub fn submit_if(
+        &mut self,
+        expected: Expected,
+        token: u64,
+        request: biplane_wire::FrameBuffer,
+        out: &mut Vec<Output>,
+    ) {
         if self.halted {
             return;
         }
         self.look();
-        self.on_submit(token, request, Some(created_at), out);
+        self.on_submit(token, request, expected, out);
         if self.conflict.is_none() {
             self.settle(out);
         }

@@ -22,6 +22,7 @@ pub(crate) mod cluster_identity;
 mod counters;
 #[doc(hidden)]
 pub mod disk;
+pub(crate) mod expected;
 pub(crate) mod export;
 pub(crate) mod fair_share;
 pub(crate) mod freeze;
@@ -359,9 +360,8 @@ impl Core {
                         .submit_overtaken(after, token, request, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
-                Some(Work::SubmitFor(created_at, token, request)) => {
-                    self.metadata
-                        .submit_for(created_at, token, request, &mut self.metadata_out);
+                Some(Work::SubmitIf(expected, token, request)) => {
+                    (self.metadata).submit_if(expected, token, request, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
                 Some(Work::TickMetadata(tick)) => {

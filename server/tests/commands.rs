@@ -12,6 +12,7 @@ mod large;
 mod lasting;
 mod manual;
 mod messages;
+mod nginx;
 mod ranges;
 pub(crate) mod reach;
 mod rewinds;

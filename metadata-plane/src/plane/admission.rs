@@ -12,6 +12,7 @@ use super::MetadataPlane;
 use super::barrier::Submission;
 use super::outcomes::Failure;
 use super::reuse;
+use super::subject::Expected;
 use super::waiters::{Origin, Waiter};
 use crate::io::{Outcome, Output};
 use crate::preflight::{prepare_body, retention};
@@ -51,19 +52,19 @@ impl MetadataPlane {
         &mut self,
         token: u64,
         request: FrameBuffer,
-        created_at: Option<u64>,
+        expected: Expected,
         out: &mut Vec<Output>,
     ) {
         let client = request.header::<RoutedRequestHeader>().client();
         self.machine.unlogged.remove(&client);
-        self.take_request(token, request, created_at, out);
+        self.take_request(token, request, expected, out);
     }
 
     pub(super) fn take_request(
         &mut self,
         token: u64,
         request: FrameBuffer,
-        created_at: Option<u64>,
+        expected: Expected,
         out: &mut Vec<Output>,
     ) {
         let header = *request.header::<RoutedRequestHeader>();
@@ -78,7 +79,7 @@ impl MetadataPlane {
                 Submission {
                     token,
                     request,
-                    created_at,
+                    expected,
                 },
                 out,
             );

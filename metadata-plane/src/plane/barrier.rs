@@ -5,6 +5,7 @@
 //! - A change of a user or of permissions waits behind another, and until no grant is stale.
 //! - A request for one incarnation waits behind every update or deletion, and is then checked.
 //! - So does a change of the number of partitions, also behind a new topic or new permissions.
+//! - A request that expects certain partitions also waits behind every resize and purge.
 //!
 //! Requests keep their order, so none starves.
 
@@ -12,6 +13,7 @@ use std::collections::VecDeque;
 
 use biplane_vsr::mutated;
 use biplane_wire::request::MetadataBody;
+use biplane_wire::v12::status::{HISTORY_UNAVAILABLE, PARTITION_RESIZE_DISABLED};
 use biplane_wire::{
     ClientId, ErrorCode, EvictionReason, FrameBuffer, Op, Operation, PrepareHeader, RequestNumber,
     RoutedRequestHeader,
@@ -19,6 +21,7 @@ use biplane_wire::{
 
 use super::MetadataPlane;
 use super::grants::Grant;
+use super::subject::Expected;
 use super::{resize, subject};
 use crate::io::Output;
 use crate::state::permissions::Action;
@@ -35,8 +38,7 @@ pub(super) type Held = VecDeque<Submission>;
 pub(super) struct Submission {
     pub(super) token: u64,
     pub(super) request: FrameBuffer,
-    /// Of the only incarnation that it may change.
-    pub(super) created_at: Option<u64>,
+    pub(super) expected: Expected,
 }
 
 impl Submission {
@@ -76,8 +78,12 @@ impl MetadataPlane {
         };
         (creates || changes_rights(operation)) && self.removes_grants()
             || self.is_in_flight(is_ahead)
-            || submission.created_at.is_some() && self.is_in_flight(subject::moves_names)
+            || submission.expected.created_at.is_some() && self.is_in_flight(subject::moves_names)
             || resize::resizes(operation) && self.is_in_flight(resize::depends_on)
+            || submission.expected.names_partitions()
+                && self.is_in_flight(|other| {
+                    resize::depends_on(other) || subject::changes_partitions(other)
+                })
     }
 
     /// A new request of a caught-up primary.
@@ -190,10 +196,10 @@ impl MetadataPlane {
         let Submission {
             token,
             ref request,
-            created_at,
+            expected,
         } = *submission;
         let header = *submission.header();
-        let replaced = created_at.and_then(|created_at| {
+        let replaced = expected.created_at.and_then(|created_at| {
             subject::check(
                 &self.machine.state,
                 header.operation(),
@@ -206,9 +212,15 @@ impl MetadataPlane {
         let is_fixed = session.is_some_and(|session| {
             resize::is_forbidden(&self.machine.state, session.user_id, request)
         });
+        let is_outdated = session.is_some_and(|session| {
+            expected.is_outdated(&self.machine.state, session.user_id, request.body())
+        });
+        let commit = self.commit_min();
+        let refusal = |status| resize::refusal(status, token, &header, commit);
         match replaced.or_else(|| self.lockout(&header, request.body())) {
             Some(code) => self.refuse(token, &header, code, out),
-            None if is_fixed => out.push(resize::refusal(token, &header, self.commit_min())),
+            None if is_fixed => out.push(refusal(PARTITION_RESIZE_DISABLED)),
+            None if is_outdated => out.push(refusal(HISTORY_UNAVAILABLE)),
             None => self.prepare(token, header, request, out),
         }
     }

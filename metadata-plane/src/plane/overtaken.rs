@@ -7,6 +7,7 @@ use biplane_vsr::sessions::Check;
 use biplane_wire::{ErrorCode, FrameBuffer, Op, RoutedRequestHeader};
 
 use super::MetadataPlane;
+use super::subject::Expected;
 use crate::io::{Input, Output};
 
 /// What the log says of a request.
@@ -40,7 +41,7 @@ impl MetadataPlane {
             }
             Finding::Uncertain | Finding::Applied => {}
         }
-        self.take_request(token, request, None, out);
+        self.take_request(token, request, Expected::default(), out);
         if self.conflict.is_none() {
             self.settle(out);
         }

@@ -3,7 +3,6 @@
 //! The primary checks at admission, so replicas that do not know the option do not diverge.
 
 use biplane_wire::request::PartitionsRequest;
-use biplane_wire::v12::status::PARTITION_RESIZE_DISABLED;
 use biplane_wire::{Codec as _, ErrorCode, FrameBuffer, Op, Operation, RoutedRequestHeader};
 
 use super::subject;
@@ -41,10 +40,15 @@ pub(super) fn is_forbidden(state: &MetadataState, user_id: u32, request: &FrameB
     false
 }
 
-pub(super) fn refusal(token: u64, request: &RoutedRequestHeader, commit: Op) -> Output {
+pub(super) fn refusal(
+    status: u32,
+    token: u64,
+    request: &RoutedRequestHeader,
+    commit: Op,
+) -> Output {
     Output::Reply {
         token,
-        message: reply::refusal_with(request, PARTITION_RESIZE_DISABLED, commit),
+        message: reply::refusal_with(request, status, commit),
         outcome: Outcome::Refused(ErrorCode::InvalidPartitionsCount),
     }
 }

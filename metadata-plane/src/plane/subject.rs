@@ -6,6 +6,58 @@ use biplane_wire::request::TopicRequest;
 use biplane_wire::{Codec as _, ErrorCode, Identifier, Operation};
 
 use crate::state::MetadataState;
+use crate::state::permissions::Action;
+use crate::state::streams::Partition;
+
+/// What a request expects to find, so that a repeat of it changes nothing. The default expects
+/// nothing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Expected {
+    /// Of the stream, topic or user that it names. A group or partition goes by its topic.
+    pub created_at: Option<u64>,
+    /// Of the topic that it purges or resizes.
+    pub partitions_count: Option<u32>,
+    /// The [incarnation](Partition::incarnation) of that topic's last partition.
+    pub last_incarnation: Option<u64>,
+}
+
+impl Expected {
+    pub(super) fn names_partitions(self) -> bool {
+        self.partitions_count.is_some() || self.last_incarnation.is_some()
+    }
+
+    /// Whether the topic that `body` names has other partitions. Apply refuses a missing topic,
+    /// and a user who lacks the right.
+    pub(super) fn is_outdated(self, state: &MetadataState, user_id: u32, body: &[u8]) -> bool {
+        if self.names_partitions()
+            && let Ok(named) = TopicRequest::decode(body)
+            && let Ok((stream, topic)) = state.streams().topic(&named.stream, &named.topic)
+            && state.is_allowed(user_id, Action::ManageTopic(stream.id, topic.id))
+        {
+            let last = topic.partitions.last().map(Partition::incarnation);
+            return (self.partitions_count)
+                .is_some_and(|count| count as usize != topic.partitions.len())
+                || self
+                    .last_incarnation
+                    .is_some_and(|wanted| Some(wanted) != last);
+        }
+        false
+    }
+}
+
+/// Whether a topic may have other partitions, or other incarnations of them, after this operation.
+pub(super) fn changes_partitions(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(
+        operation,
+        O::CreatePartitions
+            | O::CreatePartitionsWithAssignments
+            | O::DeletePartitions
+            | O::PurgeTopic
+            | O::PurgeStream
+    )
+}
 
 /// Whether a name or an id may mean something else after this operation.
 pub(super) fn moves_names(operation: Operation) -> bool {

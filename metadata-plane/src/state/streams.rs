@@ -26,6 +26,17 @@ pub struct Partition {
     pub created_view: u32,
 }
 
+impl Partition {
+    /// The low bits of an incarnation, which hold the revision.
+    pub const REVISION_BITS: u32 = 40;
+
+    /// Tells its creations apart. A purge changes it too, so that no reader applies an old offset
+    /// to new messages.
+    pub fn incarnation(&self) -> u64 {
+        (self.created_revision).wrapping_add(self.purge_generation << Self::REVISION_BITS)
+    }
+}
+
 /// One topic of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {

@@ -20,11 +20,11 @@ use crate::core::io::ConnectionId;
 use crate::core::shard::Cursor;
 
 /// The bits of an incarnation that hold the revision.
-const REVISION_BITS: u32 = 40;
+const REVISION_BITS: u32 = Partition::REVISION_BITS;
 
 /// A purge changes the incarnation, so that no 0.12 reader applies an old offset to new messages.
 pub(super) fn incarnation(partition: &Partition) -> u64 {
-    (partition.created_revision).wrapping_add(partition.purge_generation << REVISION_BITS)
+    partition.incarnation()
 }
 
 /// The current contexts of a topic's partitions, or of `only` one.

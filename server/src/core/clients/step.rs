@@ -31,8 +31,8 @@ const LEVEL_LEARNT_MICROS: u64 = 5_000_000;
 /// An input that waits for its plane.
 pub(in crate::core) enum Work {
     Metadata(metadata::Input),
-    /// A metadata write for the incarnation with this `created_at`, and its token.
-    SubmitFor(u64, u64, FrameBuffer),
+    /// A metadata write with conditions, and its token.
+    SubmitIf(biplane_metadata_plane::Expected, u64, FrameBuffer),
     /// A metadata write that is in no op up to this one, and its token.
     SubmitOvertaken(Op, u64, FrameBuffer),
     TickMetadata(biplane_metadata_plane::Tick),

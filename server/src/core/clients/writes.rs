@@ -20,6 +20,7 @@ use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Gate, Refusal, Served, Step, Work, routed};
 use super::{options, purges};
 use crate::core::agreement::Feature;
+use crate::core::expected;
 use crate::core::io::{Job, JobResult};
 use crate::core::shard::{Answer, Question};
 use crate::core::traces;
@@ -214,7 +215,7 @@ fn submit_metadata(
     });
     let context = origin.context().filter(|_| is_http);
     step.work.push_back(match (context, absent_through) {
-        (Some(context), _) => Work::SubmitFor(context.incarnation, token, request),
+        (Some(context), _) => Work::SubmitIf(expected::of_context(context), token, request),
         (None, Some(op)) => Work::SubmitOvertaken(op, token, request),
         (None, None) => Work::Metadata(Input::Submit { token, request }),
     });

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use biplane_metadata_plane::Expected;
 use biplane_metadata_plane::options::Durability;
 use biplane_wire::request::ClientRequest;
 use biplane_wire::request::TopicRequest;
@@ -18,6 +19,7 @@ use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::context::ContextJson;
+use crate::core::expected;
 use crate::core::{ClientFrame, ClientInput, ConnectionId, Credential, Identified, Input};
 use crate::driver::connection::{ClientEvent, HttpReply};
 use crate::driver::os::mailbox::Post;
@@ -74,12 +76,19 @@ impl Kind {
         )
     }
 
-    /// A metadata write for the stream, topic or user that was created then.
-    pub(crate) fn for_incarnation(self, created_at: Option<u64>) -> Self {
+    /// A metadata write with conditions.
+    pub(crate) fn expecting(self, expected: Expected) -> Self {
         Self {
-            context: Context::new(created_at.unwrap_or(0), 0, 0),
+            context: expected::to_context(expected),
             ..self
         }
+    }
+
+    pub(crate) fn purges_or_resizes_topic(self) -> bool {
+        use Operation::{CreatePartitions, DeletePartitions, PurgeTopic};
+        [CreatePartitions, DeletePartitions, PurgeTopic]
+            .map(Operation::as_u8)
+            .contains(&self.operation)
     }
 
     /// A partition write that has used so much of its time to wait.

@@ -2,9 +2,11 @@
 //! partition writes side by side within two caps (chapter 08 sections 2.4 and 3.3).
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use biplane_metadata_plane::Expected;
 use biplane_wire::request::ClientRequest;
 use biplane_wire::{ErrorCode, EvictionReason};
 
@@ -56,6 +58,22 @@ async fn place(web: &Arc<Web>, entry: &Arc<Entry>) -> Result<Place, Answer> {
     })
 }
 
+/// The conditions in the query of a metadata write.
+fn expected(call: &Call, kind: Kind) -> Result<Expected, Answer> {
+    let mut expected = Expected::default();
+    expected.partitions_count = call.head.query_parsed("if_partitions_count")?;
+    expected.last_incarnation = call
+        .head
+        .query_parsed("if_incarnation")?
+        .map(NonZeroU64::get);
+    if expected != Expected::default() && !kind.purges_or_resizes_topic() {
+        let reason = "Only a purge or a resize of a topic takes conditions on its partitions";
+        return Err(Answer::transport(400, "bad_condition", reason));
+    }
+    expected.created_at = call.head.created_at()?;
+    Ok(expected)
+}
+
 impl Web {
     /// A metadata write to its end. It goes on when the caller hangs up: a request in the log
     /// cannot be called back, and its number must not be used again.
@@ -80,7 +98,7 @@ impl Web {
         kind: Kind,
         body: Vec<u8>,
     ) -> Result<Vec<u8>, Answer> {
-        let kind = kind.for_incarnation(call.head.created_at()?);
+        let kind = kind.expecting(expected(call, kind)?);
         if !self.status.is_primary() {
             return Err(Answer::error(ErrorCode::TransientNotAccepted));
         }

@@ -328,6 +328,42 @@ fn losses(topic: &Value, limits: &Limits, after: u64) -> Vec<String> {
     losses
 }
 
+/// Purges or resizes the topic only while its partitions are as `seen`, since a proxy may repeat a
+/// request whose answer it has lost. `is_done` tells by the topic's record that this has happened.
+fn change_once(
+    cluster: &Cluster,
+    place: &Place,
+    seen: &Value,
+    (method, target, body): (&'static str, &str, Value),
+    is_done: impl Fn(&Value) -> bool,
+) -> Outcome<()> {
+    let joint = if target.contains('?') { '&' } else { '?' };
+    let mut target = format!(
+        "{target}{joint}if_partitions_count={}",
+        seen["partitions_count"]
+    );
+    if let Some(last @ 1..) = items(&seen["partitions"]).last().map(incarnation) {
+        target = format!("{target}&if_incarnation={last}");
+    }
+    match cluster.change(seen, method, &target, &body) {
+        Err(error) if error.has_status(409) => {
+            let now = cluster.read(&path_of(place, seen))?;
+            match now["created_at"] == seen["created_at"] && is_done(&now) {
+                true => Ok(()),
+                false => {
+                    Err("the topic was altered in the meantime; look before you repeat".into())
+                }
+            }
+        }
+        changed => changed.map(drop),
+    }
+}
+
+/// Each purge changes it. It is 0 where a node does not tell it.
+fn incarnation(partition: &Value) -> u64 {
+    number(&partition["context"]["incarnation"])
+}
+
 fn alter(args: &AlterArgs) -> Outcome<()> {
     // Checked first, since partitions are deleted before the limit is set.
     if args
@@ -352,25 +388,28 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
         args.consent.require_for(&cluster, &path, &topic, &deed)?;
         words::complain(format_args!("this will {deed}"));
     }
-    let change = |method, target: &str, body| {
-        (cluster.change(&topic, method, target, &body))
-            .map_err(|error| place.explain(error, "manage"))
+    let explain = |error| place.explain(error, "manage");
+    let resize = |method, target: &str, body| {
+        let is_done = |now: &Value| now["partitions_count"] == after;
+        change_once(&cluster, place, &topic, (method, target, body), is_done).map_err(explain)
     };
     let partitions = format!("{path}/partitions");
     let count = after.abs_diff(before);
     // In this order no partition's share of the size is ever below both the old and the new one.
     if after < before {
-        change(
+        resize(
             "DELETE",
             &format!("{partitions}?partitions_count={count}"),
             Value::Null,
         )?;
     }
     if !patch.is_empty() {
-        change("PUT", &path, Value::Object(patch))?;
+        cluster
+            .change(&topic, "PUT", &path, &Value::Object(patch))
+            .map_err(explain)?;
     }
     if after > before {
-        change("POST", &partitions, json!({ "partitions_count": count }))?;
+        resize("POST", &partitions, json!({ "partitions_count": count }))?;
     }
     args.common
         .show(&cluster.read(&path)?, || format!("Altered {place}."));
@@ -402,7 +441,24 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
     let deed = format!("delete the {messages} of {place}");
     members::warn(&cluster, &place.stream, &[&topic]);
     args.consent.require_for(&cluster, &path, &topic, &deed)?;
-    let purged = cluster.change(&topic, "DELETE", &format!("{path}/purge"), &Value::Null);
+    // Another purge while the question was open does not stand for this one.
+    let latest = cluster.read(&path).ok();
+    let seen = latest
+        .as_ref()
+        .filter(|now| now["created_at"] == topic["created_at"])
+        .unwrap_or(&topic);
+    let is_done = |now: &Value| {
+        let [before, after] = [seen, now].map(|record| &record["partitions"][0]);
+        before["created_at"] == after["created_at"] && incarnation(before) != incarnation(after)
+    };
+    let target = format!("{path}/purge");
+    let purged = change_once(
+        &cluster,
+        place,
+        seen,
+        ("DELETE", &target, Value::Null),
+        is_done,
+    );
     purged.map_err(|error| place.explain(error, "manage"))?;
     let json = json!({ "stream": place.stream, "topic": topic["name"], "purged": true });
     args.common.show(&json, || format!("Purged {place}."));

@@ -311,6 +311,12 @@ fn release(args: Release) -> Outcome<()> {
     if number(&row["members"]) > 0 {
         return Err(format!("group {name} has members; stop them, or see `biplane evict`").into());
     }
+    let path = format!("/streams/{}/topics/{}", row["stream_id"], row["topic_id"]);
+    let topic = match cluster.read(&path) {
+        // An older node hides the topic from a user who may only poll it.
+        Err(error) if error.has_status(403) => None,
+        record => Some(record?),
+    };
     // Scripts have always run it without --yes.
     if Consent::can_be_asked() {
         let bytes = words::bytes(held);
@@ -322,10 +328,12 @@ fn release(args: Release) -> Outcome<()> {
     let holding = items(&row["partitions"]).filter(|it| it["held_bytes"] != 0);
     let offset = |it: &Value| format!("consumer-offsets/{id}?partition_id={}", it["partition"]);
     let group = (kind == "group").then(|| format!("consumer-groups/{id}"));
-    let (stream, topic) = (&row["stream_id"], &row["topic_id"]);
     for what in holding.map(offset).chain(group) {
-        let target = format!("/streams/{stream}/topics/{topic}/{what}");
-        cluster.ask("DELETE", &target, &Value::Null)?;
+        let target = format!("{path}/{what}");
+        match &topic {
+            Some(seen) => cluster.change(seen, "DELETE", &target, &Value::Null)?,
+            None => cluster.ask("DELETE", &target, &Value::Null)?,
+        };
     }
     words::say(format!(
         "{kind} {name} no longer keeps {}",

@@ -177,7 +177,13 @@ impl Web {
             partition: named(call, partition)?,
             ack: AckLevel::Quorum,
         });
-        self.write_offset(call, caller, kind_name.encode(self, &request)?, None)
+        let mut context = None;
+        if call.head.created_at()?.is_some() {
+            let contexts = self.contexts(call.topic()?, partition).await;
+            self.check_incarnation(call, caller).await?;
+            context = contexts.into_values().next().map(ContextJson::from);
+        }
+        self.write_offset(call, caller, kind_name.encode(self, &request)?, context)
             .await
     }
 
