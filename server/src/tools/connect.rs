@@ -28,6 +28,7 @@ mod turns;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -59,6 +60,8 @@ pub(super) struct Cluster {
     /// The addresses that the user gave.
     seeds: Vec<SocketAddr>,
     known: Mutex<Known>,
+    /// A link has gone to a TCP port because a proxy passes no upgrade.
+    has_passed_proxy: AtomicBool,
 }
 
 struct Known {
@@ -104,6 +107,7 @@ impl Cluster {
             logins: Logins::default(),
             seeds,
             known: Mutex::new(known),
+            has_passed_proxy: AtomicBool::new(false),
         })
     }
 

@@ -5,11 +5,13 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
-use super::site::Site;
+use super::reach::{forward, forward_only};
+use super::site::{Site, assert_fails, feed};
 use crate::support::deployment::LIMIT;
 use crate::support::ports::ClaimedPort;
 use crate::support::wait_until;
 use crate::support::web::{self, WebRequest};
+use crate::support::web_tls::Certificate;
 
 struct Nginx {
     shell: Child,
@@ -139,4 +141,54 @@ fn of_equal_requests_that_arrive_together_one_finds_what_it_expects() {
     for rest in ["?if_partitions_count=6", "/purge?if_incarnation=0"] {
         assert_eq!(delete(site.token(), rest), 400);
     }
+}
+
+#[test]
+#[ignore = "needs nginx: scripts/test-long system"]
+fn without_an_upgrade_messages_take_the_tcp_port_or_the_command_says_why_not() {
+    let site = &mut Site::start(1);
+    site.run("topic create s t");
+    let node = site.cluster.ports(0).http.address;
+    let produce = |site: &mut Site, upstream: &str, server: &str| {
+        let _nginx = Nginx::start(site, &format!("server {upstream};"), server);
+        feed(&mut site.command("produce s t"), b"a\n")
+    };
+    let like_envoy = "; if ($http_upgrade) { return 403; }";
+    let hidden = forward_only(vec![node]);
+    for server in [";", like_envoy] {
+        assert_fails(
+            produce(site, &node.to_string(), server),
+            0,
+            "passes no `Upgrade",
+        );
+        let output = produce(site, &hidden, server);
+        assert!(!String::from_utf8_lossy(&output.stderr).contains("no progress"));
+        assert_fails(output, 1, "passes no `Upgrade");
+    }
+    let manual = include_str!("../../../docs/commands.md");
+    let (_, rest) = manual.split_once("```nginx").unwrap();
+    let (lines, _) = rest.split_once("```").unwrap();
+    assert_fails(produce(site, &hidden, &format!(";{lines}")), 0, "");
+
+    let stranger = Site::start(1);
+    let [own, other] =
+        [&*site, &stranger].map(|site| format!("\"tcp\":{}", site.cluster.address(0).port()));
+    let misleading = forward(move || node, vec![(own, other)]);
+    assert_fails(
+        produce(site, &misleading, ";"),
+        1,
+        "does not lead to this cluster",
+    );
+
+    let front = Certificate::issue(site.cluster.folder(), "front", "127.0.0.7", 365, None);
+    let tls = format!(
+        "ssl; ssl_certificate {:?}; ssl_certificate_key {:?};",
+        front.cert, front.key
+    );
+    let _nginx = Nginx::start(site, &format!("server {node};"), &tls);
+    site.address.insert_str(0, "https://");
+    let words = format!("produce s t --cert-file {}", front.cert.display());
+    assert_fails(feed(&mut site.command(&words), b"a\n"), 1, "has no TLS");
+    site.address = site.http(0);
+    assert_eq!(site.run("consume s t"), "a\na\na\n");
 }

@@ -97,10 +97,18 @@ impl fmt::Display for Address {
     }
 }
 
-/// The first IP address of a host.
-pub(super) async fn look_up(host: &str, port: u16) -> Result<SocketAddr, String> {
+/// The IP addresses of a host, at least one.
+pub(super) async fn look_up_all(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     let found = Host::new(host).resolve().await?;
-    Ok(SocketAddr::new(found[0], port))
+    Ok(found
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, port))
+        .collect())
+}
+
+/// The first of them.
+pub(super) async fn look_up(host: &str, port: u16) -> Result<SocketAddr, String> {
+    Ok(look_up_all(host, port).await?[0])
 }
 
 /// At least one, each with its host. The name of a node that is down may not resolve.

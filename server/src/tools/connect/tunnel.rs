@@ -7,6 +7,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use biplane_wire::request::{LoginPassword, LoginToken};
@@ -14,6 +15,7 @@ use biplane_wire::{Codec as _, Name, Text8, Text32};
 use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls;
 
+use super::address::look_up_all;
 use super::http::{PROBE_LIMIT, refusal};
 use super::link::{self, Client, Link, Stream};
 use super::nodes::{LIST, Way};
@@ -21,6 +23,7 @@ use super::{Cluster, Credential, Error, Node, Outcome, Request};
 use crate::core::cluster_identity::KEYWORD;
 use crate::driver::net::tls::{self, TlsError};
 use crate::driver::os::runtime::block_on;
+use crate::tools::words;
 
 /// How long a node may be silent before its link is given up.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
@@ -39,17 +42,78 @@ impl Cluster {
                 let bound = direct.map(|address| link.bind(self.dial_tcp(address)?));
                 bound.and_then(Result::ok).unwrap_or(link)
             }),
-            // A proxy that passes no upgrade, or a node that has no place for another tunnel.
+            // A proxy has refused the upgrade, or has passed the request on without it.
             (
                 Err(Error::Refused {
-                    status: 400 | 426 | 503,
+                    address,
+                    status: status @ (400 | 403 | 426 | 501),
+                    id: 0,
                     ..
                 }),
-                Some(address),
-            ) => (self.dial_tcp(address)).and_then(|it| Link::log_in(it, client, &credentials)),
+                direct,
+            ) => {
+                let cause = format!("the proxy at {address} passes no `Upgrade: iggy` ({status})");
+                (self.dial_past_proxy(node, direct, &cause))
+                    .and_then(|stream| Link::log_in(stream, client, &credentials))
+            }
+            // The node has no place for another tunnel.
+            (Err(Error::Refused { status: 503, .. }), Some(address)) => (self.dial_tcp(address))
+                .and_then(|stream| Link::log_in(stream, client, &credentials)),
             (Err(error), _) => Err(error),
         };
         link.inspect_err(|_| self.forget_way(node))
+    }
+
+    /// The TCP port at an address that the node advertises, or else at `direct`.
+    fn dial_past_proxy(
+        &self,
+        node: &Node,
+        direct: Option<SocketAddr>,
+        cause: &str,
+    ) -> Outcome<Box<dyn Stream>> {
+        let dead_end = |why: &str| {
+            Error::from(format!(
+                "{cause}, and the TCP port of node {:?} {why}. Let the proxy pass that header, as \
+                 docs/commands.md shows, or give a node's own address",
+                node.name
+            ))
+        };
+        if self.web.has_tls && !self.list().tcp_tls {
+            return Err(dead_end("has no TLS"));
+        }
+        if self.web.identity.get().is_none() {
+            return Err(dead_end("cannot show which cluster it belongs to"));
+        }
+        let advertised = node.hosts.iter().flat_map(|host| {
+            let found = block_on(look_up_all(host, node.tcp)).unwrap_or_default();
+            found
+                .into_iter()
+                .inspect(move |address| self.web.note_name(*address, host))
+        });
+        let mut tried = Vec::new();
+        let mut troubles = Vec::new();
+        for address in advertised.chain(direct) {
+            if tried.contains(&address) {
+                continue;
+            }
+            tried.push(address);
+            match self.dial_tcp(address) {
+                Ok(stream) => {
+                    if !self.has_passed_proxy.swap(true, Relaxed) {
+                        words::complain(format_args!("{cause}; using the nodes' TCP ports"));
+                    }
+                    return Ok(stream);
+                }
+                Err(error) => troubles.push(format!(" ({address}: {error})")),
+            }
+        }
+        // A node that is down is no fault of the proxy, and another node takes over.
+        block_on(self.get(node, LIST))?;
+        let error = dead_end(&format!("is out of reach{}", troubles.concat()));
+        Err(match self.has_passed_proxy.load(Relaxed) {
+            true => Error::Broken(io::Error::other(error.to_string())),
+            false => error,
+        })
     }
 
     fn credentials(&self) -> Outcome<Vec<u8>> {
@@ -84,16 +148,24 @@ impl Cluster {
     }
 
     fn dial_tcp(&self, address: SocketAddr) -> Outcome<Box<dyn Stream>> {
-        let tls = self.list().tcp_tls.then(|| self.web.trust());
         let identity = self
             .web
             .identity
             .get()
             .ok_or(Error::NoAnswer(vec![address]))?;
-        Link::check_cluster(
-            link::dial(address, tls, ANSWER_LIMIT).map_err(broken)?,
-            identity,
-        )
+        let dial = |name| {
+            let stream = link::dial(address, None, ANSWER_LIMIT).map_err(broken)?;
+            match self.list().tcp_tls {
+                true => link::secure(stream, self.web.trust(), name).map_err(broken),
+                false => Ok(stream),
+            }
+        };
+        // A certificate may name the host or only its IP address.
+        let stream = match dial(self.web.names(address).1) {
+            Err(Error::Tls(_)) if self.web.name_of(address).is_some() => dial(address.ip().into()),
+            dialed => dialed,
+        };
+        Link::check_cluster(stream?, identity)
     }
 
     fn tunnel(&self, node: &Node, way: Way) -> Outcome<Box<dyn Stream>> {
