@@ -2,9 +2,12 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use crate::backup::site::{assert_says, ends_with, succeeds};
+use crate::support::background::Background;
 use crate::support::deployment::{Deployment, Setup, success};
 use crate::support::server;
 
@@ -156,5 +159,83 @@ fn stats_give_the_memory_of_the_container() {
                 .then_some(())
                 .ok_or(format!("{found:?}"))
         });
+    }
+}
+
+/// A command of root, with the cluster's name servers.
+fn command(cluster: &Deployment, words: &str, address: &str) -> Command {
+    let mut command = server::program();
+    command.args(words.split(' ')).args(["--address", address]);
+    command.args([
+        "--username",
+        crate::support::USER,
+        "--password",
+        crate::support::PASSWORD,
+    ]);
+    command
+        .env_remove("BIPLANE_TOKEN")
+        .env("BIPLANE_HOME", cluster.folder().join("home"));
+    command.envs(variables(cluster));
+    command
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_command_uses_every_address_of_a_name_and_follows_it_when_it_moves() {
+    let mut node = surrounded(Setup::new(1));
+    node.start(0);
+    node.wait_all_ready();
+    let port = node.ports(0).http.address.port();
+    let address = format!("front.test:{port}");
+    put(&node, "names/front.test", "127.0.0.9,127.0.0.1");
+    succeeds(&mut command(&node, "topic create s t", &address));
+    assert_says(
+        &ends_with(1, &mut command(&node, "drain", &address)),
+        "about one node",
+    );
+
+    put(&node, "names/front.test", "127.0.0.1");
+    let produce = |node: &Deployment, line: &str| {
+        put(node, "input", line);
+        let input = fs::File::open(node.folder().join("input")).unwrap();
+        let output = command(node, "produce s t", &address)
+            .stdin(input)
+            .output()
+            .unwrap();
+        output
+            .status
+            .success()
+            .then_some(())
+            .ok_or(format!("{output:?}"))
+    };
+    produce(&node, "before the move").unwrap();
+    let mut consumer = Background::start(&mut command(
+        &node,
+        "consume s t --from start --follow",
+        &address,
+    ));
+    consumer.wait_for("before the move", 1);
+    node.stop_all();
+    node.set(0, "IGGY_HTTP_ADDRESS", &format!("127.0.0.7:{port}"));
+    put(&node, "names/front.test", "127.0.0.7");
+    node.start(0);
+    node.wait("a send", |node| produce(node, "after the move"));
+    consumer.wait_for("after the move", 1);
+}
+
+#[test]
+#[ignore = "timed: scripts/test-thorough"]
+fn a_command_at_the_tcp_port_waits_for_no_timeout() {
+    let mut node = surrounded(Setup::new(1));
+    node.start(0);
+    node.wait_all_ready();
+    for words in ["topic list", "status"] {
+        let began = Instant::now();
+        let output = command(&node, words, &node.address(0).to_string())
+            .output()
+            .unwrap();
+        assert!(!output.status.success());
+        assert_says(&crate::support::dev_cluster::text(&output), "answer");
+        assert!(began.elapsed() < Duration::from_secs(4), "{words}");
     }
 }

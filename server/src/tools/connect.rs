@@ -57,8 +57,6 @@ pub(super) struct Cluster {
     settings: Settings,
     web: Web,
     logins: Logins,
-    /// The addresses that the user gave.
-    seeds: Vec<SocketAddr>,
     known: Mutex<Known>,
     /// A link has gone to a TCP port because a proxy passes no upgrade.
     has_passed_proxy: AtomicBool,
@@ -89,12 +87,8 @@ impl Cluster {
 
     /// Looks the addresses up, and sends no credential yet.
     pub(super) fn open(settings: Settings) -> Outcome<Self> {
-        let resolved = address::resolve(&settings.addresses)?;
-        let seeds: Vec<_> = resolved.iter().map(|(address, _)| *address).collect();
-        let web = Web::new(&settings, seeds.clone())?;
-        for (address, host) in resolved {
-            web.note_name(address, host);
-        }
+        let web = Web::new(&settings)?;
+        let seeds = block_on(web.resolve())?;
         let known = Known {
             entry: block_on(web.first_serving(&seeds)),
             list: Arc::default(),
@@ -105,7 +99,6 @@ impl Cluster {
             settings,
             web,
             logins: Logins::default(),
-            seeds,
             known: Mutex::new(known),
             has_passed_proxy: AtomicBool::new(false),
         })
@@ -151,15 +144,15 @@ impl Cluster {
 
     /// For a command about the node at `--address`, which must not be left to chance.
     pub(super) fn only_address(&self) -> Outcome<SocketAddr> {
-        match self.seeds[..] {
-            [only]
-                if self.settings.addresses.len() == 1
-                    && block_on(self.examine(only)) != Some(true) =>
-            {
-                Ok(only)
-            }
-            _ => Err("this is about one node: name it, and no other, with --address".into()),
-        }
+        let only = (self.settings.addresses.len() == 1).then(|| block_on(self.sole_node()));
+        (only.flatten())
+            .filter(|only| block_on(self.examine(*only)) != Some(true))
+            .ok_or_else(|| "this is about one node: name it, and no other, with --address".into())
+    }
+
+    /// What the addresses that the user gave last resolved to.
+    fn seeds(&self) -> Vec<SocketAddr> {
+        self.web.balancers.given()
     }
 
     /// One request to the node at `address`.
@@ -280,13 +273,15 @@ impl Cluster {
         }
     }
 
-    /// Tries the entry, the other addresses given, and then the nodes that those have named.
+    /// Tries the entry, the other addresses given, the nodes that those have named, and then
+    /// wherever the given names lead now.
     fn at_each_address<T>(&self, attempt: impl Fn(SocketAddr) -> Outcome<T>) -> Outcome<T> {
         let named = std::iter::once_with(|| block_on(self.direct_addresses())).flatten();
-        let given = std::iter::once(self.entry()).chain(self.seeds.iter().copied());
+        let given = std::iter::once(self.entry()).chain(self.seeds());
+        let moved = std::iter::once_with(|| block_on(self.web.resolve()).unwrap_or_default());
         let (mut tried, mut refusal) = (Vec::new(), None);
         let mut stranger = None;
-        for address in given.chain(named) {
+        for address in given.chain(named).chain(moved.flatten()) {
             if tried.contains(&address) {
                 continue;
             }

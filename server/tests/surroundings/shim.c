@@ -11,8 +11,8 @@
 #include <string.h>
 #include <unistd.h>
 
-// The file names/NAME holds an address, perhaps with the seconds that the answer takes, or "silent".
-// Without the file the name servers answer with a failure.
+// The file names/NAME holds addresses with commas between them, perhaps with the seconds that the
+// answer takes, or "silent". Without the file the name servers answer with a failure.
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints,
                 struct addrinfo **found) {
     char path[PATH_MAX], address[64];
@@ -28,7 +28,11 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
     sleep(seconds);
     struct addrinfo numeric = {.ai_flags = AI_NUMERICHOST, .ai_socktype = SOCK_STREAM};
     __typeof__(getaddrinfo) *real = dlsym(RTLD_NEXT, "getaddrinfo");
-    return real(address, service, &numeric, found);
+    for (char *rest = address; rest; found = &(*found)->ai_next) {
+        int error = real(strsep(&rest, ","), service, &numeric, found);
+        if (error) return error;
+    }
+    return 0;
 }
 
 int open64(const char *path, int flags, ...) {

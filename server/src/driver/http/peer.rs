@@ -211,7 +211,7 @@ enum Pinged {
 
 /// `None` without an answer in HTTP.
 async fn ping(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), host: &str) -> Option<Pinged> {
-    let request = format!("HEAD /ping HTTP/1.1\r\nhost: {host}\r\n\r\n");
+    let request = padded(format!("HEAD /ping HTTP/1.1\r\nhost: {host}\r\n\r\n"));
     stream.write_all(request.as_bytes()).await.ok()?;
     stream.flush().await.ok()?;
     let mut bytes = vec![0; PING_ANSWER_MAX];
@@ -242,7 +242,7 @@ where
     T: AsyncRead + AsyncWrite + Unpin,
 {
     let spoken = async {
-        let head = head(host, request);
+        let head = padded(head(host, request));
         stream.write_all(head.as_bytes()).await.ok()?;
         stream.write_all(request.body).await.ok()?;
         stream.flush().await.ok()?;
@@ -275,6 +275,17 @@ fn head(host: &str, request: &Handed<'_>) -> String {
         }
     }
     head.push_str("\r\n");
+    head
+}
+
+/// Makes a head as long as a frame's header. A node's TCP port then hangs up at once, where it
+/// would wait in silence for the rest.
+fn padded(mut head: String) -> String {
+    let missing = biplane_wire::HEADER_SIZE.saturating_sub(head.len());
+    if missing > 0 {
+        let header = format!("biplane-padding: {}\r\n", "-".repeat(missing));
+        head.insert_str(head.len() - "\r\n".len(), &header);
+    }
     head
 }
 

@@ -111,17 +111,29 @@ pub(super) async fn look_up(host: &str, port: u16) -> Result<SocketAddr, String>
     Ok(look_up_all(host, port).await?[0])
 }
 
-/// At least one, each with its host. The name of a node that is down may not resolve.
-pub(super) fn resolve(addresses: &[Address]) -> Outcome<Vec<(SocketAddr, &str)>> {
-    let lookups = addresses.iter().map(|it| look_up(&it.host, it.port));
-    let found = runtime::block_on(join_all(lookups));
-    match &found[0] {
-        Err(why) if found.iter().all(Result::is_err) => {
-            Err(format!("--address {} cannot be resolved: {why}", addresses[0]).into())
+/// The addresses that the user gave. Each name keeps its last answer.
+pub(super) struct Given(Vec<(Address, Host)>);
+
+impl Given {
+    pub(super) fn new(addresses: &[Address]) -> Self {
+        let with_host = |address: &Address| (address.clone(), Host::new(&address.host));
+        Self(addresses.iter().map(with_host).collect())
+    }
+
+    /// At least one, each with its host. The name of a node that is down may not resolve.
+    pub(super) async fn resolve(&self) -> Outcome<Vec<(SocketAddr, &str)>> {
+        let found = join_all(self.0.iter().map(|(_, host)| host.resolve())).await;
+        if let Err(why) = &found[0]
+            && found.iter().all(Result::is_err)
+        {
+            return Err(format!("--address {} cannot be resolved: {why}", self.0[0].0).into());
         }
-        _ => Ok((found.into_iter().zip(addresses))
-            .filter_map(|(found, given)| Some((found.ok()?, given.host.as_str())))
-            .collect()),
+        let mut resolved = Vec::new();
+        for (ips, (given, _)) in found.into_iter().zip(&self.0) {
+            let with_host = |ip| (SocketAddr::new(ip, given.port), given.host.as_str());
+            resolved.extend(ips.into_iter().flatten().map(with_host));
+        }
+        Ok(resolved)
     }
 }
 
@@ -129,5 +141,7 @@ pub(super) fn resolve(addresses: &[Address]) -> Outcome<Vec<(SocketAddr, &str)>>
 pub(in crate::tools) fn unresolved(matches: &clap::ArgMatches) -> Option<String> {
     let given = matches.try_get_many::<Address>("address").ok()??;
     let addresses: Vec<Address> = given.cloned().collect();
-    resolve(&addresses).err().map(|why| why.to_string())
+    runtime::block_on(Given::new(&addresses).resolve())
+        .err()
+        .map(|why| why.to_string())
 }

@@ -12,6 +12,7 @@ use futures_rustls::rustls::ClientConfig;
 use parking_lot::Mutex;
 use serde_json::json;
 
+use super::address::Given;
 use super::turns::{Balancers, Turns};
 use super::{Credential, Error, Outcome, Settings, frozen, parsed, random};
 use crate::driver::http::{Handed, Handover, Opening, Peers};
@@ -78,6 +79,7 @@ impl<'a> Request<'a> {
 
 pub(super) struct Web {
     peers: Peers,
+    given: Given,
     pub(super) balancers: Balancers,
     pub(super) has_tls: bool,
     trust: OnceLock<Arc<ClientConfig>>,
@@ -92,7 +94,7 @@ pub(super) struct Web {
 }
 
 impl Web {
-    pub(super) fn new(settings: &Settings, seeds: Vec<SocketAddr>) -> Outcome<Self> {
+    pub(super) fn new(settings: &Settings) -> Outcome<Self> {
         let pinned = settings
             .cert_file
             .as_deref()
@@ -100,7 +102,8 @@ impl Web {
             .transpose()?;
         let mut web = Self {
             peers: Peers::over(None),
-            balancers: Balancers::among(seeds),
+            given: Given::new(&settings.addresses),
+            balancers: Balancers::among(settings.addresses.len()),
             has_tls: settings.has_tls()?,
             trust: pinned
                 .map(Arc::new)
@@ -117,6 +120,17 @@ impl Web {
 
     pub(super) fn set_limits(&mut self, answer_max: usize, limit_max: Duration) {
         (self.peers.answer_max, self.limit_max) = (answer_max, limit_max);
+    }
+
+    /// Looks the user's addresses up; all IP addresses that they have now.
+    pub(super) async fn resolve(&self) -> Outcome<Vec<SocketAddr>> {
+        let mut seeds = Vec::new();
+        for (address, host) in self.given.resolve().await? {
+            self.note_name(address, host);
+            seeds.push(address);
+        }
+        self.balancers.set_given(seeds.clone());
+        Ok(seeds)
     }
 
     /// The first name of an address holds, which is the user's if they gave one.

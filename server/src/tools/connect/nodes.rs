@@ -121,6 +121,37 @@ impl Cluster {
         verdict
     }
 
+    /// An IP address of the given name, unless it may stand for several nodes. One node may have
+    /// an address of each family, and listen on only one of them.
+    pub(super) async fn sole_node(&self) -> Option<SocketAddr> {
+        let seeds = self.seeds();
+        if let [only] = seeds[..] {
+            return Some(only);
+        }
+        let ask = |seed: &SocketAddr| self.web.public(*seed, "/health/node", PROBE_LIMIT);
+        let answers = join_all(seeds.iter().map(ask)).await;
+        let Some(first) = answers.iter().position(Result::is_ok) else {
+            return Some(seeds[0]);
+        };
+        let is_same_node = seeds
+            .iter()
+            .zip(&answers)
+            .all(|(seed, answer)| match answer {
+                Ok(mark) => answers[first].as_ref().ok() == Some(mark),
+                Err(_) => seed.is_ipv4() != seeds[first].is_ipv4(),
+            });
+        is_same_node.then_some(seeds[first])
+    }
+
+    /// Looks for another entry among the given addresses, whose names may have moved.
+    async fn replace_entry(&self, silent: SocketAddr) {
+        let seeds = self.web.resolve().await.unwrap_or_default();
+        if seeds.iter().any(|seed| *seed != silent) {
+            let entry = self.web.first_serving(&seeds).await;
+            self.known.lock().entry = entry;
+        }
+    }
+
     async fn list_at(&self, address: SocketAddr) -> Outcome<NodeList> {
         match self.at(address, Request::get(LIST)).await {
             Err(error) if error.has_status(404) => self.list_of_earlier_release(address).await,
@@ -211,7 +242,7 @@ impl Cluster {
         let answer = match node.mark.is_empty() {
             false => self.carry(node, request.to(&target)).await,
             // Nodes without marks carry nothing.
-            true if self.seeds.len() < self.list().nodes.len() => Err(out_of_reach()),
+            true if self.seeds().len() < self.list().nodes.len() => Err(out_of_reach()),
             true => Err(Error::NoAnswer(Vec::new())),
         };
         match answer {
@@ -241,14 +272,21 @@ impl Cluster {
             self.logins
                 .relay(&self.web, carrier, node.replica_id, request)
         };
-        for _ in (1..TURNS_MAX).filter(|_| self.web.balancers.has(carrier)) {
+        let mut turns = (1..TURNS_MAX).filter(|_| self.web.balancers.has(carrier));
+        loop {
             let began = Instant::now();
             match send().await {
-                Err(error) if error.has_status(502) && began.elapsed() < PROBE_LIMIT => {}
+                Err(error)
+                    if error.has_status(502)
+                        && began.elapsed() < PROBE_LIMIT
+                        && turns.next().is_some() => {}
+                Err(error @ Error::NoAnswer(_)) if carrier == self.entry() => {
+                    self.replace_entry(carrier).await;
+                    return Err(error);
+                }
                 answer => return answer,
             }
         }
-        send().await
     }
 
     /// A node that answered when it was last asked, else the entry, as a load balancer.
@@ -324,7 +362,7 @@ impl Cluster {
         let can_check = node.http != 0 && self.web.identity.get().is_some();
         let hosts = node.hosts.iter().filter(|_| can_check);
         let named = hosts.map(|host| (host.clone(), node.http));
-        let given = (self.seeds.iter()).map(|seed| (seed.ip().to_string(), seed.port()));
+        let given = (self.seeds().into_iter()).map(|seed| (seed.ip().to_string(), seed.port()));
         let probe = |(host, port): (String, u16)| {
             Box::pin(async move {
                 let address = look_up(&host, port).await.map_err(drop)?;
@@ -343,7 +381,7 @@ impl Cluster {
         if self.web.balancers.has(address) {
             return false;
         }
-        let is_given = self.seeds.contains(&address);
+        let is_given = self.seeds().contains(&address);
         match self.web.public(address, "/health/node", PROBE_LIMIT).await {
             Ok((200, body)) if !node.mark.is_empty() => {
                 let told = parsed(&body);

@@ -21,16 +21,28 @@ const BRIEF_TIME: Duration = Duration::from_secs(1);
 /// Which addresses lead to several nodes.
 pub(super) struct Balancers {
     /// Only an address that the user gave can be a balancer's.
-    given: Vec<SocketAddr>,
+    given: Mutex<Vec<SocketAddr>>,
+    /// The user gave one address, to whatever number of IP addresses it leads.
+    is_sole: bool,
     examined: Mutex<HashMap<SocketAddr, bool>>,
 }
 
 impl Balancers {
-    pub(super) fn among(given: Vec<SocketAddr>) -> Self {
+    pub(super) fn among(addresses: usize) -> Self {
         Self {
-            given,
+            given: Mutex::default(),
+            is_sole: addresses == 1,
             examined: Mutex::default(),
         }
+    }
+
+    /// What the user's addresses last resolved to.
+    pub(super) fn given(&self) -> Vec<SocketAddr> {
+        self.given.lock().clone()
+    }
+
+    pub(super) fn set_given(&self, given: Vec<SocketAddr>) {
+        *self.given.lock() = given;
     }
 
     pub(super) fn note(&self, address: SocketAddr, is_balancer: bool) {
@@ -48,14 +60,11 @@ impl Balancers {
 
     /// The first given address that is known to be a balancer's.
     pub(super) fn first(&self) -> Option<SocketAddr> {
-        self.given
-            .iter()
-            .copied()
-            .find(|address| self.has(*address))
+        self.given().into_iter().find(|address| self.has(*address))
     }
 
     pub(super) fn may_have(&self, address: SocketAddr) -> bool {
-        self.given.contains(&address)
+        self.given.lock().contains(&address)
     }
 
     /// How often a token from a login is tried at `address` before its refusal counts.
@@ -72,7 +81,7 @@ impl Balancers {
     pub(super) fn turns(&self, address: SocketAddr, time_max: Duration) -> Turns {
         let time = match self.verdict(address) {
             Some(true) => BALANCER_TIME,
-            None if self.given == [address] => UNEXAMINED_TIME,
+            None if self.is_sole && self.may_have(address) => UNEXAMINED_TIME,
             _ if self.may_have(address) => BRIEF_TIME,
             _ => Duration::ZERO,
         };
