@@ -47,6 +47,12 @@ fn the_files_of_failed_runs_give_way_in_a_bucket_with_a_quota() {
     let removed =
         (served.iter()).filter(|(method, key)| method == "DELETE" && key.ends_with(".batches"));
     assert_eq!(removed.count(), 1);
+
+    s3.state().quota = Some(1);
+    assert_says(
+        &ends_with(1, &mut s3.serves(site.backup(place()))),
+        "raise its quota",
+    );
 }
 
 #[test]

@@ -33,6 +33,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Renewals in a row that may be too slow to be of use.
 const RENEWALS_MAX: usize = 3;
+const NO_ROOM: &str = "The bucket has no room even for a lease, without which this run can remove \
+    nothing: raise its quota, or expire noncurrent versions, and then run again, if need be with a \
+    lower --keep. Delete no object of the backup by hand";
 
 /// Held until it is dropped.
 pub(super) struct Lease {
@@ -139,8 +142,12 @@ impl Claim {
             id: format!("{FOLDER}/{number:016x}"),
             renewed_at: Mutex::new(Some((Instant::now(), SystemTime::now()))),
         };
-        objects.put(&claim.name(CLAIM), &[], Condition::None, Patience::Full)?;
-        Ok(claim)
+        match objects.put(&claim.name(CLAIM), &[], Condition::None, Patience::Full) {
+            Err(StoreError::Full(place, why)) => {
+                Err(StoreError::Full(place, format!("{why}. {NO_ROOM}")))
+            }
+            written => written.map(|_| claim),
+        }
     }
 
     fn name(&self, ending: &str) -> String {
