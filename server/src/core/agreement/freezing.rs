@@ -3,18 +3,15 @@
 //! Any node may find that a phase is over, and the others adopt its record. So the order needs
 //! neither the command nor the primary that took it.
 
-mod rest;
-
 use biplane_journal::{DiskCompletion, DiskView};
 use biplane_vsr::{Config, Quorums, ReplicaSet};
 use biplane_wire::{Command, Message, ReplicaId, View};
-use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use self::rest::Rest;
 use super::peers::{Peer, Peers, Support};
 use super::queues::FileQueue;
 use super::report::Report;
+use super::rest::{Rest, Stand};
 use super::small_file::SmallFile;
 use crate::core::clients::{Admission, Pending};
 use crate::core::freeze::{FreezeReport, Phase, Record};
@@ -25,16 +22,6 @@ use crate::core::{Output, checked_json};
 const CLOSING_TIMEOUTS: u64 = 2;
 /// So many partitions delay the next review by a tick.
 const PARTITIONS_PER_TICK: u64 = 500;
-
-/// What a node reports of the freeze.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Stand {
-    record: Record,
-    is_stored: bool,
-    /// As found under this record.
-    rest: Rest,
-}
 
 #[derive(Debug)]
 pub(in crate::core) struct Freezing {

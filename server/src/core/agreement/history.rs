@@ -15,13 +15,12 @@ use biplane_journal::{DiskCompletion, DiskPath, DiskView};
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::{FolderOwner, History, Kinship, REGISTRY_FILE};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
-use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use self::claim::{Claim, FIRST_LEVEL};
-use self::proposal::Ballot;
 use self::relation::{Folder, Other, Standpoint};
 use super::features::Features;
+use super::lineage::{Confirmed, Lineage};
 use super::origin::Origin;
 use super::peers::{Peer, Peers, Relation};
 use super::queues::FileQueue;
@@ -36,28 +35,6 @@ use crate::core::{Output, checked_json};
 const FILE: &str = "roster.history";
 /// Beats for which a node stays beside a cluster of strangers, so that they warn of it too.
 const FAREWELL_BEATS: u64 = 3;
-
-/// An id that a majority has stored in one view, so that its history gets no other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Confirmed {
-    pub(super) id: u64,
-    /// For operators, in microseconds since the epoch.
-    began_at: u64,
-}
-
-/// What a report says of its sender's history, beside the origin.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Lineage {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) confirmed: Option<Confirmed>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) ballot: Option<Ballot>,
-    /// Tells the age of a history without an id.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    oldest_stream_at: Option<u64>,
-    streams: usize,
-}
 
 #[derive(Debug)]
 pub(super) struct Descent {
@@ -244,7 +221,7 @@ impl Descent {
             let oldest = || streams.values().map(|stream| stream.created_at).min();
             self.oldest_stream_at = self.oldest_stream_at.or_else(oldest);
             lineage.oldest_stream_at = self.oldest_stream_at;
-            lineage.ballot = Ballot::of(replica, features);
+            lineage.ballot = proposal::own_ballot(replica, features);
             if let Some(id) = proposal::advance(peers, features, replica) {
                 info!("the cluster's history has the id {id:016x}");
                 let began_at = self.oldest_stream_at.unwrap_or(now.micros);

@@ -11,6 +11,7 @@ use biplane_vsr::{Quorums, mutated};
 use biplane_wire::{ReplicaId, View};
 
 use super::peers::{Peer, Peers};
+use super::report::Condition;
 
 /// Ticks within which a successor has to answer.
 const ANSWER_TICKS: u64 = 25;
@@ -172,7 +173,7 @@ impl Leadership {
         let settled = self
             .settled_view(beat, now)
             .filter(|_| !mutated!(GroupsStayApart));
-        let is_ready = |it: super::Condition| it.is_fit && it.settled_view == settled;
+        let is_ready = |peer: Condition| peer.is_fit && peer.settled_view == settled;
         let is_preferred = primary == config.replica || peers.being(is_ready).contains(primary);
         match settled.is_some() && is_preferred {
             true => Lead::Gather(primary),

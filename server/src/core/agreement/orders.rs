@@ -3,7 +3,7 @@
 use biplane_wire::ErrorCode;
 use tracing::info;
 
-use super::Feature;
+use super::features::Feature;
 use super::freezing::hears_majority;
 use super::peers::Peer;
 use crate::core::export::may_back_up;

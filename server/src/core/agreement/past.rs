@@ -5,9 +5,10 @@ use biplane_partition_plane::History;
 use biplane_vsr::Replica;
 
 use super::copies::Consequence;
+use super::features::Feature;
 use super::freezing::hears_majority;
 use super::keys::Standing;
-use super::{Agreement, Feature, history};
+use super::{Agreement, history};
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::monitor::Planes;
 use crate::core::network::Moment;

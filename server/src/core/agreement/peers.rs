@@ -8,10 +8,10 @@ use biplane_vsr::{Config, PeerQuery, ReplicaSet};
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
-use super::freezing::Stand;
-use super::history::Lineage;
+use super::lineage::Lineage;
 use super::origin::Origin;
 use super::report::{Condition, Report, Settings, Version};
+use super::rest::Stand;
 use crate::core::Output;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};

@@ -11,9 +11,9 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
-use super::freezing::Stand;
-use super::history::{Confirmed, Lineage};
+use super::lineage::{Confirmed, Lineage};
 use super::origin::Origin;
+use super::rest::Stand;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, Outlets, Waits};

@@ -5,35 +5,26 @@
 //! one. Once a majority has stored that proposal in the same view, every later primary finds it.
 
 use biplane_vsr::{Quorums, Replica};
-use serde::{Deserialize, Serialize};
 
 use super::claim::FIRST_LEVEL;
 use crate::core::agreement::features::Features;
+use crate::core::agreement::lineage::Ballot;
 use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::Report;
 use crate::core::cluster_identity::ClusterIdentity;
 
-/// The view in which a member works, and the identity that is on its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::core::agreement) struct Ballot {
-    view: u32,
-    stored: Option<ClusterIdentity>,
-}
-
-impl Ballot {
-    pub(super) fn of(replica: &Replica, features: &Features) -> Option<Self> {
-        let is_durable = || replica.status().view_durable == replica.view();
-        let works = replica.is_normal() && replica.is_member() && is_durable();
-        works.then(|| Self {
-            view: replica.view().0,
-            stored: features.stored_identity(),
-        })
-    }
+pub(super) fn own_ballot(replica: &Replica, features: &Features) -> Option<Ballot> {
+    let is_durable = || replica.status().view_durable == replica.view();
+    let works = replica.is_normal() && replica.is_member() && is_durable();
+    works.then(|| Ballot {
+        view: replica.view().0,
+        stored: features.stored_identity(),
+    })
 }
 
 /// The primary's part. Returns the id once it is confirmed.
 pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica) -> Option<u64> {
-    let own = Ballot::of(replica, features).filter(|_| replica.leads())?;
+    let own = own_ballot(replica, features).filter(|_| replica.leads())?;
     let nodes = replica.config().replica_count;
     let is_majority = |holds: &dyn Fn(&Report) -> bool| {
         let reports = peers.iter().filter_map(Peer::kin_report);

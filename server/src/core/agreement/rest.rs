@@ -4,7 +4,18 @@ use biplane_vsr::Replica;
 use biplane_wire::{GroupId, xxh3};
 use serde::{Deserialize, Serialize};
 
+use crate::core::freeze::Record;
 use crate::core::monitor::Planes;
+
+/// What a node reports of the freeze.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Stand {
+    pub(super) record: Record,
+    pub(super) is_stored: bool,
+    /// As found under this record.
+    pub(super) rest: Rest,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
