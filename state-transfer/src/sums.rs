@@ -4,7 +4,7 @@
 //! other, and it answers as chapter 04 says.
 
 use biplane_wire::marks::Mark;
-use biplane_wire::{ManifestEntry, RequestStateTransferHeader};
+use biplane_wire::{Codec as _, ManifestEntry, RequestStateTransferHeader};
 
 /// Bytes of an entry in a list, as in a manifest.
 pub(crate) const ENTRY_BYTES: usize = 25;
@@ -20,23 +20,11 @@ pub fn asks_for_sums(request: &RequestStateTransferHeader) -> bool {
 
 pub(crate) fn encode_list(entries: &[ManifestEntry]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(entries.len() * ENTRY_BYTES);
-    for entry in entries {
-        let words = [entry.frontier, entry.length, entry.checksum];
-        bytes.push(entry.kind);
-        bytes.extend(words.map(u64::to_le_bytes).as_flattened());
-    }
+    entries.iter().for_each(|entry| entry.write(&mut bytes));
     bytes
 }
 
 pub(crate) fn decode_list(bytes: &[u8]) -> Option<Vec<ManifestEntry>> {
-    let decode = |entry: &[u8]| {
-        let word = |at: usize| Some(u64::from_le_bytes(*entry.get(at..)?.first_chunk()?));
-        Some(ManifestEntry {
-            kind: entry[0],
-            frontier: word(1)?,
-            length: word(9)?,
-            checksum: word(17)?,
-        })
-    };
+    let decode = |entry| ManifestEntry::decode_exact(entry).ok();
     bytes.chunks(ENTRY_BYTES).map(decode).collect()
 }
