@@ -43,6 +43,7 @@ mod stop;
 mod topology;
 pub(crate) mod traces;
 pub(crate) mod used_keys;
+pub(crate) mod utc;
 
 use std::collections::VecDeque;
 

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_wire::GroupId;
-use time::OffsetDateTime;
+
+pub(super) use crate::core::utc::text as time;
 
 /// Prints a line. A closed pipe changes neither the work nor the exit code.
 pub(super) fn say(line: impl Display) {
@@ -61,15 +62,6 @@ pub(super) fn offsets(range: &Range<u64>) -> String {
         (first, end) if end <= first + 1 => format!("offset {first}"),
         (first, end) => format!("offsets {first} to {}", end - 1),
     }
-}
-
-/// Microseconds since the epoch.
-pub(super) fn time(micros: u64) -> String {
-    let seconds = i64::try_from(micros / 1_000_000).unwrap_or(i64::MAX);
-    let at = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-    let (hour, minute, second) = at.to_hms();
-    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
 /// A partition by name, as far as `state` knows it, and by number.

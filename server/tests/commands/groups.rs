@@ -94,10 +94,7 @@ async fn consumers_resume_where_a_seek_put_them() {
     let micros = site.json("consume s t --from 6 -n 1")["timestamp"]
         .as_i64()
         .unwrap();
-    let time = format!(
-        "{:?}",
-        chrono::DateTime::from_timestamp_micros(micros).unwrap()
-    );
+    let time = format!("{:?}", jiff::Timestamp::from_microsecond(micros).unwrap());
     for (position, first) in [("4", "4"), ("start", "0"), (&time, "6")] {
         site.run(&format!("group seek s t g --to {position} --yes"));
         assert_eq!(resumes_at(&site).await, first, "{position}");

@@ -114,7 +114,7 @@ fn reading_begins_and_ends_where_it_is_told() {
         assert_eq!(site.run(&format!("consume s t --from {nothing}")), "");
     }
     let micros = objects(&site.run("consume s t --from 10 --json"))[0]["timestamp"].as_i64();
-    let time = chrono::DateTime::from_timestamp_micros(micros.unwrap()).unwrap();
+    let time = jiff::Timestamp::from_microsecond(micros.unwrap()).unwrap();
     assert_eq!(
         site.run(&format!("consume s t --from {time:?}")),
         numbers(10..13)

@@ -4,6 +4,7 @@ use biplane_partition_plane::MajorityClock;
 
 use super::peers::Peers;
 use crate::core::monitor::Notice;
+use crate::core::utc;
 
 const TOLERANCE_MICROS: u64 = MajorityClock::TOLERANCE_MICROS;
 
@@ -66,12 +67,7 @@ impl Clock {
             .collect();
         let latest = logged.max(self.stamped);
         if latest > self.majority.stamp(time).saturating_add(TOLERANCE_MICROS) {
-            let until = time::UtcDateTime::from_unix_timestamp(seconds(latest).cast_signed());
-            let until = until.unwrap_or(time::UtcDateTime::MAX);
-            let (date, (hour, minute, second)) = (until.date(), until.as_hms());
-            let message = format!(
-                "timestamps lie in the future until {date} {hour:02}:{minute:02}:{second:02} UTC"
-            );
+            let message = format!("timestamps lie in the future until {}", utc::text(latest));
             let advice = "a clock was ahead; polls by time are affected until then";
             found.push(Notice::new("log_ahead", message, advice));
         }

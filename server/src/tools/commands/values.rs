@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::str::FromStr;
 
-use chrono::{DateTime, NaiveDate};
+use jiff::Timestamp;
+use jiff::civil::Date;
 
 use crate::config::{ConfigDuration, ConfigSize};
 use crate::driver::os::clock;
@@ -142,15 +143,15 @@ impl FromStr for Position {
             });
         }
         // The second form is the one that commands print.
-        if let Ok(time) = DateTime::parse_from_rfc3339(&text.replace(" UTC", "Z")) {
-            return Ok(since_epoch(time.timestamp_micros()));
+        if let Ok(time) = text.replace(" UTC", "Z").parse::<Timestamp>() {
+            return Ok(since_epoch(time.as_microsecond()));
         }
-        if let Ok(day) = text.parse::<NaiveDate>() {
+        if let Ok(day) = Date::strptime("%Y-%m-%d", text.trim()) {
             if text.trim().find('-') != Some(4) {
                 return Err("write the year first and in full, as in 2026-01-31".to_owned());
             }
-            let midnight = day.and_time(chrono::NaiveTime::MIN).and_utc();
-            return Ok(since_epoch(midnight.timestamp_micros()));
+            let midnight = day.duration_since(jiff::civil::date(1970, 1, 1));
+            return Ok(since_epoch(midnight.as_secs() * 1_000_000));
         }
         match duration(text.trim_start_matches('-').trim_end_matches("ago")) {
             Ok(age) if age != UNLIMITED => Ok(Self::Time(clock::wall_micros().saturating_sub(age))),

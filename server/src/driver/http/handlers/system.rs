@@ -12,6 +12,7 @@ use super::{Served, decode, decode_present};
 use crate::core::monitor::group_page::GroupQuery;
 use crate::core::monitor::readiness::Readiness;
 use crate::core::monitor::usage::{UsagePage, UsageQuery};
+use crate::core::utc;
 use crate::core::{Evictee, Steering};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
@@ -272,11 +273,7 @@ fn health(state: &str, readiness: &Readiness) -> Answer {
 /// `YYYYMMDD_HHMMSS` of a time in microseconds since the epoch. In UTC: the zone of the host is
 /// not known here.
 fn stamp(micros: u64) -> String {
-    let since_epoch = time::Duration::seconds((micros / 1_000_000).cast_signed());
-    let at = time::UtcDateTime::UNIX_EPOCH.saturating_add(since_epoch);
-    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-    let (hour, minute, second) = at.as_hms();
-    format!("{year:04}{month:02}{day:02}_{hour:02}{minute:02}{second:02}")
+    utc::format(micros, "%Y%m%d_%H%M%S")
 }
 
 #[cfg(test)]
