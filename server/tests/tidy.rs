@@ -3,6 +3,8 @@
 //!
 //! The table of imports is the one in ARCHITECTURE.md. A new edge is a change of both.
 
+mod folders;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

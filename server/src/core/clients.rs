@@ -9,6 +9,7 @@
 //! A parked request is dispatched again from the start, with the result attached. So every check
 //! is made against the metadata of the moment in which the request takes effect.
 
+mod admission;
 mod attempts;
 mod claims;
 mod codec;
@@ -48,10 +49,10 @@ mod writes;
 pub(crate) use self::identity::user_of;
 pub(crate) use self::members::{MemberRow, members};
 pub(crate) use self::request::HTTP_WAIT;
+pub(super) use admission::Admission;
 pub(crate) use codec::{is_bind, is_cancel};
 pub(super) use dispatch::Clients;
 pub(crate) use early_sends::EARLY_SENDS_MAX;
-pub(super) use frozen::Admission;
 pub(crate) use offsets::{AS_MANAGER, BEFORE_START};
 pub(super) use pending::Pending;
 pub(crate) use resolve::contexts;

@@ -39,7 +39,7 @@ impl Core {
             .check_invariants(|token| pending.contains(token));
         if let Some(waiting @ 1..) = self.shards.waiting_writes() {
             assert!(
-                waiting <= pending.connected_writes(sessions),
+                waiting <= sessions.connected_writes(pending),
                 "a write waits only while a connection accounts for its memory"
             );
         }

@@ -1,20 +1,29 @@
 //! The edge at which protocol 0.12 differs from 0.11 (chapter 12 section 9): what is checked before
 //! dispatch, and what every reply gains.
 
+use biplane_metadata_plane::MetadataPlane;
 use biplane_wire::v12::{self, Context, code, status};
 use biplane_wire::{
     ClientCode, ErrorCode, Header as _, Message, Operation, ReplyHeader, RequestHeader,
     ResultSection, result,
 };
 
-use super::session::{Origin, Protocol};
-use super::step::Step;
-use super::{links, records};
+use super::records;
+use super::request::{Origin, Protocol};
 use crate::core::io::ClientFrame;
+use crate::core::setup::Policy;
 
 /// The command code of a request that is not replicated.
 pub(super) fn command(header: &RequestHeader) -> Option<u32> {
     (header.operation() == Operation::NonReplicated).then(|| header.code())
+}
+
+pub(super) fn is_write(header: &RequestHeader) -> bool {
+    use Operation::{Logout, NonReplicated, Register, Reserved};
+    !matches!(
+        header.operation(),
+        NonReplicated | Register | Logout | Reserved
+    )
 }
 
 pub(crate) fn is_bind(header: &RequestHeader) -> bool {
@@ -65,7 +74,8 @@ impl Origin {
 
 /// Converts the reply that a 0.11 client would get.
 pub(super) fn to_v12(
-    step: &mut Step<'_>,
+    metadata: &MetadataPlane,
+    policy: &Policy,
     origin: &Origin,
     frame: ClientFrame,
     is_committed: bool,
@@ -76,7 +86,7 @@ pub(super) fn to_v12(
     };
     match frame {
         ClientFrame::Message(message) => {
-            let message = convert_write(step, origin, message, is_committed);
+            let message = convert_write(metadata, policy, origin, message, is_committed);
             ClientFrame::Message(message.with_header(&marked(*message.header())))
         }
         ClientFrame::Parts { mut header, body } => {
@@ -87,7 +97,8 @@ pub(super) fn to_v12(
 }
 
 fn convert_write(
-    step: &mut Step<'_>,
+    metadata: &MetadataPlane,
+    policy: &Policy,
     origin: &Origin,
     reply: Message,
     is_committed: bool,
@@ -102,18 +113,21 @@ fn convert_write(
         _ => None,
     };
     if !is_committed {
-        let refusal = match section {
-            Ok(ResultSection::Rejection(code)) => code,
-            _ => header.status(),
-        };
-        links::note_refusal(step, origin, refusal);
-        if refusal == ErrorCode::RequestAlreadyApplied.as_u32() {
+        if refusal_of(&reply) == ErrorCode::RequestAlreadyApplied.as_u32() {
             return Message::from_parts(header, &result::rejection(status::REQUEST_TOO_OLD));
         }
     } else if let (Some(code), Ok(ResultSection::Success(payload))) = (created, section)
-        && let Ok(payload) = records::new_records(step, code, &[], payload.to_vec())
+        && let Ok(payload) = records::new_records(metadata, policy, code, &[], payload.to_vec())
     {
         return Message::from_parts(header, &result::success(&payload));
     }
     reply
+}
+
+/// The code of a reply to a write that has not committed.
+pub(super) fn refusal_of(reply: &Message) -> u32 {
+    match ResultSection::decode(reply.body()) {
+        Ok(ResultSection::Rejection(code)) => code,
+        _ => reply.header::<ReplyHeader>().status(),
+    }
 }

@@ -12,9 +12,10 @@ use biplane_wire::{
     ClientCode, Codec as _, Command, ErrorCode, EvictionReason, Operation, RequestHeader, body_seal,
 };
 
-use super::codec::{self, is_bind, is_cancel};
+use super::admission::Admission;
+use super::codec::{self, is_bind, is_cancel, is_write};
 use super::crowding::Crowding;
-use super::frozen::{Admission, Frozen, reads_partition};
+use super::frozen::{Frozen, reads_partition};
 use super::groups::Groups;
 use super::identity::{self, user_of};
 use super::login::{self, CatchingUp, Logins};
@@ -37,14 +38,6 @@ use crate::core::spans;
 const HELD_TICKS: u64 = 5;
 const TRY_AGAIN: Served = Err(Refusal::Status(ErrorCode::TransientNotAccepted.as_u32()));
 const INVALID_COMMAND: Served = Err(Refusal::Status(ErrorCode::InvalidCommand.as_u32()));
-
-fn is_write(header: &RequestHeader) -> bool {
-    use Operation::{Logout, NonReplicated, Register, Reserved};
-    !matches!(
-        header.operation(),
-        NonReplicated | Register | Logout | Reserved
-    )
-}
 
 /// The parts that serve clients. Each owns its state; this file lends a handler those it needs.
 #[derive(Default)]
@@ -161,7 +154,12 @@ impl Clients {
             }
             None => match step.sessions.next_turn(step.metadata.commit_min()) {
                 Some(Turn::Request(request)) => self.dispatch(step, request),
-                Some(Turn::Read(number)) => self.reads.on_turn(step, &mut self.groups, number),
+                Some(Turn::Read(number)) => {
+                    if let Some(origin) = self.reads.on_turn(step, &mut self.groups, number) {
+                        let reason = EvictionReason::NoSession;
+                        links::evict_client(step, &mut self.reads, &origin, reason);
+                    }
+                }
                 None => return false,
             },
         }
@@ -199,7 +197,7 @@ impl Clients {
             if !login::check_version(step, &mut self.reads, &origin, version) {
                 return;
             } else if !is_login {
-                let served = links::bind_session(step, &mut self.reads, &mut self.logins, request);
+                let served = login::bind_session(step, &mut self.reads, &mut self.logins, request);
                 return self.conclude(step, &origin, served);
             } else if version.protocol == v12::VERSION {
                 return self.logins.log_in(step, &mut self.reads, request);
@@ -232,7 +230,13 @@ impl Clients {
             Ok(()) => {}
             Err(Refusal::Status(status)) => step.refuse_with(origin, status),
             Err(Refusal::Evict(reason)) => {
-                let frame = reply::eviction(step, transport_id(origin.connection), reason, None);
+                let frame = reply::eviction(
+                    step.metadata,
+                    step.policy,
+                    transport_id(origin.connection),
+                    reason,
+                    None,
+                );
                 links::send_eviction(step, &mut self.reads, origin, frame);
             }
         }
@@ -254,7 +258,7 @@ impl Clients {
             self.reads.cancel(step, &origin);
         } else if step.sessions.is_closing(origin.connection) {
             step.refuse(&origin, ErrorCode::TransientNotAccepted);
-        } else if is_known && !links::is_alive(step, bound) {
+        } else if is_known && !identity::is_alive(step, bound) {
             links::evict_client(step, &mut self.reads, &origin, EvictionReason::NoSession);
         } else if let Some(code) = codec::unserved(header, request.frame.body()) {
             step.refuse(&origin, code);

@@ -14,6 +14,7 @@ use biplane_metadata_plane::{Freshness, MetadataPlane};
 use biplane_wire::ErrorCode;
 
 use super::pending::Wait;
+use super::session::Bound;
 use super::step::{Step, has_metadata};
 use crate::core::io::{Account, Credential, Identified, Issued, Job, JobResult, Mapped, Output};
 
@@ -32,6 +33,16 @@ pub(crate) fn user_of(metadata: &MetadataPlane, account: Account) -> Result<&Use
     let user = metadata.state().users().by_id().get(&account.id);
     let user = user.filter(|user| account_of(user) == account && user.status == UserStatus::Active);
     user.ok_or(ErrorCode::Unauthenticated)
+}
+
+/// Whether the client table still has this session, and its user is the same and active.
+pub(super) fn is_alive(step: &mut Step<'_>, bound: Bound) -> bool {
+    let exists = (step.metadata.session(bound.client)).is_some_and(|it| it.epoch == bound.epoch);
+    let has_user = user_of(step.metadata, bound.user).is_ok();
+    if exists && !has_user {
+        step.end_session(bound.client, bound.epoch);
+    }
+    exists && has_user
 }
 
 /// Whether this node is the metadata primary of a cluster as far as it knows, is in contact

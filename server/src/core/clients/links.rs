@@ -6,22 +6,17 @@
 
 use std::collections::BTreeMap;
 
-use biplane_metadata_plane::Freshness;
-use biplane_wire::v12::{self, BindSession, Secret, status};
-use biplane_wire::{ClientId, Codec as _, ErrorCode, EvictionReason};
-use tracing::info;
+use biplane_wire::v12::{self, BindSession, Secret};
+use biplane_wire::{ClientId, EvictionReason};
 
-use super::identity::{account_of, user_of};
-use super::login::{self, CatchingUp, Logins};
+use super::identity::account_of;
 use super::reply;
-use super::session::{Bound, Origin, Protocol, Request};
-use super::step::{Served, Step};
+use super::session::{Bound, LINKS_MAX, Origin, Protocol};
+use super::step::Step;
 use super::waiting::Reads;
 use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 use crate::core::shard;
 
-/// Links of one session to one node; a further one closes the oldest.
-pub(super) const LINKS_MAX: usize = 8;
 /// Ticks between two checks of the leases.
 const LEASE_TICKS: u64 = 20;
 /// The bits of a key that depend on the user.
@@ -43,36 +38,17 @@ pub(super) fn key(client: ClientId, secret: Secret<'_>, user: Account) -> Client
     ClientId(v12::KEYS.start().0 | of_client & !USER_BITS | of_user & USER_BITS)
 }
 
-/// Handles BindSession. In doubt it answers `TransientNotAccepted`, because the client gives
-/// its session up after `Unauthenticated` or `TransientNotCommitted`.
-pub(super) fn bind_session(
-    step: &mut Step<'_>,
-    reads: &mut Reads,
-    logins: &mut Logins,
-    request: Request,
-) -> Served {
-    let wanted = BindSession::decode(request.frame.body())?;
-    let Some(freshness) = request.freshness else {
-        logins.catch_up(step, CatchingUp::Login(Box::new(request)));
-        return Ok(());
-    };
-    if freshness != Freshness::Current || step.metadata.is_recovering() {
-        return Err(ErrorCode::TransientNotAccepted.into());
-    }
+/// The session whose secret a bind has shown.
+pub(super) fn find_session(step: &Step<'_>, wanted: &BindSession<'_>) -> Option<Bound> {
     let key_of = |user| key(wanted.client, wanted.secret, user);
     let any = key_of(Account::ROOT).0;
     let users = step.metadata.state().users().by_id();
     let keys = ClientId(any & !USER_BITS)..=ClientId(any | USER_BITS);
-    let bound = step.metadata.sessions(keys).find_map(|it| {
+    step.metadata.sessions(keys).find_map(|it| {
         let (user, client, epoch) = (account_of(users.get(&it.user_id)?), it.client, it.epoch);
         let fits = key_of(user) == client && [0, epoch].contains(&wanted.session);
         fits.then_some(Bound::new(user, client, epoch))
-    });
-    let bound = bound.ok_or(ErrorCode::Unauthenticated)?;
-    user_of(step.metadata, bound.user)?;
-    link(step, reads, &request.origin, bound);
-    login::confirm_login(step, &request.origin, bound);
-    Ok(())
+    })
 }
 
 /// Makes the connection of a login or bind a link of its session.
@@ -122,47 +98,6 @@ pub(super) fn renew_link(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionI
     }
 }
 
-/// Whether the client table still has this session, and its user is the same and active.
-pub(super) fn is_alive(step: &mut Step<'_>, bound: Bound) -> bool {
-    let exists = (step.metadata.session(bound.client)).is_some_and(|it| it.epoch == bound.epoch);
-    let has_user = user_of(step.metadata, bound.user).is_ok();
-    if exists && !has_user {
-        step.end_session(bound.client, bound.epoch);
-    }
-    exists && has_user
-}
-
-/// A client replays an uncertain write until it commits, and sends nothing behind it. If it is
-/// refused for good, only a new session frees the client (chapter 12 section 12.3).
-pub(super) fn note_refusal(step: &mut Step<'_>, origin: &Origin, code: u32) {
-    use ErrorCode as E;
-    let blocks_nothing = code == status::HISTORY_UNAVAILABLE
-        || matches!(
-            E::from_u32(code),
-            Some(
-                E::TransientNotCommitted
-                    | E::TransientNotAccepted
-                    | E::StreamIdNotFound
-                    | E::StreamNameNotFound
-                    | E::TopicIdNotFound
-                    | E::TopicNameNotFound
-                    | E::PartitionNotFound
-            )
-        );
-    let request = origin.header.request().0;
-    if !blocks_nothing
-        && let Some(session) = step.sessions.get_mut(origin.connection)
-        && session.repeats_refused(request)
-        && let Some(bound) = session.bound
-    {
-        info!(
-            user = bound.user.id,
-            request, code, "ending a session that repeats a refused write"
-        );
-        step.end_session(bound.client, bound.epoch);
-    }
-}
-
 /// The primary ends the sessions that it has not heard for 1.2 heartbeat intervals.
 pub(super) fn check_leases(step: &mut Step<'_>) {
     let (metadata, now) = (step.metadata, step.tick);
@@ -201,7 +136,13 @@ pub(super) fn evict_client(
     origin: &Origin,
     why: EvictionReason,
 ) {
-    let frame = reply::eviction(step, origin.header.client(), why, None);
+    let frame = reply::eviction(
+        step.metadata,
+        step.policy,
+        origin.header.client(),
+        why,
+        None,
+    );
     send_eviction(step, reads, origin, frame);
 }
 

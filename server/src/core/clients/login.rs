@@ -8,19 +8,19 @@ use biplane_metadata_plane::io::{Input, LogoutOutcome, RegisterOutcome};
 use biplane_metadata_plane::{FRESHNESS_TICKS, Freshness, MetadataPlane};
 use biplane_wire::request::{ClientVersion, Login};
 use biplane_wire::response::LoginReply;
-use biplane_wire::v12::{self, Secret};
+use biplane_wire::v12::{self, BindSession, Secret};
 use biplane_wire::{
     ClientId, Codec as _, ErrorCode, EvictionReason, Name, Op, Operation, ProtocolVersion, result,
 };
 use tracing::{debug, warn};
 
 use super::attempts::Attempts;
-use super::identity::{Verifier, has_all_changes};
+use super::identity::{Verifier, has_all_changes, user_of};
 use super::links;
 use super::pending::{Pending, Wait};
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Request};
-use super::step::{Gate, Step, Work, has_metadata};
+use super::step::{Gate, Served, Step, Work, has_metadata};
 use super::waiting::Reads;
 use crate::core::agreement::Feature;
 use crate::core::invariants::{Leftover, first_left};
@@ -257,6 +257,29 @@ impl Logins {
     }
 }
 
+/// Handles BindSession. In doubt it answers `TransientNotAccepted`, because the client gives
+/// its session up after `Unauthenticated` or `TransientNotCommitted`.
+pub(super) fn bind_session(
+    step: &mut Step<'_>,
+    reads: &mut Reads,
+    logins: &mut Logins,
+    request: Request,
+) -> Served {
+    let wanted = BindSession::decode(request.frame.body())?;
+    let Some(freshness) = request.freshness else {
+        logins.catch_up(step, CatchingUp::Login(Box::new(request)));
+        return Ok(());
+    };
+    if freshness != Freshness::Current || step.metadata.is_recovering() {
+        return Err(ErrorCode::TransientNotAccepted.into());
+    }
+    let bound = links::find_session(step, &wanted).ok_or(ErrorCode::Unauthenticated)?;
+    user_of(step.metadata, bound.user)?;
+    links::link(step, reads, &request.origin, bound);
+    confirm_login(step, &request.origin, bound);
+    Ok(())
+}
+
 /// Passes the version of a login or bind that is served; else ends the request. The patch
 /// counts: 0.11.1 has another login than 0.11.0.
 pub(super) fn check_version(
@@ -291,7 +314,13 @@ pub(super) fn check_version(
         "refused a client of another protocol version"
     );
     let reason = EvictionReason::IncompatibleProtocol;
-    let frame = reply::eviction(step, origin.header.client(), reason, Some(served));
+    let frame = reply::eviction(
+        step.metadata,
+        step.policy,
+        origin.header.client(),
+        reason,
+        Some(served),
+    );
     links::send_eviction(step, reads, origin, frame);
     false
 }
@@ -360,7 +389,7 @@ pub(super) fn on_registered(
     }
 }
 
-pub(super) fn confirm_login(step: &mut Step<'_>, origin: &Origin, bound: Bound) {
+fn confirm_login(step: &mut Step<'_>, origin: &Origin, bound: Bound) {
     debug!(
         connection = origin.connection,
         user = bound.user.id,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use biplane_metadata_plane::Freshness;
 use biplane_wire::{ClientId, GroupId, RequestHeader, Typed};
 
-use super::session::{Origin, Request, Sessions};
+use super::request::{Origin, Request};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{Account, ConnectionId, JobOwner};
 
@@ -136,17 +136,6 @@ impl Pending {
             | Wait::Eviction(_)
             | Wait::StoredOffsets => None,
         })
-    }
-
-    /// How many writes of open connections the partitions have yet to answer.
-    pub(in crate::core) fn connected_writes(&self, sessions: &Sessions) -> usize {
-        let counts = |wait: &&Wait| match wait {
-            Wait::Partition(origin, _) => {
-                !origin.is_ordered && sessions.get(origin.connection).is_some()
-            }
-            _ => false,
-        };
-        self.waits().filter(counts).count()
     }
 
     pub(in crate::core) fn check_invariants(&self) {

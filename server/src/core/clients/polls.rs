@@ -14,7 +14,7 @@ use biplane_wire::{
 use super::groups::Groups;
 use super::holds::standing;
 use super::pending::Wait;
-use super::resolve::{self, Ownership, incarnation, resolve};
+use super::resolve::{self, Ownership, resolve};
 use super::route_views::RouteViews;
 use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Refusal, Served, Step, Work, has_topology};
@@ -218,7 +218,7 @@ pub(super) fn route_partition(
     let group = GroupId::partition(stream.id, topic.id, wanted.partition);
     let found = group.zip(topic.partition(wanted.partition));
     let (group, partition) = found.ok_or(ErrorCode::PartitionNotFound)?;
-    let asked = (group, incarnation(partition));
+    let asked = (group, partition.incarnation());
     match request.answer {
         Some(Answer::Route(of, route)) if of == asked => {
             let (view, primary) = route.ok_or(ErrorCode::TransientNotAccepted)?;

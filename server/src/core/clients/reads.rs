@@ -61,8 +61,8 @@ pub(super) fn read(
         let (origin, frame) = (request.origin, request.frame.clone());
         let mut body = read_body(step, groups, request, code, bound)?;
         if is_v12 {
-            body =
-                records::new_records(step, code, frame.body(), body).or(Err(ErrorCode::Error))?;
+            body = records::new_records(step.metadata, step.policy, code, frame.body(), body)
+                .or(Err(ErrorCode::Error))?;
         }
         step.succeed(&origin, &body);
     }

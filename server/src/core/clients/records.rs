@@ -1,7 +1,9 @@
 //! The records of a 0.11 reply in the layout of 0.12 (chapter 11 section 6.10). Cached replies keep
 //! the old layout, so this is the last step before a reply leaves.
 
+use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Compression;
+use biplane_metadata_plane::state::streams::Partition;
 use biplane_wire::request::DescribeOptions;
 use biplane_wire::response::{
     ClusterMetadata, StreamDetails, StreamRecord, SyncReply, TopicDetails, TopicRecord, UserRecord,
@@ -13,38 +15,39 @@ use biplane_wire::{
 };
 
 use super::options::{self, FACTOR, KEY_SOURCE, RESIZE};
-use super::resolve::incarnation;
-use super::step::Step;
 use crate::core::setup::Policy;
 
 /// `payload` answers `request`, a read with this code or the creation of what that reads.
 pub(super) fn new_records(
-    step: &Step<'_>,
+    metadata: &MetadataPlane,
+    policy: &Policy,
     code: ClientCode,
     request: &[u8],
     payload: Vec<u8>,
 ) -> Result<Vec<u8>, DecodeError> {
     let (mut bytes, cursor) = (Vec::new(), &mut Cursor::new(&payload));
-    let (out, identity) = (&mut bytes, &step.policy.identity);
+    let (out, identity) = (&mut bytes, &policy.identity);
     // Most lists have no count, and an empty payload means "not found".
     while cursor.remaining() > 0 {
         match code {
             ClientCode::GetStreams => {
-                put_stream(step.policy, &StreamRecord::read(cursor, "stream")?, out)
+                put_stream(policy, &StreamRecord::read(cursor, "stream")?, out)
             }
             ClientCode::GetStream => {
                 let details = StreamDetails::read(cursor, "stream")?;
-                put_stream(step.policy, &details.stream, out);
+                put_stream(policy, &details.stream, out);
                 for topic in &details.topics {
-                    put_topic(step.policy, topic, out);
+                    put_topic(policy, topic, out);
                 }
             }
             ClientCode::GetTopics => {
                 let Counted(topics) = Counted::read(cursor, "topics")?;
                 (topics.len() as u32).write(out);
-                topics.iter().for_each(|it| put_topic(step.policy, it, out));
+                topics.iter().for_each(|it| put_topic(policy, it, out));
             }
-            ClientCode::GetTopic => put_details(step, &TopicDetails::read(cursor, "topic")?, out),
+            ClientCode::GetTopic => {
+                put_details(metadata, policy, &TopicDetails::read(cursor, "topic")?, out)
+            }
             ClientCode::GetUsers | ClientCode::GetUser => {
                 UserRecord::read(cursor, "user")?.write(out);
                 Bytes32(&[]).write(out);
@@ -104,18 +107,23 @@ fn put_topic(policy: &Policy, topic: &TopicRecord<'_>, out: &mut Vec<u8>) {
     Bytes32(derived.bytes()).write(out);
 }
 
-fn put_details(step: &Step<'_>, details: &TopicDetails<'_>, out: &mut Vec<u8>) {
-    put_topic(step.policy, &details.topic, out);
+fn put_details(
+    metadata: &MetadataPlane,
+    policy: &Policy,
+    details: &TopicDetails<'_>,
+    out: &mut Vec<u8>,
+) {
+    put_topic(policy, &details.topic, out);
     // The record names no stream, and a cached one may have outlived its topic.
-    let streams = step.metadata.state().streams().by_id().values();
+    let streams = metadata.state().streams().by_id().values();
     let mut topics = streams.filter_map(|it| it.topics().get(&details.topic.id));
     let topic = topics.find(|it| it.created_at == details.topic.created_at);
-    let nodes = step.policy.identity.replica_count();
-    let applied = step.metadata.commit_min();
+    let nodes = policy.identity.replica_count();
+    let applied = metadata.commit_min();
     for record in &details.partitions {
         record.write(out);
         let partition = topic.and_then(|it| it.partition(record.id));
-        Context::new(partition.map_or(0, incarnation), 0, applied.0).write(out);
+        Context::new(partition.map_or(0, Partition::incarnation), 0, applied.0).write(out);
         // Every node is a member of the partition. The list of in-sync replicas stays empty.
         out.extend([nodes].into_iter().chain(0..nodes).chain([0]));
     }

@@ -1,13 +1,14 @@
 //! Frames from the node to a client: replies by origin (chapter 07 section 5.4) and evictions.
 
+use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::BodyPart;
 use biplane_wire::{
     ClientId, Command, ErrorCode, EvictionHeader, EvictionReason, HEADER_SIZE, Header as _,
     Message, Op, Operation, ProtocolVersion, ReplyHeader, RequestHeader, result,
 };
 
-use super::step::Step;
 use crate::core::io::ClientFrame;
+use crate::core::setup::Policy;
 
 /// What a reply that is not a committed one says about positions.
 #[derive(Debug, Default, Clone, Copy)]
@@ -90,15 +91,16 @@ pub(super) fn parts(
 
 /// An eviction. `client` must not be zero. Only a version mismatch names what is `served`.
 pub(super) fn eviction(
-    step: &Step<'_>,
+    metadata: &MetadataPlane,
+    policy: &Policy,
     client: ClientId,
     reason: EvictionReason,
     served: Option<ProtocolVersion>,
 ) -> ClientFrame {
     let mut header = EvictionHeader::new(Command::Eviction);
-    header.frame.set_cluster(step.policy.identity.cluster);
-    header.frame.set_view(step.metadata.view());
-    header.frame.set_replica(step.policy.identity.replica);
+    header.frame.set_cluster(policy.identity.cluster);
+    header.frame.set_view(metadata.view());
+    header.frame.set_replica(policy.identity.replica);
     header.set_client(client);
     header.set_reason(reason);
     if let Some(version) = served {

@@ -19,14 +19,6 @@ use super::step::{Step, Work, has_topology};
 use crate::core::io::ConnectionId;
 use crate::core::shard::Cursor;
 
-/// The bits of an incarnation that hold the revision.
-const REVISION_BITS: u32 = Partition::REVISION_BITS;
-
-/// A purge changes the incarnation, so that no 0.12 reader applies an old offset to new messages.
-pub(super) fn incarnation(partition: &Partition) -> u64 {
-    partition.incarnation()
-}
-
 /// The current contexts of a topic's partitions, or of `only` one.
 pub(crate) fn contexts(
     metadata: &MetadataPlane,
@@ -38,7 +30,7 @@ pub(crate) fn contexts(
     let partitions = topic.iter().flat_map(|(_, topic)| &topic.partitions);
     let wanted = partitions.filter(|it| only.is_none_or(|id| id == it.id));
     let applied = metadata.commit_min().0;
-    let context = |partition| Context::new(incarnation(partition), 0, applied);
+    let context = |partition: &Partition| Context::new(partition.incarnation(), 0, applied);
     wanted
         .map(|partition| (partition.id, context(partition)))
         .collect()
@@ -96,8 +88,8 @@ pub(super) fn terms(
     let found = step.metadata.state().streams().partition(group);
     let (_, partition) = found.ok_or(ErrorCode::PartitionNotFound.as_u32())?;
     // Compares revisions, then purge generations. This node may not know a newer incarnation.
-    let age = |it: u64| it.rotate_right(REVISION_BITS);
-    match age(context.incarnation).cmp(&age(incarnation(partition))) {
+    let age = |it: u64| it.rotate_right(Partition::REVISION_BITS);
+    match age(context.incarnation).cmp(&age(partition.incarnation())) {
         Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
         Ordering::Greater => {
             let claim = Claim::Incarnation(group, context.incarnation);

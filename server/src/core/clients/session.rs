@@ -24,6 +24,8 @@ use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 const QUEUE_MAX: usize = 1024;
 /// Bytes of replies after which the driver must confirm that the client reads them.
 const PAUSE_BYTES: usize = 1 << 20;
+/// Links of one session to one node; a further one closes the oldest.
+pub(super) const LINKS_MAX: usize = 8;
 /// Refused writes that a 0.12 connection remembers.
 const REFUSALS_MAX: usize = 256;
 

@@ -6,14 +6,15 @@ use biplane_metadata_plane::io::DISCONNECT_REQUEST;
 use biplane_metadata_plane::state::GroupAddress;
 use biplane_metadata_plane::{MetadataPlane, io as metadata};
 use biplane_partition_plane::{Recency, Terms};
-use biplane_wire::v12::Context;
+use biplane_wire::v12::{Context, status};
 use biplane_wire::{
     Checksum, ClientId, DecodeError, ErrorCode, EvictionReason, FrameBuffer, GroupId, Message, Op,
     Operation, ReplicaId, RoutedRequestHeader,
 };
+use tracing::info;
 
+use super::admission::Admission;
 use super::codec;
-use super::frozen::Admission;
 use super::pending::{Pending, Wait};
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Protocol, Request, Sessions, transport_id};
@@ -161,9 +162,49 @@ impl Step<'_> {
 
     fn end(&mut self, origin: &Origin, mut frame: ClientFrame, is_committed: bool) {
         if origin.protocol == Protocol::V12 {
-            frame = codec::to_v12(self, origin, frame, is_committed);
+            if !is_committed
+                && let ClientFrame::Message(reply) = &frame
+                && !matches!(
+                    origin.header.operation(),
+                    Operation::NonReplicated | Operation::Register | Operation::Logout
+                )
+            {
+                self.note_refusal(origin, codec::refusal_of(reply));
+            }
+            frame = codec::to_v12(self.metadata, self.policy, origin, frame, is_committed);
         }
         self.finish(origin, Some(frame));
+    }
+
+    /// A client replays an uncertain write until it commits, and sends nothing behind it. If it is
+    /// refused for good, only a new session frees the client (chapter 12 section 12.3).
+    fn note_refusal(&mut self, origin: &Origin, code: u32) {
+        use ErrorCode as E;
+        let blocks_nothing = code == status::HISTORY_UNAVAILABLE
+            || matches!(
+                E::from_u32(code),
+                Some(
+                    E::TransientNotCommitted
+                        | E::TransientNotAccepted
+                        | E::StreamIdNotFound
+                        | E::StreamNameNotFound
+                        | E::TopicIdNotFound
+                        | E::TopicNameNotFound
+                        | E::PartitionNotFound
+                )
+            );
+        let request = origin.header.request().0;
+        if !blocks_nothing
+            && let Some(session) = self.sessions.get_mut(origin.connection)
+            && session.repeats_refused(request)
+            && let Some(bound) = session.bound
+        {
+            info!(
+                user = bound.user.id,
+                request, code, "ending a session that repeats a refused write"
+            );
+            self.end_session(bound.client, bound.epoch);
+        }
     }
 
     /// Ends a request, with a reply that needs no conversion or without one.
@@ -201,7 +242,7 @@ impl Step<'_> {
 
     /// Unbinds a connection, and sends it an eviction that answers no request.
     pub(super) fn expel(&mut self, id: ConnectionId, reason: EvictionReason) -> Option<Bound> {
-        let frame = reply::eviction(self, transport_id(id), reason, None);
+        let frame = reply::eviction(self.metadata, self.policy, transport_id(id), reason, None);
         self.sessions.get_mut(id)?.send(id, frame, self.out);
         self.sessions.unbind(id)
     }

@@ -20,18 +20,18 @@ use biplane_vsr::mutated;
 use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::v12::{Context, status};
 use biplane_wire::{
-    Consumer, ConsumerKind, ErrorCode, EvictionReason, Identifier, OptionalPartition, RequestNumber,
+    Consumer, ConsumerKind, ErrorCode, Identifier, OptionalPartition, RequestNumber,
 };
 
 use super::groups::Groups;
-use super::identity::user_of;
+use super::identity::{is_alive, user_of};
 use super::pending::Wait;
 use super::polls::{self, OPEN_TICKS};
 use super::read_state::{Asked, Gathered, Phase, Read, Seat, Targets, decode};
+use super::reply;
 use super::resolve::{self, Ownership, resolve};
 use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Served, Step, has_metadata};
-use super::{links, reply};
 use crate::core::fair_share::FairShare;
 use crate::core::io::{ConnectionId, Output};
 use crate::core::shard;
@@ -225,17 +225,25 @@ impl Reads {
         }
     }
 
-    /// A woken read has the turn of its connection.
-    pub(super) fn on_turn(&mut self, step: &mut Step<'_>, groups: &mut Groups, number: u64) {
+    /// A woken read has the turn of its connection. If its session has ended, the caller gets the
+    /// request back, and evicts the client.
+    #[must_use]
+    pub(super) fn on_turn(
+        &mut self,
+        step: &mut Step<'_>,
+        groups: &mut Groups,
+        number: u64,
+    ) -> Option<Origin> {
         let read = self.all.remove(&number);
         let mut read = read.expect("an ended read gives its turn up");
         (read.phase, read.origin.is_ordered) = (Phase::Polling, true);
         let has_session = read.origin.protocol == Protocol::V12 && !step.metadata.is_recovering();
-        if has_session && !links::is_alive(step, read.bound) {
+        if has_session && !is_alive(step, read.bound) {
             self.forget(step, &read);
-            return links::evict_client(step, self, &read.origin, EvictionReason::NoSession);
+            return Some(read.origin);
         }
         self.poll_targets(step, groups, read);
+        None
     }
 
     /// A partition has answered the poll of a read. `polled` is `None` when the poll got no memory.
@@ -436,7 +444,7 @@ fn check_target(
     // Over HTTP any node serves reads, but only the primary can store an offset.
     terms.needs_primary |= read.demand.auto_commit;
     let partition = step.metadata.state().streams().partition(target.group);
-    let incarnation = partition.map_or(0, |(_, partition)| resolve::incarnation(partition));
+    let incarnation = partition.map_or(0, |(_, partition)| partition.incarnation());
     let is_member = read.named.consumer.kind == ConsumerKind::Group;
     let generation = if is_member { bound.epoch } else { 0 };
     let context = Context::new(incarnation, generation, step.metadata.commit_min().0);

@@ -13,7 +13,7 @@ use biplane_wire::{
     Codec as _, ErrorCode, GroupId, Message, Operation, ReplyHeader, body_seal, v12,
 };
 
-use super::frozen::Admission;
+use super::admission::Admission;
 use super::groups::Groups;
 use super::pending::{Sequel, Wait};
 use super::session::{Bound, Origin, Protocol, Request};

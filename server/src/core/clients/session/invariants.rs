@@ -3,8 +3,7 @@
 
 use biplane_wire::{Operation, v12};
 
-use super::{Origin, PAUSE_BYTES, Protocol, QUEUE_MAX, REFUSALS_MAX, Session, Sessions};
-use crate::core::clients::links::LINKS_MAX;
+use super::{LINKS_MAX, Origin, PAUSE_BYTES, Protocol, QUEUE_MAX, REFUSALS_MAX, Session, Sessions};
 use crate::core::clients::pending::{Pending, Wait};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::ConnectionId;
@@ -112,6 +111,17 @@ impl Sessions {
             let most = if v12::is_key(client) { LINKS_MAX } else { 1 };
             assert!(count <= most, "a client's connections keep their limit");
         }
+    }
+
+    /// How many writes of open connections the partitions have yet to answer.
+    pub(in crate::core) fn connected_writes(&self, pending: &Pending) -> usize {
+        let counts = |wait: &&Wait| match wait {
+            Wait::Partition(origin, _) => {
+                !origin.is_ordered && self.get(origin.connection).is_some()
+            }
+            _ => false,
+        };
+        pending.waits().filter(counts).count()
     }
 
     pub(in crate::core) fn leftover(&self) -> Leftover {
