@@ -142,6 +142,19 @@ groups:
         annotations:
           summary: "A consumer is {{ $value }} messages behind{{ if $labels.topic }}: {{ $labels.consumer }} in {{ $labels.stream }}/{{ $labels.topic }}{{ end }}"
           description: "It has stopped or is too slow. `biplane lag --partitions` shows where."
+      # Raise the threshold for groups that read on a schedule.
+      - alert: BiplaneGroupStalled
+        expr: (max without (instance) (biplane_consumer_stalled_seconds) >= 300) or on (job) (max by (job) (biplane_consumer_stalled_max_seconds) >= 300)
+        labels: { severity: warning }
+        annotations:
+          summary: "A group has unread messages and has not moved for {{ $value }} s{{ if $labels.topic }}: {{ $labels.consumer }} in {{ $labels.stream }}/{{ $labels.topic }}{{ end }}"
+          description: "A member hangs, or none runs. `biplane group describe` shows each member's partitions and address."
+      - alert: BiplaneAccessRefused
+        expr: sum by (job, reason) (increase(biplane_access_refused_total[5m])) > 10
+        labels: { severity: warning }
+        annotations:
+          summary: "Logins or requests are refused: {{ $labels.reason }}"
+          description: "An application has a wrong credential or lacks a right, or somebody guesses. The log lines of `biplane_audit` name user and address."
       - alert: BiplaneRetentionBlocked
         expr: max by (job) (biplane_warnings{warning="retention_blocked"}) > 0
         for: 15m

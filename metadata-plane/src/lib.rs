@@ -160,7 +160,8 @@ pub mod state;
 
 pub use plane::{
     BootOptions, Config, Expected, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane,
-    OpenError, RECOVERY_MARK, RESTORED_MARK, RootUser, Start, Status, Tick, Timers, find_damage,
+    OpenError, RECOVERY_MARK, RESTORED_MARK, RootUser, Start, Status, Tick, Timers, TokenMark,
+    find_damage,
 };
 
 #[cfg(doctest)]

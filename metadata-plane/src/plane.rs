@@ -13,6 +13,7 @@ mod config;
 mod confirmation;
 mod conflict;
 mod contact;
+mod credentials;
 mod disk;
 mod files;
 mod founding;
@@ -47,6 +48,7 @@ use biplane_vsr::Replica;
 use biplane_wire::{Message, Op, Operation, PrepareHeader, ReplicaFrame, ReplicaId};
 
 pub use config::{BootOptions, Config, Limits, OpenError, RootUser, Timers};
+pub use credentials::TokenMark;
 pub use files::{FileDamage, find_damage};
 pub use freshness::{FRESHNESS_TICKS, Freshness};
 pub use host::{Start, Tick};
@@ -90,6 +92,7 @@ pub struct MetadataPlane {
     held: barrier::Held,
     stale: StaleGrants,
     ages: Ages,
+    removed_tokens: credentials::RemovedTokens,
     /// See [`MetadataPlane::user_updates`].
     user_updates: u64,
     /// See [`Tick::is_silent`].
@@ -411,6 +414,12 @@ impl MetadataPlane {
             let header = *prepare.header::<PrepareHeader>();
             self.stale
                 .before_apply(header.operation(), &self.machine.state);
+            self.removed_tokens.before_apply(
+                &header,
+                prepare.body(),
+                &self.machine.state,
+                self.ticks,
+            );
             let committed = match self.machine.commit(&prepare) {
                 Ok(committed) => committed,
                 Err(reason) => {
@@ -428,7 +437,10 @@ impl MetadataPlane {
                 let (body, state) = (prepare.body(), &self.machine.state);
                 self.stale.after_apply(&header, body, state);
                 self.ages.note(&header, body, state, self.ticks);
-                self.user_updates += u64::from(header.operation() == Operation::UpdateUser);
+                self.user_updates += u64::from(matches!(
+                    header.operation(),
+                    Operation::UpdateUser | Operation::DeletePersonalAccessToken
+                ));
             }
             // The reply is in the table by now: cached first, delivered after.
             let number = self.replica.applied(header.op());

@@ -13,6 +13,7 @@
 //! the queue until it is empty. The parts may read the committed metadata.
 
 mod agreement;
+pub(crate) mod audit;
 #[doc(hidden)]
 pub mod boot;
 mod budget;
@@ -35,6 +36,7 @@ pub mod network;
 mod open;
 mod orphans;
 mod room;
+pub(crate) mod root_order;
 mod setup;
 mod shard;
 mod shards;
@@ -58,7 +60,7 @@ use self::agreement::{Agreement, Feature};
 pub use self::budget::{Pressure, Shares};
 pub(crate) use self::clients::{
     AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, HTTP_WAIT, MemberRow, contexts, is_bind, is_cancel,
-    may_read_servers, members, options, send_target, user_of,
+    may_read_servers, options, send_target, user_of,
 };
 use self::clients::{Clients, Pending, Sessions, Step, Work};
 use self::disk::Backlog;
@@ -424,7 +426,7 @@ impl Core {
         self.metadata_out = outputs;
         let updates = self.metadata.user_updates();
         if std::mem::replace(&mut self.user_updates, updates) != updates {
-            self.serve(out, Clients::close_inactive);
+            self.serve(out, Clients::end_revoked);
         }
     }
 
@@ -510,6 +512,7 @@ impl Core {
             sessions: &mut self.sessions,
             pending: &mut self.pending,
             traffic: &mut self.monitor.traffic,
+            audit: &mut self.monitor.audit,
             room: &mut self.room,
             work: &mut self.work,
             out,
@@ -558,17 +561,8 @@ impl Core {
         Planes::of(&self.metadata, &self.shards)
     }
 
-    /// What `biplane status`, the metrics and the cluster page show of the core.
-    pub(crate) fn report(&self, planes: Planes<'_>) -> monitor::CoreReport {
-        let (identity, clients) = (&self.policy.identity, self.clients.counts(&self.sessions));
-        monitor::CoreReport {
-            drained: self.agreement.is_drained(),
-            freeze: self.freeze_report(),
-            feature_level: (self.agreement).level_report(self.metadata.replica().config()),
-            encryption_keys: self.agreement.key_report(),
-            disk: self.backlog.report(),
-            ..(self.monitor).report(planes, identity, clients, self.wall_micros)
-        }
+    pub(crate) fn members(&self) -> Vec<MemberRow> {
+        clients::members(&self.metadata, &self.sessions)
     }
 
     pub(crate) fn sessions_evicted(&self) -> u64 {

@@ -47,7 +47,7 @@ impl Submission {
     }
 }
 
-fn changes_rights(operation: Operation) -> bool {
+pub(super) fn changes_rights(operation: Operation) -> bool {
     use Operation::{DeleteUser, UpdatePermissions, UpdateUser};
     matches!(operation, UpdateUser | DeleteUser | UpdatePermissions)
 }

@@ -222,6 +222,7 @@ impl MetadataPlane {
             held: Held::new(),
             stale,
             ages: Ages::default(),
+            removed_tokens: Default::default(),
             user_updates: 0,
             is_silent: false,
             cleanups: Cleanups::default(),

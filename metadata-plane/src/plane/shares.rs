@@ -103,7 +103,7 @@ impl MetadataPlane {
         }
     }
 
-    fn may_propose(&self) -> bool {
+    pub(super) fn may_propose(&self) -> bool {
         self.replica.is_caught_up_primary() && self.machine.has_room
     }
 }

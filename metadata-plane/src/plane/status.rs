@@ -42,7 +42,7 @@ impl MetadataPlane {
         &self.config.root
     }
 
-    /// Rises whenever a user may have been deactivated.
+    /// Rises whenever a user may have been deactivated, or may have lost an access token.
     pub fn user_updates(&self) -> u64 {
         self.user_updates
     }
@@ -207,6 +207,7 @@ impl MetadataPlane {
         self.replica.check_invariants();
         self.machine.state.check_invariants();
         self.machine.table.check_invariants();
+        self.removed_tokens.check_invariants();
         self.storage.check_invariants();
         self.requester.check_invariants();
         self.puller.check_invariants();

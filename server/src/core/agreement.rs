@@ -26,6 +26,7 @@ mod reliance;
 mod report;
 mod rest;
 mod root;
+mod root_reset;
 mod settings;
 mod small_file;
 mod syncs;
@@ -77,6 +78,7 @@ pub(super) struct Agreement {
     folders: Folders,
     barriers: Barriers,
     root: Root,
+    root_reset: root_reset::RootReset,
     syncs: Syncs,
     view_floor: ViewFloor,
     features: Features,
@@ -113,6 +115,7 @@ impl Agreement {
             folders: Folders::default(),
             barriers: Barriers::default(),
             root: Root::new(password),
+            root_reset: root_reset::RootReset::read(disk),
             syncs: Syncs::default(),
             view_floor,
             features: Features::read(disk),
@@ -312,6 +315,7 @@ impl Core {
         self.agreement.features.note_completion(done, self.tick);
         self.agreement.keys.note_completion(done, self.tick);
         self.agreement.copies.note_completion(done, self.tick);
+        self.agreement.root_reset.note_completion(done, self.tick);
         if self.agreement.descent.note_completion(done, self.tick)
             || self.agreement.freezing.note_completion(done, self.tick)
         {
@@ -348,6 +352,7 @@ impl Core {
         if clock.tick(self.own_micros, peers, self.tick) {
             peers.hasten();
         }
+        self.follow_root_orders(out);
         self.agree(out);
         let Agreement {
             peers,

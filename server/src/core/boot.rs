@@ -26,6 +26,7 @@ pub use self::orders::{Order, OrderKind};
 pub use super::agreement::ROOT_FILE;
 pub(crate) use super::agreement::{Origin, stored_history_id};
 use super::counters::{self, Counters};
+use super::root_order::RootOrder;
 use super::{Core, OpenFailure, Output, Setup, checked_json};
 
 /// Exists from a stop that wrote and synced everything until the next start.
@@ -198,4 +199,12 @@ pub fn rejoin(folder: &mut dyn Folder) -> Result<(), FileError> {
     // The mark comes first: without it, a missing registry would vouch for the old partitions.
     folder::write(folder, RECOVERY_MARK, "")?;
     folder::remove(folder, &[REGISTRY_FILE, CLEAN_STOP])
+}
+
+/// Leaves the order to reset root's password. The node removes it once it is done or void.
+pub(crate) fn order_root_password(
+    folder: &mut dyn Folder,
+    order: &RootOrder,
+) -> Result<(), FileError> {
+    folder::write(folder, RootOrder::FILE, &checked_json::encode(order))
 }

@@ -11,6 +11,7 @@
 
 mod admission;
 mod attempts;
+mod audited;
 mod claims;
 mod codec;
 mod crowding;
@@ -21,8 +22,10 @@ mod frozen;
 mod groups;
 mod holds;
 mod identity;
+mod keyed_logins;
 mod links;
 mod login;
+mod managed;
 mod members;
 mod moves;
 mod offsets;
@@ -36,6 +39,7 @@ mod records;
 mod reply;
 mod request;
 mod resolve;
+mod revoked;
 mod route_views;
 mod sends;
 mod sequence;
@@ -47,7 +51,8 @@ mod waiting;
 mod writes;
 
 pub(crate) use self::identity::user_of;
-pub(crate) use self::members::{MemberRow, members};
+pub(crate) use self::members::MemberRow;
+pub(super) use self::members::members;
 pub(crate) use self::request::HTTP_WAIT;
 pub(super) use admission::Admission;
 pub(crate) use codec::{is_bind, is_cancel};

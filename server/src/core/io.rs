@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use biplane_journal::{DiskCompletion, DiskRequest};
-use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::io::HaltReason;
+use biplane_metadata_plane::{Freshness, TokenMark};
 use biplane_partition_plane::{BodyPart, Loss};
 use biplane_wire::request::{SnapshotCompression, SnapshotType};
 use biplane_wire::response::TransportKind;
@@ -114,6 +114,10 @@ pub enum ClientInput {
     Closed,
     /// A send above the size limit, without its body. The core refuses it.
     Oversized(Typed<RequestHeader>),
+    /// The next requests come from this address, and with this access token. The HTTP listener
+    /// serves all callers of one credential on one connection.
+    #[doc(hidden)]
+    Caller(SocketAddr, Option<TokenMark>),
 }
 
 /// Work for the driver, to be started in this order.
@@ -265,6 +269,10 @@ pub struct Issued {
     pub(crate) issued_at: u64,
     /// See [`Identified::proof`].
     pub(crate) proof: Option<u64>,
+    /// The access token that it was made from.
+    pub(crate) source: Option<TokenMark>,
+    /// The low half of the client ids of its sessions.
+    pub(crate) session_tag: u64,
 }
 
 /// One creation of a user. Ids are used again after a deletion.
@@ -299,6 +307,8 @@ pub struct Identified {
     pub freshness: Freshness,
     /// Names the password or access token of a login that no current metadata has confirmed.
     pub proof: Option<u64>,
+    /// The access token that the credential is, or was made from.
+    pub(crate) token: Option<TokenMark>,
 }
 
 /// The client that an operator evicts.

@@ -10,6 +10,7 @@ mod holds;
 mod losses;
 mod planes;
 pub(crate) mod readiness;
+pub(crate) mod stalls;
 pub(crate) mod traffic;
 pub(crate) mod usage;
 mod views;
@@ -27,6 +28,7 @@ pub(crate) use self::planes::{Planes, group_number, metadata_leader};
 pub(super) use self::readiness::Conditions;
 pub(crate) use self::warnings::Notice;
 use crate::config::Identity;
+use crate::core::audit::{Actor, Audit, Deed, Verdict};
 use crate::core::disk::DiskReport;
 
 /// What the core remembers for its operator.
@@ -42,6 +44,8 @@ pub(super) struct Monitor {
     fenced: u64,
     views: views::Views,
     pub(super) traffic: traffic::Traffic,
+    pub(super) audit: Audit,
+    stalls: stalls::Stalls,
     /// Offsets that block retention, and the tick of their next check.
     holds: warnings::Warnings,
     holds_due: u64,
@@ -61,6 +65,7 @@ impl Monitor {
 
     pub(super) fn on_tick(&mut self, tick: u64) {
         self.losses.on_tick(tick);
+        self.audit.on_tick(tick);
     }
 
     pub(super) fn note_warnings(&mut self, found: Vec<Notice>, tick: u64) {
@@ -97,6 +102,7 @@ impl Monitor {
             self.holds_due = tick + planes.ticks_between_hold_checks();
             self.holds.note(planes.hold_warnings(), tick);
         }
+        self.stalls.sample(planes, tick);
         (self.views).note(GroupId::METADATA, planes.metadata.view(), View(0));
         self.health.check(planes, node, tick)
     }
@@ -142,6 +148,7 @@ impl Monitor {
     /// Writes the lines that were held back.
     pub(super) fn flush_log(&mut self) {
         self.losses.end_period();
+        self.audit.flush();
     }
 
     pub(super) fn report(
@@ -186,7 +193,10 @@ impl Monitor {
             fenced: self.fenced,
             damage: planes.damage_report(),
             totals: Totals::of(planes.metadata, stats, clients.connections),
-            clients,
+            clients: ClientCounts {
+                refusals: self.audit.refusals(),
+                ..clients
+            },
             corrupt_prepares,
         }
     }
@@ -196,6 +206,8 @@ impl Monitor {
             self.catch_ups_due <= now + catch_up::CHECK_TICKS,
             "catching up is checked regularly"
         );
+        self.audit.check_invariants();
+        self.stalls.check_invariants(now);
         // Until then the metadata plane announces no deletion.
         if metadata.is_topology_settled() {
             let streams = metadata.state().streams();
@@ -211,6 +223,30 @@ impl Monitor {
 }
 
 impl super::Core {
+    /// What `biplane status`, the metrics and the cluster page show of the core.
+    pub(crate) fn report(&self, planes: Planes<'_>) -> CoreReport {
+        let (identity, clients) = (&self.policy.identity, self.clients.counts(&self.sessions));
+        CoreReport {
+            drained: self.agreement.is_drained(),
+            freeze: self.freeze_report(),
+            feature_level: self
+                .agreement
+                .level_report(self.metadata.replica().config()),
+            encryption_keys: self.agreement.key_report(),
+            disk: self.backlog.report(),
+            ..(self.monitor).report(planes, identity, clients, self.wall_micros)
+        }
+    }
+
+    /// Logs and counts what the HTTP listener has done or refused itself.
+    pub(crate) fn audit(&mut self, actor: &Actor, deed: &Deed, verdict: Verdict) {
+        self.monitor.audit.note(actor, deed, verdict, self.tick);
+    }
+
+    pub(crate) fn stalls(&self) -> &stalls::Stalls {
+        &self.monitor.stalls
+    }
+
     pub(crate) fn traffic(&self) -> &traffic::Traffic {
         &self.monitor.traffic
     }

@@ -55,7 +55,7 @@ pub(crate) enum ClientEvent {
         /// The node's end.
         handle: Handle,
         /// What it was opened for, in one event so that a cancelled caller leaves nothing behind.
-        first: Option<ClientInput>,
+        first: Vec<ClientInput>,
     },
     /// A request from a socket, and what it holds of the limits.
     Request(ConnectionId, ClientInput, Ticket),
@@ -72,14 +72,14 @@ impl ClientEvent {
         address: SocketAddr,
         outbox: Sender<HttpReply>,
         limits: &Arc<Limits>,
-        first: ClientInput,
+        first: Vec<ClientInput>,
     ) -> Self {
         Self::Opened {
             id,
             address,
             transport: TransportKind::Http,
             handle: Handle::without_socket(outbox, limits),
-            first: Some(first),
+            first,
         }
     }
 }
@@ -365,7 +365,7 @@ async fn run(
         address,
         transport: door.transport(),
         handle,
-        first: None,
+        first: Vec::new(),
     };
     if !state.events.send(opened).await {
         return;

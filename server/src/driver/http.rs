@@ -17,6 +17,7 @@
 
 mod answer;
 mod ask;
+mod audit;
 mod authenticate;
 mod call;
 mod context;

@@ -20,7 +20,7 @@ mod event_loop;
 mod exports;
 mod limit_gauges;
 mod local;
-mod passwords;
+pub(crate) mod passwords;
 mod questions;
 mod read_turns;
 pub(crate) mod root;

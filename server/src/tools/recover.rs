@@ -9,15 +9,20 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use biplane_journal::{Identity, decode_superblock};
+use biplane_metadata_plane::state::users::ROOT_USER_ID;
 use biplane_wire::GroupId;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
+use super::connect::random_text;
 use super::files::partition_folder;
 use super::source::{Foreign, Severity, Source, SourceError};
+use super::terminal;
 use crate::config::{Config, ConfigError, Variables, read_file};
 use crate::core::boot::orders::parse_group;
 use crate::core::boot::{self, Order, OrderKind};
 use crate::core::monitor::group_number;
+use crate::core::root_order::RootOrder;
+use crate::driver::node::passwords;
 use crate::driver::storage::boot_folder::BootFolder;
 use crate::driver::storage::file_disk::{DataFolder, FolderError};
 
@@ -55,6 +60,15 @@ enum Action {
         /// without any, every partition
         #[arg(value_parser = parse_partition)]
         partitions: Vec<GroupId>,
+        #[command(flatten)]
+        location: Location,
+    },
+    /// Give root a new password, and print it. After its next start this node takes the lead and
+    /// commits the change, unless root's password has changed meanwhile
+    RootPassword {
+        /// Take the password from the first line of standard input
+        #[arg(long)]
+        password_stdin: bool,
         #[command(flatten)]
         location: Location,
     },
@@ -110,12 +124,16 @@ enum RecoverError {
     NoSuchPartition(String),
     #[error("this node knows no partition {0}: check the numbers with `biplane status`")]
     UnknownPartition(String),
+    #[error("cannot read root's present password hash ({0}): see `biplane verify`")]
+    NoRoot(String),
+    #[error("{0}")]
+    Password(String),
 }
 
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
 pub fn command() -> clap::Command {
     Action::augment_subcommands(clap::Command::new(NAME))
-        .about("Prepare a stopped node's data folder after a restore, damage or a lost quorum")
+        .about("Prepare a stopped node's data folder after a restore, damage or a loss")
         .subcommand_required(true)
         .arg_required_else_help(true)
 }
@@ -134,6 +152,10 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
             partitions,
             location,
         } => accept_damage(&location, &partitions),
+        Action::RootPassword {
+            password_stdin,
+            location,
+        } => root_password(&location, password_stdin),
     };
     match outcome {
         Ok(text) => {
@@ -360,4 +382,54 @@ fn accept_damage(location: &Location, partitions: &[GroupId]) -> Result<String, 
          offsets.\nTheir bytes are kept in a .fenced directory. To withdraw the order, delete {}.",
         node.folder.path().join(kind.file()).display()
     ))
+}
+
+/// Only a generated password goes to standard output.
+fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverError> {
+    // Reading takes a lock of its own.
+    let folder = Stopped::open(location)?.folder.path().to_owned();
+    let root = Source::with_node(&folder, |source| {
+        source
+            .metadata
+            .state
+            .users()
+            .by_id()
+            .get(&ROOT_USER_ID)
+            .cloned()
+    });
+    let root = root
+        .map_err(|error| RecoverError::NoRoot(error.to_string()))?
+        .filter(|root| !root.password_hash.is_empty())
+        .ok_or_else(|| RecoverError::NoRoot("it is missing".to_owned()))?;
+    let node = Stopped::open(location)?;
+    let password = match is_given {
+        true => terminal::read_password("New password of root: "),
+        false => random_text::<16>(),
+    };
+    let password = password.map_err(|error| RecoverError::Password(error.to_string()))?;
+    let new_hash = passwords::hash(&password)
+        .ok_or_else(|| RecoverError::Password("cannot get random bytes".to_owned()))?;
+    let order = RootOrder {
+        old_hash: root.password_hash,
+        new_hash,
+    };
+    BootFolder::of(&folder).run(|folder| boot::order_root_password(folder, &order))?;
+    let lead = match node.is_single_node() {
+        true => "",
+        false => {
+            "It first takes the lead, which needs a majority. A primary of 0.4.0 or older does not \
+             hand over:\nupgrade or stop that node.\n"
+        }
+    };
+    let text = format!(
+        "Start the node. It sets the password of {:?}, and logs recover_root_password.\n{lead}\
+         To withdraw the order, delete {}.",
+        root.username,
+        folder.join(RootOrder::FILE).display()
+    );
+    if is_given {
+        return Ok(text);
+    }
+    eprintln!("{text}\nThis password is shown only once:");
+    Ok(password)
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _};
 
 use serde::Serialize;
 use serde_json::Value;
@@ -112,4 +112,22 @@ pub(super) fn shown(bytes: &[u8]) -> String {
         }
     }
     text
+}
+
+/// How much of a line is read for a password, which is shorter.
+const LINE_BYTES_MAX: u64 = 256;
+
+/// A password from a prompt, or else from the next line of standard input.
+pub(super) fn read_password(prompt: &str) -> Outcome<String> {
+    let line = match io::stdin().is_terminal() {
+        true => ask_secret(prompt),
+        false => io::stdin()
+            .lock()
+            .take(LINE_BYTES_MAX)
+            .lines()
+            .next()
+            .and_then(Result::ok),
+    };
+    let fitting = line.filter(|line| (3..=100).contains(&line.len()));
+    fitting.ok_or_else(|| "a password has 3 to 100 bytes".into())
 }

@@ -3,12 +3,16 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::{Credential, server};
+use crate::support::web::{self, WebAnswer, WebRequest};
+use crate::support::{Credential, server, wait_until};
+
+const LINE_LIMIT: Duration = Duration::from_secs(60);
 
 /// Makes `command` forget all that the developer has set. With nothing to log in with, a command
 /// ends before it contacts the default address.
@@ -118,6 +122,73 @@ impl Site {
         ))
     }
 
+    /// One HTTP request, such as `GET /streams`.
+    pub(super) fn call(&self, node: usize, bearer: &str, line: &str, body: &Value) -> WebAnswer {
+        let (method, target) = line.split_once(' ').unwrap();
+        let body = (!body.is_null()).then(|| body.to_string());
+        let request = WebRequest {
+            method,
+            target,
+            bearer: Some(bearer),
+            content_type: Some("application/json"),
+            body: body.as_deref().map(str::as_bytes),
+            more: "",
+        };
+        web::send(self.cluster.ports(node).http.address, &request).unwrap()
+    }
+
+    /// The password or token that a command prints.
+    #[track_caller]
+    pub(super) fn secret(&self, words: &str) -> String {
+        self.run(words).trim().to_owned()
+    }
+
+    /// Trades a token for one of the HTTP API.
+    #[track_caller]
+    pub(super) fn trade(&self, node: usize, route: &str, token: &str) -> String {
+        let answer = self
+            .call(
+                node,
+                "",
+                &format!("POST {route}"),
+                &json!({ "token": token }),
+            )
+            .json();
+        answer["access_token"]["token"]
+            .as_str()
+            .expect("a token")
+            .to_owned()
+    }
+
+    pub(super) fn logs(&self) -> String {
+        self.cluster
+            .all()
+            .map(|node| self.cluster.log(node))
+            .collect()
+    }
+
+    /// The audit lines of all nodes that have these fields, written like `user=iggy token=`.
+    pub(super) fn audit(&self, fields: &str) -> Vec<String> {
+        let quoted = |field: &str| format!(" {}\"", field.replacen('=', "=\"", 1));
+        let mut wanted = Vec::from_iter(fields.split_whitespace().map(quoted));
+        wanted.push(" biplane_audit: ".to_owned());
+        let logs = self.logs();
+        let lines = logs
+            .lines()
+            .filter(|line| wanted.iter().all(|part| line.contains(part)));
+        lines.map(str::to_owned).collect()
+    }
+
+    /// Waits for the first such line.
+    pub(super) fn audited(&self, fields: &str) -> String {
+        wait_until(fields, LINE_LIMIT, || {
+            self.audit(fields)
+                .into_iter()
+                .next()
+                .ok_or_else(|| self.audit("").join("\n"))
+        })
+    }
+
     /// What a terminal gets from `biplane WORDS` while somebody types `keys` at its prompt.
     pub(super) fn on_terminal(&self, like: &Command, prompt: &str, keys: &str) -> (bool, String) {
         self.on_terminal_after(like, prompt, || (), keys)
@@ -151,7 +222,7 @@ impl Site {
         let mut process = script.spawn().expect("`script` of util-linux");
         let mut keyboard = process.stdin.take().unwrap();
         let shown = || std::fs::read_to_string(&screen).unwrap();
-        crate::support::wait_until(prompt, crate::support::deployment::LIMIT, || {
+        wait_until(prompt, crate::support::deployment::LIMIT, || {
             shown().contains(prompt).then_some(()).ok_or_else(shown)
         });
         meanwhile();

@@ -8,11 +8,11 @@ const FOLDERS: &[(&str, &[&str])] = &[(
     &[
         // Data and conversions, which know no `Step`.
         "admission attempts claims delivery moves holds unplaced route_views sequence request",
-        "early_sends pending session options records codec reply",
+        "early_sends keyed_logins managed pending session options records codec reply",
         "step",
         // Handlers.
-        "identity resolve system members crowding frozen groups sends polls offsets purges reads",
-        "writes read_state waiting links login",
+        "audited identity resolve system members crowding frozen groups sends polls offsets purges",
+        "reads writes read_state waiting links login revoked",
         "dispatch",
     ],
 )];

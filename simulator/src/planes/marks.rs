@@ -47,7 +47,7 @@ fn name_of(input: &Input) -> &'static str {
     }
     match input {
         Input::Client(_, inner) => {
-            names!(inner, ClientInput: Opened Request ReadAs LogInAs Resume Closed Oversized)
+            names!(inner, ClientInput: Opened Request ReadAs LogInAs Resume Closed Oversized Caller)
         }
         _ => names!(input, Input: Tick EndOfBatch Frame Link Disk DiskFull DiskRoom Unwritten
             Recovered Threads ShardDone JobDone Identify Recognize Evict Export CheckHealth Stop

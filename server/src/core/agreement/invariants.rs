@@ -6,6 +6,7 @@ use super::Agreement;
 
 impl Agreement {
     pub(in crate::core) fn check_invariants(&self, metadata: &MetadataPlane) {
+        self.root_reset.check_invariants();
         for peer in self.peers.iter() {
             let is_barred = self.barred.contains(peer.id);
             let is_shunned = self.shunned.contains(peer.id);

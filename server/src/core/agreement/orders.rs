@@ -75,10 +75,6 @@ impl Core {
         }
         let may_change_freeze = self.may_change_freeze();
         let (view, freezing) = (self.metadata.view(), &mut self.agreement.freezing);
-        // The command repeats these, and each change of the record is logged.
-        if !matches!(steering, Steering::Freeze | Steering::Thaw) {
-            info!(?steering, "order of an operator");
-        }
         match steering {
             Steering::Freeze => freezing.freeze(view, self.wall_micros, self.tick),
             Steering::Thaw if may_change_freeze => freezing.thaw(view, self.tick),
@@ -88,6 +84,44 @@ impl Core {
             _ => self.agreement.leadership.is_drained = steering == Steering::Drain,
         }
         self.agree(out);
+    }
+
+    /// Carries out this node's order to reset root's password, or lets a peer with one lead.
+    pub(super) fn follow_root_orders(&mut self, out: &mut Vec<Output>) {
+        if self.stop.is_stopping() {
+            return;
+        }
+        let agreement = &mut self.agreement;
+        let metadata = &mut self.metadata;
+        let removal = agreement.root_reset.advance(
+            metadata,
+            &mut self.monitor.audit,
+            self.tick,
+            &mut self.metadata_out,
+        );
+        out.extend(removal.map(Output::Disk));
+        agreement.condition.wants_lead = agreement.root_reset.wants_lead();
+        let askers = agreement.peers.being(|peer| peer.wants_lead && peer.is_fit);
+        let beat = metadata.replica().config().timers.beat();
+        if let Some(successor) = askers.iter().next()
+            && metadata.replica().leads()
+            && !agreement.condition.wants_lead
+            && agreement.leadership.begins_handover(beat, self.tick)
+        {
+            info!(%successor, "handing the metadata group over for a reset of root's password");
+            metadata.hand_over_to(successor, &mut self.metadata_out);
+        }
+    }
+
+    /// Whether an order would change nothing. The commands repeat theirs while they wait.
+    pub(crate) fn has_obeyed(&self, steering: Steering) -> bool {
+        match steering {
+            Steering::Freeze => self.agreement.freezing.is_frozen(),
+            Steering::Thaw => !self.agreement.freezing.is_frozen(),
+            Steering::Drain => self.agreement.is_drained(),
+            Steering::Undrain => !self.agreement.is_drained(),
+            Steering::Lead(node) => node == self.policy.identity.replica,
+        }
     }
 
     /// A freeze outlasts the level: an older build may join a frozen cluster.

@@ -18,6 +18,7 @@ pub(super) enum FileQueue {
     Origin = 9,
     HistoryId = 12,
     Keys = 14,
+    RootOrder = 20,
 }
 
 impl FileQueue {

@@ -90,6 +90,9 @@ pub(super) struct Condition {
     /// It should lead nothing.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_leaving: bool,
+    /// It has an order that only the metadata primary can carry out.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(super) wants_lead: bool,
     /// It can take over any group.
     pub(super) is_fit: bool,
     /// The report counts as a heartbeat of every partition that it leads.

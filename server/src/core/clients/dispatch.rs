@@ -1,7 +1,6 @@
 //! Finds the handler of a request (chapter 07 section 3.2), and the request of a plane's reply.
 
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
-use biplane_metadata_plane::state::users::UserStatus;
 use biplane_metadata_plane::{Freshness, MetadataPlane};
 use biplane_partition_plane::Output as Partition;
 use biplane_partition_plane::status::BEFORE_HORIZON;
@@ -26,7 +25,7 @@ use super::sends::Sends;
 use super::session::{Bound, Origin, Protocol, Request, Session, Sessions, Turn, transport_id};
 use super::step::{Refusal, Served, Step, has_metadata};
 use super::waiting::Reads;
-use super::{links, members, offsets, polls, purges, reads, resolve, writes};
+use super::{audited, links, members, offsets, polls, purges, reads, resolve, revoked, writes};
 use crate::core::cluster_identity::KEYWORD;
 use crate::core::invariants::Leftover;
 use crate::core::io::{ClientInput, ConnectionId, Input};
@@ -119,6 +118,7 @@ impl Clients {
                 self.logins
                     .register(step, &mut self.reads, origin, user, None);
             }
+            ClientInput::Caller(address, token) => step.sessions.set_caller(id, address, token),
             ClientInput::Resume => step.sessions.resume(id),
             ClientInput::Closed => links::on_closed(step, &mut self.reads, id),
         }
@@ -131,6 +131,9 @@ impl Clients {
         self.groups.on_tick(step);
         self.sends.forget_deleted(step.metadata);
         links::check_leases(step);
+        if step.tick.is_multiple_of(revoked::CHECK_TICKS) {
+            self.end_revoked(step);
+        }
         self.crowding.make_room(step);
         self.reads.on_tick(step, &mut self.groups);
         self.frozen.send_delayed(step);
@@ -290,7 +293,8 @@ impl Clients {
             (SendMessages, Some(_)) if step.agreement.refuses_sends() => return TRY_AGAIN,
             (SendMessages, Some(bound)) => self.sends.send(step, request, bound)?,
             (StoreConsumerOffset | DeleteConsumerOffset, Some(bound)) => {
-                offsets::write_offset(step, &mut self.groups, &request, bound)?;
+                offsets::write_offset(step, &mut self.groups, &request, bound)
+                    .map_err(|refusal| audited::refused(step, &origin, &request.frame, refusal))?;
             }
             (operation, Some(_)) if operation.is_internal() => {
                 return Err(Refusal::Evict(EvictionReason::InvalidRequestOperation));
@@ -322,7 +326,11 @@ impl Clients {
             _ if step.admission() != Admission::Open && reads_partition(&origin) => {
                 self.frozen.turn_away(step, origin);
             }
-            (_, Some(bound)) => self.serve_command(step, request, bound)?,
+            (_, Some(bound)) => {
+                let frame = request.frame.clone();
+                self.serve_command(step, request, bound)
+                    .map_err(|refusal| audited::refused(step, &origin, &frame, refusal))?;
+            }
         }
         Ok(())
     }
@@ -420,12 +428,13 @@ impl Clients {
         };
         match (step.pending.take(token), output) {
             (
-                Some(Wait::Metadata(origin, sequel, span)),
+                Some(Wait::Metadata(origin, sequel, span, change)),
                 Metadata::Reply {
                     message, outcome, ..
                 },
             ) => {
                 crate::core::traces::note_outcome(&span, &outcome);
+                audited::on_outcome(step, change, outcome, &message);
                 writes::on_written(step, &origin, sequel, message, outcome);
             }
             (Some(Wait::Metadata(origin, ..)), Metadata::Evicted { reason, .. }) => {
@@ -518,18 +527,8 @@ impl Clients {
         }
     }
 
-    /// Ends the connections of users who are inactive.
-    pub(in crate::core) fn close_inactive(&mut self, step: &mut Step<'_>) {
-        let users = step.metadata.state().users().by_id();
-        let is_inactive = |id| users.get(&id).map(|user| user.status) == Some(UserStatus::Inactive);
-        let sockets = step.sessions.sockets();
-        let ended = sockets.filter(|(_, it)| it.bound.is_some_and(|it| is_inactive(it.user.id)));
-        for id in ended.map(|(id, _)| id).collect::<Vec<_>>() {
-            if let Some(bound) = step.expel(id, EvictionReason::UserInactive) {
-                step.end_session(bound.client, bound.epoch);
-            }
-            links::disconnect(step, &mut self.reads, id);
-        }
+    pub(in crate::core) fn end_revoked(&mut self, step: &mut Step<'_>) {
+        revoked::end_sessions(step, &mut self.reads);
     }
 
     /// The node is about to disconnect: it answers what it has read, and refuses all else.

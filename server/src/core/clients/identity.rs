@@ -10,11 +10,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use biplane_metadata_plane::state::users::{ROOT_USER_ID, User, UserStatus};
-use biplane_metadata_plane::{Freshness, MetadataPlane};
-use biplane_wire::ErrorCode;
+use biplane_metadata_plane::{Freshness, MetadataPlane, TokenMark};
+use biplane_wire::{ClientId, ErrorCode};
 
 use super::pending::Wait;
-use super::session::Bound;
+use super::session::{Bound, Session};
 use super::step::{Step, has_metadata};
 use crate::core::io::{Account, Credential, Identified, Issued, Job, JobResult, Mapped, Output};
 
@@ -33,6 +33,18 @@ pub(crate) fn user_of(metadata: &MetadataPlane, account: Account) -> Result<&Use
     let user = metadata.state().users().by_id().get(&account.id);
     let user = user.filter(|user| account_of(user) == account && user.status == UserStatus::Active);
     user.ok_or(ErrorCode::Unauthenticated)
+}
+
+/// Whether a connection has logged in with a token that was deleted since. A deleted user's
+/// connection ends at its next request.
+pub(super) fn has_revoked_token(metadata: &MetadataPlane, session: &Session) -> bool {
+    session
+        .bound
+        .zip(session.token)
+        .is_some_and(|(bound, mark)| {
+            metadata.is_token_revoked(bound.user.id, mark, |client| client == bound.client)
+                && user_of(metadata, bound.user).is_ok()
+        })
 }
 
 /// Whether the client table still has this session, and its user is the same and active.
@@ -116,6 +128,7 @@ impl<'a> Verifier<'a> {
         Identified {
             account: account_of(user),
             expires: None,
+            token: None,
             freshness: self.freshness,
             proof: proof.filter(|_| self.freshness != Freshness::Current),
         }
@@ -158,6 +171,7 @@ impl<'a> Verifier<'a> {
         match user.status {
             UserStatus::Active => Ok(Identified {
                 expires: token.expiry,
+                token: Some(TokenMark::of(token)),
                 ..self.proven(user, &token.hash)
             }),
             UserStatus::Inactive => Err(ErrorCode::UserInactive),
@@ -195,10 +209,15 @@ impl<'a> Verifier<'a> {
         let is_proven = token
             .proof
             .is_none_or(|proof| hashes.any(|it| self.proof_of(it) == proof));
-        if !is_proven || user.status != UserStatus::Active {
+        let is_own = |client: ClientId| client.0 as u64 == token.session_tag;
+        let is_revoked = |mark| self.metadata.is_token_revoked(user.id, mark, is_own);
+        if !is_proven || token.source.is_some_and(is_revoked) || user.status != UserStatus::Active {
             return Err(ErrorCode::Unauthenticated);
         }
-        Ok(self.identified(user, token.proof))
+        Ok(Identified {
+            token: token.source,
+            ..self.identified(user, token.proof)
+        })
     }
 
     /// The answer to `Input::Identify`.

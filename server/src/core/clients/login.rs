@@ -16,15 +16,17 @@ use tracing::{debug, warn};
 
 use super::attempts::Attempts;
 use super::identity::{Verifier, has_all_changes, user_of};
-use super::links;
 use super::pending::{Pending, Wait};
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Request};
 use super::step::{Gate, Served, Step, Work, has_metadata};
 use super::waiting::Reads;
+use super::{audited, links};
 use crate::core::agreement::Feature;
+use crate::core::audit;
+use crate::core::audit::logins::Shown;
 use crate::core::invariants::{Leftover, first_left};
-use crate::core::io::{Account, ConnectionId, Credential, Job, JobResult, Output};
+use crate::core::io::{Account, ConnectionId, Credential, Identified, Job, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
 /// The oldest version that is told to use 0.12.2, and not 0.11.0.
@@ -34,7 +36,7 @@ const TRY_AGAIN: ErrorCode = ErrorCode::TransientNotAccepted;
 /// What the metadata here says of the credentials of a login.
 enum Verdict {
     Unverified(Job),
-    Granted(Account),
+    Granted(Identified),
     Refused(EvictionReason),
 }
 
@@ -84,6 +86,7 @@ impl Logins {
                 _ => Ok((None, it)),
             });
         let Ok((secret, body)) = decoded else {
+            audited::login_refused(step, &origin, &Shown::Nonsense, "");
             return links::evict_client(step, reads, &origin, EvictionReason::MalformedLogin);
         };
         let is_stuck = step.metadata.is_recovering()
@@ -95,7 +98,10 @@ impl Logins {
             let register = match is_early.then(|| judge(step.metadata, &body, request.job.as_ref()))
             {
                 Some(Verdict::Unverified(job)) => return step.run_job(request, job),
-                Some(Verdict::Granted(user)) => self.begin_head_start(step, &origin, user, secret),
+                Some(Verdict::Granted(user)) => {
+                    note_token(step, &origin, user, secret);
+                    self.begin_head_start(step, &origin, user.account, secret)
+                }
                 Some(Verdict::Refused(_)) | None => None,
             };
             // The read index goes first, or it would wait for the disk that the Register needs.
@@ -110,8 +116,14 @@ impl Logins {
         }
         match judge(step.metadata, &body, request.job.as_ref()) {
             Verdict::Unverified(job) => step.run_job(request, job),
-            Verdict::Granted(user) => self.register(step, reads, origin, user, secret),
-            Verdict::Refused(reason) => links::evict_client(step, reads, &origin, reason),
+            Verdict::Granted(user) => {
+                note_token(step, &origin, user, secret);
+                self.register(step, reads, origin, user.account, secret);
+            }
+            Verdict::Refused(reason) => {
+                audited::login_refused(step, &origin, &shown(&body, reason), "");
+                links::evict_client(step, reads, &origin, reason);
+            }
         }
     }
 
@@ -305,14 +317,17 @@ pub(super) fn check_version(
     if client.protocol == served && (is_login || is_new) {
         return true;
     }
-    warn!(
-        sdk = client.sdk_name.as_str(),
-        sdk_version = client.sdk_version.as_str(),
-        protocol = %client.protocol,
-        %served,
-        older_peer,
-        "refused a client of another protocol version"
-    );
+    let object = format!("protocol {}", client.protocol);
+    if audited::login_refused(step, origin, &Shown::Nonsense, &object) {
+        warn!(
+            sdk = client.sdk_name.as_str(),
+            sdk_version = client.sdk_version.as_str(),
+            protocol = %client.protocol,
+            %served,
+            older_peer,
+            "refused a client of another protocol version"
+        );
+    }
     let reason = EvictionReason::IncompatibleProtocol;
     let frame = reply::eviction(
         step.metadata,
@@ -334,7 +349,7 @@ fn judge(metadata: &MetadataPlane, login: &Login<'_>, job: Option<&JobResult>) -
             return Verdict::Unverified(verifier.verification(name, shape.password.as_str()));
         };
         match verifier.verified_user(name, result) {
-            Some(user) => return Verdict::Granted(user.account),
+            Some(user) => return Verdict::Granted(user),
             // A body may read as both shapes: what the password refused, a token may grant.
             None => refusal = Some(EvictionReason::InvalidCredentials),
         }
@@ -343,11 +358,34 @@ fn judge(metadata: &MetadataPlane, login: &Login<'_>, job: Option<&JobResult>) -
         .token()
         .map(|shape| verifier.owner_of(shape.token.as_str()));
     Verdict::Refused(match owner {
-        Ok(Ok(owner)) => return Verdict::Granted(owner.account),
+        Ok(Ok(owner)) => return Verdict::Granted(owner),
         Ok(Err(ErrorCode::UserInactive)) => EvictionReason::UserInactive,
         Ok(Err(_)) => refusal.unwrap_or(EvictionReason::InvalidToken),
         Err(_) => refusal.unwrap_or(EvictionReason::MalformedLogin),
     })
+}
+
+fn shown(login: &Login<'_>, reason: EvictionReason) -> Shown {
+    match (login.password(), login.token()) {
+        (Ok(shape), _) if reason == EvictionReason::InvalidCredentials => {
+            Shown::Password(shape.username.to_string())
+        }
+        (_, Ok(shape)) => Shown::token(shape.token.as_str()),
+        _ => Shown::Nonsense,
+    }
+}
+
+/// Remembers which token a session depends on.
+fn note_token(step: &mut Step<'_>, origin: &Origin, user: Identified, secret: Option<Secret<'_>>) {
+    if let Some(secret) = secret {
+        let key = links::key(origin.header.client(), secret, user.account);
+        step.sessions.keyed_logins.begin(key, user.token, step.tick);
+    } else if let Some(session) = step.sessions.get_mut(origin.connection)
+// Another user's login leaves the session as it is, and must not free it of its token.
+&& session.bound.is_none_or(|bound| bound.user == user.account)
+    {
+        session.token = user.token;
+    }
 }
 
 /// Ends a session that no login takes. A 0.12 session may have other connections, and lapses.
@@ -370,11 +408,18 @@ pub(super) fn on_registered(
     match outcome {
         RegisterOutcome::Registered { session, watermark } => {
             let bound = Bound::new(user, client, session);
+            step.sessions.keyed_logins.confirm(client, session);
             let connection = step.sessions.get_mut(origin.connection);
             match (connection, v12::is_key(client)) {
                 (None, true) => return,
                 (None, false) => return step.end_session(client, bound.epoch),
-                (Some(_), true) => links::link(step, reads, origin, bound),
+                (Some(_), true) => {
+                    links::link(step, reads, origin, bound);
+                    let has_token = step.sessions.keyed_logins.token_of(client).is_some();
+                    if has_token && !step.metadata.replica().is_primary() {
+                        audited::note(step, origin, "login", audit::Verdict::LoggedIn);
+                    }
+                }
                 (Some(session), false) => {
                     session.attempts = Attempts::new(watermark);
                     step.sessions.bind(origin, bound);

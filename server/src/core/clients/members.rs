@@ -4,9 +4,9 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::{DISCONNECT_REQUEST, Input, LogoutOutcome};
 use biplane_wire::{ClientId, ErrorCode, EvictionReason, Operation, ReplicaId, ReplyHeader, v12};
 use serde::Serialize;
-use tracing::info;
 
 use super::pending::Wait;
+use super::session::Sessions;
 use super::step::{Step, has_metadata};
 use super::system::{may_manage_servers, shown_id};
 use crate::core::io::{Account, Evictee, Output};
@@ -17,6 +17,8 @@ pub(crate) struct MemberRow {
     /// `0x` and 32 hexadecimal digits.
     client: String,
     user: Option<String>,
+    /// Of its latest connection to this node, if it has one.
+    address: Option<String>,
     /// The replica that the client is connected to, where the log tells. `None` for 0.12.
     replica: Option<u8>,
     stream: String,
@@ -37,7 +39,7 @@ pub(super) fn node_of(metadata: &MetadataPlane, client: ClientId) -> Option<Repl
 }
 
 /// Every member of every consumer group.
-pub(crate) fn members(metadata: &MetadataPlane) -> Vec<MemberRow> {
+pub(in crate::core) fn members(metadata: &MetadataPlane, sessions: &Sessions) -> Vec<MemberRow> {
     let state = metadata.state();
     let row = |client: ClientId, (stream, topic, group)| {
         let stream = state.streams().by_id().get(&stream)?;
@@ -47,9 +49,14 @@ pub(crate) fn members(metadata: &MetadataPlane) -> Vec<MemberRow> {
         let user = metadata
             .session(client)
             .and_then(|it| state.users().by_id().get(&it.user_id));
+        let connection = sessions
+            .connections_of(client)
+            .next_back()
+            .and_then(|id| sessions.get(id));
         Some(MemberRow {
             client: format!("{:#034x}", client.0),
             user: user.map(|user| user.username.clone()),
+            address: connection.map(|session| session.address.to_string()),
             replica: node_of(metadata, client)
                 .filter(|_| !v12::is_key(client))
                 .map(|node| node.0),
@@ -74,8 +81,6 @@ pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evi
         Err(code) => return step.out.push(Output::Evicted(number, Err(code))),
     };
     let session = step.metadata.session(client).map_or(1, |it| it.epoch);
-    let shown = format_args!("{:#034x}", client.0);
-    info!(client = %shown, by_user = operator.id, "evicting a client");
     tell_evicted(step, client);
     let token = step.pending.add(Wait::Eviction(number));
     let request = DISCONNECT_REQUEST;

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::Freshness;
-use biplane_wire::{ClientId, GroupId, RequestHeader, Typed};
+use biplane_wire::{ClientId, GroupId, Op, Operation, RequestHeader, Typed, View};
 
 use super::request::{Origin, Request};
+use crate::core::audit::{Actor, Deed};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{Account, ConnectionId, JobOwner};
 
@@ -22,6 +23,19 @@ pub(super) enum Sequel {
     AwaitMarkers(Typed<RequestHeader>),
 }
 
+/// What the audit line of a metadata write will say. By then its names may be gone.
+#[derive(Debug)]
+pub(super) struct Change {
+    pub(super) actor: Actor,
+    pub(super) deed: Deed,
+    pub(super) operation: Operation,
+    pub(super) right: &'static str,
+    /// The op that was applied at its submission. A reply of no later op answers a retry.
+    pub(super) applied: Op,
+    /// The view in which the node could admit it.
+    pub(super) led_view: Option<View>,
+}
+
 /// What a token stands for.
 #[derive(Debug)]
 pub(super) enum Wait {
@@ -33,7 +47,7 @@ pub(super) enum Wait {
     /// A logout of the session with this epoch.
     Logout(Origin, u64),
     /// A metadata write, with its trace.
-    Metadata(Origin, Sequel, tracing::Span),
+    Metadata(Origin, Sequel, tracing::Span, Option<Box<Change>>),
     Partition(Origin, GroupId),
     /// A poll for the read with this number.
     Read(u64),

@@ -7,13 +7,14 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::reads::{Counters, Statistics};
 use biplane_partition_plane::PartitionStats;
 use biplane_wire::request::{ConsumerGroupRequest, StreamRequest, TopicRequest, UserRequest};
-use biplane_wire::{ClientCode, Codec as _, ErrorCode, GroupId};
+use biplane_wire::{ClientCode, Codec as _, ErrorCode, GroupId, Operation};
 
 use super::groups::Groups;
 use super::resolve::{groups_in, groups_of};
 use super::session::{Bound, Protocol, Request};
 use super::step::{Served, Step};
-use super::{records, system};
+use super::{audited, managed, records, system};
+use crate::core::audit::Verdict;
 use crate::core::shard::{Answer, Question};
 
 /// Counters as this node's partitions have them.
@@ -63,6 +64,9 @@ pub(super) fn read(
         if is_v12 {
             body = records::new_records(step.metadata, step.policy, code, frame.body(), body)
                 .or(Err(ErrorCode::Error))?;
+        }
+        if code == GetSnapshot {
+            audited::note(step, &origin, "get_snapshot", Verdict::Done);
         }
         step.succeed(&origin, &body);
     }
@@ -115,7 +119,15 @@ fn read_body(
             state.read_user(user, &target.user)
         }
         ClientCode::GetUsers => state.read_users(user),
-        ClientCode::GetPersonalAccessTokens => Ok(state.read_tokens(user)),
+        ClientCode::GetPersonalAccessTokens => {
+            let owner = match managed::subject(&request.origin, body) {
+                Some(subject) => {
+                    managed::authorize(state, user, Operation::NonReplicated, subject)?
+                }
+                None => user,
+            };
+            Ok(state.read_tokens(owner))
+        }
         ClientCode::GetStream => {
             let target = StreamRequest::decode(body).map_err(malformed)?;
             state.read_stream(user, &target.stream, &local)

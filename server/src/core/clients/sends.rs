@@ -11,10 +11,10 @@ use biplane_wire::v12::{Producer, status};
 use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Op, Partitioning, SendMessages};
 
 use super::pending::Wait;
-use super::resolve;
 use super::sequence::Ahead;
 use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Refusal, Served, Step, has_topology, routed};
+use super::{audited, resolve};
 
 /// Ticks for which a send waits for its partition to open on this node.
 const OPEN_TICKS: u64 = 300;
@@ -59,7 +59,9 @@ impl Sends {
         mut request: Request,
         bound: Bound,
     ) -> Served {
-        let group = self.destination(step, &mut request, bound)?;
+        let group = self
+            .destination(step, &mut request, bound)
+            .map_err(|code| audited::refused(step, &request.origin, &request.frame, code.into()))?;
         let origin = &request.origin;
         let id = origin.connection;
         let number = origin.header.request().0;

@@ -9,12 +9,14 @@ mod invariants;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
+use biplane_metadata_plane::TokenMark;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientCode, ClientId, Op, Operation, RequestHeader, RequestNumber, Typed, v12};
 
 use super::attempts::{Attempts, Ending};
 use super::claims::Claims;
 use super::early_sends::EarlySends;
+use super::keyed_logins::KeyedLogins;
 use super::moves::Connected;
 pub(super) use super::request::{Origin, Protocol, Request};
 use super::sequence::{Sequence, content_of};
@@ -54,6 +56,8 @@ pub(super) struct Session {
     pub(super) address: SocketAddr,
     pub(super) transport: TransportKind,
     pub(super) bound: Option<Bound>,
+    /// The access token of its login, except in protocol 0.12.
+    pub(super) token: Option<TokenMark>,
     /// Reads wait until the node has applied this metadata op.
     pub(super) watermark: Op,
     /// The consumer's session that this connection acts for (AttachConsumerSession).
@@ -198,6 +202,7 @@ pub(in crate::core) struct Sessions {
     /// Requests that wait for metadata, and the op at which they were last dispatched.
     held: (Vec<Request>, Op),
     early: EarlySends,
+    pub(super) keyed_logins: KeyedLogins,
     /// Held requests that are due again.
     due: VecDeque<Request>,
     /// The node is about to disconnect, and takes no further request.
@@ -218,6 +223,7 @@ impl Sessions {
             address: peer.0,
             transport: peer.1,
             bound: None,
+            token: None,
             watermark: Op::ZERO,
             attached: None,
             last_active: tick,
@@ -237,6 +243,18 @@ impl Sessions {
             unconfirmed: 0,
         };
         self.sessions.insert(id, session);
+    }
+
+    pub(super) fn set_caller(
+        &mut self,
+        id: ConnectionId,
+        address: SocketAddr,
+        token: Option<TokenMark>,
+    ) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.address = address;
+            session.token = token;
+        }
     }
 
     /// Forgets a connection; returns what it was bound to.
@@ -292,10 +310,14 @@ impl Sessions {
         &mut self.early
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
+        self.sessions.iter().map(|(id, session)| (*id, session))
+    }
+
     /// Connections that have a socket of their own, oldest first.
     pub(super) fn sockets(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
-        let all = self.sessions.iter().map(|(id, session)| (*id, session));
-        all.filter(|(_, session)| session.transport != TransportKind::Http)
+        self.all()
+            .filter(|(_, session)| session.transport != TransportKind::Http)
     }
 
     /// Whether every request that was read has its answer.
@@ -322,6 +344,7 @@ impl Sessions {
             session.attached = None;
             session.watermark = session.watermark.max(Op(bound.epoch));
             if v12::is_key(bound.client) {
+                session.token = None;
                 session.bind_number = session.bind_number.max(origin.header.request().0);
             }
             self.by_client.insert((bound.client, id));

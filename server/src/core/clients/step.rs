@@ -19,6 +19,7 @@ use super::pending::{Pending, Wait};
 use super::reply::{self, Position};
 use super::session::{Bound, Origin, Protocol, Request, Sessions, transport_id};
 use crate::core::agreement::{Agreement, Feature};
+use crate::core::audit::Audit;
 use crate::core::io::{ClientFrame, ConnectionId, Job, Output};
 use crate::core::monitor::traffic::Traffic;
 use crate::core::room::Room;
@@ -90,6 +91,7 @@ pub(in crate::core) struct Step<'a> {
     pub(in crate::core) sessions: &'a mut Sessions,
     pub(in crate::core) pending: &'a mut Pending,
     pub(in crate::core) traffic: &'a mut Traffic,
+    pub(in crate::core) audit: &'a mut Audit,
     pub(in crate::core) room: &'a mut Room,
     pub(in crate::core) work: &'a mut VecDeque<Work>,
     pub(in crate::core) out: &'a mut Vec<Output>,

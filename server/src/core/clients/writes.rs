@@ -15,10 +15,11 @@ use biplane_wire::{
 
 use super::admission::Admission;
 use super::groups::Groups;
-use super::pending::{Sequel, Wait};
+use super::identity::has_revoked_token;
+use super::pending::{Change, Sequel, Wait};
 use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Gate, Refusal, Served, Step, Work, routed};
-use super::{options, purges};
+use super::{audited, managed, options, purges};
 use crate::core::agreement::Feature;
 use crate::core::expected;
 use crate::core::io::{Job, JobResult};
@@ -41,6 +42,23 @@ pub(super) fn write_metadata(
     bound: Bound,
 ) -> Served {
     let origin = request.origin;
+    let frame = request.frame.clone();
+    // An HTTP write may have waited for its turn since the listener checked its token.
+    let session = step.sessions.get(origin.connection);
+    let served = match session.is_some_and(|session| has_revoked_token(step.metadata, session)) {
+        true => Err(ErrorCode::Unauthenticated.into()),
+        false => check_and_submit(step, groups, request, bound),
+    };
+    served.map_err(|refusal| audited::refused(step, &origin, &frame, refusal))
+}
+
+fn check_and_submit(
+    step: &mut Step<'_>,
+    groups: &mut Groups,
+    request: Request,
+    bound: Bound,
+) -> Served {
+    let origin = request.origin;
     let is_patch = origin.header.operation_byte() == v12::UPDATE_RESOURCE;
     let mut operation = match origin.header.operation() {
         _ if is_patch => Operation::UpdateStream,
@@ -54,7 +72,7 @@ pub(super) fn write_metadata(
         if operation == Operation::DeleteSegments {
             operation = Operation::TruncatePartition;
         }
-        submit_metadata(step, &request, bound, operation, &[], None);
+        submit_metadata(step, &request, bound, operation, &[], None, None);
         return Ok(());
     }
     if operation == Operation::DeleteSegments {
@@ -89,8 +107,17 @@ pub(super) fn write_metadata(
         }
         step.require(Feature::FixedPartitions, ErrorCode::InvalidOptionValue)?;
     }
+    let subject = managed::subject(&origin, body);
+    let owner = match subject {
+        Some(_) if step.metadata.are_users_changing() => {
+            step.hold(request);
+            return Ok(());
+        }
+        Some(subject) => managed::authorize(state, bound.user.id, operation, subject)?,
+        None => bound.user.id,
+    };
     let caller = Caller {
-        user_id: Some(bound.user.id),
+        user_id: Some(owner),
         client: bound.client,
         tokens_max: step.policy.tokens_max,
     };
@@ -120,7 +147,7 @@ pub(super) fn write_metadata(
                 new,
             },
             job,
-        ) => match (job, stored_hash) {
+        ) => match (job, stored_hash.filter(|_| subject.is_none())) {
             (None, Some(hash)) => Err(Job::VerifyPassword(
                 current.to_owned(),
                 Some(Arc::from(hash)),
@@ -137,7 +164,18 @@ pub(super) fn write_metadata(
         Gate::Undecided | Gate::ClosedBy(_) => preflight::rewrite,
     };
     match supplied.map(|supplied| rewrite(state, &caller, operation, body, supplied)) {
-        Ok(body) => submit_metadata(step, &request, bound, operation, &body?, secret),
+        Ok(rewritten) => {
+            let change = Some(audited::change(step, origin, operation, body));
+            submit_metadata(
+                step,
+                &request,
+                bound,
+                operation,
+                &rewritten?,
+                secret,
+                change,
+            );
+        }
         Err(job) => step.run_job(request, job),
     }
     Ok(())
@@ -179,7 +217,21 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
         partition: wanted.partition,
         up_to_offset,
     };
-    submit_metadata(step, &request, bound, operation, &truncate.encode(), None);
+    let change = audited::change(
+        step,
+        origin,
+        Operation::DeleteSegments,
+        request.frame.body(),
+    );
+    submit_metadata(
+        step,
+        &request,
+        bound,
+        operation,
+        &truncate.encode(),
+        None,
+        Some(change),
+    );
 }
 
 fn submit_metadata(
@@ -189,6 +241,7 @@ fn submit_metadata(
     operation: Operation,
     body: &[u8],
     secret: Option<String>,
+    change: Option<Box<Change>>,
 ) {
     let origin = request.origin;
     let sequel = match (secret, operation) {
@@ -207,7 +260,9 @@ fn submit_metadata(
     }
     let request = Message::from_parts(header, body).into_unique();
     let span = traces::metadata_operation(operation, bound.user.id);
-    let token = step.pending.add(Wait::Metadata(origin, sequel, span));
+    let token = step
+        .pending
+        .add(Wait::Metadata(origin, sequel, span, change));
     let is_http = origin.protocol == Protocol::Http;
     let absent_through = step.sessions.get(origin.connection).and_then(|session| {
         let number = header.request().0;

@@ -15,6 +15,7 @@ use super::catch_up::{CatchUp, Work};
 use super::damage::DamageReport;
 use super::planes::{Planes, group_number, status_name};
 use super::readiness::Readiness;
+use crate::core::audit::REASONS;
 use crate::core::disk::DiskReport;
 use crate::core::freeze::FreezeReport;
 use crate::core::level::LevelReport;
@@ -183,6 +184,8 @@ pub(crate) struct ClientCounts {
     pub(crate) bad_requests: u64,
     pub(crate) bad_messages: u64,
     pub(crate) bad_batches: u64,
+    /// Refused logins and rights, in the order of [`REASONS`].
+    pub(crate) refusals: [u64; REASONS.len()],
 }
 
 impl ClientCounts {

@@ -84,6 +84,10 @@ pub(crate) struct ConsumerRow {
     pub(crate) members: Option<usize>,
     /// Retained messages behind the stored offsets.
     pub(crate) lag: u64,
+    /// For how long a group has had unread messages in a partition without moving there.
+    pub(crate) stalled_seconds: Option<u64>,
+    #[serde(skip)]
+    pub(crate) group: Option<GroupKey>,
     /// What the offsets keep from being deleted.
     pub(crate) held_bytes: u64,
     /// A partition of the topic is stale or unknown here, so the lag may be wrong.
@@ -102,6 +106,21 @@ pub(crate) struct PartitionLag {
     pub(crate) current_offset: u64,
     pub(crate) lag: u64,
     pub(crate) held_bytes: u64,
+}
+
+/// A consumer group: when its topic was created, and its id. No later group has both.
+pub(crate) type GroupKey = (u64, u32);
+
+/// Where a group stands in a part of its topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Position {
+    Stored {
+        partition: u32,
+        offset: Option<u64>,
+        external_offset: Option<u64>,
+    },
+    /// All partitions in which it has no offset. It moves there by storing a further one.
+    Untouched { offsets: usize },
 }
 
 type Place<'a> = (&'a Stream, &'a Topic);
@@ -202,7 +221,15 @@ impl Reader<'_> {
         }
     }
 
+    fn group(&self) -> Option<GroupKey> {
+        match self.key {
+            ConsumerKey::Group(id) => Some((self.place.1.created_at, id)),
+            ConsumerKey::Consumer(_) => None,
+        }
+    }
+
     fn into_row(self, partitions_max: usize) -> ConsumerRow {
+        let group = self.group();
         let (consumer, mut partitions) = (self.name(), self.stored);
         let held_bytes = partitions.iter().map(|it| it.held_bytes).sum();
         let (kind, id, members) = match self.key {
@@ -225,6 +252,8 @@ impl Reader<'_> {
             consumer,
             members,
             lag: self.lag,
+            stalled_seconds: None,
+            group,
             is_doubtful: self.is_doubtful,
             held_bytes,
             partitions,
@@ -326,6 +355,42 @@ impl<'a> Planes<'a> {
             stale,
             rows: rows.collect(),
         })
+    }
+
+    /// Visits each position of a group that has unread messages, and says whether the figures are
+    /// doubtful. Returns how many partitions and offsets it has looked at.
+    pub(super) fn visit_unread(self, mut each: impl FnMut(GroupKey, Position, bool)) -> usize {
+        let places = self.places(&UsageQuery::default()).unwrap_or_default();
+        let mut visits = places.len();
+        let mut behind = None;
+        let mut readers = Vec::new();
+        for place in places
+            .into_iter()
+            .filter(|(_, topic)| !topic.groups().is_empty())
+        {
+            let behind = behind.get_or_insert_with(|| Behind::of(self));
+            self.add_readers(place, &BTreeMap::new(), behind, &mut readers);
+            visits += place.1.partitions.len();
+        }
+        for reader in readers {
+            visits += 1 + reader.stored.len();
+            let Some(group) = reader.group() else {
+                continue;
+            };
+            for row in reader.stored.iter().filter(|row| row.lag > 0) {
+                let position = Position::Stored {
+                    partition: row.partition,
+                    offset: row.stored_offset,
+                    external_offset: row.external_offset,
+                };
+                each(group, position, reader.is_doubtful);
+            }
+            if reader.lag > reader.stored.iter().map(|row| row.lag).sum::<u64>() {
+                let offsets = reader.stored.len();
+                each(group, Position::Untouched { offsets }, reader.is_doubtful);
+            }
+        }
+        visits
     }
 
     /// A group is to read the whole topic; a consumer, the partitions where it has an offset.

@@ -79,7 +79,7 @@ pub(crate) async fn run(
         address,
         transport: TransportKind::Quic,
         handle,
-        first: None,
+        first: Vec::new(),
     };
     if state.events.send(opened).await {
         let link = Link {

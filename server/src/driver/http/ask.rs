@@ -163,7 +163,7 @@ pub(crate) fn read_reply(frame: ClientFrame) -> (Option<u64>, Outcome) {
     (number, outcome)
 }
 
-fn owned(identifier: Identifier<'_>) -> OwnedIdentifier {
+pub(super) fn owned(identifier: Identifier<'_>) -> OwnedIdentifier {
     match identifier {
         Identifier::Numeric(id) => OwnedIdentifier::Numeric(id),
         Identifier::Named(name) => OwnedIdentifier::Named(name.to_string()),
@@ -228,7 +228,10 @@ impl Web {
             call.head.peer,
             outbox,
             &self.limits,
-            ClientInput::ReadAs(caller.account, request),
+            vec![
+                ClientInput::Caller(call.head.client, caller.token),
+                ClientInput::ReadAs(caller.account, request),
+            ],
         );
         if !self.events.send(event).await {
             return Err(Answer::no_answer());

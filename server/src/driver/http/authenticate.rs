@@ -7,6 +7,7 @@ use super::Web;
 use super::answer::Answer;
 use super::call::{Caller, Head};
 use super::issuers::Trusted;
+use super::jwt;
 use super::route::Endpoint;
 use crate::core::{Credential, Input};
 
@@ -26,6 +27,14 @@ impl Web {
         let missing = || Answer::error(ErrorCode::AccessTokenMissing);
         let header = head.authorization.as_deref().ok_or_else(missing)?;
         let token = header.strip_prefix("Bearer ").ok_or_else(missing)?;
+        let caller = self.caller_of(token, endpoint).await;
+        if caller.as_ref().is_err_and(|refusal| refusal.status == 401) {
+            self.audit_login(head, self.shown(token)).await;
+        }
+        caller
+    }
+
+    async fn caller_of(&self, token: &str, endpoint: Endpoint) -> Result<Caller, Answer> {
         let own = self.tokens.verify(token, self.status.now_seconds());
         if own.is_none()
             && let Some(trusted) = self
@@ -37,7 +46,7 @@ impl Web {
         }
         let (credential, key, expires) = match own {
             Some(verified) => {
-                let key = format!("jwt:{}", verified.jti);
+                let key = jwt::session_key(&verified.jti);
                 (
                     Credential::Issued(verified.issued),
                     key,
@@ -61,6 +70,7 @@ impl Web {
             Ok(owner) => Ok(Caller {
                 account: owner.account,
                 freshness: owner.freshness,
+                token: owner.token,
                 is_provisional: is_issued && owner.proof.is_some(),
                 key,
                 expires: expires.or(owner.expires.map(|micros| micros / 1_000_000)),
@@ -76,6 +86,7 @@ impl Web {
         Ok(Caller {
             account: owner.account,
             freshness: owner.freshness,
+            token: owner.token,
             is_provisional: false,
             key: token.session_key(owner.account),
             expires: Some(token.expires),

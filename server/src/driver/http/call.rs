@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 
-use biplane_metadata_plane::Freshness;
+use biplane_metadata_plane::{Freshness, TokenMark};
 use biplane_wire::request::{ConsumerGroupRequest, StreamRequest, TopicRequest};
 use biplane_wire::{ErrorCode, Identifier, Name, OptionalPartition};
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use super::answer::Answer;
 use super::mismatch;
 use crate::core::Account;
 use crate::driver::limits::HeldReply;
+use crate::driver::queries::question::Requester;
 
 /// A request without its body.
 #[derive(Debug, Clone)]
@@ -46,6 +47,8 @@ pub(crate) struct Head {
     pub(crate) private_network: bool,
     /// The caller.
     pub(crate) peer: SocketAddr,
+    /// The same, or the client that a forwarding node has vouched for.
+    pub(crate) client: SocketAddr,
 }
 
 /// Who asks.
@@ -61,6 +64,18 @@ pub(crate) struct Caller {
     pub(crate) key: String,
     /// When the credential ends, seconds.
     pub(crate) expires: Option<u64>,
+    /// The access token that the credential is, or was made from.
+    pub(crate) token: Option<TokenMark>,
+}
+
+impl Caller {
+    pub(super) fn at(&self, head: &Head) -> Requester {
+        Requester {
+            account: self.account,
+            token: self.token,
+            address: head.client,
+        }
+    }
 }
 
 /// A request.
@@ -272,6 +287,7 @@ pub(crate) mod tests {
             preflight: false,
             private_network: false,
             peer: ([127, 0, 0, 1], 1).into(),
+            client: ([127, 0, 0, 1], 1).into(),
         }
     }
 

@@ -11,12 +11,13 @@ use biplane_wire::{ErrorCode, ReplicaId};
 use futures::FutureExt as _;
 use trillium_http::Method;
 
-use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::peer::{Handed, Handover};
 use super::route::{Endpoint, Place, Route};
+use super::{Tokens, Web, audit};
 use crate::config::Member;
+use crate::core::audit::Verdict;
 use crate::driver::os::runtime;
 
 /// Requests being forwarded at once.
@@ -131,9 +132,20 @@ impl Web {
     }
 
     async fn here(self: &Arc<Self>, route: Route, call: &Call, caller: &Caller) -> Answer {
-        match self.serve(route.endpoint, call, caller).await {
-            Ok(answer) | Err(answer) => answer,
+        let (Ok(answer) | Err(answer)) = self.serve(route.endpoint, call, caller).await;
+        if answer.status == 403
+            && let Some(right) = audit::right_for(route.endpoint)
+        {
+            self.audit(
+                route.endpoint,
+                call,
+                caller,
+                String::new(),
+                Verdict::Forbidden(right),
+            )
+            .await;
         }
+        answer
     }
 
     fn member(&self, replica: u8) -> Option<&Member> {
@@ -191,7 +203,7 @@ impl Web {
             return Answer::transport(503, "forward_busy", reason);
         };
         let target = target_of(&call.head);
-        let request = handed(call, &target);
+        let request = handed(&self.tokens, call, &target);
         let started = Instant::now();
         while started.elapsed() < BUDGET {
             match self.status.primary() {
@@ -229,7 +241,7 @@ impl Web {
             return own;
         };
         let target = target_of(&call.head);
-        let request = handed(call, &target);
+        let request = handed(&self.tokens, call, &target);
         let started = Instant::now();
         let primary = self.status.primary();
         let mut members = Vec::from_iter(&self.identity.roster);
@@ -293,7 +305,7 @@ fn target_of(head: &Head) -> String {
     }
 }
 
-pub(super) fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
+pub(super) fn handed<'a>(tokens: &Tokens, call: &'a Call, target: &'a str) -> Handed<'a> {
     Handed {
         method: call.head.method.as_str(),
         target,
@@ -303,5 +315,6 @@ pub(super) fn handed<'a>(call: &'a Call, target: &'a str) -> Handed<'a> {
         cluster: call.head.cluster.as_deref(),
         body: &call.body,
         forwarded: true,
+        voucher: Some(tokens.vouch_for(call.head.client, call.head.authorization.as_deref())),
     }
 }

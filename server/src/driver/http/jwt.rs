@@ -5,9 +5,11 @@
 //!   base64url({"typ":"JWT","alg":"HS256"}) . base64url(claims) . base64url(HMAC(key, the two))
 //! ```
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use base64ct::{Base64, Base64UrlUnpadded, Encoding as _};
+use biplane_metadata_plane::TokenMark;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::{Deserialize, Serialize};
 use sha2::{Sha256, Sha384, Sha512};
@@ -125,6 +127,9 @@ struct Claims {
     /// See [`crate::core::Identified::proof`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     login_proof: Option<u64>,
+    /// The [`TokenMark`] of the access token that it was made from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    source_token: Option<(u64, Option<u64>)>,
 }
 
 /// A token that was issued here, or on a node with the same key.
@@ -212,6 +217,7 @@ impl Tokens {
         &self,
         user: Account,
         proof: Option<u64>,
+        source: Option<TokenMark>,
         now: u64,
     ) -> Option<(String, u64)> {
         let life = match self.life {
@@ -226,6 +232,7 @@ impl Tokens {
             sub: user.id.to_string(),
             user_created_at: Some(user.created_at),
             login_proof: proof,
+            source_token: source.map(|mark| (mark.id, mark.expiry)),
             iat: now,
             exp: now.saturating_add(life),
             nbf: now.saturating_add(self.not_before.as_secs()),
@@ -245,6 +252,49 @@ impl Tokens {
 
     /// The token's content, if it is genuine and valid at `now` (seconds).
     pub(crate) fn verify(&self, token: &str, now: u64) -> Option<Verified> {
+        let claims = self.claims_of(token)?;
+        let audience = |wanted: &String| self.valid_audiences.contains(wanted);
+        let is_valid = self.valid_issuers.contains(&claims.iss)
+            && claims.aud.names().iter().any(audience)
+            && claims.exp.saturating_add(self.skew) >= now
+            && claims.nbf <= now.saturating_add(self.skew);
+        claims.into_verified().filter(|_| is_valid)
+    }
+
+    /// The content of a token with our signature, valid or not.
+    pub(super) fn genuine(&self, token: &str) -> Option<Verified> {
+        self.claims_of(token)?.into_verified()
+    }
+
+    /// Names the client of a request for the node to which it is forwarded. The signature holds
+    /// only beside the same `Authorization`.
+    pub(super) fn vouch_for(&self, client: SocketAddr, authorization: Option<&str>) -> String {
+        let signature = self
+            .algorithm
+            .sign(&self.sign, voucher_text(client, authorization).as_bytes());
+        format!("{client} {}", Base64UrlUnpadded::encode_string(&signature))
+    }
+
+    /// The client that a node with our key has named.
+    pub(super) fn vouched_client(
+        &self,
+        voucher: &str,
+        authorization: Option<&str>,
+    ) -> Option<SocketAddr> {
+        let (client, signature) = voucher.split_once(' ')?;
+        let client = client.parse().ok()?;
+        self.has_signed(&voucher_text(client, authorization), signature)
+            .then_some(client)
+    }
+
+    fn has_signed(&self, text: &str, signature: &str) -> bool {
+        let mut keys = std::iter::once(&self.verify).chain(&self.verify_previous);
+        Base64UrlUnpadded::decode_vec(signature).is_ok_and(|signature| {
+            keys.any(|key| self.algorithm.verify(key, text.as_bytes(), &signature))
+        })
+    }
+
+    fn claims_of(&self, token: &str) -> Option<Claims> {
         if token.len() > TOKEN_LENGTH_MAX {
             return None;
         }
@@ -255,29 +305,45 @@ impl Tokens {
         if head.alg != self.algorithm.name() {
             return None;
         }
-        let signature = Base64UrlUnpadded::decode_vec(signature).ok()?;
-        let mut keys = std::iter::once(&self.verify).chain(&self.verify_previous);
-        if !keys.any(|key| self.algorithm.verify(key, signed.as_bytes(), &signature)) {
-            return None;
-        }
-        let claims: Claims = unpart(claims)?;
-        let audience = |wanted: &String| self.valid_audiences.contains(wanted);
-        let valid = self.valid_issuers.contains(&claims.iss)
-            && claims.aud.names().iter().any(audience)
-            && claims.exp.saturating_add(self.skew) >= now
-            && claims.nbf <= now.saturating_add(self.skew);
-        valid.then_some(())?;
+        self.has_signed(signed, signature).then(|| unpart(claims))?
+    }
+}
+
+impl Claims {
+    fn into_verified(self) -> Option<Verified> {
         Some(Verified {
             issued: Issued {
-                user_id: claims.sub.parse().ok()?,
-                created_at: claims.user_created_at,
-                issued_at: claims.iat,
-                proof: claims.login_proof,
+                user_id: self.sub.parse().ok()?,
+                created_at: self.user_created_at,
+                issued_at: self.iat,
+                proof: self.login_proof,
+                source: self
+                    .source_token
+                    .map(|(id, expiry)| TokenMark::new(id, expiry)),
+                session_tag: self
+                    .source_token
+                    .map_or(0, |_| session_tag(&session_key(&self.jti))),
             },
-            jti: claims.jti,
-            expires: claims.exp,
+            jti: self.jti,
+            expires: self.exp,
         })
     }
+}
+
+/// By which the listener keeps the session of a token.
+pub(super) fn session_key(jti: &str) -> String {
+    format!("jwt:{jti}")
+}
+
+/// The low half of the client id of a session. By it every node can tell whether a token's own
+/// session has deleted the access token behind it.
+pub(super) fn session_tag(key: &str) -> u64 {
+    biplane_wire::xxh3(key.as_bytes()) | 1
+}
+
+/// No token begins like this, so neither signature can stand for the other.
+fn voucher_text(client: SocketAddr, authorization: Option<&str>) -> String {
+    format!("client {client} {}", authorization.unwrap_or_default())
 }
 
 fn rule(key: &str, reason: &str) -> ConfigError {
@@ -399,7 +465,7 @@ mod tests {
             let mut config = config();
             config.http.jwt.algorithm = algorithm.to_owned();
             let tokens = Tokens::new(&config).unwrap();
-            let (token, expires) = tokens.issue(Account::new(7, 5), None, 1000).unwrap();
+            let (token, expires) = tokens.issue(Account::new(7, 5), None, None, 1000).unwrap();
             assert_eq!(expires, 4600);
             assert_eq!(tokens.verify(&token, 1000).unwrap().issued.user_id, 7);
             for at in 0..token.len() {
@@ -444,7 +510,7 @@ mod tests {
         });
         let accepts = |verifier: usize, issuer: usize| {
             let (token, _) = rounds[issuer]
-                .issue(Account::new(7, 5), None, 1000)
+                .issue(Account::new(7, 5), None, None, 1000)
                 .unwrap();
             rounds[verifier].verify(&token, 1000).is_some()
         };

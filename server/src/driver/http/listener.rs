@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, FutureExt as _};
 use futures_rustls::TlsAcceptor;
@@ -19,6 +19,7 @@ use self::streams::{Counted, Patient};
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::nodes::Tunnel;
+use super::peer::VOUCHER;
 use super::route::{self, Endpoint, Found, Route};
 use super::{Web, WebSetup, trace, ui};
 use crate::core::cluster_identity;
@@ -46,6 +47,8 @@ const BODY_COPIES: usize = 4;
 const MEMORY_LIMIT: Duration = Duration::from_secs(10);
 /// Bytes of an answer that the library may copy ahead of the socket.
 const ANSWER_BUFFER_MAX: usize = 128 << 10;
+/// A token is checked again after a slower body, which would otherwise outlast its deletion.
+const TOKEN_CHECK_AGE_MAX: Duration = Duration::from_secs(1);
 /// Time between two checks whether the client of a login has gone.
 const HANG_UP_PERIOD: Duration = Duration::from_millis(20);
 
@@ -197,6 +200,14 @@ async fn handle<T: Transport>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T>
     let web = &on.web;
     on.client.note_active();
     let mut head = head_of(&conn, on.peer);
+    if head.forwarded
+        && let Some(voucher) = conn.request_headers().get_str(VOUCHER)
+        && let Some(client) = web
+            .tokens
+            .vouched_client(voucher, head.authorization.as_deref())
+    {
+        head.client = client;
+    }
     if let Some(folder) = &web.ui
         && let Some(path) = ui::path_below(&head.path)
         && web.metrics_path() != Some(head.path.as_str())
@@ -250,7 +261,11 @@ impl Connection {
             if held.is_none() && !matches!(endpoint, Endpoint::Metrics | Endpoint::Status) {
                 return Err(too_busy());
             }
+            let checked_at = caller.token.map(|_| Instant::now());
             let (body, _memory) = self.body(head, limit, conn).await?;
+            if checked_at.is_some_and(|time| time.elapsed() > TOKEN_CHECK_AGE_MAX) {
+                web.authenticate(head, endpoint).await?;
+            }
             let served = web.finish(admitted, head.clone(), body);
             // A poll that waits must neither keep its place nor store an offset for a client that
             // has gone.
@@ -372,6 +387,7 @@ fn head_of<T: Transport>(conn: &Conn<T>, peer: SocketAddr) -> Head {
         preflight: method == Method::Options,
         private_network: headers.has_header("access-control-request-private-network"),
         peer,
+        client: peer,
     }
 }
 

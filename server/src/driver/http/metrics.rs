@@ -12,6 +12,7 @@ mod usage;
 
 use std::fmt::{Display, Write as _};
 
+use crate::core::audit::REASONS;
 use crate::core::freeze::FreezeState;
 use crate::core::monitor::core_report::GroupReport;
 use crate::driver::queries::node_report::{LimitReport, LinkReport, NodeReport, Usage};
@@ -363,6 +364,12 @@ fn links(page: &mut Page, report: &NodeReport) {
 }
 
 fn refusals(page: &mut Page, report: &NodeReport) {
+    let reasons = REASONS.iter().map(|reason| label("reason", reason));
+    page.series(
+        "biplane_access_refused_total",
+        "Logins and requests that were refused for a credential or a right, by reason",
+        reasons.zip(report.core.clients.refusals),
+    );
     page.series(
         "biplane_seal_failures_total",
         "Checksum mismatches, by kind of data",

@@ -70,6 +70,9 @@ pub(crate) struct NodeList {
     /// This node lets a user who may only send or poll look that stream and topic up.
     #[serde(default)]
     pub(crate) narrow_lookups: bool,
+    /// This node ends the sessions of a deleted token.
+    #[serde(default)]
+    pub(crate) ends_token_sessions: bool,
     /// This node refuses applications because of `biplane freeze`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) frozen: bool,
@@ -163,6 +166,7 @@ impl Web {
             tcp_tls: self.client_port.has_tls,
             request_size_max: self.message_size_max,
             narrow_lookups: true,
+            ends_token_sessions: true,
             frozen: self.status.is_frozen(),
             nodes: self.identity.roster.iter().map(entry).collect(),
         })
@@ -200,7 +204,10 @@ impl Web {
         };
         let place = self.forwards_in_flight.take(Endpoint::Relay, caller);
         let _place = place.ok_or_else(busy)?;
-        match self.hand(member.replica, &handed(call, &target)).await {
+        match self
+            .hand(member.replica, &handed(&self.tokens, call, &target))
+            .await
+        {
             Handover::Answered(answer) => Ok(answer),
             _ => Err(unreachable_node()),
         }

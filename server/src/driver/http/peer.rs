@@ -34,6 +34,8 @@ const PING_ANSWER_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
 /// Headers of an answer that are forwarded.
 const RELAYED: [&str; 3] = ["retry-after", "iggy-view", "iggy-durability"];
+/// The header that names the first client of a forwarded request.
+pub(super) const VOUCHER: &str = "biplane-client";
 
 /// A request to forward.
 pub(crate) struct Handed<'a> {
@@ -53,6 +55,8 @@ pub(crate) struct Handed<'a> {
     pub(crate) body: &'a [u8],
     /// It is a client's request that this node forwards.
     pub(crate) forwarded: bool,
+    /// That client's address, with this node's signature.
+    pub(crate) voucher: Option<String>,
 }
 
 impl<'a> Handed<'a> {
@@ -67,6 +71,7 @@ impl<'a> Handed<'a> {
             cluster: None,
             body: &[],
             forwarded: false,
+            voucher: None,
         }
     }
 }
@@ -266,6 +271,7 @@ fn head(host: &str, request: &Handed<'_>) -> String {
         ("content-type", request.content_type),
         ("traceparent", request.traceparent),
         (cluster_identity::KEYWORD, request.cluster),
+        (VOUCHER, request.voucher.as_deref()),
         ("content-length", Some(length.as_str())),
         ("iggy-forwarded", request.forwarded.then_some("1")),
     ] {
@@ -500,6 +506,7 @@ mod tests {
             traceparent: None,
             cluster: None,
             forwarded: true,
+            voucher: None,
         };
         let text = head("node", &request);
         assert!(text.starts_with("POST /streams?x=1 HTTP/1.1\r\n"), "{text}");

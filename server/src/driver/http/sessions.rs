@@ -20,6 +20,7 @@ use super::Web;
 use super::answer::Answer;
 use super::ask::{self, Kind, Outcome};
 use super::call::Caller;
+use super::jwt::session_tag;
 use crate::core::{Account, ClientInput, ConnectionId};
 use crate::driver::connection::{ClientEvent, HttpReply};
 use crate::driver::limits::Share;
@@ -45,6 +46,8 @@ pub(crate) struct Sessions {
 pub(crate) struct Entry {
     account: Account,
     expires: Option<u64>,
+    /// See [`session_tag`].
+    tag: u64,
     /// Held by the one metadata write in progress.
     pub(crate) turn: AsyncMutex<()>,
     open: AsyncMutex<Option<Arc<Open>>>,
@@ -100,6 +103,7 @@ impl Sessions {
         let entry = Arc::new(Entry {
             account: caller.account,
             expires: caller.expires,
+            tag: session_tag(&caller.key),
             turn: AsyncMutex::new(()),
             open: AsyncMutex::new(None),
             writes: Share::new(SESSION_WRITES_MAX),
@@ -153,6 +157,19 @@ impl Open {
         let mut last = self.numbers.lock().await;
         *last += 1;
         self.submit_as(kind, body, *last).await
+    }
+
+    /// The same for a metadata write, whose audit line names this caller.
+    pub(crate) async fn submit_for(
+        &self,
+        caller: &Caller,
+        address: SocketAddr,
+        kind: Kind,
+        body: &[u8],
+    ) -> Option<Submitted> {
+        let event = ClientEvent::Input(self.connection, ClientInput::Caller(address, caller.token));
+        self.events.send(event).await.then_some(())?;
+        self.submit(kind, body).await
     }
 
     /// Submits a request under a number; a repetition keeps its own.
@@ -222,7 +239,7 @@ impl Web {
             return Ok(Arc::clone(open));
         }
         for _ in 0..ID_ATTEMPTS {
-            if let Some(open) = self.register(entry.account, address).await? {
+            if let Some(open) = self.register(entry, address).await? {
                 return Ok(Arc::clone(slot.insert(Arc::new(open))));
             }
         }
@@ -230,17 +247,14 @@ impl Web {
     }
 
     /// One attempt; `None` when the id belongs to another client.
-    async fn register(
-        &self,
-        account: Account,
-        address: SocketAddr,
-    ) -> Result<Option<Open>, Answer> {
-        let mut random = [0; 16];
+    async fn register(&self, entry: &Entry, address: SocketAddr) -> Result<Option<Open>, Answer> {
+        let mut random = [0; 8];
         if getrandom::fill(&mut random).is_err() {
             return Err(Answer::no_answer());
         }
         // Without the highest bit it is no key of a 0.12 session.
-        let client = ClientId(u128::from_le_bytes(random) >> 1 | 1);
+        let client =
+            ClientId(u128::from(u64::from_le_bytes(random) >> 1) << 64 | u128::from(entry.tag));
         let connection = self.next_connection();
         let (outbox, replies) = bounded(OUTBOX_CAPACITY);
         let event = ClientEvent::without_socket(
@@ -248,7 +262,7 @@ impl Web {
             address,
             outbox,
             &self.limits,
-            ClientInput::LogInAs(account, client),
+            vec![ClientInput::LogInAs(entry.account, client)],
         );
         if !self.events.send(event).await {
             return Err(Answer::no_answer());

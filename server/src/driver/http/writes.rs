@@ -103,7 +103,7 @@ impl Web {
             return Err(Answer::error(ErrorCode::TransientNotAccepted));
         }
         let entry = self.sessions.entry(caller, self.status.now_seconds())?;
-        let (web, caller, address) = (Arc::clone(self), caller.clone(), call.head.peer);
+        let (web, caller, address) = (Arc::clone(self), caller.clone(), call.head.client);
         runtime::spawn(async move {
             let _turn = entry.turn.lock().await;
             web.write_in_turn(&caller, &entry, address, kind, &body)
@@ -122,7 +122,7 @@ impl Web {
     ) -> Result<Vec<u8>, Answer> {
         let started = Instant::now();
         let mut open = self.open(entry, address).await?;
-        let mut submitted = open.submit(kind, body).await;
+        let mut submitted = open.submit_for(caller, address, kind, body).await;
         // Once an attempt may have been accepted, no later refusal takes that back.
         let mut doubtful = false;
         let mut fresh = false;
@@ -150,7 +150,7 @@ impl Web {
                     }
                     fresh = true;
                     open = self.open(entry, address).await?;
-                    submitted = open.submit(kind, body).await;
+                    submitted = open.submit_for(caller, address, kind, body).await;
                     continue;
                 }
             }
@@ -183,7 +183,7 @@ impl Web {
         let started = Instant::now();
         let place = place(self, &entry).await?;
         let waited = started.elapsed().min(HTTP_WAIT);
-        let open = self.open(&entry, call.head.peer).await?;
+        let open = self.open(&entry, call.head.client).await?;
         let Some(submitted) = open.submit(kind.after(waited), body).await else {
             self.sessions.forget(caller, &entry);
             return Err(Answer::no_answer());

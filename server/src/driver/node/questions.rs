@@ -8,9 +8,11 @@ use biplane_wire::{ErrorCode, GroupId, ReplicaId};
 
 use super::Node;
 use super::limit_gauges::{self, PeerQueues};
+use crate::core::audit::requests::Names;
+use crate::core::audit::{Deed, Verdict};
 use crate::core::monitor::usage::UsageQuery;
 use crate::core::monitor::{Notice, Planes};
-use crate::core::{Identified, Input, may_read_servers, members, send_target, user_of};
+use crate::core::{Identified, Input, Steering, may_read_servers, send_target, user_of};
 use crate::driver::net::tls;
 use crate::driver::os::reload;
 use crate::driver::os::runtime::Sender;
@@ -96,7 +98,7 @@ impl Node {
                 self.step(check(number, credential));
             }
             Question::Members(account, answer) => {
-                let _ = answer.try_send(may_inspect(account).map(|()| members(metadata)));
+                let _ = answer.try_send(may_inspect(account).map(|()| self.core.members()));
             }
             Question::Evict(account, evictee, answer) => {
                 self.questions.next_number += 1;
@@ -104,9 +106,29 @@ impl Node {
                 self.questions.evicting.insert(number, answer);
                 self.step(Input::Evict(number, account, evictee));
             }
-            Question::Steer(account, steering, answer) => {
-                let objection = self.core.objection(account, steering);
+            Question::LoginRefused(shown, address) => {
+                let (actor, verdict) = shown.explain(metadata, Some(address));
+                self.core.audit(&actor, &Deed::new("login", ""), verdict);
+            }
+            Question::Audit {
+                by,
+                action,
+                path,
+                detail,
+                verdict,
+            } => {
+                let path = Vec::from_iter(path.iter().filter_map(OwnedIdentifier::get));
+                let deed = Deed::new(&action, Names(metadata.state()).path(&path));
+                let actor = by.actor(metadata);
+                self.core.audit(&actor, &deed.with_detail(detail), verdict);
+            }
+            Question::Steer(by, steering, answer) => {
+                let objection = self.core.objection(by.account, steering);
                 if objection == Ok(None) {
+                    if !self.core.has_obeyed(steering) {
+                        let actor = by.actor(metadata);
+                        self.core.audit(&actor, &deed_of(steering), Verdict::Done);
+                    }
                     self.step(Input::Steer(steering));
                 }
                 let _ = answer.try_send(objection);
@@ -160,14 +182,24 @@ impl Node {
             }
             Question::Usage(account, answer) => {
                 let with_names = may_list(account).is_ok();
-                let _ = answer.try_send(Usage::of(self.planes(), self.core.traffic(), with_names));
+                let _ = answer.try_send(Usage::of(
+                    self.planes(),
+                    self.core.traffic(),
+                    self.core.stalls(),
+                    with_names,
+                ));
             }
             Question::Topics(account, query, answer) => {
                 let page = |()| self.planes().topic_page(&query, self.core.traffic());
                 let _ = answer.try_send(may_see(account, &query).and_then(page));
             }
             Question::Consumers(account, query, answer) => {
-                let page = |()| self.planes().consumer_page(&query);
+                let page = |()| {
+                    Ok(self
+                        .core
+                        .stalls()
+                        .add_to(self.planes().consumer_page(&query)?))
+                };
                 let _ = answer.try_send(may_see(account, &query).and_then(page));
             }
         }
@@ -241,5 +273,12 @@ impl Node {
             links,
             core,
         }
+    }
+}
+
+fn deed_of(steering: Steering) -> Deed {
+    match steering {
+        Steering::Lead(node) => Deed::new("lead", "").with_detail(format!("replica={}", node.0)),
+        other => Deed::new(&format!("{other:?}"), ""),
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use biplane_wire::{ErrorCode, ReplicaId};
 use serde::Serialize;
 
+use crate::core::monitor::stalls::Stalls;
 use crate::core::monitor::traffic::Traffic;
 use crate::core::monitor::usage::{ConsumerRow, ROWS_MAX, TopicRow, UsagePage, UsageQuery};
 use crate::core::monitor::{ClientCounts, CoreReport, Planes};
@@ -48,6 +49,8 @@ pub(crate) struct NodeReport {
 pub(crate) struct Usage {
     /// `None` when the node cannot tell.
     pub(crate) lag_max: Option<u64>,
+    /// It counts only beside `lag_max`.
+    pub(crate) stalled_seconds_max: u64,
     pub(crate) topics: UsagePage<TopicRow>,
     pub(crate) consumers: UsagePage<ConsumerRow>,
 }
@@ -57,6 +60,7 @@ impl Usage {
     pub(crate) fn of(
         planes: Planes<'_>,
         traffic: &Traffic,
+        stalls: &Stalls,
         with_names: bool,
     ) -> Result<Self, ErrorCode> {
         let query = UsageQuery {
@@ -66,7 +70,7 @@ impl Usage {
             ..UsageQuery::default()
         };
         let mut topics = planes.topic_page(&query, traffic)?;
-        let mut consumers = planes.consumer_page(&query)?;
+        let mut consumers = stalls.add_to(planes.consumer_page(&query)?);
         // No figure is better than an old one: the other nodes have the right one.
         consumers.rows.retain(|row| !row.is_doubtful);
         let greatest = consumers.rows.first().map(|it| it.lag);
@@ -77,6 +81,7 @@ impl Usage {
         }
         Ok(Self {
             lag_max,
+            stalled_seconds_max: stalls.seconds_max(),
             topics,
             consumers,
         })

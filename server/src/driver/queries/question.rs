@@ -1,17 +1,20 @@
 //! What the HTTP listener needs of the node beside the client protocol (chapter 08).
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Durability;
+use biplane_metadata_plane::{MetadataPlane, TokenMark};
 use biplane_wire::v12::Context;
 use biplane_wire::{ErrorCode, Identifier, Name, ReplicaId};
 use parking_lot::Mutex;
 
 use super::shared_time::SharedTime;
+use crate::core::audit::logins::Shown;
+use crate::core::audit::{Actor, Verdict};
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::monitor::metadata_leader;
@@ -45,10 +48,40 @@ impl OwnedIdentifier {
 /// [`Input::Identify`] or [`Input::Recognize`].
 pub(crate) type Check = fn(u64, Credential) -> Input;
 
+/// The caller of an HTTP request, for its audit line.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Requester {
+    pub(crate) account: Account,
+    pub(crate) token: Option<TokenMark>,
+    pub(crate) address: SocketAddr,
+}
+
+impl Requester {
+    pub(crate) fn actor(self, metadata: &MetadataPlane) -> Actor {
+        Actor::new(
+            metadata,
+            Some(self.account.id),
+            self.token,
+            Some(self.address),
+        )
+    }
+}
+
 /// What the HTTP listener asks of the node.
 pub(crate) enum Question {
     /// A query of `biplane backup`, and where the answer goes.
     Export(Export, Sender<Exported>),
+    /// A credential from this address was refused.
+    LoginRefused(Shown, SocketAddr),
+    /// A request needs an audit line, which the core does not write by itself.
+    Audit {
+        by: Requester,
+        action: String,
+        /// The stream, topic and group that it names, or fewer.
+        path: Vec<OwnedIdentifier>,
+        detail: String,
+        verdict: Verdict,
+    },
     /// Who is this?
     Identify {
         /// The credential.
@@ -64,7 +97,7 @@ pub(crate) enum Question {
     Evict(Account, Evictee, Sender<Result<(), ErrorCode>>),
     /// An operator's order; the answer is why that has no effect, if it has none.
     Steer(
-        Account,
+        Requester,
         Steering,
         Sender<Result<Option<&'static str>, ErrorCode>>,
     ),

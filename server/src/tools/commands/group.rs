@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::list::{self, ListArgs};
 use super::place::{Place, segment};
 use super::values::{self, Destination, Position};
-use super::{Common, distance};
+use super::{Common, distance, members};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Node, Outcome};
 use crate::tools::status::table::{columns, items, number, word};
@@ -78,6 +78,8 @@ struct Group {
     id: u64,
     members: u64,
     lag: u64,
+    /// `None` from an older node.
+    stalled_seconds: Option<u64>,
     partitions: Vec<Standing>,
     /// By ids, so that a seek does not hit a group that has taken the name since.
     #[serde(skip)]
@@ -213,6 +215,7 @@ impl GroupArgs {
             id: number(&row["id"]),
             members: number(&record["members_count"]),
             lag: number(&row["lag"]),
+            stalled_seconds: row["stalled_seconds"].as_u64(),
             partitions,
             topic_record,
             stream_id: number(&row["stream_id"]),
@@ -225,19 +228,28 @@ fn describe(args: &GroupArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let group = cluster.at_current_node(|node| args.read(&cluster, node));
     let group = group.map_err(|error| args.place.explain(error, "read"))?;
-    args.common.show(&json!(group), || {
-        let head = [
+    let clients = match group.members {
+        0 => Vec::new(),
+        _ => members::of_group(&cluster, [&group.stream, &group.topic, &group.group]),
+    };
+    let mut json = json!(group);
+    json["clients"] = json!(clients);
+    args.common.show(&json, || {
+        let mut head = vec![
             vec!["group".to_owned(), word(&group.group)],
             vec!["members".to_owned(), group.members.to_string()],
             vec!["lag".to_owned(), group.lag.to_string()],
         ];
+        if let Some(seconds @ 1..) = group.stalled_seconds {
+            head.push(vec!["stalled".to_owned(), format!("{seconds} s")]);
+        }
         let mut keys = vec!["partition", "next_offset", "end_offset", "lag", "member"];
         keys.extend(group.has_external_offsets().then_some("external_offset"));
-        format!(
-            "{}\n{}",
-            columns(&head),
-            table(&keys, &rows(&group.partitions))
-        )
+        let mut parts = vec![columns(&head), table(&keys, &rows(&group.partitions))];
+        if !clients.is_empty() {
+            parts.push(table(&["member", "user", "address", "client"], &clients));
+        }
+        parts.join("\n")
     });
     Ok(())
 }

@@ -1,7 +1,9 @@
-//! The warning before a purge or a deletion. Offsets begin at 0 again afterwards, and an official
-//! client that keeps running drops the offsets that it has seen.
+//! The members of consumer groups: who they are, and the warning before a purge or a deletion.
+//! Offsets begin at 0 again after those, and a running official client drops those it has seen.
 
-use serde_json::Value;
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
 
 use super::place::segment;
 use crate::tools::connect::Cluster;
@@ -12,6 +14,50 @@ use crate::tools::words;
 const NAMED_MAX: usize = 20;
 /// The most topics whose groups are read, at one request each.
 const TOPICS_MAX: usize = 100;
+
+/// `None` without the right, which is looked up first: a refusal would count towards an alert.
+fn all_members(cluster: &Cluster) -> Option<Value> {
+    let user = cluster.read("/users/me").ok()?;
+    let rights = &user["permissions"]["global"];
+    let may_list = rights["read_servers"] == true || rights["manage_servers"] == true;
+    may_list.then(|| cluster.read("/status/members").ok())?
+}
+
+/// User and address of each member of the group with these names of stream, topic and group; none
+/// without `read_servers`. Only the node of a connection knows its address.
+pub(super) fn of_group(cluster: &Cluster, names: [&Value; 3]) -> Vec<Value> {
+    let Some(current) = all_members(cluster) else {
+        return Vec::new();
+    };
+    let is_meant = |row: &&Value| [&row["stream"], &row["topic"], &row["consumer_group"]] == names;
+    let mut members = Vec::from_iter(items(&current).filter(is_meant));
+    members.sort_by_key(|row| number(&row["member"]));
+    let others = match members.iter().any(|row| row["address"].is_null()) {
+        true => cluster.get_from_all("/status/members"),
+        false => Vec::new(),
+    };
+    let rows = others.iter().chain([&current]).flat_map(items);
+    let addresses: BTreeMap<_, _> = rows
+        .filter_map(|row| row["client"].as_str().zip(row["address"].as_str()))
+        .collect();
+    if others
+        .iter()
+        .flat_map(items)
+        .any(|row| row.get("address").is_none())
+    {
+        words::complain("a node of an older release does not tell the addresses of its clients");
+    }
+    let shown = |row: &Value| {
+        let address = row["client"]
+            .as_str()
+            .and_then(|client| addresses.get(client));
+        json!({
+            "member": row["member"], "user": row["user"], "address": address,
+            "client": row["client"],
+        })
+    };
+    members.into_iter().map(shown).collect()
+}
 
 /// Tells the user to stop the consumers of `topics`, and names the members that the user may see.
 pub(super) fn warn(cluster: &Cluster, stream: &str, topics: &[&Value]) {
@@ -34,7 +80,7 @@ pub(super) fn warn(cluster: &Cluster, stream: &str, topics: &[&Value]) {
 
 /// A line for each member; `None` if the user may not list clients.
 fn members(cluster: &Cluster, stream_path: &str, topics: &[&Value]) -> Option<Vec<String>> {
-    let rows = cluster.read("/status/members").ok()?;
+    let rows = all_members(cluster)?;
     // The rows have names, and the user may have given an id.
     let stream = cluster.read(stream_path).ok()?;
     let is_affected = |row: &&Value| {

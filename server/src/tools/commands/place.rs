@@ -68,3 +68,17 @@ impl fmt::Display for Place {
         write!(f, "topic {:?} in stream {:?}", self.topic, self.stream)
     }
 }
+
+/// The refusal of a request that a manager makes for `user`. `rule` says who may make it.
+pub(super) fn explain_managed(error: Error, user: &str, rule: &str) -> Error {
+    match error {
+        _ if is_forbidden(&error) => format!("{error}: {rule}").into(),
+        Error::Refused {
+            status: 404, id: 0, ..
+        } => "a node runs an older release, which cannot do this: upgrade it first".into(),
+        Error::Refused { status: 404, .. } => {
+            format!("there is no user {user:?}; see `biplane user list`").into()
+        }
+        error => error,
+    }
+}

@@ -148,7 +148,7 @@ impl Rights {
         if streams.is_empty() {
             return;
         }
-        let older = cluster.nodes_without_narrow_lookups();
+        let older = cluster.nodes_without(|node| node.narrow_lookups);
         if older.is_empty() {
             return;
         }

@@ -1,10 +1,10 @@
-//! `biplane token`: the personal access tokens of the user who asks.
+//! `biplane token`: the personal access tokens of the user who asks, or of another.
 
 use biplane_wire::ErrorCode;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::place::segment;
+use super::place::{explain_managed, segment};
 use super::{Common, values};
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::status::table::{items, word};
@@ -18,9 +18,9 @@ const TOKENS: &str = "/personal-access-tokens";
 pub(super) enum TokenCommand {
     /// Print a new token. For one with fewer rights, see `biplane user create --with-token`
     Create(CreateArgs),
-    /// List your tokens
-    List(Common),
-    /// Delete one of your tokens
+    /// List your tokens, or those of another user
+    List(Owner),
+    /// Delete a token, and end the sessions that logged in with it
     Delete(DeleteArgs),
 }
 
@@ -44,7 +44,35 @@ pub(super) struct DeleteArgs {
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
+    owner: Owner,
+}
+
+#[derive(Args)]
+pub(super) struct Owner {
+    /// The tokens of this user, by name or id. It takes manage_users, and only root may name root
+    #[arg(long, value_parser = values::name)]
+    user: Option<String>,
+    #[command(flatten)]
     common: Common,
+}
+
+impl Owner {
+    fn path(&self) -> String {
+        match &self.user {
+            Some(user) => format!("/users/{}{TOKENS}", segment(user)),
+            None => TOKENS.to_owned(),
+        }
+    }
+
+    fn tokens(&self, cluster: &Cluster) -> Outcome<Value> {
+        let rule = "another user's tokens take manage_users, and those of root are root's alone";
+        cluster
+            .read(&self.path())
+            .map_err(|error| match &self.user {
+                Some(user) => explain_managed(error, user, rule),
+                None => error,
+            })
+    }
 }
 
 fn token_name(text: &str) -> Result<String, String> {
@@ -79,8 +107,9 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
             let token = create(&common.connect()?, &name, expiry)?;
             common.show(&json!({ "name": name, "token": token }), || token.clone());
         }
-        TokenCommand::List(common) => {
-            let tokens = common.connect()?.read(TOKENS)?;
+        TokenCommand::List(owner) => {
+            let common = &owner.common;
+            let tokens = owner.tokens(&common.connect()?)?;
             let row = |token: &Value| {
                 let expires = token["expiry_at"]
                     .as_u64()
@@ -95,14 +124,28 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
         TokenCommand::Delete(DeleteArgs {
             name,
             consent,
-            common,
+            owner,
         }) => {
+            let common = &owner.common;
             let cluster = common.connect()?;
-            if !items(&cluster.read(TOKENS)?).any(|token| token["name"] == name) {
-                return Err(format!("you have no token {name:?}; see `biplane token list`").into());
+            let (has, whose) = match &owner.user {
+                Some(user) => (format!("user {user:?} has"), format!(" of user {user:?}")),
+                None => ("you have".to_owned(), String::new()),
+            };
+            if !items(&owner.tokens(&cluster)?).any(|token| token["name"] == name) {
+                return Err(format!("{has} no token {name:?}; see `biplane token list`").into());
             }
-            consent.require(&cluster, &format!("delete token {name:?}"))?;
-            delete(&cluster, &name)?;
+            consent.require(&cluster, &format!("delete token {name:?}{whose}"))?;
+            // Asked first: the command may have logged in with this very token.
+            let older = cluster.nodes_without(|node| node.ends_token_sessions);
+            let target = format!("{}/{}", owner.path(), segment(&name));
+            cluster.ask("DELETE", &target, &Value::Null)?;
+            if !older.is_empty() {
+                words::complain(format_args!(
+                    "the older nodes {older:?} keep the sessions and HTTP tokens of this token; \
+                     deactivate its user to end them"
+                ));
+            }
             let json = json!({ "name": name, "deleted": true });
             common.show(&json, || format!("Deleted token {name:?}."));
         }

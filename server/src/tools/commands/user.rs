@@ -1,12 +1,12 @@
 //! `biplane user`: users with the least rights that they need.
 
-use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
 
 use biplane_wire::ErrorCode;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::place::{is_forbidden, segment};
+use super::place::{explain_managed, is_forbidden, segment};
 use super::rights::{self, Rights};
 use super::{Common, token, values};
 use crate::tools::connect::{Cluster, Credential, Error, Outcome, random_text};
@@ -17,8 +17,6 @@ use crate::tools::words;
 
 /// The name of the token that `--with-token` creates.
 const FIRST_TOKEN: &str = "first";
-/// How much of a line is read for a password, which is shorter.
-const LINE_BYTES_MAX: u64 = 256;
 
 #[derive(Subcommand)]
 pub(super) enum UserCommand {
@@ -33,7 +31,7 @@ pub(super) enum UserCommand {
     /// Take rights away, named as they were granted, and show those that remain
     Revoke(RevokeArgs),
     /// Change a password. It asks for the present and the new one, or reads them as two lines
-    Password(UserArgs),
+    Password(PasswordArgs),
     /// Delete a user with their tokens
     Delete(DeleteArgs),
 }
@@ -71,6 +69,16 @@ pub(super) struct UserArgs {
     name: String,
     #[command(flatten)]
     common: Common,
+}
+
+#[derive(Args)]
+pub(super) struct PasswordArgs {
+    /// Set the password of another user without the present one, and ask only for the new one. It
+    /// takes manage_users. For root, see `biplane recover root-password`
+    #[arg(long)]
+    reset: bool,
+    #[command(flatten)]
+    user: UserArgs,
 }
 
 #[derive(Args)]
@@ -126,17 +134,7 @@ pub(super) fn run(command: UserCommand) -> Outcome<()> {
 }
 
 fn read_password(cluster: &Cluster, prompt: &str) -> Outcome<String> {
-    let line = match io::stdin().is_terminal() {
-        true => terminal::ask_secret(&format!("{}. {prompt}: ", cluster.title())),
-        false => io::stdin()
-            .lock()
-            .take(LINE_BYTES_MAX)
-            .lines()
-            .next()
-            .and_then(Result::ok),
-    };
-    let fitting = line.filter(|line| (3..=100).contains(&line.len()));
-    fitting.ok_or_else(|| "a password has 3 to 100 bytes".into())
+    terminal::read_password(&format!("{}. {prompt}: ", cluster.title()))
 }
 
 fn create(args: &CreateArgs) -> Outcome<()> {
@@ -274,16 +272,32 @@ fn store_rights(cluster: &Cluster, user: &Value, permissions: &Value) -> Outcome
         .map(drop)
 }
 
-fn change_password(args: &UserArgs) -> Outcome<()> {
+fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let name = &args.name;
-    let present = read_password(&cluster, &format!("Present password of {name}"))?;
+    let present = match reset {
+        true => None,
+        false => Some(read_password(
+            &cluster,
+            &format!("Present password of {name}"),
+        )?),
+    };
     let new = read_password(&cluster, "New password")?;
     if io::stdin().is_terminal() && read_password(&cluster, "New password again")? != new {
         return Err("nothing was changed: the new passwords differ".into());
     }
-    let body = json!({ "current_password": present, "new_password": new });
-    cluster.ask("PUT", &format!("/users/{}/password", segment(name)), &body)?;
+    let path = format!("/users/{}", segment(name));
+    if let Some(present) = present {
+        let body = json!({ "current_password": present, "new_password": new });
+        cluster.ask("PUT", &format!("{path}/password"), &body)?;
+    } else {
+        let rule = "a reset takes manage_users, and is never for your own password or root's. For \
+                    root, see `biplane recover root-password`";
+        let body = json!({ "new_password": new });
+        cluster
+            .ask("PUT", &format!("{path}/password-reset"), &body)
+            .map_err(|error| explain_managed(error, name, rule))?;
+    }
     let json = json!({ "username": name, "changed": true });
     args.common
         .show(&json, || format!("Changed the password of {name:?}."));

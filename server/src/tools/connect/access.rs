@@ -54,6 +54,8 @@ pub(in crate::tools) struct Settings {
     pub(in crate::tools) credential: Credential,
     /// It is a running `biplane dev`, whose nodes may not listen yet.
     pub(super) is_dev: bool,
+    /// The token is that of a profile.
+    pub(super) is_from_profile: bool,
 }
 
 impl Access {
@@ -139,6 +141,7 @@ impl Access {
             }
             Kept::Default | Kept::Nothing => None,
         };
+        let is_from_profile = profile.is_some() && self.username.is_none() && self.token.is_none();
         if let Some(profile) = profile {
             self.complete_from(profile)?;
         }
@@ -151,6 +154,7 @@ impl Access {
             addresses: self.address,
             cert_file: self.cert_file,
             is_dev,
+            is_from_profile,
         })
     }
 
@@ -234,6 +238,7 @@ impl Settings {
             cert_file: profile.cert_file.clone(),
             credential: Credential::Token(profile.token.clone()),
             is_dev: false,
+            is_from_profile: true,
         })
     }
 

@@ -84,6 +84,7 @@ pub(super) struct Web {
     pub(super) has_tls: bool,
     trust: OnceLock<Arc<ClientConfig>>,
     credential: Credential,
+    is_from_profile: bool,
     /// From logins. Nodes without a common key refuse each other's tokens.
     tokens: Mutex<HashMap<SocketAddr, String>>,
     /// The host name that led to an address; `None` where it goes by its IP address.
@@ -109,6 +110,7 @@ impl Web {
                 .map(Arc::new)
                 .map_or_else(OnceLock::new, OnceLock::from),
             credential: settings.credential.clone(),
+            is_from_profile: settings.is_from_profile,
             tokens: Mutex::default(),
             names: Mutex::default(),
             identity: OnceLock::new(),
@@ -231,6 +233,9 @@ impl Web {
             }) = &mut answer
             {
                 reason.push_str(". The token has expired, was deleted, or is not of this cluster");
+                if self.is_from_profile {
+                    reason.push_str(". Log in again with `biplane login`");
+                }
             }
             return answer;
         }

@@ -195,14 +195,14 @@ impl Cluster {
         }
     }
 
-    /// The names of the nodes that answer, and lack [`NodeList::narrow_lookups`].
-    pub(in crate::tools) fn nodes_without_narrow_lookups(&self) -> Vec<String> {
+    /// The names of the nodes that answer, and lack an ability of their [`NodeList`].
+    pub(in crate::tools) fn nodes_without(&self, has: fn(&NodeList) -> bool) -> Vec<String> {
         let list = self.list();
         let name_if_older = async |node: &Node| {
             let is_older = match node.replica_id == list.node {
-                true => !list.narrow_lookups,
+                true => !has(&list),
                 false => match timeout(HEALTH_LIMIT, self.get(node, LIST)).await? {
-                    Ok(answer) => answer["narrow_lookups"] != true,
+                    Ok(answer) => !has(&serde_json::from_value(answer).unwrap_or_default()),
                     Err(error) => error.has_status(404),
                 },
             };
@@ -213,6 +213,20 @@ impl Cluster {
             asked.push(name_if_older(node));
         }
         block_on(join_all(asked)).into_iter().flatten().collect()
+    }
+
+    /// What those nodes answer that do so soon.
+    pub(in crate::tools) fn get_from_all(&self, target: &str) -> Vec<Value> {
+        let list = self.list();
+        let asked = list
+            .nodes
+            .iter()
+            .map(|node| timeout(HEALTH_LIMIT, self.get(node, target)));
+        block_on(join_all(asked))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .collect()
     }
 
     pub(in crate::tools) async fn get(&self, node: &Node, target: &str) -> Outcome<Value> {

@@ -222,7 +222,7 @@ fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
     if lines.iter().any(|line| line["external_offset"].is_u64()) {
         keys.push("external_offset");
     }
-    keys.extend(["lag", "held_bytes"]);
+    keys.extend(["lag", "held_bytes", "stalled_seconds"]);
     print!("{}", table(&keys, &lines));
     figures.check_complete()
 }

@@ -120,7 +120,15 @@ fn each_rule_fires_in_its_state() {
         .output()
         .expect("promtool is installed");
     let fired: BTreeSet<_> = std::thread::scope(|scope| {
-        let plays = [elections, bad_hardware, hung_disk, one_node, backups].map(|play| {
+        let plays = [
+            elections,
+            bad_hardware,
+            hung_disk,
+            one_node,
+            backups,
+            incident,
+        ]
+        .map(|play| {
             scope.spawn(move || {
                 let mut fired = Fired::default();
                 play(&mut fired);
@@ -404,4 +412,41 @@ fn one_node(fired: &mut Fired) {
     };
     fired.expect(&disk(11), &[], ".*");
     fired.expect(&disk(9), &["DiskFills"], ".*");
+}
+
+fn incident(fired: &mut Fired) {
+    let node = &mut Deployment::new(Setup::new(1));
+    node.open_shop();
+    node.create_topic("orders", "replicated");
+    let well = scrapes(node);
+    for _ in 0..30 {
+        node.get(0, "/streams", Some("guessed")).unwrap();
+    }
+    fired.expect(&[well, scrapes(node)], &["AccessRefused"], "GroupStalled");
+
+    node.call(
+        "POST",
+        &format!("{TOPICS}/orders/consumer-groups"),
+        &json!({ "name": "idle" }),
+    );
+    let raw = &mut node.raw(0);
+    node.send(raw, "orders", 0, &[9]);
+    node.wait_sum(0, "biplane_consumer_stalled_seconds", |seconds| {
+        seconds > 0.0
+    });
+    let brief = scrapes(node);
+    // Each second becomes a thousand.
+    let stretch = |line: &str| match line.starts_with("biplane_consumer_stalled") {
+        true => format!("{line}000\n"),
+        false => format!("{line}\n"),
+    };
+    let lines = brief[0].lines().map(stretch);
+    let nameless: String = lines
+        .clone()
+        .filter(|line| !line.contains("shop"))
+        .collect();
+    for page in [lines.collect(), nameless] {
+        fired.expect(&[vec![page]], &["GroupStalled"], "ConsumerLags");
+    }
+    fired.expect(&[brief], &[], "GroupStalled");
 }

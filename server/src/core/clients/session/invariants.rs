@@ -73,6 +73,7 @@ impl Sessions {
         }
         assert_eq!(self.by_client.len(), logins, "each login is indexed");
         self.check_index();
+        self.keyed_logins.check_invariants();
     }
 
     fn check_sequence(

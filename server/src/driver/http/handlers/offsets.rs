@@ -13,12 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use super::messages::{consumer_of, of_kind, unresolved};
 use super::{Served, decode_present};
+use crate::core::audit::Verdict;
 use crate::core::{AS_MANAGER, BEFORE_START};
 use crate::driver::http::Web;
 use crate::driver::http::answer::{Answer, error_id};
 use crate::driver::http::ask::Kind;
 use crate::driver::http::call::{Call, Caller, identifier};
 use crate::driver::http::context::ContextJson;
+use crate::driver::http::route::Endpoint;
 
 #[derive(Deserialize)]
 struct StoreBody {
@@ -233,14 +235,19 @@ impl Web {
                 .write_offset(call, caller, delete, Some(context.into()))
                 .await;
         }
-        written.or_else(|refusal| match code_of(&refusal) {
+        let answer = written.or_else(|refusal| match code_of(&refusal) {
             Some(ErrorCode::ConsumerOffsetNotFound) => Ok(Answer::empty(204)),
             Some(ErrorCode::ConsumerGroupPartitionNotOwned) => {
                 let reason = "The consumer group has members; stop them first";
                 Err(Answer::transport(409, "group_has_members", reason))
             }
             _ => Err(refusal),
-        })
+        })?;
+        let next = offset.wrapping_add(1);
+        let detail = format!("partition={} next_offset={next}", body.partition_id);
+        self.audit(Endpoint::SeekGroup, call, caller, detail, Verdict::Done)
+            .await;
+        Ok(answer)
     }
 
     async fn write_offset(

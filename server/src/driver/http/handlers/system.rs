@@ -9,6 +9,7 @@ use biplane_wire::{ErrorCode, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use super::{Served, decode, decode_present};
+use crate::core::audit::Verdict;
 use crate::core::monitor::group_page::GroupQuery;
 use crate::core::monitor::readiness::Readiness;
 use crate::core::monitor::usage::{UsagePage, UsageQuery};
@@ -18,6 +19,7 @@ use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::call::{Call, Caller};
 use crate::driver::http::metrics;
+use crate::driver::http::route::Endpoint;
 use crate::driver::http::shapes::{ClientJson, ClusterJson, OptionSpecJson, StatsJson};
 use crate::driver::os::clock;
 use crate::driver::queries::question::Question;
@@ -123,14 +125,31 @@ impl Web {
     pub(super) async fn evict_client(&self, call: &Call, caller: &Caller) -> Served {
         let evictee = Evictee::parse(call.parameter(0));
         let evictee = evictee.ok_or_else(|| Answer::error(ErrorCode::InvalidClientId))?;
-        self.ask(|answer| Question::Evict(caller.account, evictee, answer))
-            .await?;
-        Ok(Answer::empty(204))
+        let evicted = self
+            .ask(|answer| Question::Evict(caller.account, evictee, answer))
+            .await;
+        let verdict = match &evicted {
+            Ok(()) => Some(Verdict::Done),
+            Err(refusal) if refusal.status == 404 => {
+                Some(Verdict::Failed(ErrorCode::ResourceNotFound.name()))
+            }
+            // The node goes on trying.
+            Err(refusal) if refusal.status == 503 && !refusal.is_not_accepted() => {
+                Some(Verdict::Unknown)
+            }
+            Err(_) => None,
+        };
+        if let Some(verdict) = verdict {
+            let detail = format!("client={}", call.parameter(0));
+            self.audit(Endpoint::EvictClient, call, caller, detail, verdict)
+                .await;
+        }
+        evicted.map(|()| Answer::empty(204))
     }
 
-    pub(super) async fn steer(&self, caller: &Caller, steering: Steering) -> Served {
+    pub(super) async fn steer(&self, call: &Call, caller: &Caller, steering: Steering) -> Served {
         match self
-            .ask(|answer| Question::Steer(caller.account, steering, answer))
+            .ask(|answer| Question::Steer(caller.at(&call.head), steering, answer))
             .await?
         {
             None => Ok(Answer::empty(204)),
@@ -139,8 +158,8 @@ impl Web {
     }
 
     /// Gives the order, and tells how far it has come.
-    pub(super) async fn freeze(&self, caller: &Caller, steering: Steering) -> Served {
-        self.steer(caller, steering).await?;
+    pub(super) async fn freeze(&self, call: &Call, caller: &Caller, steering: Steering) -> Served {
+        self.steer(call, caller, steering).await?;
         let account = None;
         let report = self.ask(|answer| Question::Report { account, answer });
         Ok(Answer::json(&report.await?.core.freeze))
@@ -149,7 +168,7 @@ impl Web {
     /// The parameter is a replica id.
     pub(super) async fn lead(&self, call: &Call, caller: &Caller) -> Served {
         let node = ReplicaId(u8::try_from(call.number(0)?).unwrap_or(u8::MAX));
-        self.steer(caller, Steering::Lead(node)).await
+        self.steer(call, caller, Steering::Lead(node)).await
     }
 
     pub(super) async fn metrics(&self, caller: &Caller) -> Served {

@@ -1,6 +1,7 @@
 //! Logins, users and personal access tokens.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use biplane_metadata_plane::Freshness;
 use biplane_wire::request::{
@@ -21,8 +22,10 @@ use super::options::{OptionValues, Purpose};
 use super::patch::old_update;
 use super::{Served, decode, decode_present, name, options};
 use crate::core::Credential;
+use crate::core::audit::logins::Shown;
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
+use crate::driver::http::ask::Kind;
 use crate::driver::http::call::{Call, Caller};
 use crate::driver::http::permissions::PermissionsJson;
 use crate::driver::http::shapes::UserJson;
@@ -98,6 +101,11 @@ struct PasswordBody {
 }
 
 #[derive(Deserialize)]
+struct ResetBody {
+    new_password: String,
+}
+
+#[derive(Deserialize)]
 struct PermissionsBody {
     permissions: Option<PermissionsJson>,
 }
@@ -112,6 +120,19 @@ struct CreateTokenBody {
 struct TokenJson<'a> {
     name: &'a str,
     expiry_at: Option<u64>,
+}
+
+fn token_list(payload: &[u8]) -> Served {
+    let mut tokens: Vec<PersonalAccessTokenRecord<'_>> = decode(payload)?;
+    tokens.sort_by_key(|token| token.name.as_str());
+    let tokens: Vec<_> = tokens
+        .iter()
+        .map(|token| TokenJson {
+            name: token.name.as_str(),
+            expiry_at: (token.expiry_at != 0).then_some(token.expiry_at),
+        })
+        .collect();
+    Ok(Answer::json(&tokens))
 }
 
 fn permissions_bytes(json: Option<PermissionsJson>) -> Option<Vec<u8>> {
@@ -144,10 +165,11 @@ fn new_password<'a>(field: &str, text: &'a str) -> Result<Text8<'a>, Answer> {
 
 impl Web {
     /// Checks a credential and issues a token to its owner.
-    async fn identity(&self, credential: Credential) -> Served {
+    async fn identity(&self, call: &Call, credential: Credential) -> Served {
         if !self.status.is_recovered() {
             return Err(Answer::no_answer());
         }
+        let shown = Shown::of(&credential);
         let is_renewal = matches!(credential, Credential::Issued(_));
         let owner = match self.identify(credential).await {
             // A renewal has no password that a later check could hold against current metadata.
@@ -156,11 +178,17 @@ impl Web {
             }
             Ok(owner) => owner,
             Err(ErrorCode::TransientNotAccepted) => return Err(Answer::no_answer()),
-            Err(code) => return Err(Answer::error(code)),
+            Err(code) => {
+                self.audit_login(&call.head, shown).await;
+                return Err(Answer::error(code));
+            }
         };
-        let issued = self
-            .tokens
-            .issue(owner.account, owner.proof, self.status.now_seconds());
+        let issued = self.tokens.issue(
+            owner.account,
+            owner.proof,
+            owner.token,
+            self.status.now_seconds(),
+        );
         let (token, expiry) = issued.ok_or_else(|| Answer::error(ErrorCode::CannotGenerateJwt))?;
         Ok(Answer::json(&IdentityJson {
             user_id: owner.account.id,
@@ -170,7 +198,7 @@ impl Web {
 
     pub(super) async fn log_in(&self, call: &Call) -> Served {
         let LoginBody { username, password } = call.json()?;
-        self.identity(Credential::Password { username, password })
+        self.identity(call, Credential::Password { username, password })
             .await
     }
 
@@ -182,17 +210,19 @@ impl Web {
                 .issuers
                 .verify(&token, self.status.now_seconds())
                 .await?;
+            self.audit_login(&call.head, self.shown(&token)).await;
             return Err(Answer::error(match trusted {
                 Some(_) => ErrorCode::InvalidAccessToken,
                 None => ErrorCode::Unauthenticated,
             }));
         };
-        self.identity(Credential::Issued(verified.issued)).await
+        self.identity(call, Credential::Issued(verified.issued))
+            .await
     }
 
     pub(super) async fn log_in_by_token(&self, call: &Call) -> Served {
         let TokenBody { token } = call.json()?;
-        self.identity(Credential::Token(token)).await
+        self.identity(call, Credential::Token(token)).await
     }
 
     pub(super) async fn users(&self, call: &Call, caller: &Caller) -> Served {
@@ -285,16 +315,53 @@ impl Web {
     pub(super) async fn tokens(&self, call: &Call, caller: &Caller) -> Served {
         let request = ClientRequest::GetPersonalAccessTokens;
         let payload = self.read(call, caller, &request).await?;
-        let mut tokens: Vec<PersonalAccessTokenRecord<'_>> = decode(&payload)?;
-        tokens.sort_by_key(|token| token.name.as_str());
-        let tokens: Vec<_> = tokens
-            .iter()
-            .map(|token| TokenJson {
-                name: token.name.as_str(),
-                expiry_at: (token.expiry_at != 0).then_some(token.expiry_at),
-            })
-            .collect();
-        Ok(Answer::json(&tokens))
+        token_list(&payload)
+    }
+
+    /// A request on behalf of the user whom the path names. The core finds that user behind the
+    /// body, and checks the right.
+    fn for_user(
+        &self,
+        call: &Call,
+        request: &ClientRequest<'_>,
+    ) -> Result<(Kind, Vec<u8>), Answer> {
+        let (kind, mut body) = self.encode(request)?;
+        call.identifier(0)?.write(&mut body);
+        Ok((kind, body))
+    }
+
+    pub(super) async fn user_tokens(&self, call: &Call, caller: &Caller) -> Served {
+        let (kind, body) = self.for_user(call, &ClientRequest::GetPersonalAccessTokens)?;
+        token_list(
+            &self
+                .read_body(call, caller, kind, &body, Duration::ZERO)
+                .await?,
+        )
+    }
+
+    pub(super) async fn delete_user_token(
+        self: &Arc<Self>,
+        call: &Call,
+        caller: &Caller,
+    ) -> Served {
+        let request = ClientRequest::DeletePersonalAccessToken(DeletePersonalAccessToken {
+            name: name(call.parameter(1), ErrorCode::InvalidPersonalAccessTokenName)?,
+        });
+        let (kind, body) = self.for_user(call, &request)?;
+        self.write_body(call, caller, kind, body).await?;
+        Ok(Answer::empty(204))
+    }
+
+    pub(super) async fn reset_password(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
+        let wanted: ResetBody = call.json()?;
+        let request = ClientRequest::ChangePassword(ChangePassword {
+            user: call.identifier(0)?,
+            current: password("current_password", "")?,
+            new: new_password("new_password", &wanted.new_password)?,
+        });
+        let (kind, body) = self.for_user(call, &request)?;
+        self.write_body(call, caller, kind, body).await?;
+        Ok(Answer::empty(204))
     }
 
     pub(super) async fn create_token(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {

@@ -133,6 +133,7 @@ fn usage(rows: usize, quotes: usize) -> Usage {
     };
     Usage {
         lag_max: Some(most),
+        stalled_seconds_max: most,
         topics: page(rows, |index| TopicRow {
             of: of(index),
             partitions: 1,
@@ -143,6 +144,7 @@ fn usage(rows: usize, quotes: usize) -> Usage {
         consumers: page(rows, |index| ConsumerRow {
             of: of(index),
             consumer: name.clone(),
+            stalled_seconds: Some(most),
             lag: most,
             partitions: (0..20).map(partition).collect(),
             ..ConsumerRow::default()

@@ -8,6 +8,8 @@ use crate::driver::queries::node_report::Usage;
 
 /// Bytes of each of the four sections.
 const SECTION_BYTES_MAX: usize = 400_000;
+/// The stalls get a quarter of a section's bytes, the longest first.
+const STALL_WEIGHT: usize = 4;
 /// A line without the labels of its row: name, bucket and value.
 const LINE_BYTES_MAX: usize = 76;
 
@@ -34,6 +36,12 @@ pub(super) fn write(page: &mut Page, usage: &Usage) {
     let help = "The greatest lag of a consumer or consumer group in a topic";
     if let Some(lag) = usage.lag_max {
         page.single("biplane_consumer_lag_max_messages", help, lag);
+        let help = "The longest time for which a group has had unread messages without moving";
+        page.single(
+            "biplane_consumer_stalled_max_seconds",
+            help,
+            usage.stalled_seconds_max,
+        );
     }
     let shown = topics(page, &usage.topics.rows);
     let omitted = [
@@ -105,5 +113,16 @@ fn consumers(page: &mut Page, rows: &[ConsumerRow]) -> usize {
     });
     let name = "biplane_consumer_partition_lag_messages";
     page.series(name, help, fitting(partitions, 1));
+    let mut stalls: Vec<_> = rows
+        .iter()
+        .filter_map(|(labels, row)| Some((labels.clone(), row.stalled_seconds?)))
+        .collect();
+    stalls.sort_by_key(|(_, seconds)| std::cmp::Reverse(*seconds));
+    let help = "Time for which a group has had unread messages in a partition without moving";
+    page.series(
+        "biplane_consumer_stalled_seconds",
+        help,
+        fitting(stalls.into_iter(), STALL_WEIGHT),
+    );
     rows.len()
 }

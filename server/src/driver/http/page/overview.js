@@ -3,7 +3,7 @@
 import { spark } from "./chart.js";
 import { announce, cluster } from "./cluster.js";
 import { byId, el, name, rows, show } from "./dom.js";
-import { bytes, counted, exact, short } from "./format.js";
+import { bytes, counted, exact, short, span } from "./format.js";
 import {
   GROWTH_MIN, Lags, ROWS_MAX, historyOf, largestTopics, permittedTopics, toneOf, worstLags,
 } from "./usage.js";
@@ -31,6 +31,13 @@ export function topicLink(row) {
 
 export function lagFigure(row) {
   return el(toneOf(row) ? "b" : "span", toneOf(row), exact(row.lag));
+}
+
+/** A column for the time without moving, if any of these groups has stood still. */
+export function stallColumns(listed) {
+  const seconds = (row) => Number(row.stalled_seconds ?? 0);
+  const figure = (row) => seconds(row) ? span(seconds(row)) : null;
+  return listed.some(seconds) ? [["Stalled", "number wide", figure]] : [];
 }
 
 /** Why there are no lags to show, or what they lack. */
@@ -101,6 +108,7 @@ function drawConsumers() {
     ["Consumer", "", (row) => [el("span", "dim", `${row.kind} `), name(row.consumer)]],
     ["Members", "number wide", (row) => row.members],
     ["Lag", "number", lagFigure],
+    ...stallColumns(listed),
     ["Trend", "wide", trend],
   ]));
   show(byId("readers"), lagCaveat(lags) ?? shownOf(listed.length, lags.page.matched, "consumer"));

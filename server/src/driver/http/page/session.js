@@ -17,6 +17,9 @@ const LITERAL = /"[^"\\]*(?:\\.[^"\\]*)*"|[-\d][-+.\deE]*/g;
 const tokens = JSON.parse(sessionStorage.getItem("logins") ?? "{}");
 /** By purpose and base: the last attempt to get a token, as `{ retryAt, done }`. */
 const attempts = new Map();
+/** By path: the 403 that it got under `knownRights`. Repeats would raise an alert. */
+const forbidden = new Map();
+let knownRights = null;
 let credentials = null;
 
 /** An answer that is no success. The status is 0 where nothing came. */
@@ -118,8 +121,27 @@ export function relayTo(id) {
   return `/cluster/nodes/${id}/http?target=`;
 }
 
+/** What was forbidden is asked for again once the user's rights have changed. */
+function noteRights(permissions) {
+  const rights = JSON.stringify(permissions);
+  if (rights !== knownRights) forbidden.clear();
+  knownRights = rights;
+}
+
 /** GETs a path from one node. */
 export async function ask(base, path, options = {}) {
+  if (forbidden.has(path)) {
+    // Callers also learn from a 403 that the node is there, and takes the login.
+    noteRights((await askNode(base, "/users/me", options)).permissions);
+    if (forbidden.has(path)) throw forbidden.get(path);
+  }
+  return askNode(base, path, options).catch((refusal) => {
+    if (refusal.status === 403) forbidden.set(path, refusal);
+    throw refusal;
+  });
+}
+
+async function askNode(base, path, options) {
   if (base.startsWith("/")) {
     // A 401 may be the other node's, so it does not end the login at HOME.
     const headers = { authorization: `Bearer ${tokens[HOME].text}` };

@@ -5,7 +5,7 @@ import { announce, askAny, cluster } from "./cluster.js";
 import { byId, el, name, rows, show } from "./dom.js";
 import { bytes, counted, exact, exactSize, exactSpan, parseSize } from "./format.js";
 import { closeMessages, offerPartitions, openMessages } from "./messages.js";
-import { lagCaveat, lagFigure } from "./overview.js";
+import { lagCaveat, lagFigure, stallColumns } from "./overview.js";
 import { Lags, historyOf } from "./usage.js";
 
 const CONSUMERS_MAX = 50;
@@ -115,6 +115,7 @@ function drawConsumers(lags) {
       [el("span", toneOf(row), "\u25cf "), el("span", "dim", `${row.kind} `), name(row.consumer)]],
     ["Members", "number wide", (row) => row.members],
     ["Lag", "number", lagFigure],
+    ...stallColumns(listed),
     ["Worst partitions", "number wide", worst],
     ...listed.some((row) => row.held_bytes) ? [["Keeps on disk", "number", held]] : [],
   ]));

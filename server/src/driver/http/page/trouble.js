@@ -2,9 +2,9 @@
 
 import { cluster } from "./cluster.js";
 import { byId, el, name, show } from "./dom.js";
-import { bytes, counted, exact, short, visible } from "./format.js";
+import { bytes, counted, exact, short, span, visible } from "./format.js";
 import { topicLink } from "./overview.js";
-import { isGrowing, toneOf, worstLags } from "./usage.js";
+import { isGrowing, isStalled, toneOf, worstLags } from "./usage.js";
 
 /** The part of a disk below which its free space is a warning. */
 const FREE_SHARE_MIN = 0.05;
@@ -111,6 +111,7 @@ function lagLine(row) {
   return line(toneOf(row), `${row.kind} `, name(row.consumer), " of ", topicLink(row), " is ",
     el("b", toneOf(row), counted(row.lag, "message")), " behind",
     isGrowing(row) ? ", and the lag grows" : "",
+    isStalled(row) ? `; it has not moved for ${span(Number(row.stalled_seconds))}` : "",
     row.members === 0 ? "; it has no members" : "");
 }
 

@@ -7,6 +7,8 @@ import { PATIENCE, ask } from "./session.js";
 
 /** Messages from which a lag is large, as for the alert BiplaneConsumerLags. */
 const LAG_LARGE = 10_000;
+/** Seconds from which a group has stalled, as for the alert BiplaneGroupStalled. */
+const STALL_LONG = 300;
 /** A lag grows if its low point has risen through this many milliseconds, by so many messages. */
 const GROWTH_WINDOW = 24_000;
 export const GROWTH_MIN = 100;
@@ -58,9 +60,13 @@ export function isGrowing(row) {
   return early < middle && middle < late && late - early >= GROWTH_MIN;
 }
 
-/** `bad` for a large lag, `warn` for a growing one, else nothing. */
+export function isStalled(row) {
+  return Number(row.stalled_seconds ?? 0) >= STALL_LONG;
+}
+
+/** `bad` for a large lag, `warn` for one that grows or stands still, else nothing. */
 export function toneOf(row) {
-  return Number(row.lag) >= LAG_LARGE ? "bad" : isGrowing(row) ? "warn" : "";
+  return Number(row.lag) >= LAG_LARGE ? "bad" : isGrowing(row) || isStalled(row) ? "warn" : "";
 }
 
 /** A page of consumers from a node whose figures are current; else DENIED, or null. */

@@ -1,0 +1,199 @@
+//! Taking credentials back: what became of an access token, and the reset of root's password.
+//!
+//! A deletion ends the sessions of a token, and an expiry does not. The state forgets which of the
+//! two removed a token, so this replica remembers that for the removals that it has applied.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use biplane_vsr::constants::TICK_MICROS;
+use biplane_wire::request::{ChangePassword, DeletePersonalAccessTokenPrepared};
+use biplane_wire::{
+    ClientId, Codec as _, Identifier, Operation, PrepareHeader, RequestNumber, Text8, xxh3,
+};
+
+use super::MetadataPlane;
+use crate::io::Output;
+use crate::state::MetadataState;
+use crate::state::users::{ROOT_USER_ID, Token};
+
+/// Removals that are remembered; a further one replaces the oldest.
+const REMOVALS_MAX: usize = 4_096;
+/// For so long a session outlives a token that it has deleted itself.
+const GRACE_TICKS: u64 = 500;
+
+/// Names one creation of an access token, equally on all replicas, without giving it away.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TokenMark {
+    /// A digest of the token's hash.
+    pub id: u64,
+    /// As [`Token::expiry`].
+    pub expiry: Option<u64>,
+}
+
+impl TokenMark {
+    /// The mark that had these fields.
+    pub fn new(id: u64, expiry: Option<u64>) -> Self {
+        Self { id, expiry }
+    }
+
+    /// The mark of a token.
+    pub fn of(token: &Token) -> Self {
+        Self::new(xxh3(token.hash.as_bytes()), token.expiry)
+    }
+}
+
+#[derive(Debug)]
+struct Removal {
+    owner: u32,
+    name: String,
+    /// `None` for the cleaner.
+    deleter: Option<ClientId>,
+    tick: u64,
+    timestamp: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RemovedTokens {
+    by_id: BTreeMap<u64, Removal>,
+    oldest_first: VecDeque<u64>,
+}
+
+impl RemovedTokens {
+    pub(super) fn before_apply(
+        &mut self,
+        header: &PrepareHeader,
+        body: &[u8],
+        state: &MetadataState,
+        now: u64,
+    ) {
+        if header.operation() == Operation::DeletePersonalAccessToken
+            && let Ok(wanted) = DeletePersonalAccessTokenPrepared::decode(body)
+            && let Some(token) = state.users().token(wanted.user_id, wanted.name.as_str())
+        {
+            let is_cleaner = wanted.only_if_expired || header.client() == ClientId(0);
+            let removal = Removal {
+                owner: wanted.user_id,
+                name: wanted.name.to_string(),
+                deleter: (!is_cleaner).then(|| header.client()),
+                tick: now,
+                timestamp: header.timestamp(),
+            };
+            let has_expired = token.expiry.is_some_and(|end| end <= header.timestamp());
+            if has_expired || !wanted.only_if_expired {
+                self.insert(TokenMark::of(token).id, removal);
+            }
+        }
+    }
+
+    fn insert(&mut self, id: u64, removal: Removal) {
+        if self.by_id.insert(id, removal).is_none() {
+            self.oldest_first.push_back(id);
+        }
+        if self.by_id.len() > REMOVALS_MAX
+            && let Some(oldest) = self.oldest_first.pop_front()
+        {
+            self.by_id.remove(&oldest);
+        }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(
+            self.by_id.len(),
+            self.oldest_first.len(),
+            "each removed token is forgotten in its turn"
+        );
+    }
+}
+
+impl MetadataPlane {
+    fn stored_token_name(&self, owner: u32, mark: TokenMark) -> Option<&str> {
+        let mut tokens = self.state().users().tokens_of(owner);
+        let found =
+            tokens.find(|(_, token)| token.expiry == mark.expiry && TokenMark::of(token) == mark);
+        found.map(|(name, _)| name)
+    }
+
+    /// The name of a token that exists, or whose removal is remembered.
+    #[doc(hidden)]
+    pub fn token_name(&self, owner: u32, mark: TokenMark) -> Option<&str> {
+        let removed = || Some(self.removed_tokens.by_id.get(&mark.id)?.name.as_str());
+        self.stored_token_name(owner, mark).or_else(removed)
+    }
+
+    /// Owner and mark of the token with this hash, if it exists or its removal is remembered.
+    #[doc(hidden)]
+    pub fn trace_token(&self, hash: &str) -> Option<(u32, TokenMark)> {
+        if let Some((owner, token)) = self.state().users().token_by_hash(hash) {
+            return Some((owner, TokenMark::of(token)));
+        }
+        let id = xxh3(hash.as_bytes());
+        let removal = self.removed_tokens.by_id.get(&id)?;
+        let owner = self.state().users().by_id().get(&removal.owner)?;
+        // A younger user has taken the id of the owner.
+        (owner.created_at <= removal.timestamp).then_some((owner.id, TokenMark::new(id, None)))
+    }
+
+    /// Whether a session that logged in with this token must end. `is_own` tells the session's own
+    /// client id. A token that is gone for an unknown reason counts as deleted until its expiry.
+    #[doc(hidden)]
+    pub fn is_token_revoked(
+        &self,
+        owner: u32,
+        mark: TokenMark,
+        is_own: impl Fn(ClientId) -> bool,
+    ) -> bool {
+        if self.stored_token_name(owner, mark).is_some() {
+            return false;
+        }
+        let Some(removal) = self.removed_tokens.by_id.get(&mark.id) else {
+            return mark.expiry.is_none_or(|end| self.wall_micros < end);
+        };
+        // A restart begins the ticks again, and a log may be ahead of the clock.
+        let by_clock = self.wall_micros.saturating_sub(removal.timestamp) / TICK_MICROS;
+        let is_recent = by_clock.max(self.ticks - removal.tick) < GRACE_TICKS;
+        removal
+            .deleter
+            .is_some_and(|client| !(is_recent && is_own(client)))
+    }
+
+    /// Whether a user's name, id or rights may differ by the time that a request submitted now is
+    /// applied.
+    #[doc(hidden)]
+    pub fn are_users_changing(&self) -> bool {
+        !self.held.is_empty() || self.is_in_flight(super::barrier::changes_rights)
+    }
+
+    /// Proposes `new` as the hash of root's password, if this replica leads and the change would
+    /// replace `old`. The host repeats the call until the state has another hash.
+    #[doc(hidden)]
+    pub fn reset_root_password(&mut self, old: &str, new: &str, out: &mut Vec<Output>) {
+        if self.halted || self.conflict.is_some() {
+            return;
+        }
+        self.look();
+        let user = Identifier::Numeric(ROOT_USER_ID);
+        let root = self.state().users().user(&user);
+        // The queue of the core is not searched for proposals, so this one must not wait there.
+        let is_next = self.replica.op_head() == self.replica.commit_min()
+            && self.replica.status().requests_queued == 0;
+        if self.may_propose()
+            && is_next
+            // An older replica may not apply a change that no client made.
+            && !self.contact.has_older_peer()
+            && root.is_some_and(|root| root.password_hash == old)
+            && let (Ok(current), Ok(new)) = (Text8::new(""), Text8::new(new))
+        {
+            let body = ChangePassword { user, current, new }.encode();
+            self.propose(
+                Operation::ChangePassword,
+                ClientId(0),
+                0,
+                RequestNumber(0),
+                &body,
+            );
+            self.settle(out);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Carries out the order of `recover root-password`: the node asks for the lead in its reports, and
+//! as primary proposes an ordinary change of password.
+
+use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
+use biplane_metadata_plane::state::users::ROOT_USER_ID;
+use biplane_metadata_plane::{MetadataPlane, io};
+
+use super::queues::FileQueue;
+use super::small_file::SmallFile;
+use crate::core::audit::{Actor, Audit, Deed, Verdict};
+use crate::core::root_order::RootOrder;
+
+pub(super) struct RootReset {
+    order: Option<RootOrder>,
+    /// Whether the order's file exists.
+    file: SmallFile<bool>,
+}
+
+impl RootReset {
+    pub(super) fn read(disk: &dyn DiskView) -> Self {
+        let order = RootOrder::read(disk);
+        Self {
+            file: SmallFile::new(RootOrder::path(), FileQueue::RootOrder, order.is_some()),
+            order,
+        }
+    }
+
+    pub(super) fn wants_lead(&self) -> bool {
+        self.order.is_some()
+    }
+
+    /// One tick. Returns the removal of the file when that is due.
+    pub(super) fn advance(
+        &mut self,
+        metadata: &mut MetadataPlane,
+        audit: &mut Audit,
+        now: u64,
+        out: &mut Vec<io::Output>,
+    ) -> Option<DiskRequest> {
+        let Some(order) = &self.order else {
+            return self.file.store(&false, |_| None, now);
+        };
+        // The command has read the whole log, so the old hash may be in an op that is not applied.
+        if metadata.unready().is_some() || metadata.commit_min() < metadata.replica().op_head() {
+            return None;
+        }
+        let root = metadata.state().users().by_id().get(&ROOT_USER_ID)?;
+        if root.password_hash == order.old_hash {
+            metadata.reset_root_password(&order.old_hash, &order.new_hash, out);
+            return None;
+        }
+        let verdict = match root.password_hash == order.new_hash {
+            true => Verdict::Done,
+            false => Verdict::Failed("password_changed_since"),
+        };
+        let deed = Deed::new("recover_root_password", &root.username);
+        audit.note(&Actor::default(), &deed, verdict, now);
+        self.order = None;
+        None
+    }
+
+    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.file.note_completion(done, now);
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(
+            self.order.is_none() || *self.file.stored(),
+            "an open order keeps its file"
+        );
+    }
+}

@@ -1,0 +1,271 @@
+//! Who did what: a log line for each change, and for refusals a count and a limited number of lines
+//! (docs/security.md has the fields).
+//!
+//! A line never holds what a client sent as a credential. A name that matches no user or token may
+//! be a mistyped secret, so it is left out too.
+
+pub(crate) mod logins;
+pub(crate) mod requests;
+
+use std::net::SocketAddr;
+
+use biplane_metadata_plane::{MetadataPlane, TokenMark};
+use biplane_wire::{ClientId, xxh3};
+use tracing::{info, warn};
+
+const TARGET: &str = "biplane_audit";
+/// Stands for a name that the node does not know.
+const UNKNOWN: &str = "?";
+/// Limited lines of one kind in a window, and how many of them may be alike.
+const LINES_MAX: usize = 15;
+const ALIKE_MAX: usize = 3;
+const WINDOW_TICKS: u64 = 6_000;
+/// Ticks from the first line that is left out to the line that counts them.
+const SUMMARY_TICKS: u64 = 1_000;
+/// Bytes of an object or a detail; the rest is cut.
+const FIELD_BYTES_MAX: usize = 4_096;
+
+/// Why a login or a request was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reason {
+    UnknownUser,
+    WrongPassword,
+    InactiveUser,
+    InvalidToken,
+    ExpiredToken,
+    DeletedToken,
+    BadLogin,
+    MissingRight,
+}
+
+/// The names of the reasons, in their order.
+pub(crate) const REASONS: [&str; 8] = [
+    "unknown_user",
+    "wrong_password",
+    "inactive_user",
+    "invalid_token",
+    "expired_token",
+    "deleted_token",
+    "bad_login",
+    "missing_right",
+];
+
+/// Who asked.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Actor {
+    user: String,
+    token: String,
+    address: Option<SocketAddr>,
+    pub(super) client: Option<ClientId>,
+}
+
+impl Actor {
+    pub(crate) fn new(
+        metadata: &MetadataPlane,
+        user: Option<u32>,
+        token: Option<TokenMark>,
+        address: Option<SocketAddr>,
+    ) -> Self {
+        let found = user.and_then(|id| metadata.state().users().by_id().get(&id));
+        let name_of = |(owner, mark)| metadata.token_name(owner, mark).unwrap_or(UNKNOWN);
+        Self {
+            user: found.map_or(UNKNOWN, |user| &user.username).to_owned(),
+            token: user.zip(token).map_or("", name_of).to_owned(),
+            address,
+            client: None,
+        }
+    }
+
+    /// The session has logged in at another node, perhaps with a token.
+    pub(super) fn note_foreign_login(&mut self) {
+        UNKNOWN.clone_into(&mut self.token);
+    }
+}
+
+/// What was asked for.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Deed {
+    action: String,
+    object: String,
+    detail: String,
+    /// The object names no known user or token, so only a success shows it.
+    is_unverified: bool,
+}
+
+impl Deed {
+    /// `action` may be the name of a variant, such as `DeleteTopic`.
+    pub(crate) fn new(action: &str, object: impl Into<String>) -> Self {
+        let mut words = String::new();
+        for letter in action.chars() {
+            words.extend((letter.is_uppercase() && !words.is_empty()).then_some('_'));
+            words.push(letter.to_ascii_lowercase());
+        }
+        Self {
+            action: words,
+            object: shortened(object.into()),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn with_detail(self, detail: String) -> Self {
+        Self {
+            detail: shortened(detail),
+            ..self
+        }
+    }
+}
+
+fn shortened(mut text: String) -> String {
+    if let Some(end) = (FIELD_BYTES_MAX..text.len()).find(|end| text.is_char_boundary(*end)) {
+        text.replace_range(end.., "...");
+    }
+    text
+}
+
+/// What became of a deed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Done,
+    /// The node admitted the change, and lost the lead before it committed.
+    Unknown,
+    /// With the name of the error.
+    Failed(&'static str),
+    LoginRefused(Reason),
+    /// With the missing right.
+    Forbidden(&'static str),
+    /// A 0.12 session has logged in with a token, which the primary cannot name.
+    LoggedIn,
+}
+
+/// The limited lines of one kind in the present window, each as a digest.
+#[derive(Debug, Default)]
+struct Window {
+    ends_at: u64,
+    lines: Vec<u64>,
+}
+
+impl Window {
+    fn admits(&mut self, digest: u64, now: u64) -> bool {
+        if now >= self.ends_at {
+            self.ends_at = now + WINDOW_TICKS;
+            self.lines.clear();
+        }
+        let alike = self.lines.iter().filter(|line| **line == digest).count();
+        let has_room = self.lines.len() < LINES_MAX && alike < ALIKE_MAX;
+        self.lines.extend(has_room.then_some(digest));
+        has_room
+    }
+}
+
+/// Each kind of line has its own limit, so that a flood of one kind hides no other.
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    refusals: [u64; REASONS.len()],
+    failed: Window,
+    refused: Window,
+    forbidden: Window,
+    logins: Window,
+    omitted: u64,
+    summary_at: Option<u64>,
+    /// The op of the last change that has its line. A retry gets the same reply again.
+    last_op: u64,
+}
+
+impl Audit {
+    /// In the order of [`REASONS`].
+    pub(super) fn refusals(&self) -> [u64; REASONS.len()] {
+        self.refusals
+    }
+
+    /// Whether this op is answered for the first time.
+    pub(super) fn takes_op(&mut self, op: u64) -> bool {
+        let is_new = op > self.last_op;
+        self.last_op = self.last_op.max(op);
+        is_new
+    }
+
+    /// Counts an event, and logs it unless a limit is reached. Returns whether it was logged.
+    pub(super) fn note(&mut self, actor: &Actor, deed: &Deed, verdict: Verdict, now: u64) -> bool {
+        let window = match verdict {
+            Verdict::Done | Verdict::Unknown => {
+                write(actor, deed, verdict);
+                return true;
+            }
+            Verdict::Failed(_) => &mut self.failed,
+            Verdict::LoggedIn => &mut self.logins,
+            Verdict::LoginRefused(reason) => {
+                self.refusals[reason as usize] += 1;
+                &mut self.refused
+            }
+            Verdict::Forbidden(_) => {
+                self.refusals[Reason::MissingRight as usize] += 1;
+                &mut self.forbidden
+            }
+        };
+        let host = actor.address.map(|address| address.ip());
+        let likeness = (
+            verdict,
+            &actor.user,
+            &actor.token,
+            host,
+            &deed.action,
+            &deed.object,
+        );
+        let is_admitted = window.admits(xxh3(format!("{likeness:?}").as_bytes()), now);
+        if is_admitted {
+            write(actor, deed, verdict);
+        } else {
+            self.omitted += 1;
+            self.summary_at.get_or_insert(now + SUMMARY_TICKS);
+        }
+        is_admitted
+    }
+
+    pub(super) fn on_tick(&mut self, now: u64) {
+        if self.summary_at.is_some_and(|tick| now >= tick) {
+            self.flush();
+        }
+    }
+
+    /// Says how many lines were left out.
+    pub(super) fn flush(&mut self) {
+        if self.summary_at.take().is_some() {
+            let omitted = std::mem::take(&mut self.omitted);
+            warn!(target: TARGET, omitted, "lines were left out");
+        }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(
+            self.omitted > 0,
+            self.summary_at.is_some(),
+            "lines that were left out are reported"
+        );
+    }
+}
+
+fn write(actor: &Actor, deed: &Deed, verdict: Verdict) {
+    let (outcome, reason, right) = match verdict {
+        Verdict::Done | Verdict::LoggedIn => ("done", "", ""),
+        Verdict::Unknown => ("unknown", "", ""),
+        Verdict::Failed(error) => ("failed", error, ""),
+        Verdict::LoginRefused(reason) => ("refused", REASONS[reason as usize], ""),
+        Verdict::Forbidden(right) => ("refused", REASONS[Reason::MissingRight as usize], right),
+    };
+    let Actor { user, token, .. } = actor;
+    let action = deed.action.as_str();
+    let is_hidden = deed.is_unverified && verdict != Verdict::Done;
+    let object = if is_hidden { UNKNOWN } else { &deed.object };
+    let address = actor
+        .address
+        .map_or_else(String::new, |address| address.to_string());
+    let client = actor
+        .client
+        .map_or_else(String::new, |client| format!("{:#034x}", client.0));
+    if reason.is_empty() {
+        let detail = deed.detail.as_str();
+        info!(target: TARGET, outcome, action, object, user, token, address, client, detail);
+    } else {
+        warn!(target: TARGET, outcome, action, object, user, token, address, client, reason, right);
+    }
+}

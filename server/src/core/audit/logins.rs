@@ -1,0 +1,96 @@
+//! Why a login was refused. The client is told less, so the reason is looked up afterwards.
+
+use std::net::SocketAddr;
+
+use biplane_metadata_plane::state::users::{User, UserStatus};
+use biplane_metadata_plane::{MetadataPlane, TokenMark};
+
+use super::{Actor, Reason, Verdict};
+use crate::core::io::{Credential, Issued};
+
+/// What a refused client has shown.
+pub(crate) enum Shown {
+    /// A password for this name.
+    Password(String),
+    /// An access token with this hash.
+    Token(blake3::Hash),
+    /// A genuine token of the HTTP API.
+    Issued(Issued),
+    /// The same after its expiry.
+    Expired(Issued),
+    /// A trusted issuer's token for this user.
+    Mapped(u32),
+    /// No login of a protocol that is served.
+    Nonsense,
+}
+
+impl Shown {
+    pub(crate) fn token(text: &str) -> Self {
+        Self::Token(blake3::hash(text.as_bytes()))
+    }
+
+    pub(crate) fn of(credential: &Credential) -> Self {
+        match credential {
+            Credential::Password { username, .. } => Self::Password(username.clone()),
+            Credential::Token(text) => Self::token(text),
+            Credential::Issued(token) => Self::Issued(*token),
+            Credential::Mapped(token) => Self::Mapped(token.user_id),
+        }
+    }
+
+    pub(crate) fn explain(
+        &self,
+        metadata: &MetadataPlane,
+        address: Option<SocketAddr>,
+    ) -> (Actor, Verdict) {
+        let (user, token, reason) = self.trace(metadata);
+        let is_inactive = user.is_some_and(|user| user.status == UserStatus::Inactive);
+        let reason = if is_inactive {
+            Reason::InactiveUser
+        } else {
+            reason
+        };
+        (
+            Actor::new(metadata, user.map(|user| user.id), token, address),
+            Verdict::LoginRefused(reason),
+        )
+    }
+
+    fn trace<'a>(
+        &self,
+        metadata: &'a MetadataPlane,
+    ) -> (Option<&'a User>, Option<TokenMark>, Reason) {
+        let users = metadata.state().users();
+        let is_deleted = |owner, mark| metadata.is_token_revoked(owner, mark, |_| false);
+        match self {
+            Self::Password(name) => match users.by_name(name) {
+                Some(user) => (Some(user), None, Reason::WrongPassword),
+                None => (None, None, Reason::UnknownUser),
+            },
+            Self::Token(hash) => {
+                let Some((owner, mark)) = metadata.trace_token(hash.to_hex().as_str()) else {
+                    return (None, None, Reason::InvalidToken);
+                };
+                let reason = match is_deleted(owner, mark) {
+                    true => Reason::DeletedToken,
+                    false => Reason::ExpiredToken,
+                };
+                (users.by_id().get(&owner), Some(mark), reason)
+            }
+            Self::Issued(token) | Self::Expired(token) => {
+                // The id may be another user's by now. Root's tokens name no time.
+                let is_same =
+                    |user: &&User| user.id == 0 || token.created_at == Some(user.created_at);
+                let user = users.by_id().get(&token.user_id).filter(is_same);
+                let reason = match token.source {
+                    _ if matches!(self, Self::Expired(_)) => Reason::ExpiredToken,
+                    Some(mark) if is_deleted(token.user_id, mark) => Reason::DeletedToken,
+                    _ => Reason::InvalidToken,
+                };
+                (user, token.source, reason)
+            }
+            Self::Mapped(id) => (users.by_id().get(id), None, Reason::InvalidToken),
+            Self::Nonsense => (None, None, Reason::BadLogin),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Which requests of clients get an audit line, and who made them.
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::io::Outcome;
+use biplane_wire::{ClientCode, ErrorCode, Message, Operation, RequestHeader, Typed, View, v12};
+
+use super::pending::Change;
+use super::session::{Origin, Protocol};
+use super::step::{Refusal, Step};
+use super::{codec, managed};
+use crate::core::audit::logins::Shown;
+use crate::core::audit::requests::{Names, describe, right_for};
+use crate::core::audit::{Actor, Deed, Verdict};
+
+fn actor(step: &Step<'_>, origin: &Origin) -> Actor {
+    let session = step.sessions.get(origin.connection);
+    let Some((session, bound)) = session.zip(step.sessions.bound(origin.connection)) else {
+        return Actor::default();
+    };
+    let keyed = &step.sessions.keyed_logins;
+    let token = keyed.token_of(bound.client).or(session.token);
+    let mut actor = Actor::new(
+        step.metadata,
+        Some(bound.user.id),
+        token,
+        Some(session.address),
+    );
+    actor.client = (session.protocol() != Protocol::Http).then_some(bound.client);
+    if session.protocol() == Protocol::V12 && !keyed.contains(bound.client) {
+        actor.note_foreign_login();
+    }
+    actor
+}
+
+/// What a request asks for, and the right that it needs.
+fn deed(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (Deed, &'static str) {
+    let state = step.metadata.state();
+    let header = &origin.header;
+    let caller = step.sessions.user_of(origin.connection).unwrap_or(u32::MAX);
+    let Some(subject) = managed::subject(origin, body) else {
+        let is_snapshot = header.code() == ClientCode::GetSnapshot.as_u32();
+        let right = match is_snapshot && origin.protocol == Protocol::V12 {
+            true => "manage_servers",
+            false => right_for(header),
+        };
+        return (describe(state, header, body, caller), right);
+    };
+    let owner = state
+        .users()
+        .user(&subject)
+        .map_or(u32::MAX, |user| user.id);
+    let deed = match header.operation() {
+        Operation::ChangePassword => Names(state).on_user("reset_password", subject),
+        Operation::NonReplicated => Names(state).on_user("get_personal_access_tokens", subject),
+        _ => describe(state, header, body, owner),
+    };
+    (
+        deed,
+        managed::missing_right(state, caller, header.operation()),
+    )
+}
+
+/// A request that is no metadata write has succeeded.
+pub(super) fn note(step: &mut Step<'_>, origin: &Origin, action: &str, verdict: Verdict) {
+    let actor = actor(step, origin);
+    step.audit
+        .note(&actor, &Deed::new(action, ""), verdict, step.tick);
+}
+
+/// Returns whether the refusal has got a line.
+pub(super) fn login_refused(
+    step: &mut Step<'_>,
+    origin: &Origin,
+    shown: &Shown,
+    object: &str,
+) -> bool {
+    let address = step
+        .sessions
+        .get(origin.connection)
+        .map(|session| session.address);
+    let (actor, verdict) = shown.explain(step.metadata, address);
+    step.audit
+        .note(&actor, &Deed::new("login", object), verdict, step.tick)
+}
+
+/// Joins and leaves are the daily work of consumers.
+fn is_change(operation: Operation) -> bool {
+    use Operation::{JoinConsumerGroup, LeaveConsumerGroup, NonReplicated};
+    let is_routine = matches!(
+        operation,
+        NonReplicated | JoinConsumerGroup | LeaveConsumerGroup
+    );
+    !is_routine && !operation.is_partition()
+}
+
+/// `None` for a status that gets no line.
+fn verdict_of(status: u32, operation: Operation, right: &'static str) -> Option<Verdict> {
+    match ErrorCode::from_u32(status) {
+        Some(ErrorCode::Unauthorized) => Some(Verdict::Forbidden(right)),
+        _ if !is_change(operation) => None,
+        _ if status == 0 => Some(Verdict::Done),
+        Some(
+            ErrorCode::TransientNotAccepted
+            | ErrorCode::TransientNotCommitted
+            | ErrorCode::RequestAlreadyApplied,
+        ) => None,
+        code => {
+            let name = code.map(ErrorCode::name).or(v12::status::name(status));
+            Some(Verdict::Failed(name.unwrap_or("error")))
+        }
+    }
+}
+
+/// Notes a handler's refusal, and returns it.
+#[cold]
+pub(super) fn refused(
+    step: &mut Step<'_>,
+    origin: &Origin,
+    frame: &Typed<RequestHeader>,
+    refusal: Refusal,
+) -> Refusal {
+    let operation = origin.header.operation();
+    // Callers share a connection for these, so only the HTTP listener knows the address.
+    let is_shared = origin.protocol == Protocol::Http && operation.is_partition();
+    if let Refusal::Status(status) = refusal
+        && !is_shared
+        && (status == ErrorCode::Unauthorized.as_u32() || is_change(operation))
+        && let (deed, right) = deed(step, origin, frame.body())
+        && let Some(verdict) = verdict_of(status, operation, right)
+    {
+        let actor = actor(step, origin);
+        step.audit.note(&actor, &deed, verdict, step.tick);
+    }
+    refusal
+}
+
+fn led_view(metadata: &MetadataPlane) -> Option<View> {
+    (metadata.replica().is_caught_up_primary() && !metadata.is_cut_off()).then(|| metadata.view())
+}
+
+/// A metadata write is about to be submitted. `body` has the form of protocol 0.11.
+pub(super) fn change(
+    step: &Step<'_>,
+    mut origin: Origin,
+    operation: Operation,
+    body: &[u8],
+) -> Box<Change> {
+    origin.header.set_operation(operation);
+    let (deed, right) = deed(step, &origin, body);
+    Box::new(Change {
+        actor: actor(step, &origin),
+        deed,
+        operation,
+        right,
+        applied: step.metadata.commit_min(),
+        led_view: led_view(step.metadata),
+    })
+}
+
+pub(super) fn on_outcome(
+    step: &mut Step<'_>,
+    change: Option<Box<Change>>,
+    outcome: Outcome,
+    reply: &Message,
+) {
+    let Some(change) = change else { return };
+    let judge = |status| verdict_of(status, change.operation, change.right);
+    let verdict = match outcome {
+        Outcome::Committed { op, code, .. } if op > change.applied && step.audit.takes_op(op.0) => {
+            judge(code)
+        }
+        Outcome::Committed { .. } => None,
+        // The next primary may commit it, and does not know who asked.
+        Outcome::Refused(ErrorCode::TransientNotCommitted) => {
+            let has_lost_lead =
+                change.led_view.is_some() && change.led_view != led_view(step.metadata);
+            (has_lost_lead && is_change(change.operation)).then_some(Verdict::Unknown)
+        }
+        // Only the reply can hold a code of protocol 0.12.
+        Outcome::Refused(_) => judge(codec::refusal_of(reply)),
+    };
+    if let Some(verdict) = verdict {
+        step.audit
+            .note(&change.actor, &change.deed, verdict, step.tick);
+    }
+}

@@ -1,0 +1,85 @@
+//! With what each 0.12 session has logged in at this node.
+//!
+//! Such a session outlives its connections, and the replicated table does not name its token. So
+//! only the node of its login can end it when that token is deleted.
+
+use std::collections::BTreeMap;
+
+use biplane_metadata_plane::{MetadataPlane, TokenMark};
+use biplane_wire::{ClientId, v12};
+
+/// Ticks for which a Register without an outcome may still commit, while a primary is in reach.
+const DOUBT_TICKS: u64 = 6_000;
+
+struct Login {
+    token: Option<TokenMark>,
+    /// `None` until the Register has succeeded.
+    epoch: Option<u64>,
+    doubt_ends: u64,
+}
+
+#[derive(Default)]
+pub(super) struct KeyedLogins(BTreeMap<ClientId, Login>);
+
+impl KeyedLogins {
+    /// Call it before the Register is submitted: a client can bind to a session whose login was
+    /// never answered.
+    pub(super) fn begin(&mut self, key: ClientId, token: Option<TokenMark>, now: u64) {
+        self.0.insert(
+            key,
+            Login {
+                token,
+                epoch: None,
+                doubt_ends: now + DOUBT_TICKS,
+            },
+        );
+    }
+
+    pub(super) fn confirm(&mut self, key: ClientId, epoch: u64) {
+        if let Some(login) = self.0.get_mut(&key) {
+            login.epoch = Some(epoch);
+        }
+    }
+
+    pub(super) fn contains(&self, key: ClientId) -> bool {
+        self.0.contains_key(&key)
+    }
+
+    pub(super) fn token_of(&self, key: ClientId) -> Option<TokenMark> {
+        self.0.get(&key)?.token
+    }
+
+    /// Forgets the sessions that have ended. Returns key and epoch of those whose token is revoked.
+    pub(super) fn review(&mut self, metadata: &MetadataPlane, now: u64) -> Vec<(ClientId, u64)> {
+        let is_current = metadata.unready().is_none();
+        let mut revoked = Vec::new();
+        self.0.retain(|&key, login| {
+            if !is_current {
+                login.doubt_ends = now + DOUBT_TICKS;
+            }
+            let session = metadata
+                .session(key)
+                .filter(|session| login.epoch.is_none_or(|epoch| epoch == session.epoch));
+            let Some(session) = session else {
+                return match login.epoch {
+                    Some(epoch) => metadata.commit_min().0 < epoch,
+                    None => now < login.doubt_ends,
+                };
+            };
+            let is_revoked =
+                |mark| metadata.is_token_revoked(session.user_id, mark, |client| client == key);
+            if login.token.is_some_and(is_revoked) {
+                revoked.push((key, session.epoch));
+            }
+            true
+        });
+        revoked
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(
+            self.0.keys().all(|key| v12::is_key(*key)),
+            "a 0.11 connection keeps its own token"
+        );
+    }
+}

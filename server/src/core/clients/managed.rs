@@ -1,0 +1,64 @@
+//! What a manager of users does for another user: lists or deletes tokens, or sets the password.
+//!
+//! The client protocols have no such requests. The HTTP listener sends the ordinary ones, with the
+//! user's identifier behind the body. Apply checks no right for a token, and no old password, so
+//! the rules here are the only ones.
+
+use biplane_metadata_plane::state::MetadataState;
+use biplane_metadata_plane::state::permissions::Action;
+use biplane_metadata_plane::state::users::ROOT_USER_ID;
+use biplane_wire::request::{ChangePassword, DeletePersonalAccessToken, command_of};
+use biplane_wire::{ClientCode, Codec as _, Cursor, ErrorCode, Identifier, Operation};
+
+use super::request::{Origin, Protocol};
+
+/// The user for whom a request is made, if it names one.
+pub(super) fn subject<'a>(origin: &Origin, body: &'a [u8]) -> Option<Identifier<'a>> {
+    if origin.protocol != Protocol::Http {
+        return None;
+    }
+    let mut cursor = Cursor::new(body);
+    match command_of(&origin.header)? {
+        ClientCode::GetPersonalAccessTokens => {}
+        ClientCode::DeletePersonalAccessToken => {
+            DeletePersonalAccessToken::read(&mut cursor, "token").ok()?;
+        }
+        ClientCode::ChangePassword => {
+            ChangePassword::read(&mut cursor, "password").ok()?;
+        }
+        _ => return None,
+    }
+    Identifier::decode(cursor.rest()).ok()
+}
+
+/// The id of `subject`, if `caller` may act for that user.
+pub(super) fn authorize(
+    state: &MetadataState,
+    caller: u32,
+    operation: Operation,
+    subject: Identifier<'_>,
+) -> Result<u32, ErrorCode> {
+    let found = state.users().user(&subject).map(|user| user.id);
+    if found == Some(caller) && operation != Operation::ChangePassword {
+        return Ok(caller);
+    }
+    state.authorize(caller, Action::ManageUsers)?;
+    match found.ok_or(ErrorCode::ResourceNotFound)? {
+        // A stolen token must not yield its owner's password, and no manager may become root.
+        id if id == caller || id == ROOT_USER_ID => Err(ErrorCode::Unauthorized),
+        id => Ok(id),
+    }
+}
+
+/// What a caller whom [`authorize`] has refused would need.
+pub(super) fn missing_right(
+    state: &MetadataState,
+    caller: u32,
+    operation: Operation,
+) -> &'static str {
+    match operation {
+        _ if !state.is_allowed(caller, Action::ManageUsers) => "manage_users",
+        Operation::ChangePassword => "current_password",
+        _ => "root",
+    }
+}

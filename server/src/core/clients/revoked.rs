@@ -1,0 +1,60 @@
+//! Ends the sessions of users who are inactive, and of access tokens that were deleted.
+//!
+//! It goes by the state and not by ops, so it also holds after a state transfer, and for a login
+//! that a deletion has overtaken.
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::state::users::UserStatus;
+use biplane_wire::EvictionReason;
+
+use super::identity::has_revoked_token;
+use super::links;
+use super::session::{Protocol, Session};
+use super::step::Step;
+use super::waiting::Reads;
+
+/// Ticks between two checks. A change of a user or a token causes one at once.
+pub(super) const CHECK_TICKS: u64 = 100;
+
+fn reason_to_end(metadata: &MetadataPlane, session: &Session) -> Option<EvictionReason> {
+    let user = metadata
+        .state()
+        .users()
+        .by_id()
+        .get(&session.bound?.user.id)?;
+    match user.status {
+        UserStatus::Inactive => Some(EvictionReason::UserInactive),
+        UserStatus::Active => {
+            has_revoked_token(metadata, session).then_some(EvictionReason::InvalidToken)
+        }
+    }
+}
+
+pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut Reads) {
+    let metadata = step.metadata;
+    // Metadata that is being refilled lacks tokens that exist. The node serves nothing meanwhile.
+    if metadata.is_recovering() {
+        return;
+    }
+    let ended = step.sessions.all().filter_map(|(id, session)| {
+        Some((id, session.protocol(), reason_to_end(metadata, session)?))
+    });
+    for (id, protocol, reason) in Vec::from_iter(ended) {
+        // The listener checks the credential of each further request.
+        if protocol == Protocol::Http {
+            if reason == EvictionReason::InvalidToken {
+                reads.end_waiting_reads(step, id, None);
+            }
+            continue;
+        }
+        if let Some(bound) = step.expel(id, reason) {
+            step.end_session(bound.client, bound.epoch);
+        }
+        links::disconnect(step, reads, id);
+    }
+    for (key, epoch) in step.sessions.keyed_logins.review(metadata, step.tick) {
+        if !metadata.is_ending(key, epoch) {
+            step.end_session(key, epoch);
+        }
+    }
+}

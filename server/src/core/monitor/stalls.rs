@@ -1,0 +1,72 @@
+//! For how long each consumer group has had unread messages without moving.
+//!
+//! The node compares samples of the offsets in its memory. A member that hangs stops only its own
+//! partitions, so a group's time is that of its worst partition.
+
+use std::collections::BTreeMap;
+
+use biplane_vsr::constants::TICK_MICROS;
+
+use super::planes::Planes;
+use super::usage::{ConsumerRow, GroupKey, Position, UsagePage};
+
+/// Ticks between two samples, and how many partitions and offsets add another such period.
+const SAMPLE_TICKS: u64 = 100;
+const VISITS_PER_PERIOD: u64 = 250;
+
+#[derive(Debug, Default)]
+pub(crate) struct Stalls {
+    due: u64,
+    /// The tick since which each position has had unread messages.
+    since: BTreeMap<(GroupKey, Position), u64>,
+    /// As of the last sample, for the groups whose figures are current.
+    seconds: BTreeMap<GroupKey, u64>,
+}
+
+impl Stalls {
+    pub(super) fn sample(&mut self, planes: Planes<'_>, now: u64) {
+        if now < self.due {
+            return;
+        }
+        let before = std::mem::take(&mut self.since);
+        self.seconds.clear();
+        let visits = planes.visit_unread(|group, position, is_doubtful| {
+            let since = before.get(&(group, position)).copied().unwrap_or(now);
+            self.since.insert((group, position), since);
+            if !is_doubtful {
+                let longest = self.seconds.entry(group).or_default();
+                *longest = (*longest).max((now - since) * TICK_MICROS / 1_000_000);
+            }
+        });
+        self.due = now + SAMPLE_TICKS * (1 + visits as u64 / VISITS_PER_PERIOD);
+    }
+
+    pub(crate) fn seconds_max(&self) -> u64 {
+        self.seconds.values().copied().max().unwrap_or(0)
+    }
+
+    pub(crate) fn add_to(&self, mut page: UsagePage<ConsumerRow>) -> UsagePage<ConsumerRow> {
+        for row in &mut page.rows {
+            let seconds = |group| {
+                self.seconds
+                    .get(&group)
+                    .copied()
+                    .filter(|_| row.lag > 0)
+                    .unwrap_or(0)
+            };
+            row.stalled_seconds = row.group.map(seconds);
+        }
+        page
+    }
+
+    pub(super) fn check_invariants(&self, now: u64) {
+        assert!(
+            self.since.values().all(|since| *since <= now),
+            "a stall began in the past"
+        );
+        assert!(
+            self.seconds.len() <= self.since.len(),
+            "only a group with unread messages stalls"
+        );
+    }
+}

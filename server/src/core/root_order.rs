@@ -1,0 +1,34 @@
+//! The order that `recover root-password` leaves in the folder of a stopped node.
+
+use biplane_journal::{DiskPath, DiskView};
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use super::checked_json;
+
+/// Two hashes of root's password. The order is void once the old one is gone, so a copy of the
+/// folder cannot undo a later change.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RootOrder {
+    pub(crate) old_hash: String,
+    pub(crate) new_hash: String,
+}
+
+impl RootOrder {
+    pub(crate) const FILE: &str = "root-password.order";
+
+    pub(super) fn path() -> DiskPath {
+        DiskPath::new(Self::FILE).expect("the name of an order is legal")
+    }
+
+    pub(super) fn read(disk: &dyn DiskView) -> Option<Self> {
+        let file = Self::FILE;
+        let order = checked_json::read(disk, &Self::path());
+        if order.is_some() {
+            warn!(file, "asking for the lead, to reset root's password");
+        } else if matches!(disk.len(&Self::path()), Ok(Some(_))) {
+            warn!(file, "ignoring an order that cannot be read; give it again");
+        }
+        order
+    }
+}

@@ -1,0 +1,136 @@
+//! A forgotten password is reset: by a manager of users, and for root by `recover`.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Output;
+
+use biplane_wire::Operation;
+
+use super::site::{Site, assert_fails, feed, printed};
+use crate::support::raw_client::{RawClient, RawError};
+use crate::tidy::files;
+
+impl Site {
+    /// Waits for a verdict.
+    pub(super) fn accepts(&mut self, node: usize, user: &str, password: &str) -> bool {
+        self.cluster
+            .wait("a verdict on a login", |cluster| match RawClient::login_as(
+                cluster.address(node),
+                user,
+                password,
+            ) {
+                Ok(_) => Ok(true),
+                Err(RawError::Evicted(_)) => Ok(false),
+                Err(error) => Err(error.to_string()),
+            })
+    }
+
+    pub(super) fn order_root_password(&self, node: usize, flags: &[&str], input: &str) -> Output {
+        let mut command = self.bare("recover root-password --data");
+        feed(
+            command.arg(self.cluster.data(node)).args(flags),
+            input.as_bytes(),
+        )
+    }
+
+    fn order_file(&self, node: usize) -> PathBuf {
+        self.cluster.data(node).join("root-password.order")
+    }
+
+    pub(super) fn start_with_order(&mut self, node: usize) {
+        let file = self.order_file(node);
+        self.cluster.start(node);
+        self.cluster.wait("the end of the order", |_| {
+            (!file.exists())
+                .then_some(())
+                .ok_or("it is open".to_owned())
+        });
+    }
+}
+
+#[test]
+fn a_manager_resets_a_password_but_neither_their_own_nor_that_of_root() {
+    let mut site = Site::start(1);
+    let admin = site.secret("user create admin --admin --with-token");
+    let monitor = site.secret("user create monitor --monitor --with-token");
+    let old = site.secret("user create app --monitor");
+    let reset = |token: &str, user: &str| {
+        feed(
+            &mut site.command(&format!("user password {user} --reset --token={token}")),
+            b"renewed\n",
+        )
+    };
+    for (token, user) in [
+        (&admin[..], "admin"),
+        (&admin, "iggy"),
+        (&admin, "0"),
+        (site.token(), "iggy"),
+        (&monitor, "app"),
+        (&monitor, "monitor"),
+    ] {
+        assert_fails(reset(token, user), 1, "never for your own");
+    }
+    assert_fails(reset(&admin, "nobody"), 1, "no user");
+    printed(reset(&admin, "app"));
+    // The protocol's command demands the old password, whatever follows its body.
+    let changed = site.cluster.raw(0).write(
+        Operation::ChangePassword,
+        b"\x02\x03app\x00\x05other\x02\x03app",
+    );
+    assert!(
+        matches!(changed, Err(RawError::Rejected(42))),
+        "{changed:?}"
+    );
+    assert!(site.accepts(0, "app", "renewed") && !site.accepts(0, "app", &old));
+    site.audited("outcome=done action=reset_password object=app user=admin");
+}
+
+#[test]
+fn a_single_node_takes_a_new_root_password() {
+    let mut site = Site::start(1);
+    assert_fails(site.order_root_password(0, &[], ""), 1, "stop it first");
+    site.cluster.kill_all();
+    assert_fails(
+        site.order_root_password(0, &["--password-stdin"], "x\n"),
+        1,
+        "3 to 100",
+    );
+    printed(site.order_root_password(0, &["--password-stdin"], "renewed\n"));
+    assert!(
+        !fs::read_to_string(site.order_file(0))
+            .unwrap()
+            .contains("renewed")
+    );
+    site.start_with_order(0);
+    assert!(site.accepts(0, "iggy", "renewed") && !site.accepts(0, "iggy", "iggy"));
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_backup_node_takes_the_lead_and_resets_root_once() {
+    let mut site = Site::start(3);
+    let node = (site.cluster.primary() + 2) % 3;
+    site.cluster.stop(&[node]);
+    let password = printed(site.order_root_password(node, &[], ""));
+    let order = fs::read(site.order_file(node)).unwrap();
+    site.start_with_order(node);
+    assert_eq!(site.cluster.primary(), node);
+    for node in site.cluster.all() {
+        assert!(site.accepts(node, "iggy", password.trim()) && !site.accepts(node, "iggy", "iggy"));
+    }
+    site.audited("outcome=done action=recover_root_password object=iggy");
+
+    // An order that comes back, as with a copy of the folder, undoes no later change.
+    printed(feed(
+        &mut site.command("user password iggy"),
+        format!("{password}later\n").as_bytes(),
+    ));
+    fs::write(site.order_file(node), order).unwrap();
+    let backup = site.cluster.folder().join("backup");
+    printed(site.command("backup").arg(&backup).output().unwrap());
+    assert!(files(&backup, &[".order"]).is_empty());
+    site.cluster.stop(&[node]);
+    site.start_with_order(node);
+    site.audited("outcome=failed action=recover_root_password");
+    assert!(site.accepts(node, "iggy", "later"));
+}
