@@ -2,20 +2,33 @@
 
 use super::{code_of, read, report, root, sources_of};
 
-/// Each folder with its modules from the bottom up. A module imports only those before it.
-const FOLDERS: &[(&str, &[&str])] = &[(
-    "core::clients",
-    &[
-        // Data and conversions, which know no `Step`.
-        "admission attempts claims delivery moves holds unplaced route_views sequence request",
-        "early_sends keyed_logins managed pending session options records codec reply",
-        "step",
-        // Handlers.
-        "audited identity resolve system members crowding frozen groups sends polls offsets purges",
-        "reads writes read_state waiting links login revoked",
-        "dispatch",
-    ],
-)];
+/// Each folder with its modules from the bottom up. A module imports only those before it. A name
+/// with a capital is a type of the folder's own file, which the later modules extend.
+const FOLDERS: &[(&str, &[&str])] = &[
+    (
+        "core::clients",
+        &[
+            // Data and conversions, which know no `Step`.
+            "admission attempts claims delivery moves holds unplaced route_views sequence request",
+            "early_sends keyed_logins managed pending session options records codec reply",
+            "step",
+            // Handlers.
+            "audited identity resolve system members crowding frozen groups sends polls",
+            "offsets purges reads writes read_state waiting links login revoked",
+            "dispatch",
+        ],
+    ),
+    (
+        "core::agreement",
+        &[
+            "queues small_file lineage origin rest report peers",
+            "features barriers clock copies folders freezing front history keys lead reliance",
+            "root root_reset settings syncs view_floor",
+            "Agreement",
+            "conditions invariants orders past",
+        ],
+    ),
+];
 
 /// The first segment of each path in `tree`, which begins like `a::b` or `{a, b::{c, d}}`.
 fn first_segments(tree: &str) -> Vec<&str> {
@@ -59,9 +72,11 @@ fn modules_of_a_folder_import_only_downward() {
         let mut unchecked = sources_of(folder);
         unchecked.retain(|file| file.starts_with(&path));
         for (index, module) in order.iter().enumerate() {
+            if module.starts_with(char::is_uppercase) {
+                continue;
+            }
             for file in sources_of(&format!("{folder}::{module}")) {
                 let depth = file.components().count() - path.components().count();
-                // An item of the folder's own file is refused too: that file stands above all.
                 for name in imports(&read(&file), folder, depth) {
                     if !order[..=index].contains(&name.as_str()) {
                         problems.push(format!("{} imports {name}", file.display()));
