@@ -22,6 +22,8 @@ const ALIKE_MAX: usize = 3;
 const WINDOW_TICKS: u64 = 6_000;
 /// Ticks from the first line that is left out to the line that counts them.
 const SUMMARY_TICKS: u64 = 1_000;
+/// While a flood lasts, each window and each such pause is twice the last one, up to this.
+const PERIOD_TICKS_MAX: u64 = 48_000;
 /// Bytes of an object or a detail; the rest is cut.
 const FIELD_BYTES_MAX: usize = 4_096;
 
@@ -137,22 +139,41 @@ pub(crate) enum Verdict {
     LoggedIn,
 }
 
+#[derive(Debug, Default)]
+struct Period {
+    ticks: u64,
+    ends_at: u64,
+    has_omitted: bool,
+}
+
+impl Period {
+    fn begin(&mut self, ticks_min: u64, now: u64) {
+        let is_flood = std::mem::take(&mut self.has_omitted) && now < self.ends_at + ticks_min;
+        self.ticks = match is_flood {
+            true => (2 * self.ticks).min(PERIOD_TICKS_MAX),
+            false => ticks_min,
+        };
+        self.ends_at = now + self.ticks;
+    }
+}
+
 /// The limited lines of one kind in the present window, each as a digest.
 #[derive(Debug, Default)]
 struct Window {
-    ends_at: u64,
+    period: Period,
     lines: Vec<u64>,
 }
 
 impl Window {
     fn admits(&mut self, digest: u64, now: u64) -> bool {
-        if now >= self.ends_at {
-            self.ends_at = now + WINDOW_TICKS;
+        if now >= self.period.ends_at {
+            self.period.begin(WINDOW_TICKS, now);
             self.lines.clear();
         }
         let alike = self.lines.iter().filter(|line| **line == digest).count();
         let has_room = self.lines.len() < LINES_MAX && alike < ALIKE_MAX;
         self.lines.extend(has_room.then_some(digest));
+        self.period.has_omitted |= !has_room;
         has_room
     }
 }
@@ -166,7 +187,7 @@ pub(crate) struct Audit {
     forbidden: Window,
     logins: Window,
     omitted: u64,
-    summary_at: Option<u64>,
+    summary: Period,
     /// The op of the last change that has its line. A retry gets the same reply again.
     last_op: u64,
 }
@@ -215,30 +236,32 @@ impl Audit {
         if is_admitted {
             write(actor, deed, verdict);
         } else {
+            if self.omitted == 0 {
+                self.summary.begin(SUMMARY_TICKS, now);
+            }
             self.omitted += 1;
-            self.summary_at.get_or_insert(now + SUMMARY_TICKS);
+            self.summary.has_omitted = true;
         }
         is_admitted
     }
 
     pub(super) fn on_tick(&mut self, now: u64) {
-        if self.summary_at.is_some_and(|tick| now >= tick) {
+        if now >= self.summary.ends_at {
             self.flush();
         }
     }
 
     /// Says how many lines were left out.
     pub(super) fn flush(&mut self) {
-        if self.summary_at.take().is_some() {
+        if self.omitted > 0 {
             let omitted = std::mem::take(&mut self.omitted);
             warn!(target: TARGET, omitted, "lines were left out");
         }
     }
 
-    pub(super) fn check_invariants(&self) {
-        assert_eq!(
-            self.omitted > 0,
-            self.summary_at.is_some(),
+    pub(super) fn check_invariants(&self, now: u64) {
+        assert!(
+            self.omitted == 0 || now < self.summary.ends_at,
             "lines that were left out are reported"
         );
     }

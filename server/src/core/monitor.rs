@@ -206,7 +206,7 @@ impl Monitor {
             self.catch_ups_due <= now + catch_up::CHECK_TICKS,
             "catching up is checked regularly"
         );
-        self.audit.check_invariants();
+        self.audit.check_invariants(now);
         self.stalls.check_invariants(now);
         // Until then the metadata plane announces no deletion.
         if metadata.is_topology_settled() {

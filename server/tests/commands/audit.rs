@@ -187,29 +187,28 @@ fn ten_thousand_refusals_add_few_lines_and_hide_no_change() {
     let mut raw = RawClient::login_with(site.cluster.address(0), &reader).unwrap();
     let mut root = site.cluster.raw(0);
     let before = site.logs().lines().count();
-    for number in 0..10_000 {
+    let send = send_body("s", "t", 0, 1, b"x");
+    for round in 0..100 {
+        let name = format!("\x03s{round:02}");
         raw.next_request();
-        let name = format!("\x05s{number:04}");
-        match number % 100 {
-            0 => assert!(raw.write(Operation::CreateStream, name.as_bytes()).is_err()),
-            1..=5 => assert_eq!(
-                site.call(0, &name[1..], "GET /streams", &Value::Null)
-                    .status,
-                401
-            ),
-            _ => {
-                let sent = raw.write(Operation::SendMessages, &send_body("s", "t", 0, 1, b"x"));
-                assert!(matches!(sent, Err(RawError::Status(41))), "{sent:?}");
-            }
+        assert!(raw.write(Operation::CreateStream, name.as_bytes()).is_err());
+        assert_eq!(
+            site.call(0, &name[1..], "GET /streams", &Value::Null)
+                .status,
+            401
+        );
+        for _ in 0..98 {
+            raw.post(Operation::SendMessages, 0, &send).unwrap();
         }
-        if number % 500 == 0 {
+        assert_eq!(raw.drain().unwrap(), 98);
+        if round % 5 == 0 {
             root.next_request();
             root.write(Operation::CreateStream, name.as_bytes())
                 .unwrap();
         }
     }
-    assert_eq!(refusals(&site, "missing_right"), 9_500.0);
-    assert_eq!(refusals(&site, "invalid_token"), 500.0);
+    assert_eq!(refusals(&site, "missing_right"), 9_900.0);
+    assert_eq!(refusals(&site, "invalid_token"), 100.0);
     site.cluster.stop_all();
     let logs = site.logs();
     assert!(logs.lines().count() - before < 100, "{logs}");

@@ -107,6 +107,8 @@ fn rules_and_dashboard_name_only_what_a_node_exports() {
     let mut raw = cluster.raw(primary);
     cluster.send(&mut raw, "orders", 0, &[9]);
     cluster.store_offset("orders", 0, "7", 0);
+    let groups = format!("{}/orders/consumer-groups", site::TOPICS);
+    cluster.call("POST", &groups, &serde_json::json!({ "name": "billing" }));
     let in_use = cluster.scrape(primary).unwrap();
     // Some series exist only while a node is not ready.
     cluster.stop(&[2]);
