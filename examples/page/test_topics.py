@@ -227,8 +227,14 @@ def lag_is_trouble(cluster, page, out):
     page.width(DESKTOP)
 
 
+def positions(page: dict[str, list[dict[str, object]]]) -> list[dict[str, object]]:
+    """The rows of consumers, without the one figure that grows by itself."""
+    return [{**row, "stalled_seconds": None} for row in page["rows"]]
+
+
 def a_topic_opens(cluster, page, out):
-    before = cluster.ask("GET", "/status/consumers?partitions=9")
+    consumers = "/status/consumers?partitions=9"
+    before = positions(cluster.ask("GET", consumers))
     page.click("#reasons a")
     page.shows("topic-name", "shop/orders")
     page.shows("topic-readers", "12,006")
@@ -251,7 +257,7 @@ def a_topic_opens(cluster, page, out):
     page.lists(range(100, 120))
     page.look(offset="-1")
     page.shows("reading", "must be a whole number")
-    assert cluster.ask("GET", "/status/consumers?partitions=9") == before, "looking moves nothing"
+    assert positions(cluster.ask("GET", consumers)) == before, "looking moves nothing"
 
 
 def payloads_stay_text(cluster, page, out):
