@@ -233,6 +233,8 @@ impl Group {
             self.step_repair(RepairStep::Advance, cx);
         }
         self.heal(cx);
+        // Before retention, whose pass then waits for the flush.
+        self.advance_held(cx);
         let head = self.part.replica.op_head();
         self.remove_segments(cx);
         // Without peers a marker commits at once.
@@ -349,10 +351,17 @@ impl Group {
                 Next::OffsetsRestart => return self.purge.reach_batch(header.op()),
                 Next::Diverged(reason) => return self.give_up(Some(reason), cx),
             }
+            let is_held = self.may_hold(cx) && self.storage.held.admit(&prepare, &self.part, cx);
+            let part = &mut self.part;
             let applied = part.apply(&header, prepare, cx);
-            self.storage
-                .flusher
-                .note_committed(applied.new_bytes, cx.now);
+            if is_held {
+                self.storage.flusher.note_held(applied.new_bytes);
+            } else {
+                self.storage.held.release();
+                self.storage
+                    .flusher
+                    .note_committed(applied.new_bytes, cx.now);
+            }
             self.clients.on_applied(&header, &applied, part, cx);
             if header.client().0 == AUTO_COMMIT_CLIENT
                 && let Some(next) = self.clients.next_auto_commit(&header, part)
@@ -462,6 +471,7 @@ impl Group {
         cx.provider.forget(self.part.id());
         self.part.evict_all(cx);
         self.storage.cancel_debt(cx);
+        self.storage.held.end(&self.part, cx);
         cx.loaded.remove(&self.part.id());
         self.withdraw(|_| true, cx);
         let held = self.offers.held().map(std::mem::take).unwrap_or_default();

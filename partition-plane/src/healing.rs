@@ -17,6 +17,8 @@ mod mend;
 mod serve;
 mod spot;
 
+use std::collections::BTreeMap;
+
 use biplane_journal::DiskCompletion;
 use biplane_vsr::Unready;
 use biplane_wire::marks::Mark;
@@ -51,6 +53,9 @@ pub(crate) struct Healing {
     inspector: Inspector,
     mender: Mender,
     server: Server,
+    /// The last request of each peer, while held messages are being written. Told that they are not
+    /// here, the peer might give them up.
+    postponed: BTreeMap<ReplicaId, ReplicaFrame>,
     /// An operator accepts the loss of what cannot be repaired.
     is_accepting: bool,
 }
@@ -77,6 +82,7 @@ impl Healing {
             && self.inspector.is_idle()
             && self.mender.is_idle()
             && self.server.is_idle()
+            && self.postponed.is_empty()
     }
 
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
@@ -104,6 +110,9 @@ impl Healing {
         storage: &mut Storage,
         cx: &mut Context,
     ) {
+        for (from, request) in std::mem::take(&mut self.postponed) {
+            self.on_frame((from, &request), standing, part, storage, cx);
+        }
         if standing.is_locked {
             self.inspector.abandon();
             return self.mender.abandon();
@@ -152,9 +161,15 @@ impl Healing {
         (from, frame): (ReplicaId, &ReplicaFrame),
         standing: Standing,
         part: &mut Partition,
+        storage: &Storage,
         cx: &mut Context,
     ) {
         match frame {
+            ReplicaFrame::RequestStateTransfer(_) | ReplicaFrame::RequestStateChunk(_)
+                if storage.held.awaits_flush(part) && !storage.is_failing(cx) =>
+            {
+                self.postponed.insert(from, frame.clone());
+            }
             ReplicaFrame::RequestStateTransfer(it) => {
                 serve::describe((from, it.header().nonce()), standing, part, cx);
             }

@@ -204,6 +204,7 @@ mod node {
     pub(crate) mod files;
     pub(crate) mod findings;
     pub(crate) mod fingerprints;
+    pub(crate) mod holders;
     pub(crate) mod incarnations;
     pub(crate) mod io;
     pub(crate) mod lineage;

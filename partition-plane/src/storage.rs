@@ -3,6 +3,7 @@
 mod anchor;
 pub(crate) mod checkpoints;
 pub(crate) mod flush;
+mod held;
 mod offsets;
 pub(crate) mod opening;
 mod receipts;
@@ -19,6 +20,7 @@ use biplane_wire::Op;
 
 use self::checkpoints::Checkpoints;
 use self::flush::Flusher;
+use self::held::Held;
 use self::offsets::OffsetWriter;
 use self::receipts::ReceiptWriter;
 use self::reservation::Reservation;
@@ -40,6 +42,7 @@ pub(crate) struct Storage {
     pub(crate) superblock: Superblock,
     pub(crate) log: PrepareLog,
     pub(crate) flusher: Flusher,
+    pub(crate) held: Held,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) offsets: OffsetWriter,
     pub(crate) syncer: Syncer,
@@ -62,6 +65,7 @@ impl Storage {
             superblock,
             log,
             flusher: Flusher::default(),
+            held: Held::default(),
             checkpoints,
             offsets: OffsetWriter::default(),
             syncer: Syncer::default(),
@@ -74,12 +78,13 @@ impl Storage {
     }
 
     pub(crate) fn wake(&self, part: &Partition, cx: &Context) -> u64 {
-        let is_dirty = part.state.offsets.is_dirty();
+        let is_dirty = part.state.offsets.is_dirty() && !self.held.is_waiting();
         let retries = self.superblock.wake().min(self.log.wake());
         let timers = self.syncer.wake().min(self.retention.wake());
         retries
             .min(timers)
             .min(self.flusher.wake(part, cx))
+            .min(self.held.wake(cx))
             .min(self.shedder.wake(part))
             .min(self.checkpoints.wake(part, self.flusher.since().is_some()))
             .min(while_busy(is_dirty))
@@ -148,12 +153,41 @@ impl Storage {
         self.receipts = ReceiptWriter::Due;
     }
 
+    /// Whether nothing here speaks against held ops.
+    pub(crate) fn may_hold(&self, cx: &Context) -> bool {
+        !self.log.awaits_files(cx)
+            && !self.syncer.is_forced()
+            && cx.resident_total <= cx.limits.resident_bytes_max
+    }
+
+    /// Releases the held ops when they are due, and ends their hold when the files have them.
+    pub(crate) fn follow_held(&mut self, part: &Partition, cx: &mut Context) {
+        let log = part.replica.log();
+        // Only an op whose messages the segments have can leave memory.
+        let is_synced = |op| log.is_durable(op) || !log.contains(op);
+        if let Some(op) = self.held.follow_log(is_synced, cx)
+            && !(self.log.may_restart_at(op) && self.superblock.record_commit(op, part, cx))
+        {
+            self.held.release();
+        }
+        if self.held.is_waiting()
+            && (self.flusher.is_due(part, false, cx) || self.retention.awaits_flush(part, cx))
+        {
+            self.held.release();
+        }
+        let has_offsets = |op| self.offsets.has_written(op, part);
+        if !self.held.has_messages(part) && self.held.newest_op().is_some_and(has_offsets) {
+            self.held.end(part, cx);
+        }
+    }
+
     /// Tells the plane what the disk lacks of the applied ops.
     pub(crate) fn report_debt(&mut self, part: &Partition, cx: &mut Context) {
         let unflushed = self.flusher.since().filter(|_| !part.is_flushed());
         let unwritten = earlier(unflushed, self.checkpoints.writing_since());
         let unsynced = self.syncer.unsynced();
         let unsynced_since = earlier(unwritten, unsynced.since);
+        let unsynced_since = earlier(unsynced_since, self.held.unsynced_since(part));
         let unwritten_since = match part.state.is_in_memory() {
             // A kill takes nothing that a prepare log has, or whose answer waits for its write.
             false => None,
@@ -195,6 +229,7 @@ impl Storage {
         if self.checkpoints.holds_flush() {
             return;
         }
+        self.held.release();
         if part.state.is_in_memory()
             && let Some(end) = flush::next_end(part, &cx.limits)
         {

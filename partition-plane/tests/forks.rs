@@ -48,7 +48,7 @@ fn stop_all(world: &mut World) {
     }
 }
 
-fn contains(disk: &MemoryDisk, path: &DiskPath, payload: &[u8]) -> bool {
+pub(crate) fn contains(disk: &MemoryDisk, path: &DiskPath, payload: &[u8]) -> bool {
     let Some(bytes) = disk.get(path) else {
         let mut entries = disk.list(path).unwrap().into_iter();
         return entries.any(|entry| contains(disk, &path.join(&entry.name).unwrap(), payload));

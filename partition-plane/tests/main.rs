@@ -11,6 +11,7 @@ mod damage;
 mod dormant;
 mod forks;
 mod gap_batches;
+mod held;
 mod hot_path;
 mod indexes;
 mod layers;

@@ -244,6 +244,7 @@ impl Core {
         conditions.delays = delays;
         conditions.is_closed |= self.stop.is_stopping();
         conditions.is_disk_full = self.is_disk_full;
+        conditions.disk_room = self.room.free();
         conditions.disk_grant = self.backlog.grant();
         conditions.lacks_inodes = self.lacks_inodes;
         self.queue_shard(shard::Input::Tick(Box::new(conditions)));

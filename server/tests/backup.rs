@@ -13,6 +13,7 @@ mod finals;
 mod freezes;
 mod full_stores;
 mod generations;
+mod held;
 mod histories;
 mod key_changes;
 mod later_runs;

@@ -10,7 +10,7 @@ mod crashes;
 mod expiring;
 mod first_boot;
 mod forgetting;
-mod forks;
+pub(crate) mod forks;
 mod freeze;
 mod handover;
 mod histories;

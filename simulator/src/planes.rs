@@ -227,6 +227,7 @@ impl PlanesNode {
         uses.map(|held| {
             held.uncommitted
                 + held.unflushed
+                + held.held
                 + held.cached
                 + held.last
                 + held.logged
@@ -282,6 +283,9 @@ impl PlanesNode {
     /// What the driver tells the core with a tick.
     fn tick_inputs(&mut self) -> Vec<Input> {
         self.unwritten /= 2;
+        if self.planes().any(|plane| plane.held_disk_bytes() > 0) {
+            self.marks.note_held();
+        }
         // With a tight budget the free space is tight too.
         let room = self.variation.budget.map_or(u64::MAX, |it| it as u64 / 2);
         let tick = [

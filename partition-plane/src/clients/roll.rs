@@ -29,7 +29,10 @@ impl Filling {
         Self {
             bytes: part.segments.gap_runs.weight(active) + unwritten.sum::<u64>(),
             began_micros: match active.size {
-                0 => now_micros,
+                0 => part
+                    .unwritten()
+                    .next()
+                    .map_or(now_micros, |batch| batch.timestamp),
                 _ => first.map_or(0, |entry| entry.timestamp),
             },
         }

@@ -124,6 +124,7 @@ impl Group {
             return cx.send(&self.part.spec, from, answer);
         }
         self.offers.note_peer_behind(cx);
+        self.storage.held.release();
         if self.lacks_checkpoint() && self.part.has_applied_log() && self.accepts_requests() {
             let no_op = Marker::NoOp.frame(self.part.id());
             // Refused, it is proposed again when the peer asks again.

@@ -172,10 +172,45 @@ impl Group {
 
     pub(super) fn write_offsets(&mut self, cx: &mut Context) {
         while !self.is_moving_files()
+            && !self.storage.held.is_waiting()
             && let Some((token, key)) = self.storage.offsets.write_next(&mut self.part, cx)
         {
             self.clients.confirmations.on_store_started(key, token);
         }
+    }
+
+    /// Whether the prepare log may stand in for the files. Purges, transfers and the repair of
+    /// damage go by the files alone.
+    pub(super) fn may_hold(&self, cx: &Context) -> bool {
+        self.part.state.is_persisted()
+            && self.storage.may_hold(cx)
+            && !self.purge.is_due()
+            && !self.transfer.is_busy()
+            && !self.offers.is_holding()
+            && !self.part.needs_state()
+            && !self.part.faults.is_damaged()
+    }
+
+    /// Starts to write the held ops if they cannot wait any more.
+    pub(super) fn advance_held(&mut self, cx: &mut Context) {
+        if self.storage.held.is_empty() {
+            return;
+        }
+        if !self.may_hold(cx) {
+            self.storage.held.release();
+        }
+        self.storage.follow_held(&self.part, cx);
+        if self.storage.held.awaits_flush(&self.part)
+            && self.storage.flusher.is_due(&self.part, true, cx)
+            && !self.is_moving_files()
+        {
+            self.storage.start_flush(&mut self.part, cx);
+        }
+    }
+
+    pub(crate) fn write_held(&mut self, cx: &mut Context) {
+        self.storage.held.release();
+        self.settle(cx);
     }
 
     /// Everything committed goes to disk now, and then a log that is in memory.
@@ -189,6 +224,7 @@ impl Group {
     }
 
     pub(crate) fn sync_committed(&mut self, cx: &mut Context) {
+        self.storage.held.release();
         self.storage.flusher.force();
         self.storage.syncer.force();
         self.write_offsets(cx);

@@ -58,7 +58,8 @@ impl Group {
 
     pub(super) fn heal_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame, cx: &mut Context) {
         let (standing, healing) = (self.standing(), self.healing.get_or_insert_default());
-        healing.on_frame((from, frame), standing, &mut self.part, cx);
+        self.storage.held.release();
+        healing.on_frame((from, frame), standing, &mut self.part, &self.storage, cx);
     }
 
     /// A completion; `false` when it is another machine's.

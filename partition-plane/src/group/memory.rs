@@ -18,8 +18,10 @@ pub struct MemoryUse {
     pub waiting: usize,
     /// Not applied yet.
     pub uncommitted: usize,
-    /// Applied, and not in the segments yet.
+    /// Applied, and not in the segments yet, without [`Self::held`].
     pub unflushed: usize,
+    /// Applied, and [held](crate::RecoveryOptions::hold_ticks) back from the segments.
+    pub held: usize,
     /// In the segments, and kept for repair and for readers of the tail.
     pub cached: usize,
     /// The last applied prepare once it is in the segments. An election needs it, so only a later
@@ -37,7 +39,7 @@ pub struct MemoryUse {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kept {
-    /// [`MemoryUse::logged`], by a checkpoint.
+    /// [`MemoryUse::logged`], by a checkpoint, or [`MemoryUse::held`] by a flush if that is more.
     Logged,
     /// [`MemoryUse::last`]. A primary commits a no-op, which makes the batch cache on all replicas.
     Last,
@@ -75,9 +77,15 @@ impl Group {
 
     pub(crate) fn memory_use(&self) -> MemoryUse {
         let (state, replica) = (&self.part.state, &self.part.replica);
-        let on_disk = self.part.resident_on_disk();
-        let unflushed = state.resident.range(on_disk..);
-        let unflushed: usize = unflushed.map(|entry| entry.message.size()).sum();
+        let held = self.storage.held.bytes(&self.part);
+        let unflushed = match self.storage.held.is_waiting() {
+            true => held,
+            false => self
+                .part
+                .unwritten_ops()
+                .map(|entry| entry.message.size())
+                .sum(),
+        };
         let last = state.resident.back().filter(|_| unflushed == 0);
         let last = last.map_or(0, |entry| entry.message.size());
         let cached = state.resident_bytes - unflushed - last;
@@ -85,7 +93,8 @@ impl Group {
         MemoryUse {
             waiting: self.lines.bytes(),
             uncommitted: replica.unapplied_bytes(),
-            unflushed,
+            unflushed: unflushed.saturating_sub(held),
+            held: held.min(unflushed),
             cached,
             last: match state.resident.is_empty() {
                 true => self.last_applied().map_or(0, Message::size),
@@ -112,6 +121,11 @@ impl Group {
 
     pub(crate) fn release(&mut self, kept: Kept, cx: &mut Context) {
         match kept {
+            Kept::Logged
+                if self.storage.held.bytes(&self.part) > self.storage.log.memory(&self.part) =>
+            {
+                self.storage.held.release()
+            }
             Kept::Logged => self.storage.log.want_memory(),
             Kept::Last if self.may_displace(cx) => {
                 // Refused, it is proposed again when the host asks again.

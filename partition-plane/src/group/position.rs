@@ -48,6 +48,8 @@ impl Group {
     pub(super) fn give_up(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         match reason {
             Some(reason) if self.part.state.is_persisted() => {
+                // An operator looks for the lost messages in the quarantined segments.
+                self.storage.held.release();
                 cx.findings.ask_reset(self.part.id(), reason)
             }
             Some(_) => self.detach(reason, cx),

@@ -157,6 +157,7 @@ impl Group {
     /// What holds between any two steps.
     pub(crate) fn check_invariants(&self) {
         self.part.check_invariants(self.transfer.is_installing());
+        self.storage.held.check_invariants(&self.part);
         self.repair.requester().check_invariants();
         self.transfer.puller().check_invariants();
     }

@@ -109,7 +109,7 @@ impl Group {
     pub(crate) fn make_up_ticks(&mut self, cx: &mut Context) {
         let has_missed_news = self.clock.ticked_at < cx.now
             && self.part.replica.leads()
-            && self.storage.flusher.since().is_some();
+            && self.storage.flusher.bytes() > 0;
         if !has_missed_news {
             return self.skip_to(cx.now);
         }

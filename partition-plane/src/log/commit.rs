@@ -119,8 +119,15 @@ impl Partition {
         (!theirs.is_zero() && theirs != ours).then_some(Divergence::BrokenChain { op, applied })
     }
 
+    /// Whether a committed prepare has messages that this replica lacks.
+    pub(crate) fn is_new_batch(&self, prepare: &Message) -> bool {
+        let is_new = |batch: BatchHeader| batch.meta().next_offset() > self.state.committed_next;
+        prepare.header::<PrepareHeader>().op() > self.state.void_through
+            && BatchHeader::of_prepare(prepare).is_some_and(is_new)
+    }
+
     /// Whether the applied op is a roll marker.
-    fn is_at_roll(&self) -> bool {
+    pub(crate) fn is_at_roll(&self) -> bool {
         self.replica.applied_header().is_some_and(Marker::is_roll)
     }
 

@@ -16,6 +16,7 @@ use super::disk_state::DiskState;
 use super::files::SharedFiles;
 use super::findings::Findings;
 use super::fingerprints::Fingerprints;
+use super::holders::Holders;
 use super::incarnations::Incarnations;
 use super::io::{Output, Outputs};
 use super::lineage::Lineage;
@@ -67,6 +68,7 @@ pub(crate) struct Context {
     pub(crate) disk: DiskState,
     pub(crate) files: SharedFiles,
     pub(crate) budgets: Budgets,
+    pub(crate) holders: Holders,
     pub(crate) findings: Findings,
     pub(crate) retention: RetentionPolicy,
     pub(crate) read_index: ReadIndex,
@@ -110,6 +112,7 @@ impl Context {
             identity,
             provider: transfer::Provider::new(provider_config(identity, &config.limits)),
             budgets: Budgets::new(1, &config.limits),
+            holders: Holders::new(&options, 1),
             limits: config.limits,
             timers: config.timers,
             view_probe_attempts_max: config.view_probe_attempts_max,
@@ -149,6 +152,7 @@ impl Context {
         limits.park_bytes = (limits.park_bytes / planes).max(largest_frame);
         self.provider = transfer::Provider::new(provider_config(self.identity, limits));
         self.budgets = Budgets::new(planes, limits);
+        self.holders = Holders::new(&self.options, planes);
     }
 
     pub(crate) fn note_loaded(&mut self, group: GroupId, bytes: usize) {

@@ -20,6 +20,9 @@ pub struct Conditions {
     pub features: Features,
     /// The disk is too full for messages, so sends are refused.
     pub is_disk_full: bool,
+    /// Bytes that messages may still take on the disk. Well before they run out, the plane stops
+    /// [holding ops](crate::RecoveryOptions::hold_ticks).
+    pub disk_room: u64,
     /// The host takes no more writes, so those that [wait](crate::Terms::wait_ticks) are refused.
     pub is_closed: bool,
     /// From the [`DiskRule`](crate::DiskRule) of a host that [coordinates](Coordination::ByHost).
@@ -54,6 +57,7 @@ impl Conditions {
             coordination,
             features: Features::ALL,
             is_disk_full: false,
+            disk_room: u64::MAX,
             is_closed: false,
             disk_grant: DiskGrant::default(),
             lacks_inodes: false,

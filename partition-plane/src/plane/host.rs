@@ -10,6 +10,7 @@ use super::coordinator::Coordinator;
 use crate::config::log::Log;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::Config;
+use crate::group::Group;
 use crate::node::clock::MajorityClock;
 use crate::node::io::{Input, Outputs};
 use crate::node::terms::Terms;
@@ -158,6 +159,11 @@ impl PartitionPlane {
         self.change_spread_hosts(conditions.spread_hosts);
         self.steer(conditions.lead);
         self.change_disk_full(conditions.is_disk_full);
+        let is_full = conditions.is_disk_full || conditions.lacks_inodes;
+        let room = if is_full { 0 } else { conditions.disk_room };
+        for holder in self.cx.holders.set_room(room) {
+            self.visit(holder, Group::write_held);
+        }
     }
 
     fn coordinate(&mut self, coordination: Coordination, own_micros: u64) {

@@ -23,6 +23,12 @@ impl PartitionPlane {
             .filter_map(|(id, slot)| Some((*id, slot.running()?.queue_use(self.cx.now))))
     }
 
+    /// The disk space that the files will need for the ops that all groups
+    /// [hold](crate::RecoveryOptions::hold_ticks).
+    pub fn held_disk_bytes(&self) -> u64 {
+        self.cx.holders.disk_bytes()
+    }
+
     /// Where this poll would find its messages now.
     pub fn poll_source(&self, group: GroupId, query: &PollQuery) -> PollSource {
         let running = self.running(group);

@@ -11,7 +11,7 @@ use biplane_wire::{
     Checksum, Message, Op, PrepareHeader, ReplicaId, RoutedRequestHeader, View, prepare, xxh3,
 };
 
-use crate::config::limits::Limits;
+use crate::config::limits::{DurabilityPolicy, Limits};
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
@@ -137,7 +137,31 @@ impl<'a> StoppedNode<'a> {
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
         let tail = self.damaged_tail(spec, &found);
         damage.extend(tail.map_err(|error| error.to_string())?);
+        let log = Damage::of_file(spec.group, recovery::prepare_log::directory(spec));
+        if !stopped_cleanly && self.lacks_committed_ops(spec, &found) && !damage.contains(&log) {
+            damage.push(log);
+        }
+        let written = found.segments.last().map_or(0, |segment| segment.next);
+        let logged = found.log.prepares_above(found.applied());
+        let batches = logged.filter_map(BatchHeader::of_prepare);
+        for held in batches.filter(|batch| batch.base_offset >= written) {
+            progress(held.length);
+        }
         Ok(damage)
+    }
+
+    /// Damage to the last write of a prepare log looks like an unfinished write, and no segment has
+    /// a held op. Only the recorded commit point tells that the op was acknowledged.
+    fn lacks_committed_ops(&self, spec: &GroupSpec, found: &Recovered) -> bool {
+        let has_log = spec.options.durability == DurabilityPolicy::Persisted
+            && self.identity.replica_count > 1
+            && matches!(found.verdict, Verdict::Usable)
+            && !found.has_lost_log();
+        let logged = found.unapplied(found.applied());
+        let ops = logged.map(|prepare| prepare.header::<PrepareHeader>().op());
+        let head = ops.fold(found.applied(), Op::max);
+        let recorded = self.shared.views.row(spec.group, spec.created_revision);
+        has_log && recorded.is_some_and(|views| views.commit_max > head)
     }
 
     /// Earlier releases did not record how far the segments were written, so recovery takes an

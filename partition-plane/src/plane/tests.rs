@@ -6,8 +6,9 @@ mod support;
 use biplane_vsr::Timers;
 
 use self::support::world::World;
-use self::support::{host, send_request, spec};
-use crate::config::limits::{Limits, TopicOptions};
+use self::support::{host, send_request, spec, store_request};
+use crate::config::limits::{DurabilityPolicy, Limits, TopicOptions};
+use crate::format::consumer_offsets::ConsumerKey;
 
 const TICKS_PER_SEND: u64 = 10;
 const SENDS: u64 = 50;
@@ -53,6 +54,39 @@ fn a_replica_is_visited_for_its_deadlines_and_not_on_every_tick() {
     // The tick after the prepare, the commit notice and the flush, and a few for sync rounds.
     assert!(visits[0] <= 7 * SENDS / 2, "{visits:?}");
     assert!(visits[1].max(visits[2]) <= 3 * SENDS / 2, "{visits:?}");
+}
+
+#[test]
+fn held_ops_take_no_ticks() {
+    let spec = spec(TopicOptions {
+        durability: DurabilityPolicy::Persisted,
+        ..TopicOptions::default()
+    });
+    let mut world = World::with_timers(
+        3,
+        Limits::default(),
+        spec,
+        1,
+        host::REVISION,
+        Timers::default(),
+    );
+    world.crash(2, false);
+    world.nodes[2].options.hold_ticks = 12_000;
+    world.boot(2);
+    world.tick(200);
+    for offset in 0..2 {
+        world.send(&[vec![0; 100]]);
+        world.submit(
+            0,
+            store_request(7, 1 + offset, ConsumerKey::Consumer(1), offset),
+        );
+        world.tick(200);
+    }
+    let before = group_ticks(&world)[2];
+    world.tick(1_000);
+    let status = world.status(2).unwrap();
+    assert_eq!((status.committed_next, status.flushed_next), (2, 1));
+    assert!(group_ticks(&world)[2] - before < 20);
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn witnessing(options: &RecoveryOptions) -> Witnessing {
 }
 
 /// Name of the directory of the log.
-pub(super) fn directory(spec: &GroupSpec) -> String {
+pub(crate) fn directory(spec: &GroupSpec) -> String {
     format!("prepares-{}", spec.created_revision)
 }
 

@@ -101,7 +101,7 @@ impl Flusher {
     }
 
     /// Of the committed batches that wait for their write.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -128,6 +128,11 @@ impl Flusher {
             self.since.get_or_insert(now);
             self.rest_since.get_or_insert(now);
         }
+    }
+
+    /// A held batch counts for the thresholds, and has no deadline here.
+    pub(crate) fn note_held(&mut self, bytes: u64) {
+        self.bytes += bytes;
     }
 
     /// Whether the disk is so far behind that nothing more may come into memory: for this group

@@ -75,6 +75,14 @@ impl Retention {
         self.due
     }
 
+    /// Whether a pass is due that would miss something, unless the segments get the unwritten
+    /// messages first.
+    pub(super) fn awaits_flush(&self, part: &Partition, cx: &Context) -> bool {
+        cx.now >= self.due
+            && cx.limits.retention_enabled
+            && Pass::of(part, cx).depends_on_unwritten(part)
+    }
+
     pub(crate) fn note_peer_connected(&mut self) {
         self.owes_repetition = true;
     }

@@ -153,7 +153,13 @@ impl Superblock {
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
-        let record = self.record(views, part, cx);
+        let mut record = self.record(views, part, cx);
+        // The replica will rely on what `record_commit` has under way.
+        if let Some(latest) = self.latest().filter(|_| part.state.is_persisted())
+            && (latest.view, latest.log_view) == (record.view, record.log_view)
+        {
+            record.commit_max = record.commit_max.max(latest.commit_max);
+        }
         // A file that the host never let the plane read must not be replaced.
         let is_shared = cx.files.is_loaded() && self.has_files();
         if is_shared {
@@ -163,6 +169,30 @@ impl Superblock {
             self.persist(record, part, cx);
         }
         is_shared
+    }
+
+    /// Records in the shared file that the applied `op` is committed; `false` if that cannot be
+    /// said of the log that a start would find.
+    pub(super) fn record_commit(&mut self, op: Op, part: &Partition, cx: &mut Context) -> bool {
+        let Some(latest) = self.latest() else {
+            return false;
+        };
+        if latest.commit_max >= op {
+            return true;
+        }
+        let status = part.replica.status();
+        let is_settled = part.replica.is_normal()
+            && part.replica.is_member()
+            && [latest.view, latest.log_view, status.log_view_durable] == [status.view; 3];
+        if !(is_settled && cx.files.is_loaded() && self.has_files()) {
+            return false;
+        }
+        let views = Views {
+            commit_max: op,
+            ..Views::of(part.spec.created_revision, &latest)
+        };
+        cx.files.views.put(part.id(), *self.views.insert(views));
+        true
     }
 
     /// Brings the superblock up to date with the shared file.

@@ -152,6 +152,11 @@ impl PrepareLog {
             .unwrap_or_else(|| part.step(vsr::Input::Truncated { from }, cx));
     }
 
+    /// Whether a checkpoint waits for the partition's files.
+    pub(super) fn awaits_files(&self, cx: &Context) -> bool {
+        self.early.is_some() || self.is_half_full(cx)
+    }
+
     fn is_half_full(&self, cx: &Context) -> bool {
         self.wal
             .as_ref()

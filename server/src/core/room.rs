@@ -4,6 +4,7 @@
 //! its disk will hold. Asking the partitions what they hold is too slow for every send: the node
 //! adds up what comes in, and asks only when that sum nears the free space.
 
+use biplane_partition_plane::PartitionPlane;
 use biplane_wire::ReplicaFrame;
 
 use super::Core;
@@ -36,6 +37,10 @@ impl Default for Room {
 impl Room {
     pub(super) fn set_free(&mut self, bytes: u64) {
         self.free = bytes;
+    }
+
+    pub(super) fn free(&self) -> u64 {
+        self.free
     }
 
     /// Whether a send of so many bytes fits. It counts if it does.
@@ -86,9 +91,16 @@ impl Room {
 impl Core {
     /// Shards that are away come back for the next check of readiness at the latest.
     pub(super) fn recount_room(&mut self) {
-        if self.room.needs_count(self.tick) && Planes::of(&self.metadata, &self.shards).is_some() {
+        if self.room.needs_count(self.tick)
+            && let Some(planes) = Planes::of(&self.metadata, &self.shards)
+        {
+            let held: u64 = planes
+                .partitions
+                .planes()
+                .map(PartitionPlane::held_disk_bytes)
+                .sum();
             let memory = self.memory();
-            let bytes = (memory.waiting + memory.pending) as u64;
+            let bytes = (memory.waiting + memory.pending) as u64 + held;
             self.room.on_counted(self.tick, bytes);
         }
     }

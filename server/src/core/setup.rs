@@ -16,6 +16,8 @@ pub const SERVER_VERSION: &str = "0.9.0";
 pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
 /// Verifying this many bytes of small messages takes about as long as a hop to another thread.
 const SHARD_JOB_BYTES_MIN: usize = 64 << 10;
+/// Two minutes; see [`partition::RecoveryOptions::hold_ticks`].
+const HOLD_TICKS: u64 = 12_000;
 
 /// What a core is opened with. A simulator may shrink limits and timers.
 #[derive(Debug)]
@@ -137,13 +139,15 @@ impl Setup {
         setup.policy.is_encrypted = host.cipher.is_some();
         options.cipher = host.cipher;
         options.page_cache_id = host.page_cache_id;
+        options.hold_ticks = HOLD_TICKS;
         options.offset_lease = config.partition.offset_reservation_lease;
         options.scrub_bytes_per_second = safety.scrub_rate.0;
         options.scrub_interval_ticks = safety.scrub_interval.ticks().into();
         setup
     }
 
-    /// A setup without memory budget, offset lease and scrub. `random` must be new at every start.
+    /// A setup without memory budget, offset lease, scrub and held ops. `random` must be new at
+    /// every start.
     pub fn new(
         config: &Config,
         identity: Identity,

@@ -12,8 +12,8 @@ use crate::support::raw_client::send_body;
 
 const LOST: &[u8] = b"only the third node has this";
 
-/// Waits until node 2 has the eight batches in a partition folder whose name begins so.
-fn await_lost_batches(site: &mut Site, prefix: &str) {
+/// Waits until node 2 has the eight batches in a quarantined segment.
+fn await_lost_batches(site: &mut Site) {
     let count_in = |folder: &Path| {
         let bytes = fs::read(folder.join("00000000000000000000.log")).unwrap_or_default();
         bytes
@@ -24,10 +24,25 @@ fn await_lost_batches(site: &mut Site, prefix: &str) {
     site.cluster.wait("the batches on node 2", |cluster| {
         let folders = fs::read_dir(cluster.data(2).join("streams/0/topics/0/partitions"));
         let folders = folders.into_iter().flatten().flatten();
-        let named =
-            folders.filter(|folder| folder.file_name().to_string_lossy().starts_with(prefix));
+        let named = folders.filter(|folder| {
+            folder
+                .file_name()
+                .to_string_lossy()
+                .starts_with("0.fenced.")
+        });
         let count: usize = named.map(|folder| count_in(&folder.path())).sum();
         (count == 8).then_some(()).ok_or(count.to_string())
+    });
+}
+
+/// Waits until a start of node 2 would know that the one partition with messages has committed
+/// so many ops.
+pub(crate) fn await_recorded_commit(site: &mut Site, ops_min: u8) {
+    site.cluster.wait("the commit point on node 2", |cluster| {
+        let rows = fs::read(cluster.data(2).join("streams/views.superblocks")).unwrap_or_default();
+        // The file ends with the seven bytes of the last commit point, and a checksum.
+        let commit = rows.last_chunk::<15>().map_or(0, |end| end[0]);
+        (commit >= ops_min).then_some(()).ok_or(commit.to_string())
     });
 }
 
@@ -48,7 +63,7 @@ fn third_returns_after(new_batches: u64) {
     for id in 1..=8 {
         site.send_body(&send_body(STREAM, TOPICS[0], 0, id, LOST));
     }
-    await_lost_batches(&mut site, "0");
+    await_recorded_commit(&mut site, 3 + 8);
     site.cluster.kill_all();
     for (node, copy) in copies.iter().enumerate() {
         site.cluster.wipe(node);
@@ -62,7 +77,7 @@ fn third_returns_after(new_batches: u64) {
     assert_eq!(messages(&expected, 0, 0).len() as u64, 3 + new_batches);
 
     site.cluster.start(2);
-    await_lost_batches(&mut site, "0.fenced.");
+    await_lost_batches(&mut site);
     site.cluster.wait_all_ready();
     site.assert_holds(&expected);
     assert_says(&site.cluster.log(2), "the group has lost messages");

@@ -9,6 +9,7 @@ use biplane_server::core::{ClientInput, Input, Pressure};
 pub(super) struct Marks {
     inputs: Vec<(Discriminant<Input>, Option<Discriminant<ClientInput>>)>,
     pressure: Pressure,
+    has_held: bool,
     /// Those that the world has not counted yet.
     pub(super) new: Vec<&'static str>,
 }
@@ -22,6 +23,12 @@ impl Marks {
         if !self.inputs.contains(&kind) {
             self.inputs.push(kind);
             self.new.push(name_of(input));
+        }
+    }
+
+    pub(super) fn note_held(&mut self) {
+        if !std::mem::replace(&mut self.has_held, true) {
+            self.new.push("nodes that held ops");
         }
     }
 

@@ -108,6 +108,9 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
     let options = &mut setup.partition_options;
     options.offset_lease = variation.lease.unwrap_or(options.offset_lease);
     options.jump_lease = variation.jump.unwrap_or(options.jump_lease);
+    if config.tiny_limits || variation.budget.is_some() {
+        options.holders_max = 2;
+    }
     options.scrub_bytes_per_second = if variation.has_scrub { 1 << 20 } else { 0 };
 }
 
@@ -120,6 +123,8 @@ fn shorten_timers(setup: &mut Setup, config: &PlanesConfig) {
     setup.partitions.timers = config.timers.sparing();
     setup.partitions.view_probe_attempts_max = 3;
     setup.partition_options.scrub_interval_ticks = 300;
+    // The longest hold outlasts a run, so that only a need for the files ends it.
+    setup.partition_options.hold_ticks = [30, 300, 12_000][(config.seed % 3) as usize];
     setup.policy.heartbeat_ticks = 300;
     setup.policy.rebalance_micros = 3_000_000;
     setup.policy.catch_up_ticks = 60;

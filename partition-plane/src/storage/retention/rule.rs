@@ -64,6 +64,24 @@ impl Pass {
         below
     }
 
+    /// Whether the messages that the segments lack have begun to expire, or make a segment surplus.
+    pub(super) fn depends_on_unwritten(&self, part: &Partition) -> bool {
+        let Some(oldest) = part.unwritten().next() else {
+            return false;
+        };
+        // Only in a segment does a message from the future begin to age.
+        let age = oldest.timestamp.abs_diff(self.now_micros);
+        let segments = &part.segments;
+        let is_surplus = match self.size {
+            Some(Size::Keep(least)) if segments.count() > 1 => {
+                let unwritten: u64 = part.unwritten().map(|batch| batch.meta().len).sum();
+                segments.weight(segments.count()) - segments.weight(1) + unwritten >= least
+            }
+            _ => false,
+        };
+        is_surplus || self.expiry.is_some_and(|expiry| age >= expiry)
+    }
+
     fn has_expired(&self, segment: &Segment) -> bool {
         self.expiry.is_some_and(|expiry| {
             let until = segment.max_timestamp.saturating_add(expiry);

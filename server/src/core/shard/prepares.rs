@@ -67,9 +67,14 @@ const PARTS: [Part; 3] = [
 
 impl Part {
     fn counted(&self, held: &MemoryUse) -> usize {
-        Some((self.bytes)(held))
-            .filter(|bytes| *bytes > self.floor)
-            .unwrap_or(0)
+        let above_floor = Some((self.bytes)(held)).filter(|bytes| *bytes > self.floor);
+        // Thousands of groups may each put off a small flush, so no floor applies to that.
+        let put_off = if self.kept == Kept::Logged {
+            held.held
+        } else {
+            0
+        };
+        above_floor.unwrap_or(0) + put_off
     }
 
     fn limit(&self, shares: &Shares) -> usize {

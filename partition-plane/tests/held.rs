@@ -1,0 +1,438 @@
+//! Ops that only the prepare log has: how long their files wait, and what ends the wait.
+
+use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, Fate, Fault, MemoryDisk};
+use biplane_partition_plane::{
+    Arrears, ConsumerKey, DurabilityPolicy, GroupSpec, Input, Kept, Limits, LossCause,
+    PartitionPlane, RecoveryOptions, Strategy, TopicOptions,
+};
+use biplane_wire::GroupId;
+
+use crate::forks::contains;
+use crate::support::world::World;
+use crate::support::*;
+
+const KEY: ConsumerKey = ConsumerKey::Consumer(1);
+const PARENT: &str = "streams/1/topics/2/partitions";
+const SEGMENT: &str = "00000000000000000000.log";
+const OFFSET: &str = "offsets/consumers/1";
+/// Backups have applied an op by then, and would have written it.
+const SETTLE_TICKS: u64 = 30;
+
+fn file(name: &str) -> DiskPath {
+    DiskPath::new(&format!("{PARENT}/3/{name}")).unwrap()
+}
+
+fn plane(world: &World, node: usize) -> &PartitionPlane {
+    world.nodes[node].plane.as_ref().unwrap()
+}
+
+fn flushed(world: &World) -> [u64; 3] {
+    [0, 1, 2].map(|node| world.status(node).unwrap().flushed_next)
+}
+
+fn text(number: u64) -> Vec<u8> {
+    format!("message {number:03}").into_bytes()
+}
+
+/// Three replicas whose holds outlast a test, unless it adjusts that. The first offset of a
+/// consumer is never held, so their files have that and one message.
+fn start(limits: Limits, mut topic: TopicOptions, adjust: fn(&mut RecoveryOptions)) -> World {
+    topic.durability = DurabilityPolicy::Persisted;
+    let mut world = World::new(3, limits, spec(topic), 1);
+    for node in 0..3 {
+        world.crash(node, false);
+        world.nodes[node].options.hold_ticks = 100_000;
+        adjust(&mut world.nodes[node].options);
+    }
+    (0..3).for_each(|node| world.boot(node));
+    world.tick(100);
+    fill(&mut world, 0..1);
+    (0..3).for_each(|node| assert_written(&world, node, 1));
+    world
+}
+
+/// Sends these messages, and stores the offset of the last.
+fn fill(world: &mut World, numbers: std::ops::Range<u64>) {
+    for number in numbers.clone() {
+        assert_eq!(world.send(&[text(number)]), number);
+    }
+    let request = store_request(0x77, numbers.end, KEY, numbers.end - 1);
+    let token = world.submit(world.primary().unwrap(), request);
+    world.tick(SETTLE_TICKS);
+    assert_eq!(world.answers[&token].status(), 0);
+}
+
+/// All replicas have five messages, and hold four of them and an offset.
+fn holding() -> World {
+    let mut world = start(Limits::tiny(), TopicOptions::default(), |_| {});
+    fill(&mut world, 1..5);
+    assert_eq!(flushed(&world), [1; 3]);
+    world
+}
+
+fn assert_serves(world: &mut World, count: u64) {
+    let is_back = |world: &World| {
+        (0..3).map(|node| plane(world, node)).all(|plane| {
+            plane.unready().next().is_none() && plane.stored_offset(group(), KEY) == Some(count - 1)
+        })
+    };
+    assert!(world.run_until(2_000, is_back), "{}", world.picture());
+    let expected = Vec::from_iter((0..count).map(|number| (number, text(number))));
+    for node in 0..3 {
+        assert_eq!(world.all_messages(node), expected, "node {node}");
+    }
+    assert_eq!(world.fenced, []);
+}
+
+#[track_caller]
+fn assert_written(world: &World, node: usize, count: u64) {
+    assert_eq!(flushed(world)[node], count);
+    let offset = world.nodes[node].disk.get(&file(OFFSET)).unwrap();
+    assert_eq!(offset[..8], (count - 1).to_le_bytes());
+    assert_eq!(plane(world, node).held_disk_bytes(), 0);
+}
+
+fn restart_all(world: &mut World, loses_power: bool) {
+    (0..3).for_each(|node| world.crash(node, loses_power));
+    (0..3).for_each(|node| world.boot(node));
+}
+
+#[test]
+fn files_wait_without_debt_or_writes_until_the_hold_is_due() {
+    let mut world = start(Limits::tiny(), TopicOptions::default(), |options| {
+        options.hold_ticks = 1_000
+    });
+    fill(&mut world, 1..5);
+    world.tick(300);
+    world.written.clear();
+    world.tick(500);
+    assert!(world.written.is_empty(), "{:?}", world.written);
+    assert_serves(&mut world, 5);
+    for node in 0..3 {
+        assert_eq!(world.nodes[node].disk.get(&file(OFFSET)).unwrap()[0], 0);
+        let plane = plane(&world, node);
+        let memory = plane.memory_use(group()).unwrap();
+        assert!(memory.held > 4 * 512 && memory.unflushed == 0, "{memory:?}");
+        assert_eq!(plane.held_disk_bytes(), memory.held as u64 + 3 * 4096);
+        assert_eq!(plane.arrears(), Arrears::default());
+    }
+    world.tick(200);
+    (0..3).for_each(|node| assert_written(&world, node, 5));
+}
+
+#[test]
+fn a_host_that_does_not_opt_in_holds_nothing() {
+    let mut world = start(Limits::tiny(), TopicOptions::default(), |options| {
+        options.hold_ticks = RecoveryOptions::default().hold_ticks;
+    });
+    fill(&mut world, 1..5);
+    (0..3).for_each(|node| assert_written(&world, node, 5));
+}
+
+#[test]
+fn kills_and_power_cuts_of_all_nodes_take_none_of_many_held_ops() {
+    let limits = Limits {
+        wal_bytes_max: 4 << 20,
+        unflushed_bytes_max: 4 << 20,
+        resident_bytes_max: 4 << 20,
+        ..Limits::tiny()
+    };
+    let mut world = start(limits, TopicOptions::default(), |_| {});
+    fill(&mut world, 1..140);
+    assert_eq!(flushed(&world), [1; 3]);
+    for (count, loses_power) in [(140, true), (141, false), (142, true)] {
+        restart_all(&mut world, loses_power);
+        assert_serves(&mut world, count);
+        fill(&mut world, count..count + 1);
+    }
+}
+
+#[test]
+fn a_crash_at_any_step_of_the_late_flush_takes_nothing() {
+    for steps in 0..6 {
+        for fate in [Fate::Keep, Fate::Lose] {
+            let mut world = holding();
+            for node in 0..3 {
+                world.step(node, Input::FlushAll);
+                for _ in 0..steps {
+                    world.nodes[node].disk.step();
+                }
+                world.nodes[node].disk.crash(&mut |_| fate.clone());
+            }
+            restart_all(&mut world, true);
+            assert_serves(&mut world, 5);
+        }
+    }
+}
+
+#[test]
+fn a_node_that_restarts_alone_serves_what_it_held() {
+    let mut world = holding();
+    (0..3).for_each(|node| world.crash(node, true));
+    world.boot(2);
+    world.tick(1);
+    assert_eq!(world.all_messages(2).len(), 5);
+}
+
+#[test]
+fn a_killed_node_quarantines_held_messages_that_the_group_has_lost() {
+    for (lost, new) in [(1, 0), (1, 1), (8, 4), (1, 60)] {
+        println!("{lost} lost, {new} new");
+        let mut world = holding();
+        let copies = [0, 1].map(|node| world.nodes[node].disk.clone());
+        for number in 0..lost {
+            world.send(&[text(100 + number)]);
+        }
+        world.tick(SETTLE_TICKS);
+        (0..3).for_each(|node| world.crash(node, false));
+        for (node, copy) in copies.into_iter().enumerate() {
+            world.nodes[node].disk = copy;
+            world.boot(node);
+        }
+        world.tick(300);
+        for number in 0..new {
+            world.send(&[text(200 + number)]);
+        }
+        world.boot(2);
+        world.tick(500);
+        let losses = world.call(2, |plane, _| plane.take_losses());
+        assert!(losses.iter().any(|loss| loss.cause == LossCause::Diverged));
+        let parent = DiskPath::new(PARENT).unwrap();
+        assert!(contains(&world.nodes[2].disk, &parent, &text(99 + lost)));
+        assert_eq!(world.all_messages(2), world.all_messages(0));
+    }
+}
+
+#[test]
+fn a_stop_a_freeze_and_a_lack_of_memory_or_space_write_the_files() {
+    let causes: [fn(&mut World); 5] = [
+        |world| world.step(1, Input::FlushAll),
+        |world| world.call(1, PartitionPlane::sync_all),
+        |world| world.call(1, |plane, out| plane.release(group(), Kept::Logged, out)),
+        |world| world.nodes[1].conditions.disk_room = 100 << 20,
+        |world| world.nodes[1].conditions.lacks_inodes = true,
+    ];
+    for cause in causes {
+        let mut world = holding();
+        cause(&mut world);
+        world.tick(2);
+        assert_written(&world, 1, 5);
+        assert_eq!(flushed(&world), [1, 5, 1]);
+    }
+}
+
+#[test]
+fn a_closed_node_and_one_without_space_hold_no_later_op() {
+    let mut world = holding();
+    let [closed, tight] = [1, 2].map(|step| (world.primary().unwrap() + step) % 3);
+    world.nodes[closed].conditions.is_closed = true;
+    world.nodes[tight].conditions.disk_room = 100 << 20;
+    world.tick(2);
+    fill(&mut world, 5..7);
+    assert_written(&world, closed, 7);
+    assert_written(&world, tight, 7);
+}
+
+#[test]
+fn the_threshold_of_the_topic_holds() {
+    let topic = TopicOptions {
+        messages_required_to_save: 2,
+        ..TopicOptions::default()
+    };
+    let mut world = start(Limits::tiny(), topic, |_| {});
+    fill(&mut world, 1..2);
+    assert_eq!(flushed(&world), [1; 3]);
+    fill(&mut world, 2..3);
+    assert_eq!(flushed(&world), [3; 3]);
+}
+
+#[test]
+fn a_large_batch_takes_the_held_ones_with_it() {
+    let mut world = start(Limits::default(), TopicOptions::default(), |_| {});
+    fill(&mut world, 1..2);
+    world.send(&[vec![1; 16 << 10]]);
+    world.tick(SETTLE_TICKS);
+    assert_eq!(flushed(&world), [3; 3]);
+}
+
+#[test]
+fn the_offset_files_of_many_consumers_count_as_holders() {
+    let mut world = start(Limits::default(), TopicOptions::default(), |options| {
+        options.holders_max = 3
+    });
+    let primary = world.primary().unwrap();
+    let mut number = 0;
+    let mut store = |world: &mut World, consumer| {
+        number += 1;
+        world.submit(
+            primary,
+            store_request(0x88, number, ConsumerKey::Consumer(consumer), 0),
+        );
+        world.tick(3);
+        plane(world, primary).is_flushed()
+    };
+    assert!((10..15).all(|consumer| store(&mut world, consumer)));
+    let written = [10, 11, 12, 13, 13, 14].map(|consumer| store(&mut world, consumer));
+    assert_eq!(written, [false, false, false, false, false, true]);
+}
+
+#[test]
+fn held_offsets_do_not_fill_the_prepare_log() {
+    let mut world = holding();
+    for number in 6..500 {
+        let token = world.submit(
+            world.primary().unwrap(),
+            store_request(0x77, number, KEY, 4),
+        );
+        world.settle();
+        world.tick(1);
+        let status = world.answers.get(&token).map(Answer::status);
+        assert_eq!(status, Some(0), "store {number}: {}", world.picture());
+    }
+    restart_all(&mut world, true);
+    assert_serves(&mut world, 5);
+}
+
+#[test]
+fn only_so_many_partitions_hold_and_their_cohorts_take_turns() {
+    let mut world = start(Limits::tiny(), TopicOptions::default(), |options| {
+        options.hold_ticks = 320;
+        options.holders_max = 3;
+    });
+    let groups = [4, 5, 6, 7, 8].map(|id| GroupId::partition(1, 2, id).unwrap());
+    let sibling = |group| GroupSpec {
+        group,
+        ..spec(world.spec.options.clone())
+    };
+    let siblings = groups.map(sibling).to_vec();
+    world.add_siblings(siblings);
+    world.tick(SETTLE_TICKS);
+    for group in groups {
+        world.submit_to(0, group, send_request_to(group, 0x55, &[text(0)]));
+    }
+    world.tick(SETTLE_TICKS);
+    let mut waiting = Vec::new();
+    for _ in 0..320 {
+        let states = groups.iter().filter_map(|id| plane(&world, 0).status(*id));
+        waiting.push(states.filter(|status| status.flushed_next == 0).count());
+        world.tick(1);
+    }
+    waiting.dedup();
+    assert_eq!(waiting, [3, 2, 1, 0]);
+}
+
+#[test]
+fn nothing_held_returns_after_a_purge_and_a_power_cut() {
+    for ticks in [0, 1, 2, 3, SETTLE_TICKS] {
+        let mut world = holding();
+        world.spec.purge_generation = 1;
+        (0..3).for_each(|node| world.update(node, world.spec.clone()));
+        world.tick(ticks);
+        restart_all(&mut world, true);
+        assert_eq!(world.send(&[text(9)]), 0);
+        world.tick(200);
+        for node in 0..3 {
+            assert_eq!(world.all_messages(node), [(0, text(9))]);
+            assert_eq!(plane(&world, node).stored_offset(group(), KEY), None);
+        }
+    }
+}
+
+#[test]
+fn held_messages_expire_on_time() {
+    let topic = TopicOptions {
+        message_expiry: 2_000_000,
+        ..TopicOptions::default()
+    };
+    let mut world = start(Limits::tiny(), topic, |_| {});
+    fill(&mut world, 1..5);
+    world.tick(150);
+    assert_eq!(flushed(&world), [1; 3], "no pass has needed the segments");
+    world.tick(150);
+    (0..3).for_each(|node| assert_eq!(world.all_messages(node), []));
+    restart_all(&mut world, true);
+    world.tick(200);
+    (0..3).for_each(|node| assert_eq!(world.all_messages(node), []));
+}
+
+#[test]
+fn held_messages_count_for_the_size_limit() {
+    let topic = TopicOptions {
+        segment_size: 1_500,
+        max_topic_size: 900,
+        ..TopicOptions::default()
+    };
+    let mut world = start(Limits::tiny(), topic, |_| {});
+    fill(&mut world, 1..5);
+    fill(&mut world, 5..7);
+    world.tick(100);
+    assert_eq!(flushed(&world), [5; 3]);
+    fill(&mut world, 7..8);
+    world.tick(100);
+    (0..3).for_each(|node| assert_eq!(world.all_messages(node).len(), 3));
+}
+
+#[test]
+fn a_wiped_node_gets_the_held_ops_by_a_transfer() {
+    let mut world = holding();
+    fill(&mut world, 5..35);
+    fill(&mut world, 35..37);
+    let primary = world.primary().unwrap();
+    assert!(flushed(&world)[primary] < 37);
+    let wiped = (primary + 1) % 3;
+    world.crash(wiped, true);
+    world.nodes[wiped].disk = MemoryDisk::new();
+    world.nodes[wiped].refilled_revision = u64::MAX;
+    world.boot(wiped);
+    assert_serves(&mut world, 37);
+    world.tick(1);
+    assert_written(&world, primary, 37);
+}
+
+#[test]
+fn damage_heals_from_messages_that_the_peers_hold() {
+    let mut world = holding();
+    fill(&mut world, 5..15);
+    world.call(2, PartitionPlane::sync_all);
+    world.tick(SETTLE_TICKS);
+    assert_eq!(flushed(&world), [1, 1, 15]);
+    assert!(world.nodes[2].disk.flip(&file(SEGMENT), 315 + 310, 0xff));
+    assert_ne!(world.poll(2, poll_query(Strategy::Offset(1), 1)).status, 0);
+    world.tick(5);
+    assert_eq!(
+        world.all_messages(2).len(),
+        15,
+        "the first request was enough"
+    );
+}
+
+#[test]
+fn a_late_flush_has_no_age_and_is_repeated_after_a_failure() {
+    let mut world = holding();
+    world.nodes[1].disk.fail(Fault {
+        verb: DiskVerb::Write,
+        path: Some(file(SEGMENT)),
+        kind: DiskErrorKind::NoSpace,
+        after: 0,
+    });
+    world.hold(1, |op| op.path().name() == SEGMENT);
+    world.call(1, |plane, out| plane.release(group(), Kept::Logged, out));
+    world.tick(100);
+    assert_eq!(plane(&world, 1).arrears(), Arrears::default());
+    world.release(1);
+    world.tick(SETTLE_TICKS);
+    assert_written(&world, 1, 5);
+}
+
+#[test]
+fn a_message_that_the_log_does_not_sync_ages_and_goes_to_the_segment() {
+    let mut world = holding();
+    let last = (world.primary().unwrap() + 2) % 3;
+    world.hold(last, |op: &DiskOp| op.path().as_str().contains("prepares"));
+    fill(&mut world, 5..6);
+    world.tick(50);
+    assert!(plane(&world, last).arrears().unsynced_ticks >= 50);
+    world.tick(100);
+    assert_written(&world, last, 6);
+    assert_eq!(plane(&world, last).arrears(), Arrears::default());
+}
