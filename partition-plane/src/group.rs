@@ -351,16 +351,13 @@ impl Group {
                 Next::OffsetsRestart => return self.purge.reach_batch(header.op()),
                 Next::Diverged(reason) => return self.give_up(Some(reason), cx),
             }
-            let is_held = self.may_hold(cx) && self.storage.held.admit(&prepare, &self.part, cx);
+            let is_held = self.hold(&prepare, cx);
             let part = &mut self.part;
             let applied = part.apply(&header, prepare, cx);
             if is_held {
                 self.storage.flusher.note_held(applied.new_bytes);
             } else {
-                self.storage.held.release();
-                self.storage
-                    .flusher
-                    .note_committed(applied.new_bytes, cx.now);
+                self.storage.note_unheld(applied.new_bytes, part, cx.now);
             }
             self.clients.on_applied(&header, &applied, part, cx);
             if header.client().0 == AUTO_COMMIT_CLIENT
@@ -472,6 +469,7 @@ impl Group {
         self.part.evict_all(cx);
         self.storage.cancel_debt(cx);
         self.storage.held.end(&self.part, cx);
+        self.storage.recorder.close(&self.part, cx);
         cx.loaded.remove(&self.part.id());
         self.withdraw(|_| true, cx);
         let held = self.offers.held().map(std::mem::take).unwrap_or_default();

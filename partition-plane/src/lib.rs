@@ -187,6 +187,7 @@ mod format {
     pub(crate) mod staged;
     pub mod status;
     pub(crate) mod sums;
+    pub(crate) mod tail;
     #[cfg(test)]
     pub(crate) mod testing;
     pub(crate) mod walk;
@@ -221,6 +222,7 @@ mod node {
     pub(crate) mod rows;
     pub(crate) mod script;
     pub(crate) mod shared_file;
+    pub(crate) mod tail;
     pub(crate) mod terms;
 }
 /// The replicated log of one partition and what its operations mean.

@@ -27,6 +27,7 @@ mod shared_files;
 pub(crate) mod siblings;
 mod slots;
 mod sweep;
+mod tail;
 #[cfg(test)]
 mod tests;
 pub(crate) mod usage;
@@ -62,6 +63,7 @@ use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 use crate::node::io::{Input, OffsetReply, Output, Outputs};
 use crate::node::queues::Queues;
+use crate::node::tail::Tail;
 use crate::node::terms::Terms;
 
 /// The partition plane of one node. [A host](crate#what-a-host-must-do) needs only these methods:
@@ -428,6 +430,9 @@ impl PartitionPlane {
                 self.outstanding.remove(&queues);
             }
         }
+        if Tail::owns(done.queue) {
+            return self.step_tail(|tail, around, debts| tail.complete(&done, around, debts));
+        }
         if queues == Queues::SHARED {
             return self.on_shared_file(&done);
         }
@@ -465,6 +470,7 @@ impl PartitionPlane {
                 slot.tick(&mut self.cx);
             }
         }
+        self.tick_tail();
         self.parking.tick(now, &mut self.cx.out);
         self.read_barriers.tick(&mut self.slots, &mut self.cx);
     }

@@ -18,6 +18,7 @@ mod quarantine;
 pub(crate) mod scan;
 mod staging;
 pub(crate) mod strays;
+pub(crate) mod tail;
 mod torn_index;
 mod verify;
 

@@ -7,6 +7,7 @@ mod held;
 mod offsets;
 pub(crate) mod opening;
 mod receipts;
+mod recorder;
 mod reservation;
 pub(crate) mod retention;
 pub(crate) mod shed;
@@ -16,22 +17,25 @@ mod table;
 pub(crate) mod torn;
 pub(crate) mod wal;
 
-use biplane_wire::Op;
+use biplane_vsr::mutated;
+use biplane_wire::{Message, Op, Operation, PrepareHeader};
 
 use self::checkpoints::Checkpoints;
 use self::flush::Flusher;
 use self::held::Held;
 use self::offsets::OffsetWriter;
 use self::receipts::ReceiptWriter;
+use self::recorder::{Recorder, Traffic};
 use self::reservation::Reservation;
 use self::retention::Retention;
 use self::shed::{Files, Shedder};
 use self::superblock::Superblock;
-use self::sync::Syncer;
+use self::sync::{Syncer, Unsynced};
 use self::wal::PrepareLog;
+use crate::format::tail::Record;
 use crate::log::partition::Partition;
 use crate::node::arrears::{Debt, DiskPace, earlier};
-use crate::node::context::{Context, while_busy};
+use crate::node::context::{Context, NEVER};
 
 /// Failures in a row from which on a write or a sync is not expected to succeed soon.
 const FAILURES_MAX: u32 = 3;
@@ -43,6 +47,8 @@ pub(crate) struct Storage {
     pub(crate) log: PrepareLog,
     pub(crate) flusher: Flusher,
     pub(crate) held: Held,
+    pub(crate) traffic: Traffic,
+    pub(crate) recorder: Recorder,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) offsets: OffsetWriter,
     pub(crate) syncer: Syncer,
@@ -66,6 +72,8 @@ impl Storage {
             log,
             flusher: Flusher::default(),
             held: Held::default(),
+            traffic: Traffic::default(),
+            recorder: Recorder::default(),
             checkpoints,
             offsets: OffsetWriter::default(),
             syncer: Syncer::default(),
@@ -78,7 +86,11 @@ impl Storage {
     }
 
     pub(crate) fn wake(&self, part: &Partition, cx: &Context) -> u64 {
-        let is_dirty = part.state.offsets.is_dirty() && !self.held.is_waiting();
+        let small_files = match self.held.is_waiting() {
+            true => NEVER,
+            false if part.state.offsets.is_dirty() => 0,
+            false => self.checkpoints.wake(part, self.flusher.since().is_some()),
+        };
         let retries = self.superblock.wake().min(self.log.wake());
         let timers = self.syncer.wake().min(self.retention.wake());
         retries
@@ -86,8 +98,7 @@ impl Storage {
             .min(self.flusher.wake(part, cx))
             .min(self.held.wake(cx))
             .min(self.shedder.wake(part))
-            .min(self.checkpoints.wake(part, self.flusher.since().is_some()))
-            .min(while_busy(is_dirty))
+            .min(small_files)
     }
 
     /// Whether no removal is under way, and no write of a segment, consumer offset or checkpoint.
@@ -110,6 +121,7 @@ impl Storage {
     /// The same, and synced if the node is about to stop.
     pub(crate) fn is_flushed(&self, part: &Partition) -> bool {
         self.is_written(part)
+            && self.recorder.is_empty()
             && !self.checkpoints.owes_stop()
             && !self.is_removing()
             && self.receipts == ReceiptWriter::Idle
@@ -123,14 +135,20 @@ impl Storage {
         op: Op,
         end: u64,
         part: &Partition,
-        cx: &Context,
+        cx: &mut Context,
     ) -> bool {
+        let written = self.checkpoints.written_op(part);
+        if self.held.is_waiting() && op > written {
+            // A record counts only once all earlier ops do.
+            let has_base = self.sync_through(written, part.segments.next_offset(), part, cx);
+            return self.recorder.sync_through(op, cx) && has_base;
+        }
         if part.segments.next_offset() < end {
             self.flusher.force();
             return false;
         }
         // The checkpoint follows with the next tick.
-        if self.checkpoints.written_op(part) < op || !self.superblock.has_files() {
+        if written < op || !self.superblock.has_files() {
             return false;
         }
         let is_synced = part.ledger.synced.next >= end
@@ -157,7 +175,60 @@ impl Storage {
     pub(crate) fn may_hold(&self, cx: &Context) -> bool {
         !self.log.awaits_files(cx)
             && !self.syncer.is_forced()
+            && !self.checkpoints.is_broken()
             && cx.resident_total <= cx.limits.resident_bytes_max
+    }
+
+    /// Holds the op that is applied next, if it can. Without a prepare log that takes a record.
+    pub(crate) fn hold(&mut self, prepare: &Message, part: &Partition, cx: &mut Context) -> bool {
+        if part.state.is_persisted() {
+            return self.held.admit(prepare, part, cx);
+        }
+        let header = prepare.header::<PrepareHeader>();
+        let is_chained = match self.held.is_empty() {
+            true => self.checkpoints.is_parent_of(header),
+            false => part.replica.applied_identity() == Some(header.parent()),
+        };
+        let has_effect =
+            header.operation() != Operation::SendMessages || part.is_new_batch(prepare);
+        let is_held = is_chained && has_effect && self.held.admit(prepare, part, cx);
+        if is_held {
+            let views = self.checkpoints.views_for_record(header.op(), part);
+            self.checkpoints.note_record(header.op(), views);
+            self.recorder.append(prepare, views, part, cx);
+        }
+        is_held
+    }
+
+    /// An applied op takes the usual path, and so do the held ones before it.
+    pub(crate) fn note_unheld(&mut self, new_bytes: u64, part: &Partition, now: u64) {
+        self.held.release();
+        if self.held.has_messages(part) && part.state.is_in_memory() {
+            self.flusher.note_op_behind_held(now);
+        }
+        self.flusher.note_committed(new_bytes, now);
+    }
+
+    /// Applies the `records` that continue the checkpoint, and takes over all others of the group
+    /// too: the files that made them needless may not be synced.
+    pub(crate) fn replay(&mut self, records: &[Record], part: &mut Partition, cx: &mut Context) {
+        let Some(serial) = cx.files.tail.inherited.take(part.incarnation()) else {
+            return;
+        };
+        if !part.state.is_in_memory() || !self.superblock.has_files() {
+            return cx.files.tail.cover(part.incarnation(), serial);
+        }
+        for record in records {
+            if mutated!(ReplaySkipsOffsets) && !part.is_new_batch(&record.prepare) {
+                continue;
+            }
+            self.checkpoints
+                .note_record(record.header().op(), record.views);
+            self.flusher
+                .note_held(part.replay(&record.prepare, cx).new_bytes);
+        }
+        self.held = Held::replayed(part, cx.now);
+        self.recorder.note_record(part.replica.commit_min(), serial);
     }
 
     /// Releases the held ops when they are due, and ends their hold when the files have them.
@@ -175,9 +246,35 @@ impl Storage {
         {
             self.held.release();
         }
-        let has_offsets = |op| self.offsets.has_written(op, part);
-        if !self.held.has_messages(part) && self.held.newest_op().is_some_and(has_offsets) {
+        if self.has_written_held(part) {
             self.held.end(part, cx);
+            self.recorder.end_hold(&mut self.syncer, part, cx);
+        }
+    }
+
+    fn has_written_held(&self, part: &Partition) -> bool {
+        let Some(newest) = self.held.newest_op().filter(|_| !self.held.is_waiting()) else {
+            return false;
+        };
+        // An install takes the held ops out of memory, and may leave a lower checkpoint.
+        let is_in_checkpoint = (part.state.resident.back())
+            .is_none_or(|last| self.checkpoints.written_op(part) >= newest.min(last.op));
+        is_in_checkpoint && !self.held.has_messages(part) && self.offsets.has_written(newest, part)
+    }
+
+    /// A flush has added to the segments.
+    pub(crate) fn on_flushed(&mut self, written: Unsynced, part: &mut Partition, cx: &mut Context) {
+        match self.held.has_all(part) {
+            true => self.syncer.note(None, part, cx),
+            false => self.syncer.note_flush(written, part, cx),
+        }
+        self.write_checkpoint(part, cx);
+    }
+
+    /// A consumer offset has reached a file.
+    pub(crate) fn owe_offset(&mut self, part: &Partition, cx: &Context) {
+        if !self.held.has_all(part) {
+            self.syncer.owe_offset(part, cx);
         }
     }
 
@@ -185,6 +282,7 @@ impl Storage {
     pub(crate) fn report_debt(&mut self, part: &Partition, cx: &mut Context) {
         let unflushed = self.flusher.since().filter(|_| !part.is_flushed());
         let unwritten = earlier(unflushed, self.checkpoints.writing_since());
+        let unwritten = unwritten.filter(|_| !self.held.has_all(part));
         let unsynced = self.syncer.unsynced();
         let unsynced_since = earlier(unwritten, unsynced.since);
         let unsynced_since = earlier(unsynced_since, self.held.unsynced_since(part));
@@ -240,14 +338,15 @@ impl Storage {
 
     /// Records how far the files have come, after a flush and on a tick.
     pub(crate) fn write_checkpoint(&mut self, part: &mut Partition, cx: &mut Context) {
-        if self.checkpoints.follow(part, cx) {
+        if !self.held.is_waiting() && self.checkpoints.follow(part, cx) {
             self.syncer.schedule(part, cx);
-            self.syncer.owe_offset(part, cx);
+            self.owe_offset(part, cx);
         }
     }
 
     /// Starts the checkpoint and the syncs that are due.
     pub(crate) fn make_durable(&mut self, part: &mut Partition, is_locked: bool, cx: &mut Context) {
+        self.recorder.follow_rounds(&self.syncer, part, cx);
         if is_locked {
             return;
         }

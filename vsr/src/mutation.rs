@@ -256,6 +256,14 @@ bugs! {
         HealedDamageCounts,
         /// A node does not note what it serves to the members of consumer groups.
         WorkIsForgotten,
+        /// Partitions: a record leaves the tail log before its partition's files are synced.
+        RecordGoesUnsynced,
+        /// Partitions: a start applies records that do not continue the checkpoint.
+        VoidRecordReplayed,
+        /// Partitions: the tail log drops the records of a partition that stays closed.
+        UnopenedRecordsVoided,
+        /// Partitions: a start applies only those records that have messages.
+        ReplaySkipsOffsets,
     }
 }
 

@@ -14,6 +14,8 @@ pub(crate) const JUMP_LEASE: u64 = 2_000_000;
 /// Partitions of a node that hold ops. A stop writes the files of so many in time, on a volume with
 /// 3,000 operations a second.
 const HOLDERS_MAX: usize = 4_096;
+/// Partitions with small writes in one sync delay, from which on they share the tail log.
+const TAIL_CROWD: usize = 16;
 
 /// How a node starts; see [`PartitionPlane::start_with`](crate::PartitionPlane::start_with).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,14 +44,18 @@ pub struct RecoveryOptions {
     /// The host has a [`biplane_journal::GroupCommit`] between plane and disk. A prepare and its
     /// row in the witness then share a sync; otherwise they take two.
     pub has_group_commit: bool,
-    /// Ticks for which a replica may *hold* applied ops: its prepare log has them, so it puts off
-    /// their segment and offset files. With 0, the default, it holds none. A host that sets this
+    /// Ticks for which a replica may *hold* applied ops: its prepare log or the node's
+    /// [tail log](crate::Features::tail_log) has them, so it puts off their segment and offset
+    /// files. With 0, the default, it holds none. A host that sets this
     /// should also set [`disk_room`](crate::Conditions::disk_room), and
     /// [`is_closed`](crate::Conditions::is_closed) while it waits for the files.
     pub hold_ticks: u64,
     /// Lets a simulation reach the bounds on held ops, which all follow from this one.
     #[doc(hidden)]
     pub holders_max: usize,
+    /// Lets a simulation reach the tail log with few partitions.
+    #[doc(hidden)]
+    pub tail_crowd: usize,
     /// Lets a simulation reach the end of a cluster's lease. It must be the same on all replicas at
     /// all times, and no batch may have more messages.
     #[doc(hidden)]
@@ -71,6 +77,7 @@ impl Default for RecoveryOptions {
             has_group_commit: false,
             hold_ticks: 0,
             holders_max: HOLDERS_MAX,
+            tail_crowd: TAIL_CROWD,
             jump_lease: JUMP_LEASE,
         }
     }

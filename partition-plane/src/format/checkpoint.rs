@@ -22,8 +22,9 @@ pub const CHECKPOINTS_FILE: &str = "checkpoints";
 const FULL: u32 = 1;
 const HAS_HEADER: u32 = 1 << 1;
 const MEMBER: u32 = 1 << 2;
-/// Older builds ignore it.
+/// Older builds ignore these two.
 const DROP: u32 = 1 << 3;
+const VOIDS_RECORDS: u32 = 1 << 4;
 
 /// Bits of a key above its id.
 const GROUP: u64 = 1 << 32;
@@ -49,6 +50,24 @@ pub(crate) struct Checkpoint {
     pub(crate) prepares: Vec<Message>,
     /// Of a stop: the replica had acknowledged nothing else.
     pub(crate) is_member: bool,
+    /// Of an install over a diverged replica: no record of the tail log continues it.
+    pub(crate) voids_records: bool,
+}
+
+/// The two views that a checkpoint at an op has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct OpViews {
+    pub(crate) view: View,
+    pub(crate) log_view: View,
+}
+
+impl OpViews {
+    pub(crate) fn at_least(self, other: Self) -> Self {
+        Self {
+            view: self.view.max(other.view),
+            log_view: self.log_view.max(other.log_view),
+        }
+    }
 }
 
 /// One entry of a file.
@@ -72,6 +91,19 @@ impl Checkpoint {
         (self.op, self.identity) = (header.op(), header.frame.checksum());
         self.header = Some(Box::new(*header));
         self.dropped_below = None;
+        self.voids_records = false;
+    }
+
+    pub(crate) fn views(&self) -> OpViews {
+        OpViews {
+            view: self.view,
+            log_view: self.log_view,
+        }
+    }
+
+    /// The parent that a record of the tail log must name to continue this state, if any may.
+    pub(crate) fn parent_of_records(&self) -> Option<Checksum> {
+        (!self.voids_records && !self.identity.is_zero()).then_some(self.identity)
     }
 
     /// An entry that voids all before it.
@@ -97,6 +129,7 @@ impl Checkpoint {
         let flags = flags
             | (u32::from(self.header.is_some()) * HAS_HEADER)
             | (u32::from(self.dropped_below.is_some()) * DROP)
+            | (u32::from(self.voids_records) * VOIDS_RECORDS)
             | (u32::from(self.is_member) * MEMBER);
         let count = u32::try_from(keys.len()).expect("the keys of a partition are bounded");
         let mut out = Vec::with_capacity(2 * HEADER_SIZE);
@@ -157,7 +190,7 @@ pub(crate) fn decode(file: &[u8], revision: u64) -> Vec<Entry> {
     entries
 }
 
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (field, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
     Some(*field)
@@ -181,6 +214,7 @@ fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
         generation: u64::from_le_bytes(take(rest)?),
         next_offset: u64::from_le_bytes(take(rest)?),
         is_member: flags & MEMBER != 0,
+        voids_records: flags & VOIDS_RECORDS != 0,
         ..Checkpoint::default()
     };
     if flags & HAS_HEADER != 0 {

@@ -7,6 +7,7 @@
 use biplane_journal::{Chunk, DiskOp, DiskPath};
 
 use super::paths::{self, Paths, STAGING};
+use super::tail;
 
 /// A file that no data folder has.
 const NEVER_WRITTEN: &str = "refused-rename";
@@ -44,6 +45,8 @@ pub(crate) enum Reason {
     Shed,
     /// There are none: it is the reserved space behind the end of a sealed segment.
     Unused,
+    /// They are records of the tail log that their partitions have synced, or need no more.
+    Covered,
 }
 
 impl Reason {
@@ -70,6 +73,10 @@ impl Reason {
 
     pub(crate) fn overwrite(self, path: DiskPath, position: u64, data: Vec<Chunk>) -> DiskOp {
         self.logged(paths::write(path, position, data, true))
+    }
+
+    pub(crate) fn replace(self, path: DiskPath, content: Vec<u8>) -> DiskOp {
+        self.logged(paths::replace(path, content))
     }
 
     pub(crate) fn set_aside(self, from: DiskPath, to: DiskPath) -> DiskOp {
@@ -114,7 +121,7 @@ fn needs_reason(op: &DiskOp) -> bool {
         DiskOp::RemoveTree { .. } | DiskOp::Rename { .. } => {
             ![STAGING, ".tmp", ".next"].iter().any(has_suffix)
         }
-        _ => [".log", ".wal"].iter().any(has_suffix),
+        _ => [".log", ".wal", tail::SUFFIX].iter().any(has_suffix),
     }
 }
 

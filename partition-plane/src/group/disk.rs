@@ -2,9 +2,11 @@
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
+use biplane_wire::Message;
 
 use super::Group;
 use crate::log::acks::Obstacle;
+use crate::log::state::Keeping;
 use crate::node::context::Context;
 use crate::node::rows::Known;
 use crate::purge::PurgeEvent;
@@ -97,7 +99,7 @@ impl Group {
             if let Some(key) = storage.offsets.complete(&done, part, cx) {
                 if done.result.is_ok() {
                     storage.syncer.note(Some(key), part, cx);
-                    storage.syncer.owe_offset(part, cx);
+                    storage.owe_offset(part, cx);
                 }
                 self.clients.confirmations.on_stored(key, &done, cx);
             }
@@ -111,8 +113,7 @@ impl Group {
     fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &mut self.storage);
         if let Some(written) = storage.flusher.complete(done, part, cx) {
-            storage.syncer.note_flush(written, part, cx);
-            storage.write_checkpoint(part, cx);
+            storage.on_flushed(written, part, cx);
             return self
                 .clients
                 .confirmations
@@ -179,10 +180,20 @@ impl Group {
         }
     }
 
-    /// Whether the prepare log may stand in for the files. Purges, transfers and the repair of
-    /// damage go by the files alone.
-    pub(super) fn may_hold(&self, cx: &Context) -> bool {
-        self.part.state.is_persisted()
+    /// Holds the op that is applied next, if a log has it or takes it.
+    pub(super) fn hold(&mut self, prepare: &Message, cx: &mut Context) -> bool {
+        let has_log = match self.part.state.keeping {
+            Keeping::Alone => false,
+            Keeping::Memory => cx.has_tail_log && self.storage.traffic.note(prepare.size(), cx),
+            Keeping::PrepareLog => true,
+        };
+        has_log && self.may_hold(cx) && self.storage.hold(prepare, &self.part, cx)
+    }
+
+    /// Whether a log may stand in for the files. Purges, transfers and the repair of damage go by
+    /// the files alone.
+    fn may_hold(&self, cx: &Context) -> bool {
+        !self.is_moving_files()
             && self.storage.may_hold(cx)
             && !self.purge.is_due()
             && !self.transfer.is_busy()

@@ -94,7 +94,7 @@ impl Group {
             waiting: self.lines.bytes(),
             uncommitted: replica.unapplied_bytes(),
             unflushed: unflushed.saturating_sub(held),
-            held: held.min(unflushed),
+            held: held.min(unflushed) + self.storage.held.recorded_bytes(),
             cached,
             last: match state.resident.is_empty() {
                 true => self.last_applied().map_or(0, Message::size),
@@ -113,7 +113,7 @@ impl Group {
     /// After a start or an install.
     pub(super) fn note_loaded(&self, cx: &mut Context) {
         let held = self.memory_use();
-        let bytes = held.uncommitted + held.last + held.logged + held.for_polls;
+        let bytes = held.uncommitted + held.held + held.last + held.logged + held.for_polls;
         if bytes > 0 {
             cx.note_loaded(self.part.id(), bytes);
         }
@@ -121,9 +121,7 @@ impl Group {
 
     pub(crate) fn release(&mut self, kept: Kept, cx: &mut Context) {
         match kept {
-            Kept::Logged
-                if self.storage.held.bytes(&self.part) > self.storage.log.memory(&self.part) =>
-            {
+            Kept::Logged if self.memory_use().held > self.storage.log.memory(&self.part) => {
                 self.storage.held.release()
             }
             Kept::Logged => self.storage.log.want_memory(),

@@ -17,6 +17,7 @@ use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::ledger::ScrubPlace;
+use crate::format::tail::Record;
 use crate::healing::Healing;
 use crate::log::acks::Obstacle;
 use crate::log::history::{History, Replay};
@@ -64,6 +65,12 @@ impl Group {
             boot.commit_min = checkpoint.op;
             boot.commit_min_checksum = Some(checkpoint.identity).filter(|it| !it.is_zero());
         }
+        let incarnation = (spec.group, spec.created_revision);
+        let records = found.continue_with(cx.files.tail.inherited.get(incarnation));
+        if let Some(last) = records.last() {
+            boot.commit_min = last.header().op();
+            boot.commit_min_checksum = Some(last.header().frame.checksum());
+        }
         let mut state = state_of(&found, boot.commit_min, keeping, cx);
         let is_log_open = wal.as_ref().is_none_or(Wal::is_open);
         state.acks.hold_if(Obstacle::OpeningLog, !is_log_open);
@@ -83,7 +90,7 @@ impl Group {
             (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;
         let mut checkpoints = Checkpoints::default();
         if in_memory {
-            checkpoints = resume(&mut part, &mut found, known, cx);
+            checkpoints = resume(&mut part, &mut found, records.last(), known, cx);
         }
         let is_accepting = cx.options.accept_damage.includes(part.spec.group);
         let healing = is_accepting.then(|| Box::new(Healing::accepting(&mut part)));
@@ -103,6 +110,7 @@ impl Group {
             replica.amnesia_marked(&mut part.state, &mut cx.scratch.vsr);
         }
         let mut storage = Storage::new(superblock, PrepareLog::new(wal, &part), checkpoints, cx);
+        storage.replay(&records, &mut part, cx);
         // What the last process wrote and did not sync looks like the rest.
         let is_urgent = part.ledger.lacks_end || part.spec.options.needs_prepare_log();
         if part.ledger.has_unsynced && is_urgent {
@@ -154,6 +162,7 @@ impl Group {
 fn resume(
     part: &mut Partition,
     found: &mut Recovered,
+    last_record: Option<&Record>,
     known: Known,
     cx: &mut Context,
 ) -> Checkpoints {
@@ -184,6 +193,11 @@ fn resume(
             .chain(checkpoint.offsets.keys())
             .filter(differs);
         keys.chain(&lost).for_each(|key| offsets.mark_dirty(*key));
+    }
+    if let Some(record) = last_record {
+        resume.view = record.views.view;
+        resume.log_view = record.views.log_view;
+        resume.applied = Some(*record.header());
     }
     part.replica.resume(resume);
     let is_unsynced = found.checkpoints_len > Some(0) && !cx.options.stopped_cleanly;

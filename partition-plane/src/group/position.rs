@@ -80,6 +80,9 @@ impl Group {
         self.repair.forget_refusal(&mut self.part);
         self.purge.forget_reached();
         self.storage.flusher.force();
+        if cx.has_tail_log {
+            self.storage.checkpoints.void_records();
+        }
         cx.provider.forget(group);
     }
 

@@ -138,6 +138,29 @@ impl Partition {
         prepare: Message,
         cx: &mut Context,
     ) -> Applied {
+        let begins_segment = self.is_at_roll();
+        let token = self.replica.applied(header.op());
+        if self.state.is_in_memory() {
+            self.replica.broadcast_commit_within(COMMIT_NOTICE_TICKS);
+        }
+        self.take_effect(header, prepare, begins_segment, token, cx)
+    }
+
+    /// Applies an op of the tail log again. The replica has started behind it.
+    pub(crate) fn replay(&mut self, prepare: &Message, cx: &mut Context) -> Applied {
+        let applied = self.take_effect(prepare.header(), prepare.clone(), false, None, cx);
+        self.state.follow_log();
+        applied
+    }
+
+    fn take_effect(
+        &mut self,
+        header: &PrepareHeader,
+        prepare: Message,
+        begins_segment: bool,
+        token: Option<u64>,
+        cx: &mut Context,
+    ) -> Applied {
         let (op, batch) = (header.op(), BatchHeader::of_prepare(&prepare));
         let at = self.state.resident.back().map(|last| last.next_offset);
         let at = at.unwrap_or(self.state.committed_next);
@@ -146,7 +169,7 @@ impl Partition {
             base_offset: at,
             next_offset: at,
             timestamp: header.timestamp(),
-            begins_segment: self.is_at_roll(),
+            begins_segment,
             message: prepare,
         };
         let base_offset = batch.map(|batch| batch.base_offset);
@@ -163,7 +186,6 @@ impl Partition {
                 }
             },
         }
-        let token = self.replica.applied(op);
         self.note_request(header, entry.message.body(), token.is_some(), cx);
         let state = &mut self.state;
         if let Some(base_offset) = base_offset.filter(|_| new_bytes > 0) {
@@ -176,9 +198,6 @@ impl Partition {
         cx.resident_total += entry.message.size();
         state.resident.push_back(entry);
         state.forget_through(op);
-        if !state.is_persisted() && cx.is_replicated() {
-            self.replica.broadcast_commit_within(COMMIT_NOTICE_TICKS);
-        }
         Applied {
             token,
             base_offset: base_offset.filter(|_| !is_void),

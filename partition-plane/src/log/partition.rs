@@ -15,6 +15,7 @@ use crate::config::options::{Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::format::paths::Paths;
 use crate::format::segments::{FlushPlan, Segment, Segments};
+use crate::format::tail::Incarnation;
 use crate::node::context::Context;
 use crate::node::queues::Queues;
 use crate::recovery::ledger::{Faults, Ledger};
@@ -97,6 +98,10 @@ impl Partition {
 
     pub(crate) fn id(&self) -> GroupId {
         self.spec.group
+    }
+
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        (self.id(), self.spec.created_revision)
     }
 
     /// A number below `range` that differs between groups, so that they do not all act at once.

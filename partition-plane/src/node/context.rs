@@ -9,6 +9,7 @@ use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
 use biplane_wire::{GroupId, Message, Operation, ReplicaId};
 
+use super::arrears::Debts;
 use super::barriers::Barriers;
 use super::budgets::Budgets;
 use super::clock::MajorityClock;
@@ -25,6 +26,7 @@ use super::read_index::ReadIndex;
 use super::reasons::Halt;
 use super::refused::Refused;
 use super::retention_policy::RetentionPolicy;
+use super::tail::{Surroundings, Tail};
 use crate::config::cipher::Cipher;
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
@@ -53,6 +55,8 @@ pub(crate) struct Context {
     pub(crate) is_cut_off: bool,
     /// See [`crate::Conditions::is_closed`].
     pub(crate) is_closed: bool,
+    /// Whether the host allows new records in the tail log.
+    pub(crate) has_tail_log: bool,
     pub(crate) refused: Refused,
     /// The caller's outputs, for the length of a step.
     pub(crate) out: Outputs,
@@ -120,6 +124,7 @@ impl Context {
             options,
             is_cut_off: false,
             is_closed: false,
+            has_tail_log: false,
             refused: Refused::default(),
             out: Vec::new(),
             now: 0,
@@ -153,6 +158,23 @@ impl Context {
         self.provider = transfer::Provider::new(provider_config(self.identity, limits));
         self.budgets = Budgets::new(planes, limits);
         self.holders = Holders::new(&self.options, planes);
+    }
+
+    pub(crate) fn lend_to_tail(
+        &mut self,
+        step: impl FnOnce(&mut Tail, &mut Surroundings<'_>, &mut Debts),
+    ) {
+        let mut around = Surroundings {
+            now: self.now,
+            seed: self.seed,
+            limits: &self.limits,
+            options: &self.options,
+            is_closed: self.is_closed,
+            is_disk_full: self.disk.is_full,
+            tokens: &mut self.tokens,
+            out: &mut self.out,
+        };
+        step(&mut self.files.tail, &mut around, &mut self.disk.debts);
     }
 
     pub(crate) fn note_loaded(&mut self, group: GroupId, bytes: usize) {

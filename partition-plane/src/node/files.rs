@@ -1,4 +1,4 @@
-//! The three files that all partitions of a node share, and what is done to them together.
+//! The files that all partitions of a node share, and what is done to them together.
 
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
@@ -6,6 +6,7 @@ use biplane_wire::GroupId;
 use super::io::Outputs;
 use super::rows::{DormantViews, Known};
 use super::shared_file::SharedFile;
+use super::tail::Tail;
 use crate::config::spec::NodeIdentity;
 use crate::recovery::Views;
 
@@ -14,6 +15,7 @@ pub(crate) struct SharedFiles {
     pub(crate) dormant: SharedFile<DormantViews>,
     pub(crate) registry: SharedFile<Known>,
     pub(crate) views: SharedFile<Views>,
+    pub(crate) tail: Tail,
 }
 
 impl SharedFiles {
@@ -22,6 +24,7 @@ impl SharedFiles {
             dormant: SharedFile::new(identity),
             registry: SharedFile::new(identity),
             views: SharedFile::new(identity),
+            tail: Tail::default(),
         }
     }
 
@@ -31,6 +34,7 @@ impl SharedFiles {
             dormant: SharedFile::read(identity, view),
             registry: SharedFile::read(identity, view),
             views: SharedFile::read(identity, view),
+            tail: Tail::read(view),
         }
     }
 
@@ -38,6 +42,7 @@ impl SharedFiles {
         self.dormant.adopt(read.dormant);
         self.registry.adopt(read.registry);
         self.views.adopt(read.views);
+        self.tail = read.tail;
     }
 
     pub(crate) fn is_loaded(&self) -> bool {
@@ -58,6 +63,7 @@ impl SharedFiles {
         self.registry.remove(group, revision);
         self.views.remove(group, revision);
         self.dormant.remove(group, revision);
+        self.tail.inherited.note_gone((group, revision));
     }
 
     #[inline]

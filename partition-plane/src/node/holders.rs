@@ -48,9 +48,13 @@ impl Holders {
     pub(crate) fn set_room(&mut self, bytes: u64) -> Vec<GroupId> {
         let had_room = std::mem::replace(&mut self.has_room, bytes >= self.room_min);
         match had_room && !self.has_room {
-            true => self.cohorts.values().flatten().copied().collect(),
+            true => self.all(),
             false => Vec::new(),
         }
+    }
+
+    pub(crate) fn all(&self) -> Vec<GroupId> {
+        self.cohorts.values().flatten().copied().collect()
     }
 
     pub(crate) fn fits(&self, bytes: usize) -> bool {

@@ -14,7 +14,7 @@ const SYNC_QUEUES: u64 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QueueClass {
-    /// A file that all groups share. Each write is synced.
+    /// A file that all groups share.
     Shared,
     /// No client waits for its requests, which can take seconds.
     Background,
@@ -105,17 +105,17 @@ impl Queues {
 
     /// Spooling of a state transfer, and syncs that nothing waits for. This queue and the later
     /// ones are the background queues.
-    pub(crate) fn spool(self) -> QueueId {
+    pub(crate) const fn spool(self) -> QueueId {
         self.queue(7)
     }
 
     /// The first sync of a new segment.
-    pub(crate) fn anchor(self) -> QueueId {
+    pub(crate) const fn anchor(self) -> QueueId {
         self.queue(8)
     }
 
     /// Removing old segments, and freeing the reserved space of sealed ones.
-    pub(crate) fn removal(self) -> QueueId {
+    pub(crate) const fn removal(self) -> QueueId {
         self.queue(9)
     }
 

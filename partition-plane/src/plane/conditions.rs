@@ -122,6 +122,10 @@ pub struct Features {
     /// A transfer compares segments by sums that are known without a read. Otherwise both sides
     /// hash them, and a primary does so ahead while a peer is down.
     pub segment_sums: bool,
+    /// Quiet partitions without a prepare log may [hold ops](crate::RecoveryOptions::hold_ticks) in
+    /// a log that they share. Builds up to 0.4.0 do not read it, so this is off while the node
+    /// may go back to one.
+    pub tail_log: bool,
 }
 
 impl Features {
@@ -131,5 +135,6 @@ impl Features {
         fingerprints: true,
         eager_peers: None,
         segment_sums: true,
+        tail_log: true,
     };
 }

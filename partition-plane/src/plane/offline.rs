@@ -24,6 +24,7 @@ use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::paths::{INSTALL_MARK, Paths};
 use crate::format::purge_record;
 use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, log_name};
+use crate::format::tail::Record;
 use crate::log::lease::Lease;
 use crate::node::files::SharedFiles;
 use crate::node::rows::REGISTRY_FILE;
@@ -96,6 +97,19 @@ impl<'a> StoppedNode<'a> {
         self.shared.damage()
     }
 
+    /// What is wrong with the tail log, which may have the newest ops of any partition.
+    pub fn tail_damage(&self) -> impl Iterator<Item = &str> {
+        let inherited = &self.shared.tail.inherited;
+        let damage = inherited.damage().iter().map(String::as_str);
+        damage.chain(inherited.unavailable())
+    }
+
+    /// The ops that only the tail log has.
+    fn tail_of(&self, spec: &GroupSpec, found: &mut Recovered) -> Vec<Record> {
+        let inherited = &self.shared.tail.inherited;
+        found.continue_with(inherited.get((spec.group, spec.created_revision)))
+    }
+
     /// What the node lacks of this partition.
     pub fn lack(&self, spec: &GroupSpec, stopped_cleanly: bool) -> Option<Lack> {
         let SharedFiles {
@@ -133,7 +147,7 @@ impl<'a> StoppedNode<'a> {
             ..RecoveryOptions::default()
         };
         let settings = (&Limits::default(), &options);
-        let found = recovery::recover_with(self.identity, settings, spec, None, self.view);
+        let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
         let tail = self.damaged_tail(spec, &found);
         damage.extend(tail.map_err(|error| error.to_string())?);
@@ -142,7 +156,9 @@ impl<'a> StoppedNode<'a> {
             damage.push(log);
         }
         let written = found.segments.last().map_or(0, |segment| segment.next);
-        let logged = found.log.prepares_above(found.applied());
+        let records = self.tail_of(spec, &mut found);
+        let recorded = records.iter().map(|record| &record.prepare);
+        let logged = recorded.chain(found.log.prepares_above(found.applied()));
         let batches = logged.filter_map(BatchHeader::of_prepare);
         for held in batches.filter(|batch| batch.base_offset >= written) {
             progress(held.length);
@@ -200,7 +216,7 @@ impl<'a> StoppedNode<'a> {
     }
 
     /// Gives `sink` the batches of a partition in order: those of the segments, then those that
-    /// only the prepare log or the last stop has. Ops that the node does not know to be committed
+    /// only a log or the last stop has. Ops that the node does not know to be committed
     /// are included, since its primary may have acknowledged them. They are all that the node had
     /// only if [`StoppedNode::verify`] finds no damage.
     ///
@@ -208,7 +224,8 @@ impl<'a> StoppedNode<'a> {
     ///
     /// Why the files cannot be read to their end.
     pub fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, String> {
-        let found = recovery::recover(self.identity, &Limits::default(), spec, self.view);
+        let mut found = recovery::recover(self.identity, &Limits::default(), spec, self.view);
+        let records = self.tail_of(spec, &mut found);
         if let Verdict::Quarantine { reason, .. }
         | Verdict::Refused { reason }
         | Verdict::Unavailable { reason } = found.verdict
@@ -218,7 +235,8 @@ impl<'a> StoppedNode<'a> {
         let (Verdict::Usable, Some(key)) = (&found.verdict, spec.group.unpack()) else {
             return Ok(Contents::default());
         };
-        let log: Vec<&Message> = found.unapplied(found.applied()).collect();
+        let recorded = records.iter().map(|record| &record.prepare);
+        let log: Vec<&Message> = recorded.chain(found.unapplied(found.applied())).collect();
         let marker = log
             .iter()
             .rposition(|prepare| Marker::purge_generation(prepare).is_some());

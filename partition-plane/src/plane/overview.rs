@@ -125,7 +125,7 @@ impl PartitionPlane {
     /// [`Input::FlushAll`](crate::Input::FlushAll) is synced.
     pub fn is_flushed(&self) -> bool {
         let mut groups = self.slots.values().filter_map(Slot::running);
-        groups.all(Group::is_flushed)
+        groups.all(Group::is_flushed) && self.cx.files.tail.is_settled()
     }
 
     /// How many groups keep [`Self::is_flushed`] false.

@@ -46,7 +46,8 @@ pub struct RecoveryResult {
     seed: u64,
     shared_files: Option<Box<SharedFiles>>,
     folders: Vec<(GroupSpec, Recovered)>,
-    strays: Vec<Stray>,
+    /// `None` without a sweep.
+    strays: Option<Vec<Stray>>,
 }
 
 impl RecoveryJob {
@@ -68,7 +69,7 @@ impl RecoveryJob {
             seed: self.seed,
             shared_files: self.reads_shared_files.then(read_shared),
             folders: self.specs.into_iter().map(read).collect(),
-            strays: (self.sweep).map_or_else(Vec::new, |sweep| sweep.run(self.identity, view)),
+            strays: self.sweep.map(|sweep| sweep.run(self.identity, view)),
         }
     }
 }
@@ -138,8 +139,9 @@ impl PartitionPlane {
             for (spec, recovered) in result.folders {
                 plane.finish_reading(spec, recovered);
             }
-            for stray in &result.strays {
-                plane.clear_away(stray);
+            if let Some(strays) = &result.strays {
+                strays.iter().for_each(|stray| plane.clear_away(stray));
+                plane.sweep_tail();
             }
         });
     }

@@ -7,12 +7,13 @@ use biplane_wire::{Op, View};
 use super::PartitionPlane;
 use crate::config::options::{Loss, LossCause};
 use crate::config::spec::GroupSpec;
+use crate::format::tail::Name;
 use crate::node::context::Context;
 use crate::node::files::SharedFiles;
 use crate::node::rows::{DormantViews, Known};
 use crate::node::shared_file::{self, Change, Row as _};
 use crate::recovery::scan::is_medium_error;
-use crate::recovery::{Recovered, Verdict, Views};
+use crate::recovery::{Recovered, Verdict, Views, tail};
 
 /// What this node may have forgotten.
 #[derive(Debug, Default, Clone)]
@@ -48,6 +49,10 @@ impl Amnesia {
             return;
         }
         cx.files.adopt(files);
+        for reason in cx.files.tail.inherited.damage() {
+            tracing::error!(%reason, "the tail log is damaged; the peers send its ops again");
+            cx.findings.scrub.found += 1;
+        }
         if let Some(reason) = cx.files.registry.discard_damage() {
             // Any partition may have been marked in it.
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
@@ -93,6 +98,17 @@ impl Amnesia {
         let (group, revision) = (spec.group, spec.created_revision);
         let has_superblock = found.superblock.record.is_some();
         if let Verdict::Refused { .. } | Verdict::Unavailable { .. } = found.verdict {
+            return Memory::Intact;
+        }
+        if let Some(reason) = cx
+            .files
+            .tail
+            .inherited
+            .unavailable()
+            .filter(|_| has_superblock)
+        {
+            let reason = reason.to_owned();
+            *found = Recovered::empty(Verdict::Refused { reason });
             return Memory::Intact;
         }
         // A partition without files may have persisted a view in the file that cannot be read. One
@@ -205,8 +221,10 @@ impl PartitionPlane {
     ///
     /// A file cannot be read for a cause other than damage, such as a missing permission.
     pub fn check_shared_files(view: &dyn DiskView) -> Result<(), DiskError> {
-        for name in [DormantViews::NAME, Known::NAME, Views::NAME] {
-            match view.read(&shared_file::path(name), 0, &mut [0]) {
+        let of_rows = [DormantViews::NAME, Known::NAME, Views::NAME].map(shared_file::path);
+        let of_tail = tail::names(view)?.into_iter().map(Name::path);
+        for path in of_rows.into_iter().chain(of_tail) {
+            match view.read(&path, 0, &mut [0]) {
                 Err(error) if error.kind != DiskErrorKind::NotFound && !is_medium_error(&error) => {
                     return Err(error);
                 }

@@ -16,6 +16,7 @@ use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
 use crate::node::rows::{DormantViews, Known};
 use crate::node::shared_file::Change;
+use crate::node::tail::Relayed;
 use crate::recovery::Views;
 
 /// Changes of the shared files on their way from one plane to another. The host must keep their
@@ -25,15 +26,19 @@ pub struct Rows {
     dormant: Vec<Change<DormantViews>>,
     registry: Vec<Change<Known>>,
     views: Vec<Change<Views>>,
+    tail: Vec<Relayed>,
 }
 
 impl Rows {
     fn if_any(self) -> Option<Self> {
-        let is_empty = self.dormant.is_empty() && self.registry.is_empty() && self.views.is_empty();
+        let is_empty = self.dormant.is_empty()
+            && self.registry.is_empty()
+            && self.views.is_empty()
+            && self.tail.is_empty();
         (!is_empty).then_some(self)
     }
 
-    /// Those of the groups that `is_wanted` names, if there are any.
+    /// Those of the groups that `is_wanted` names and those for all planes, if there are any.
     pub fn of(&self, is_wanted: impl Fn(GroupId) -> bool) -> Option<Self> {
         fn pick<R: Copy>(all: &[Change<R>], is_wanted: impl Fn(GroupId) -> bool) -> Vec<Change<R>> {
             let wanted = all.iter().filter(|change| is_wanted(change.group));
@@ -43,6 +48,7 @@ impl Rows {
             dormant: pick(&self.dormant, &is_wanted),
             registry: pick(&self.registry, &is_wanted),
             views: pick(&self.views, &is_wanted),
+            tail: self.tail.clone(),
         };
         rows.if_any()
     }
@@ -71,6 +77,7 @@ impl PartitionPlane {
             plane.amnesia = first.amnesia.clone();
             plane.cx.divide(count);
             plane.cx.files.follow(&first.cx.files, is_own);
+            plane.cx.files.tail = first.cx.files.tail.split_off(index, is_own);
         }
     }
 
@@ -91,11 +98,13 @@ impl PartitionPlane {
         let files = &mut self.cx.files;
         let has_any = files.dormant.has_relayed()
             || files.registry.has_relayed()
-            || files.views.has_relayed();
+            || files.views.has_relayed()
+            || files.tail.has_relayed();
         has_any.then(|| Rows {
             dormant: files.dormant.take_relayed(),
             registry: files.registry.take_relayed(),
             views: files.views.take_relayed(),
+            tail: files.tail.take_relayed(),
         })
     }
 
@@ -105,6 +114,7 @@ impl PartitionPlane {
             plane.cx.files.dormant.stage(rows.dormant);
             plane.cx.files.registry.stage(rows.registry);
             plane.cx.files.views.stage(rows.views);
+            plane.receive_for_tail(rows.tail);
         });
     }
 
@@ -114,6 +124,7 @@ impl PartitionPlane {
             rows.dormant.into_iter().for_each(|it| plane.on_dormant(it));
             (rows.registry.into_iter()).for_each(|it| plane.on_registry(it));
             rows.views.into_iter().for_each(|it| plane.on_views(it));
+            plane.receive_for_tail(rows.tail);
         });
     }
 

@@ -529,6 +529,12 @@ impl PartitionPlane {
                             Reason::Foreign.set_aside(paths.dir().clone(), paths.fenced(number))
                         }
                     }];
+                    if let Fate::SetAside(_) = closing.fate {
+                        steps.splice(
+                            ..0,
+                            self.cx.files.tail.inherited.copy_to_folder(group, &paths),
+                        );
+                    }
                     // Of a dormant group at most an attempt to make its files is left, without
                     // views in it, so its removal need not be durable.
                     if !closing.was_dormant {

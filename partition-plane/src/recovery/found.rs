@@ -9,6 +9,7 @@ use super::ledger::{Faults, Ledger};
 use super::prepare_log::RecoveredLog;
 use super::scan::BatchMark;
 use super::strays::Fate;
+use super::tail;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::gap_runs::GapRuns;
@@ -17,6 +18,7 @@ use crate::format::purge_record::Floor;
 use crate::format::segments::Segment;
 use crate::format::staged::{Notes, Staged};
 use crate::format::sums::Sums;
+use crate::format::tail::Record;
 
 /// What the consensus core of one group asked to have persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -206,6 +208,20 @@ impl Recovered {
     pub(crate) fn unapplied(&self, applied: Op) -> impl Iterator<Item = &Message> {
         let saved = self.checkpoint.iter().flat_map(|it| &it.prepares);
         self.log.prepares_above(applied).chain(saved)
+    }
+
+    /// Those of the partition's `records` that continue the checkpoint. With any, the replica has
+    /// run since the stop that the checkpoint may tell of.
+    pub(crate) fn continue_with(&mut self, records: &[Record]) -> Vec<Record> {
+        let Some(checkpoint) = &mut self.checkpoint else {
+            return Vec::new();
+        };
+        let chain = tail::continuing(checkpoint, records);
+        if !chain.is_empty() {
+            checkpoint.prepares.clear();
+            checkpoint.is_member = false;
+        }
+        chain
     }
 
     /// The consumer offsets: those of a checkpoint, since their files may be ahead of it or behind.

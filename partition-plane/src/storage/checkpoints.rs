@@ -11,10 +11,10 @@ mod file;
 use std::collections::BTreeSet;
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
-use biplane_wire::{Op, PrepareHeader};
+use biplane_wire::{Op, PrepareHeader, View};
 
 use self::file::{Condition, File};
-use crate::format::checkpoint::Checkpoint;
+use crate::format::checkpoint::{Checkpoint, OpViews};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::marker::Marker;
 use crate::format::paths::INSTALL_MARK;
@@ -43,11 +43,15 @@ pub(crate) struct Checkpoints {
     unwritten: Option<BTreeSet<ConsumerKey>>,
     /// The entry that went ahead of a flush, until the state has reached its op.
     announced: Option<(Op, Chunk)>,
+    /// The views that records of the tail log have above the state, each from an op on.
+    recorded: Vec<(Op, OpViews)>,
     file: File,
     /// The state has a new position, which makes an install that was cut short final.
     ends_install: bool,
     /// The node stops, and the log is not saved yet.
     owes_stop: bool,
+    /// For the next state that takes the place of this one.
+    voids_records: bool,
 }
 
 impl Checkpoints {
@@ -82,6 +86,39 @@ impl Checkpoints {
     pub(super) fn written_op(&self, part: &Partition) -> Op {
         let state = self.state.as_ref();
         state.map_or(part.replica.commit_min(), |state| state.op)
+    }
+
+    /// Whether the file has the state that a start needs to apply a record of this op.
+    pub(super) fn is_parent_of(&self, header: &PrepareHeader) -> bool {
+        let is_parent = |state: &Checkpoint| {
+            state.op.next() == header.op() && state.parent_of_records() == Some(header.parent())
+        };
+        self.state.as_deref().is_some_and(is_parent)
+            && self.file.is(Condition::Intact)
+            && self.unwritten.is_none()
+            && self.writing_since().is_none()
+            && !self.ends_install
+    }
+
+    /// The views for the record of the op that is applied next.
+    pub(super) fn views_for_record(&self, op: Op, part: &Partition) -> OpViews {
+        let of_record = self.recorded.last().map(|(_, views)| *views);
+        let earlier = of_record.or_else(|| Some(self.state.as_ref()?.views()));
+        let earlier = earlier.unwrap_or_default();
+        let mut views = views_at(op, earlier.view, part).at_least(earlier);
+        views.log_view = views.log_view.max(views.view);
+        views
+    }
+
+    pub(super) fn note_record(&mut self, op: Op, views: OpViews) {
+        if self.recorded.last().is_none_or(|(_, last)| *last != views) {
+            self.recorded.push((op, views));
+        }
+    }
+
+    /// The group has lost ops that the tail log may have, and whose parent an install may bring.
+    pub(crate) fn void_records(&mut self) {
+        self.voids_records = true;
     }
 
     /// Whether no request is under way.
@@ -134,7 +171,8 @@ impl Checkpoints {
             state.dropped_below = applied_drop(newest, part);
             state.next_offset = part.segments.next_offset();
             (state.prepares, state.is_member) = (Vec::new(), false);
-            note_views(state, part);
+            note_views(state, &self.recorded, part);
+            self.recorded.retain(|(from, _)| *from > state.op);
             let (changes, keys) = (
                 &mut part.state.offset_changes,
                 self.unwritten.get_or_insert_default(),
@@ -164,6 +202,14 @@ impl Checkpoints {
         };
         let resident = &part.state.resident;
         let last = &resident[resident.partition_point(|it| it.next_offset <= end) - 1];
+        // A full disk fails every retry of a flush, and their entries would use up its reserve.
+        if self
+            .announced
+            .as_ref()
+            .is_some_and(|(op, _)| *op == last.op)
+        {
+            return;
+        }
         let mut next = Checkpoint {
             view: state.view,
             generation: state.generation,
@@ -172,7 +218,7 @@ impl Checkpoints {
         };
         next.set_prepare(last.message.header());
         next.dropped_below = applied_drop(last, part);
-        note_views(&mut next, part);
+        note_views(&mut next, &self.recorded, part);
         let (changes, mut keys) = (part.state.offset_changes.iter(), BTreeSet::new());
         changes
             .take_while(|it| it.op <= last.op)
@@ -254,7 +300,8 @@ impl Checkpoints {
         if let Some(header) = prepare.or(part.replica.suspend().applied.as_ref()) {
             state.set_prepare(header);
         }
-        note_views(&mut state, part);
+        note_views(&mut state, &std::mem::take(&mut self.recorded), part);
+        state.voids_records = std::mem::take(&mut self.voids_records);
         part.state.offset_changes.clear();
         (self.unwritten, self.announced) = (None, None);
         let state = self.state.insert(Box::new(state));
@@ -349,9 +396,21 @@ fn fold(change: &OffsetChange, state: &mut Checkpoint, keys: &mut BTreeSet<Consu
     };
 }
 
-fn note_views(state: &mut Checkpoint, part: &Partition) {
-    state.view = (part.replica.view_of_checkpoint(state.op)).unwrap_or(state.view);
-    state.log_view = part.replica.status().log_view;
+/// A checkpoint has at least the views of its op's record. Otherwise the position would fall when
+/// the record goes, and a replica with fewer messages could win an election.
+fn note_views(state: &mut Checkpoint, recorded: &[(Op, OpViews)], part: &Partition) {
+    let of_record = recorded.iter().rfind(|(from, _)| *from <= state.op);
+    let of_record = of_record.map_or(OpViews::default(), |(_, views)| *views);
+    let views = views_at(state.op, state.view, part).at_least(of_record);
+    state.view = views.view;
+    state.log_view = views.log_view;
+}
+
+fn views_at(op: Op, earlier_view: View, part: &Partition) -> OpViews {
+    OpViews {
+        view: part.replica.view_of_checkpoint(op).unwrap_or(earlier_view),
+        log_view: part.replica.status().log_view,
+    }
 }
 
 /// The offset of a drop marker that nothing has voided or held back.

@@ -130,6 +130,12 @@ impl Flusher {
         }
     }
 
+    /// An op without a record cannot reach the checkpoint before the held batches are written.
+    pub(crate) fn note_op_behind_held(&mut self, now: u64) {
+        self.since.get_or_insert(now);
+        self.rest_since.get_or_insert(now);
+    }
+
     /// A held batch counts for the thresholds, and has no deadline here.
     pub(crate) fn note_held(&mut self, bytes: u64) {
         self.bytes += bytes;

@@ -5,13 +5,15 @@
 //! where the files lack nothing else, and is released as a whole. Until its files are written,
 //! later ops take the usual path.
 //!
-//! A segment also tells a start that its messages were committed, which a log does not. So within
-//! the flush delay a holder records its commit point, in one write with all other holders.
+//! The log is the partition's prepare log, or else the node's tail log. A segment also tells a
+//! start that its messages were committed, which a prepare log does not. So within the flush delay
+//! such a holder records its commit point, in one write with all other holders.
 
 use biplane_wire::{Message, Op, Operation, PrepareHeader};
 
 use crate::log::admission;
 use crate::log::partition::Partition;
+use crate::node::arrears::earlier;
 use crate::node::context::{Context, NEVER};
 use crate::node::holders::MEAN_BYTES_MAX;
 
@@ -26,15 +28,17 @@ pub(crate) struct Held(Option<Box<Hold>>);
 
 #[derive(Debug)]
 struct Hold {
-    /// The tick of its cohort.
-    due: u64,
+    /// The tick of its cohort. Ops that a start has replayed have none.
+    due: Option<u64>,
     newest: Applied,
-    /// The op whose sync in the log is awaited. A quorum may commit without this replica.
+    /// The op whose sync in the prepare log is awaited. A quorum may commit without this replica.
     unsynced: Option<Applied>,
     /// The tick at which the commit point is recorded next.
     record_at: u64,
     /// Of the prepares that cannot leave memory: those from the first batch on.
     bytes: usize,
+    /// Of the earlier ones, if the tail log keeps them in memory.
+    recorded_bytes: usize,
     /// Its part of the bytes that all holders may have.
     charged: usize,
     is_released: bool,
@@ -47,11 +51,24 @@ struct Applied {
 }
 
 impl Hold {
+    fn new(due: Option<u64>, newest: Applied) -> Box<Self> {
+        Box::new(Self {
+            due,
+            newest,
+            unsynced: None,
+            record_at: NEVER,
+            bytes: 0,
+            recorded_bytes: 0,
+            charged: 0,
+            is_released: due.is_none(),
+        })
+    }
+
     /// A log that is slow gets a quarter of the sync delay, which leaves the files the rest.
     fn deadline(&self, cx: &Context) -> u64 {
         let patience = cx.options.sync_delay_ticks.div_ceil(4);
         let given_up = self.unsynced.map(|oldest| oldest.tick + patience);
-        self.due.min(given_up.unwrap_or(NEVER))
+        earlier(self.due, given_up).unwrap_or(NEVER)
     }
 }
 
@@ -102,8 +119,22 @@ impl Held {
 
     /// Bytes of memory. Once a flush has taken a part of the ops, this is an upper bound.
     pub(crate) fn bytes(&self, part: &Partition) -> usize {
-        let hold = self.0.as_ref().filter(|_| self.has_messages(part));
+        let hold = self
+            .0
+            .as_ref()
+            .filter(|_| self.is_waiting() || self.has_messages(part));
         hold.map_or(0, |hold| hold.bytes)
+    }
+
+    /// Further bytes of memory, which no eviction frees.
+    pub(crate) fn recorded_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |hold| hold.recorded_bytes)
+    }
+
+    /// Whether a log has all that the files lack, so that no crash depends on their writes.
+    pub(super) fn has_all(&self, part: &Partition) -> bool {
+        self.newest_op()
+            .is_some_and(|op| op == part.replica.commit_min())
     }
 
     /// The tick since which no synced file of this replica has some held message.
@@ -128,11 +159,16 @@ impl Held {
         };
         let is_kept = part.is_new_batch(prepare) || !part.is_flushed();
         let bytes = if is_kept { prepare.size() } else { 0 };
-        let charge = bytes + files_bytes;
+        let recorded_bytes = match part.state.is_in_memory() {
+            true => prepare.size() - bytes,
+            false => 0,
+        };
+        let charge = bytes + recorded_bytes + files_bytes;
         let total = self.0.as_ref().map_or(0, |hold| hold.bytes) + bytes;
         // Held ops must never be the reason to refuse a send.
         let is_small = bytes <= PREPARE_BYTES_MAX
-            && total as u64 <= BYTES_MAX.min(cx.limits.unflushed_bytes_max / 4);
+            && (total + self.recorded_bytes()) as u64
+                <= BYTES_MAX.min(cx.limits.unflushed_bytes_max / 4);
         // A stop or a freeze releases all holds only once.
         if !is_small || !cx.holders.fits(charge) || cx.is_closed {
             return false;
@@ -146,28 +182,31 @@ impl Held {
             && !part.state.offsets.is_dirty()
             && let Some(due) = cx.holders.join(part.id(), cx.now)
         {
-            self.0 = Some(Box::new(Hold {
-                due,
-                newest,
-                unsynced: None,
-                record_at: NEVER,
-                bytes: 0,
-                charged: 0,
-                is_released: false,
-            }));
+            self.0 = Some(Hold::new(Some(due), newest));
         }
         let Some(hold) = self.0.as_mut().filter(|hold| !hold.is_released) else {
             return false;
         };
         hold.newest = newest;
-        hold.unsynced.get_or_insert(newest);
-        if header.operation() == Operation::SendMessages {
-            hold.record_at = hold.record_at.min(next_record(cx));
+        if part.state.is_persisted() {
+            hold.unsynced.get_or_insert(newest);
+            if header.operation() == Operation::SendMessages {
+                hold.record_at = hold.record_at.min(next_record(cx));
+            }
         }
+        hold.recorded_bytes += recorded_bytes;
         hold.bytes = total;
         hold.charged += charge;
         cx.holders.add_bytes(charge);
         true
+    }
+
+    /// The ops that a start has replayed, which the files get without delay.
+    pub(super) fn replayed(part: &Partition, now: u64) -> Self {
+        let op = part.replica.commit_min();
+        let mut hold = Hold::new(None, Applied { op, tick: now });
+        hold.bytes = part.unwritten_ops().map(|entry| entry.message.size()).sum();
+        Self(Some(hold))
     }
 
     /// The files get the held ops without further delay.
@@ -205,8 +244,10 @@ impl Held {
 
     /// The files have the held ops, or need them no more.
     pub(crate) fn end(&mut self, part: &Partition, cx: &mut Context) {
-        if let Some(hold) = self.0.take() {
-            cx.holders.leave(part.id(), hold.due, hold.charged);
+        if let Some(hold) = self.0.take()
+            && let Some(due) = hold.due
+        {
+            cx.holders.leave(part.id(), due, hold.charged);
         }
     }
 

@@ -148,7 +148,13 @@ impl Retention {
     fn pass(&mut self, part: &Partition, cx: &mut Context) -> u64 {
         let mut pass = Pass::of(part, cx);
         pass.outlived = self.count_outlived(part, pass.now_micros, cx.now);
-        let below = unheld(pass.due_below(&part.segments), part);
+        let mut below = unheld(pass.due_below(&part.segments), part);
+        if cx.disk.is_full && cx.rolls_early(part.id()) {
+            let end = pass.expired_end(part);
+            below = end
+                .filter(|end| *end <= part.unread_from())
+                .unwrap_or(below);
+        }
         let epoch = part.ledger.epoch;
         self.candidate.take_if(|earlier| {
             let is_done = rule::count_below(&part.segments, earlier.below) == 0;
@@ -252,7 +258,8 @@ fn remove_below(
     if wanted == 0 {
         return false;
     }
-    if wanted == part.segments.count() && !rule::ends_active_segment(part) {
+    let is_rest_due = cx.disk.is_full && rule::unwritten_end(part).is_some_and(|end| end <= offset);
+    if wanted == part.segments.count() && !rule::ends_active_segment(part) && !is_rest_due {
         wanted -= 1;
     }
     // A restart could not go back to a checkpoint whose messages are gone.

@@ -194,6 +194,12 @@ impl Syncer {
         self.begun + 1
     }
 
+    /// The same for a round at the usual time, which shares its syncs with other groups.
+    pub(super) fn schedule_round(&mut self, part: &Partition, cx: &Context) -> u64 {
+        self.schedule(part, cx);
+        self.begun + 1
+    }
+
     pub(super) fn has_closed(&self, round: u64) -> bool {
         self.closed >= round
     }

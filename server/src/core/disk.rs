@@ -12,11 +12,11 @@ pub(super) use self::backlog::Backlog;
 pub(crate) use self::backlog::DiskReport;
 pub use self::scheduler::{Job, Scheduler};
 
-/// Whether a file is a segment, an index, a prepare log or the staging file of a state transfer.
+/// Whether a file is a segment, an index, a log of prepares or the staging file of a state transfer.
 /// A driver keeps these out of the space that it has reserved for a full disk.
 #[must_use]
 pub fn holds_messages(path: &DiskPath) -> bool {
     let path = path.as_str();
-    let marks = [".log", ".index", "/prepares-", ".staging"];
+    let marks = [".log", ".index", "/prepares-", ".staging", ".tail"];
     path.starts_with("streams/") && marks.iter().any(|mark| path.contains(mark))
 }

@@ -111,6 +111,10 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
     if config.tiny_limits || variation.budget.is_some() {
         options.holders_max = 2;
     }
+    // Most runs have too few partitions for the tail log of a server.
+    if !config.seed.is_multiple_of(5) {
+        options.tail_crowd = 1;
+    }
     options.scrub_bytes_per_second = if variation.has_scrub { 1 << 20 } else { 0 };
 }
 

@@ -82,6 +82,13 @@ impl Pass {
         is_surplus || self.expiry.is_some_and(|expiry| age >= expiry)
     }
 
+    /// The [end](unwritten_end) of the active segment, if its unwritten batches have all expired.
+    pub(super) fn expired_end(&self, part: &Partition) -> Option<u64> {
+        let end = unwritten_end(part)?;
+        let last = part.unwritten().find(|batch| batch.next_offset == end)?;
+        (last.timestamp.saturating_add(self.expiry?) <= self.now_micros).then_some(end)
+    }
+
     fn has_expired(&self, segment: &Segment) -> bool {
         self.expiry.is_some_and(|expiry| {
             let until = segment.max_timestamp.saturating_add(expiry);
@@ -97,6 +104,18 @@ pub(super) fn ends_active_segment(part: &Partition) -> bool {
             .unwritten()
             .next()
             .is_none_or(|batch| batch.begins_segment)
+}
+
+/// Where the unwritten batches that continue the active segment end, unless they fill it.
+///
+/// A full disk does not take them. If they are due too, the segment goes first, and they get one
+/// of their own until the next removal.
+pub(super) fn unwritten_end(part: &Partition) -> Option<u64> {
+    let batches = part.unwritten().take_while(|batch| !batch.begins_segment);
+    let bytes: u64 = batches.clone().map(|batch| batch.meta().len).sum();
+    let size = part.segments.active().size;
+    let has_room = size > 0 && size + bytes < part.spec.options.segment_size;
+    Some(batches.last().filter(|_| has_room)?.next_offset)
 }
 
 fn limit(option: u64) -> Option<u64> {

@@ -322,7 +322,9 @@ impl Prepares {
         if self.tick.is_multiple_of(QUIET_TICKS) {
             let idle_cache = self.shares.cache / 4;
             let is_quiet = std::mem::take(&mut self.recent) < idle_cache / 4;
-            let held = self.total().pending() + self.total().cached + self.unmeasured;
+            // Held ops become cache when they are flushed.
+            let [logged, ..] = self.total().kept;
+            let held = self.total().pending() + self.total().cached + logged + self.unmeasured;
             if is_quiet && held > idle_cache {
                 self.measure(idle_cache, plane);
             }

@@ -95,6 +95,8 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     let shared = partitions.shared_damage();
     findings.extend(shared.map(|text| Finding::new(Bookkeeping, None, text)));
     let foreign = Foreign::find(path, &metadata.state);
+    let of_tail = partitions.tail_damage();
+    findings.extend(of_tail.map(|text| Finding::new(Data, None, text)));
     Ok(work(Source {
         title: format!("data folder of node {replica} of {replica_count}"),
         origin: Origin::Node(path),

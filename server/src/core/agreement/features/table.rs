@@ -15,6 +15,7 @@ pub(in crate::core) enum Feature {
     Freezes,
     FixedPartitions,
     KeyChanges,
+    TailLog,
     DeepPipelines,
     TimedRoutes,
     ClientProtocol12,
@@ -42,7 +43,7 @@ pub(super) enum Need {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -51,6 +52,7 @@ impl Feature {
         Self::Freezes,
         Self::FixedPartitions,
         Self::KeyChanges,
+        Self::TailLog,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -75,6 +77,7 @@ impl Feature {
             Self::Freezes          => ("freezes",              Need::Level(Level(2))),
             Self::FixedPartitions  => ("fixed partitions",     Need::Level(Level(3))),
             Self::KeyChanges       => ("key changes",          Need::Level(Level(3))),
+            Self::TailLog          => ("tail log",             Need::Level(Level(3))),
             Self::DeepPipelines    => ("deep pipelines",       Need::Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Need::Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),

@@ -158,7 +158,7 @@ impl Worker {
                 sync,
             } => {
                 // Acknowledgements stop while a flush waits for the disk, as a direct one can.
-                let is_flush = !sync && QueueClass::of(queue) == QueueClass::Ordinary;
+                let is_flush = !sync && QueueClass::of(queue) != QueueClass::Background;
                 let route = if is_flush { Route::Cached } else { Route::Any };
                 let file = self.write(queue, path, *offset, data, route)?;
                 if *sync {

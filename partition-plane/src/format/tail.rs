@@ -1,0 +1,228 @@
+//! The files of the tail log, which has the small applied ops of all partitions of a node.
+//!
+//! ```text
+//! name    streams/NUMBER-SALT.tail, both in hexadecimal
+//! batch   "bipltal1" | length of the records 8 | synced length of the file 8 | records | XXH3 8
+//! record  created revision 8 | serial 8 | view 4 | log view 4 | prepare
+//! ```
+//!
+//! The checksum is seeded with the salt and the batch's position. So neither a payload nor a block
+//! of a removed file passes for a batch, and reading can go on behind a defect.
+
+use biplane_journal::DiskPath;
+use biplane_wire::{GroupId, HEADER_SIZE, Header as _, Message, PrepareHeader, View};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::checkpoint::{OpViews, take};
+
+pub(crate) const SUFFIX: &str = ".tail";
+const MAGIC: &[u8; 8] = b"bipltal1";
+const BATCH_HEAD_BYTES: usize = 24;
+const RECORD_HEAD_BYTES: usize = 24;
+const CHECKSUM_BYTES: usize = 8;
+/// Bytes of records at which a file that is written whole ends a batch. Damage takes a whole batch.
+const BATCH_BYTES: usize = 32 << 10;
+
+/// A partition, with the revision that created it.
+pub(crate) type Incarnation = (GroupId, u64);
+
+pub(crate) fn folder() -> DiskPath {
+    DiskPath::new("streams").expect("letters")
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Name {
+    pub(crate) number: u64,
+    pub(crate) salt: u64,
+}
+
+impl Name {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (number, salt) = text.strip_suffix(SUFFIX)?.split_once('-')?;
+        let name = Self {
+            number: u64::from_str_radix(number, 16).ok()?,
+            salt: u64::from_str_radix(salt, 16).ok()?,
+        };
+        (name.path().name() == text).then_some(name)
+    }
+
+    pub(crate) fn path(self) -> DiskPath {
+        let text = format!("{:016x}-{:016x}{SUFFIX}", self.number, self.salt);
+        folder().join(&text).expect("digits, letters and a dash")
+    }
+
+    fn checksum(self, position: u64, sealed: &[u8]) -> [u8; CHECKSUM_BYTES] {
+        xxh3_64_with_seed(sealed, self.salt ^ position).to_le_bytes()
+    }
+
+    /// The batch of these encoded `records` at a `position` of this file.
+    pub(crate) fn batch(self, position: u64, synced_len: u64, records: &[u8]) -> Vec<u8> {
+        let mut batch = Vec::with_capacity(BATCH_HEAD_BYTES + records.len() + CHECKSUM_BYTES);
+        batch.extend(MAGIC);
+        batch.extend((records.len() as u64).to_le_bytes());
+        batch.extend(synced_len.to_le_bytes());
+        batch.extend(records);
+        batch.extend(self.checksum(position, &batch));
+        batch
+    }
+
+    /// The content of a file that is synced before it gets this name.
+    pub(crate) fn whole<'a>(self, records: impl IntoIterator<Item = &'a Record>) -> Vec<u8> {
+        let mut file = Vec::new();
+        let mut append = |encoded: &[u8]| {
+            let position = file.len() as u64;
+            file.extend(self.batch(position, position, encoded));
+        };
+        let mut encoded = Vec::new();
+        for record in records {
+            if encoded.len() >= BATCH_BYTES {
+                append(&std::mem::take(&mut encoded));
+            }
+            record.encode(&mut encoded);
+        }
+        append(&encoded);
+        append(&[]);
+        file
+    }
+
+    pub(crate) fn decode(self, file: &[u8]) -> Content {
+        let mut records = Vec::new();
+        let mut first_defect = None;
+        let mut synced_len = 0;
+        let mut position = 0;
+        while position < file.len() {
+            let Some((synced, mut encoded)) = self.batch_at(position, file) else {
+                first_defect.get_or_insert(position as u64);
+                position += 1;
+                continue;
+            };
+            position += BATCH_HEAD_BYTES + encoded.len() + CHECKSUM_BYTES;
+            synced_len = synced_len.max(synced);
+            records.extend(std::iter::from_fn(|| Record::decode(&mut encoded)));
+        }
+        Content {
+            records,
+            damaged_at: first_defect.filter(|position| *position < synced_len),
+        }
+    }
+
+    /// The synced length and the encoded records of a batch that verifies.
+    fn batch_at(self, position: usize, file: &[u8]) -> Option<(u64, &[u8])> {
+        let rest = &mut file[position..].strip_prefix(MAGIC)?;
+        let length = usize::try_from(u64::from_le_bytes(take(rest)?)).ok()?;
+        let synced_len = u64::from_le_bytes(take(rest)?);
+        let encoded = rest.split_off(..length)?;
+        let sealed = &file[position..][..BATCH_HEAD_BYTES + length];
+        let checksum: [u8; CHECKSUM_BYTES] = take(rest)?;
+        (checksum == self.checksum(position as u64, sealed)).then_some((synced_len, encoded))
+    }
+}
+
+/// What a file holds.
+pub(crate) struct Content {
+    pub(crate) records: Vec<Record>,
+    /// The first defect in bytes that were synced. A later one is a torn write.
+    pub(crate) damaged_at: Option<u64>,
+}
+
+/// An op that a replica has applied.
+#[derive(Debug, Clone)]
+pub(crate) struct Record {
+    pub(crate) revision: u64,
+    /// It rises among the records of a partition, also where their ops start over.
+    pub(crate) serial: u64,
+    pub(crate) views: OpViews,
+    pub(crate) prepare: Message,
+}
+
+impl Record {
+    pub(crate) fn header(&self) -> &PrepareHeader {
+        self.prepare.header()
+    }
+
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        (self.header().group(), self.revision)
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        (RECORD_HEAD_BYTES + self.prepare.size()) as u64
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend(self.revision.to_le_bytes());
+        out.extend(self.serial.to_le_bytes());
+        out.extend(self.views.view.0.to_le_bytes());
+        out.extend(self.views.log_view.0.to_le_bytes());
+        out.extend(self.header().bytes());
+        out.extend(self.prepare.body());
+    }
+
+    fn decode(rest: &mut &[u8]) -> Option<Self> {
+        let revision = u64::from_le_bytes(take(rest)?);
+        let serial = u64::from_le_bytes(take(rest)?);
+        let view = View(u32::from_le_bytes(take(rest)?));
+        let log_view = View(u32::from_le_bytes(take(rest)?));
+        let header = *PrepareHeader::over(&take::<HEADER_SIZE>(rest)?);
+        let body_len = (header.frame.size() as usize).checked_sub(HEADER_SIZE)?;
+        Some(Self {
+            revision,
+            serial,
+            views: OpViews { view, log_view },
+            prepare: Message::from_parts(header, rest.split_off(..body_len)?),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use biplane_wire::Command;
+
+    use super::*;
+
+    const NAME: Name = Name { number: 7, salt: 9 };
+
+    fn encoded(serial: u64, body: &[u8]) -> Vec<u8> {
+        let record = Record {
+            revision: 3,
+            serial,
+            views: OpViews::default(),
+            prepare: Message::from_parts(PrepareHeader::new(Command::Prepare), body),
+        };
+        let mut bytes = Vec::new();
+        record.encode(&mut bytes);
+        bytes
+    }
+
+    fn serials(content: &Content) -> Vec<u64> {
+        content.records.iter().map(|record| record.serial).collect()
+    }
+
+    #[test]
+    fn a_defect_takes_its_batch_and_is_damage_only_where_the_file_was_synced() {
+        let mut file = NAME.batch(0, 0, &encoded(0, b"first"));
+        let size = file.len();
+        for serial in [1, 2] {
+            file.extend(NAME.batch(file.len() as u64, size as u64, &encoded(serial, b"later")));
+        }
+        for position in 0..file.len() {
+            let mut changed = file.clone();
+            changed[position] ^= 0x80;
+            let content = NAME.decode(&changed);
+            let mut left = vec![0, 1, 2];
+            left.remove(position / size);
+            assert_eq!(serials(&content), left);
+            assert_eq!(content.damaged_at, (position < size).then_some(0));
+            let cut = NAME.decode(&file[..position]);
+            assert_eq!((cut.records.len(), cut.damaged_at), (position / size, None));
+        }
+    }
+
+    #[test]
+    fn a_batch_counts_only_at_its_place_in_its_file() {
+        let batch = NAME.batch(0, 0, &encoded(1, b"inner"));
+        assert!(Name { salt: 10, ..NAME }.decode(&batch).records.is_empty());
+        let mut outer = NAME.batch(0, 0, &encoded(2, &batch));
+        outer[0] = 0;
+        assert!(NAME.decode(&outer).records.is_empty());
+    }
+}

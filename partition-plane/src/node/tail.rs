@@ -1,0 +1,170 @@
+//! The tail log as one plane sees it.
+//!
+//! ```text
+//!   group ── record, cover ──► parcel of a tick ──► writer, in the first plane ──► files
+//!   group ◄──────────────────── status ◄────────────┘
+//! ```
+//!
+//! A record is *covered* once the partition's own files have synced its op, or need it no more.
+//! Until then the writer keeps it, and answers for its age.
+
+mod file;
+mod inherited;
+mod relay;
+mod writer;
+
+use biplane_journal::{DiskCompletion, DiskView, QueueId};
+use biplane_wire::{GroupId, Message};
+
+pub(crate) use self::file::Surroundings;
+use self::inherited::Inherited;
+pub(crate) use self::relay::{Intake, Relayed};
+use self::relay::{Parcel, Status};
+use self::writer::Writer;
+use super::arrears::Debts;
+use crate::format::checkpoint::OpViews;
+use crate::format::tail::{Incarnation, Record};
+use crate::recovery;
+
+#[derive(Debug, Default)]
+pub(crate) struct Tail {
+    /// The index of this plane among those of its node.
+    plane: usize,
+    /// Of the newest record, at least.
+    serial: u64,
+    parcel: Parcel,
+    status: Status,
+    /// Only the first plane has it, once it has read the files.
+    writer: Option<Writer>,
+    /// What the host has yet to take to the other planes; `None` if there are no others.
+    relayed: Option<Vec<Relayed>>,
+    pub(crate) inherited: Inherited,
+}
+
+impl Tail {
+    /// Blocks on the disk.
+    pub(super) fn read(view: &dyn DiskView) -> Self {
+        let found = recovery::tail::read(view);
+        let inherited = Inherited::of(&found);
+        Self {
+            serial: inherited.highest_serial(),
+            writer: found.ok().map(Writer::new),
+            inherited,
+            ..Self::default()
+        }
+    }
+
+    /// The side of another plane of the node.
+    pub(crate) fn split_off(&mut self, plane: usize, is_own: impl Fn(GroupId) -> bool) -> Self {
+        self.relayed.get_or_insert_default();
+        Self {
+            plane,
+            serial: self.serial,
+            relayed: Some(Vec::new()),
+            inherited: self.inherited.split_off(is_own),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn intake(&self) -> Intake {
+        self.status.intake
+    }
+
+    /// A partition has its first small write of this sync delay.
+    pub(crate) fn note_quiet_partition(&mut self) {
+        self.parcel.quiet_partitions += 1;
+    }
+
+    /// Returns the serial of the record.
+    pub(crate) fn append(
+        &mut self,
+        prepare: Message,
+        revision: u64,
+        views: OpViews,
+        now: u64,
+    ) -> u64 {
+        self.serial += 1;
+        self.parcel.applied_at.get_or_insert(now);
+        self.parcel.records.push(Record {
+            revision,
+            serial: self.serial,
+            views,
+            prepare,
+        });
+        self.serial
+    }
+
+    /// The records of a partition up to `serial` may go.
+    pub(crate) fn cover(&mut self, incarnation: Incarnation, serial: u64) {
+        self.parcel.covers.push((incarnation, serial));
+    }
+
+    /// Whether the records of this plane up to `serial` are synced. If not, the log hastens that.
+    pub(crate) fn sync_through(&mut self, serial: u64) -> bool {
+        let is_synced = self.status.synced.get(&self.plane) >= Some(&serial);
+        self.parcel.wants_sync |= !is_synced;
+        is_synced
+    }
+
+    /// Whether the log has removed all files that it can, and writes nothing.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.parcel.covers.is_empty() && self.writer.as_ref().is_none_or(Writer::is_settled)
+    }
+
+    pub(crate) fn tick(&mut self, around: &mut Surroundings<'_>, debts: &mut Debts) {
+        let parcel = std::mem::take(&mut self.parcel);
+        if let Some(writer) = &mut self.writer {
+            writer.take(self.plane, parcel, around);
+            writer.tick(around);
+            self.publish(around, debts);
+        } else if let Some(relayed) = self.relayed.as_mut().filter(|_| self.plane > 0)
+            && !parcel.is_empty()
+        {
+            relayed.push(Relayed::Parcel(self.plane, parcel));
+        }
+    }
+
+    pub(crate) fn owns(queue: QueueId) -> bool {
+        file::QUEUES.contains(&queue)
+    }
+
+    pub(crate) fn complete(
+        &mut self,
+        done: &DiskCompletion,
+        around: &mut Surroundings<'_>,
+        debts: &mut Debts,
+    ) {
+        if let Some(writer) = &mut self.writer {
+            writer.complete(done, around);
+            self.publish(around, debts);
+        }
+    }
+
+    fn publish(&mut self, around: &Surroundings<'_>, debts: &mut Debts) {
+        if let Some(writer) = &mut self.writer
+            && writer.report(&mut self.status, around, debts)
+            && let Some(relayed) = &mut self.relayed
+        {
+            relayed.push(Relayed::Status(self.status.clone()));
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_relayed(&self) -> bool {
+        self.relayed.as_ref().is_some_and(|all| !all.is_empty())
+    }
+
+    pub(crate) fn take_relayed(&mut self) -> Vec<Relayed> {
+        self.relayed.as_mut().map_or(Vec::new(), std::mem::take)
+    }
+
+    /// Takes what another plane has relayed.
+    pub(crate) fn receive(&mut self, relayed: Relayed, around: &Surroundings<'_>) {
+        match (relayed, &mut self.writer) {
+            (Relayed::Parcel(plane, parcel), Some(writer)) => writer.take(plane, parcel, around),
+            (Relayed::Status(status), None) => self.status = status,
+            // The start could not read the log, or the host has given the writer its own status.
+            (Relayed::Parcel(..), None) | (Relayed::Status(_), Some(_)) => {}
+        }
+    }
+}

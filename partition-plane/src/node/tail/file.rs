@@ -1,0 +1,328 @@
+//! One file of the tail log: appending, syncing, rewriting it without its covered records, and
+//! removing it. No byte of a file is ever overwritten.
+
+use std::collections::BTreeMap;
+
+use biplane_journal::retry::Backoff;
+use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskRequest, QueueId};
+
+use crate::config::limits::Limits;
+use crate::config::options::RecoveryOptions;
+use crate::format::paths;
+use crate::format::removal::{self, Reason};
+use crate::format::tail::{self, Incarnation, Name, Record};
+use crate::node::io::{Output, Outputs};
+use crate::node::queues::Queues;
+
+/// No write waits for a sync, and neither waits for a rewrite or a removal.
+const WRITES: QueueId = Queues::SHARED.spool();
+const SYNCS: QueueId = Queues::SHARED.anchor();
+const UPKEEP: QueueId = Queues::SHARED.removal();
+pub(super) const QUEUES: [QueueId; 3] = [WRITES, SYNCS, UPKEEP];
+
+/// What the plane lends the log for a call.
+pub(crate) struct Surroundings<'a> {
+    pub(crate) now: u64,
+    pub(crate) seed: u64,
+    pub(crate) limits: &'a Limits,
+    pub(crate) options: &'a RecoveryOptions,
+    /// The node stops or freezes.
+    pub(crate) is_closed: bool,
+    pub(crate) is_disk_full: bool,
+    pub(crate) tokens: &'a mut u64,
+    pub(crate) out: &'a mut Outputs,
+}
+
+impl Surroundings<'_> {
+    fn submit(&mut self, queue: QueueId, op: DiskOp) -> u64 {
+        *self.tokens += 1;
+        let token = *self.tokens;
+        let request = DiskRequest { queue, token, op };
+        self.out.push(Output::Disk(request));
+        token
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Open,
+    Sealed,
+    /// What was written before can still be synced.
+    WriteFailed,
+    /// A second sync would succeed, and prove nothing.
+    SyncFailed,
+    Removed,
+}
+
+/// A place in a file.
+#[derive(Debug, Clone, Copy, Default)]
+struct Mark {
+    /// How many records this process had appended.
+    records: u64,
+    len: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Task {
+    Sync(Mark),
+    /// The first sync counts once the name of the file is durable too.
+    SyncName(Mark),
+    /// With so many bytes of records.
+    Rewrite(u64),
+    Remove,
+    SyncRemoval,
+}
+
+#[derive(Debug)]
+pub(super) struct File {
+    name: Name,
+    path: DiskPath,
+    condition: Condition,
+    /// The tick at which it was begun, rewritten or first seen.
+    since: Option<u64>,
+    /// The records that are not covered. They share their prepares with the groups.
+    live: BTreeMap<Incarnation, Vec<Record>>,
+    live_bytes: u64,
+    /// Of all its records.
+    bytes: u64,
+    /// The encoded records of the next write.
+    buffer: Vec<u8>,
+    appended: u64,
+    written: Mark,
+    synced: Mark,
+    /// No batch names the synced length yet, so damage would pass for a torn write.
+    owes_batch: bool,
+    write: Option<(u64, Mark)>,
+    task: Option<(u64, Task)>,
+    backoff: Backoff,
+}
+
+impl File {
+    pub(super) fn new(name: Name) -> Self {
+        Self {
+            name,
+            path: name.path(),
+            condition: Condition::Open,
+            since: None,
+            live: BTreeMap::new(),
+            live_bytes: 0,
+            bytes: 0,
+            buffer: Vec::new(),
+            appended: 0,
+            written: Mark::default(),
+            synced: Mark::default(),
+            owes_batch: false,
+            write: None,
+            task: None,
+            backoff: Backoff::default(),
+        }
+    }
+
+    /// A file of an earlier process.
+    pub(super) fn found(name: Name, records: Vec<Record>) -> Self {
+        let mut file = Self::new(name);
+        records.into_iter().for_each(|record| file.keep(record));
+        file.seal();
+        file
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.condition == Condition::Open
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(
+            self.condition,
+            Condition::WriteFailed | Condition::SyncFailed
+        )
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.condition == Condition::Removed
+    }
+
+    pub(super) fn is_rewriting(&self) -> bool {
+        matches!(self.task, Some((_, Task::Rewrite(_))))
+    }
+
+    fn is_idle(&self) -> bool {
+        self.write.is_none() && self.task.is_none()
+    }
+
+    /// A file of covered records that the disk does not remove is harmless.
+    pub(super) fn is_settled(&self) -> bool {
+        self.is_idle() && (!self.live.is_empty() || self.backoff.failures() > 0)
+    }
+
+    pub(super) fn age(&self, now: u64) -> u64 {
+        self.since.map_or(0, |since| now - since)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn covered_bytes(&self) -> u64 {
+        self.bytes - self.live_bytes
+    }
+
+    pub(super) fn appended(&self) -> u64 {
+        self.appended
+    }
+
+    /// Whether a kill takes none of the first so many records.
+    pub(super) fn has_written(&self, records: u64) -> bool {
+        self.has_synced(records)
+            || self.written.records >= records && self.condition != Condition::SyncFailed
+    }
+
+    /// The same for a power cut.
+    pub(super) fn has_synced(&self, records: u64) -> bool {
+        self.synced.records >= records || self.live.is_empty()
+    }
+
+    pub(super) fn seal(&mut self) {
+        if self.is_open() {
+            self.condition = Condition::Sealed;
+        }
+    }
+
+    pub(super) fn append(&mut self, record: Record) {
+        record.encode(&mut self.buffer);
+        self.appended += 1;
+        self.keep(record);
+    }
+
+    fn keep(&mut self, record: Record) {
+        self.bytes += record.size();
+        self.live_bytes += record.size();
+        let own = self.live.entry(record.incarnation()).or_default();
+        own.push(record);
+    }
+
+    pub(super) fn cover(&mut self, incarnation: Incarnation, serial: u64) {
+        let Some(own) = self.live.get_mut(&incarnation) else {
+            return;
+        };
+        let covered = own.extract_if(.., |record| record.serial <= serial);
+        self.live_bytes -= covered.map(|record| record.size()).sum::<u64>();
+        if own.is_empty() {
+            self.live.remove(&incarnation);
+        }
+    }
+
+    /// Writes what was appended, or removes a file whose records are all covered.
+    pub(super) fn tick(&mut self, around: &mut Surroundings<'_>) {
+        self.since.get_or_insert(around.now);
+        if self.live.is_empty() {
+            return self.remove(around);
+        }
+        let has_batch = !self.buffer.is_empty() || self.owes_batch && !around.is_disk_full;
+        if !has_batch || self.write.is_some() || self.has_failed() {
+            return;
+        }
+        self.owes_batch = false;
+        let position = self.written.len;
+        let records = std::mem::take(&mut self.buffer);
+        let batch = self.name.batch(position, self.synced.len, &records);
+        let end = Mark {
+            records: self.appended,
+            len: position + batch.len() as u64,
+        };
+        let write = paths::write(self.path.clone(), position, vec![Chunk::from(batch)], false);
+        self.write = Some((around.submit(WRITES, write), end));
+    }
+
+    /// Syncs the written records, unless a sync is under way.
+    pub(super) fn sync(&mut self, around: &mut Surroundings<'_>) {
+        if self.task.is_none()
+            && !self.has_synced(self.written.records)
+            && self.condition != Condition::SyncFailed
+        {
+            let path = self.path.clone();
+            let token = around.submit(SYNCS, DiskOp::Sync { path });
+            self.task = Some((token, Task::Sync(self.written)));
+        }
+    }
+
+    pub(super) fn may_rewrite(&self, now: u64) -> bool {
+        let is_finished = !self.is_open() && self.has_synced(self.appended) || self.has_failed();
+        is_finished && self.is_idle() && !self.live.is_empty() && self.backoff.is_over(now)
+    }
+
+    /// Replaces the file by a synced one that has only the live records.
+    pub(super) fn rewrite(&mut self, around: &mut Surroundings<'_>) {
+        self.owes_batch = false;
+        self.buffer = Vec::new();
+        let content = self.name.whole(self.live.values().flatten());
+        let token = around.submit(UPKEEP, Reason::Covered.replace(self.path.clone(), content));
+        self.task = Some((token, Task::Rewrite(self.live_bytes)));
+    }
+
+    fn remove(&mut self, around: &mut Surroundings<'_>) {
+        self.seal();
+        if self.is_idle() && self.backoff.is_over(around.now) {
+            // An interrupted rewrite leaves it.
+            let draft = self.path.with_suffix(".tmp").expect("letters and a dot");
+            around.submit(UPKEEP, removal::discard(draft));
+            let token = around.submit(UPKEEP, Reason::Covered.remove_file(self.path.clone()));
+            self.task = Some((token, Task::Remove));
+        }
+    }
+
+    /// A completion that may be of this file.
+    pub(super) fn complete(&mut self, done: &DiskCompletion, around: &mut Surroundings<'_>) {
+        if let Some((_, end)) = self.write.take_if(|(token, _)| *token == done.token) {
+            match done.result {
+                Ok(_) => self.written = end,
+                Err(_) if self.has_failed() => {}
+                Err(_) => self.condition = Condition::WriteFailed,
+            }
+        } else if let Some((_, task)) = self.task.take_if(|(token, _)| *token == done.token) {
+            match done.result {
+                Ok(_) => self.finish(task, around),
+                Err(_) => self.fail(task, around),
+            }
+        } else {
+            return;
+        }
+        if let Err(error) = &done.result
+            && self.backoff.failures().max(1).is_power_of_two()
+        {
+            tracing::warn!(%error, "a request of the tail log failed");
+        }
+    }
+
+    fn fail(&mut self, task: Task, around: &Surroundings<'_>) {
+        let is_sync = matches!(task, Task::Sync(_) | Task::SyncName(_));
+        // After a failed rewrite the path may name either file.
+        if is_sync || self.has_failed() {
+            self.condition = Condition::SyncFailed;
+        }
+        if !is_sync {
+            self.backoff.fail(around.now, around.limits.disk_pause());
+        }
+    }
+
+    fn finish(&mut self, task: Task, around: &mut Surroundings<'_>) {
+        let mut sync_folder = |queue| around.submit(queue, paths::sync_dir(tail::folder()));
+        match task {
+            Task::Sync(end) if self.synced.len == 0 => {
+                self.task = Some((sync_folder(SYNCS), Task::SyncName(end)));
+            }
+            Task::Sync(end) | Task::SyncName(end) => {
+                self.synced = end;
+                self.owes_batch = true;
+            }
+            Task::Rewrite(bytes) => {
+                self.condition = Condition::Sealed;
+                self.since = None;
+                self.bytes = bytes;
+                self.synced.records = self.appended;
+                self.backoff.succeed();
+            }
+            Task::Remove => self.task = Some((sync_folder(UPKEEP), Task::SyncRemoval)),
+            Task::SyncRemoval => self.condition = Condition::Removed,
+        }
+    }
+}

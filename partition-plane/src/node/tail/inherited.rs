@@ -1,0 +1,102 @@
+//! The records that a start has found, until their partitions open or turn out to be gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use biplane_journal::{DiskError, DiskOp};
+use biplane_wire::GroupId;
+
+use crate::format::paths::{self, Paths};
+use crate::format::tail::{Content, Incarnation, Name, Record};
+
+#[derive(Debug, Default)]
+pub(crate) struct Inherited {
+    /// Ascending by serial.
+    records: BTreeMap<Incarnation, Vec<Record>>,
+    /// Those of their partitions that the host no longer has.
+    gone: BTreeSet<Incarnation>,
+    damage: Vec<String>,
+    unavailable: Option<String>,
+}
+
+impl Inherited {
+    pub(super) fn of(found: &Result<Vec<(Name, Content)>, DiskError>) -> Self {
+        let mut inherited = Self {
+            unavailable: found.as_ref().err().map(ToString::to_string),
+            ..Self::default()
+        };
+        for (name, content) in found.iter().flatten() {
+            let describe = |position| format!("{} is damaged at byte {position}", name.path());
+            inherited.damage.extend(content.damaged_at.map(describe));
+            for record in &content.records {
+                let own = inherited.records.entry(record.incarnation()).or_default();
+                own.push(record.clone());
+            }
+        }
+        for own in inherited.records.values_mut() {
+            own.sort_by_key(|record| record.serial);
+        }
+        inherited
+    }
+
+    pub(super) fn highest_serial(&self) -> u64 {
+        let newest = self.records.values().filter_map(|own| own.last());
+        newest.map(|record| record.serial).max().unwrap_or(0)
+    }
+
+    pub(super) fn split_off(&mut self, is_own: impl Fn(GroupId) -> bool) -> Self {
+        let all = std::mem::take(&mut self.records).into_iter();
+        let (records, others) = all.partition(|((group, _), _)| is_own(*group));
+        self.records = others;
+        Self {
+            records,
+            unavailable: self.unavailable.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// One text for each damaged file.
+    pub(crate) fn damage(&self) -> &[String] {
+        &self.damage
+    }
+
+    /// Why the log could not be read, which says nothing of its content.
+    pub(crate) fn unavailable(&self) -> Option<&str> {
+        self.unavailable.as_deref()
+    }
+
+    pub(crate) fn get(&self, incarnation: Incarnation) -> &[Record] {
+        self.records.get(&incarnation).map_or(&[], Vec::as_slice)
+    }
+
+    /// The caller will cover the records of a partition, up to the returned serial.
+    pub(crate) fn take(&mut self, incarnation: Incarnation) -> Option<u64> {
+        self.gone.remove(&incarnation);
+        Some(self.records.remove(&incarnation)?.last()?.serial)
+    }
+
+    pub(crate) fn incarnations(&self) -> Vec<Incarnation> {
+        self.records.keys().copied().collect()
+    }
+
+    pub(crate) fn note_gone(&mut self, incarnation: Incarnation) {
+        if self.records.contains_key(&incarnation) {
+            self.gone.insert(incarnation);
+        }
+    }
+
+    pub(crate) fn gone(&self) -> Vec<Incarnation> {
+        self.gone.iter().copied().collect()
+    }
+
+    /// The step that leaves the records of a group in its folder, before that is set aside.
+    pub(crate) fn copy_to_folder(&self, group: GroupId, paths: &Paths) -> Option<DiskOp> {
+        let own = self.records.range((group, 0)..=(group, u64::MAX));
+        let records = own.flat_map(|(_, records)| records);
+        let name = Name {
+            number: 0,
+            salt: records.clone().next()?.header().frame.checksum().0 as u64,
+        };
+        let path = paths.file(name.path().name());
+        Some(paths::replace(path, name.whole(records)))
+    }
+}

@@ -1,0 +1,225 @@
+//! The one writer of a node's tail log: when it takes records, and when its files are synced,
+//! sealed and rewritten.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use biplane_journal::DiskCompletion;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::file::{File, Surroundings};
+use super::relay::{Intake, Parcel, Status};
+use crate::config::options::RecoveryOptions;
+use crate::format::tail::{Content, Name};
+use crate::node::arrears::{Debt, Debts};
+use crate::node::holders::MEAN_BYTES_MAX;
+
+/// A file is sealed at this share of the log's usual size, or of the longest hold.
+const FILE_BYTES_SHARE: u64 = 16;
+const FILE_TICKS_SHARE: u64 = 4;
+
+/// The size of the log from which half-covered files are rewritten. At twice this it is full.
+fn usual_bytes(options: &RecoveryOptions) -> u64 {
+    (options.holders_max * MEAN_BYTES_MAX) as u64
+}
+
+/// The records of one parcel, until they are synced.
+#[derive(Debug)]
+struct Owed {
+    plane: usize,
+    serial: u64,
+    applied_at: u64,
+    file: Name,
+    /// How many records that file had with them.
+    records: u64,
+}
+
+/// How many partitions had small writes, in this sync delay and in the one before.
+#[derive(Debug, Default)]
+struct Crowd {
+    period: u64,
+    present: usize,
+    before: usize,
+}
+
+impl Crowd {
+    fn add(&mut self, partitions: usize, period: u64) {
+        if std::mem::replace(&mut self.period, period) != period {
+            self.before = std::mem::take(&mut self.present);
+        }
+        self.present += partitions;
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Writer {
+    files: BTreeMap<Name, File>,
+    /// Of the newest file.
+    number: u64,
+    owed: VecDeque<Owed>,
+    wants_sync: bool,
+    crowd: Crowd,
+    /// The tick until which a failure keeps the log from taking records.
+    rests_until: u64,
+    /// As it was last reported.
+    debt: Debt,
+}
+
+impl Writer {
+    pub(super) fn new(found: Vec<(Name, Content)>) -> Self {
+        let mut writer = Self::default();
+        for (name, content) in found {
+            writer.number = writer.number.max(name.number);
+            writer
+                .files
+                .insert(name, File::found(name, content.records));
+        }
+        writer
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.files.values().all(File::is_settled)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.files.values().map(File::bytes).sum()
+    }
+
+    pub(super) fn take(&mut self, plane: usize, parcel: Parcel, around: &Surroundings<'_>) {
+        let period = around.now / around.options.sync_delay_ticks.max(1);
+        self.crowd.add(parcel.quiet_partitions, period);
+        self.wants_sync |= parcel.wants_sync;
+        let serial = parcel.records.last().map(|record| record.serial);
+        if let Some((serial, applied_at)) = serial.zip(parcel.applied_at) {
+            let name = self.open_name(around.seed);
+            let file = self.files.entry(name).or_insert_with(|| File::new(name));
+            for record in parcel.records {
+                file.append(record);
+            }
+            self.owed.push_back(Owed {
+                plane,
+                serial,
+                applied_at: applied_at.min(around.now),
+                file: name,
+                records: file.appended(),
+            });
+        }
+        for (incarnation, serial) in parcel.covers {
+            for file in self.files.values_mut() {
+                file.cover(incarnation, serial);
+            }
+        }
+    }
+
+    /// Of the file that takes records, which may have to be begun.
+    fn open_name(&mut self, seed: u64) -> Name {
+        if let Some((name, _)) = self.files.iter().rfind(|(_, file)| file.is_open()) {
+            return *name;
+        }
+        self.number = self.number.wrapping_add(1);
+        Name {
+            number: self.number,
+            salt: xxh3_64_with_seed(&self.number.to_le_bytes(), seed),
+        }
+    }
+
+    pub(super) fn tick(&mut self, around: &mut Surroundings<'_>) {
+        let options = around.options;
+        // The sync gets the other three quarters.
+        let is_late = |owed: &Owed| around.now >= owed.applied_at + options.sync_delay_ticks / 4;
+        let is_sync_due =
+            self.wants_sync || around.is_closed || self.owed.front().is_some_and(is_late);
+        for file in self.files.values_mut() {
+            if file.bytes() >= usual_bytes(options) / FILE_BYTES_SHARE
+                || file.age(around.now) >= options.hold_ticks / FILE_TICKS_SHARE
+            {
+                file.seal();
+            }
+            file.tick(around);
+            if is_sync_due {
+                file.sync(around);
+            }
+        }
+        // A rewrite would take messages into the disk's reserve.
+        if !around.is_disk_full && !self.files.values().any(File::is_rewriting) {
+            self.rewrite_one(around);
+        }
+    }
+
+    /// A partition that fails, or stays closed, must keep neither space nor removed messages.
+    fn rewrite_one(&mut self, around: &mut Surroundings<'_>) {
+        let options = around.options;
+        let now = around.now;
+        let is_large = self.bytes() >= usual_bytes(options);
+        let age_max = options.hold_ticks.saturating_add(options.hold_ticks / 2);
+        let is_worth = |file: &File| {
+            file.has_failed()
+                || is_large && file.covered_bytes() >= file.bytes() / 2
+                || file.covered_bytes() > 0
+                    && file.age(now) >= age_max.max(options.sync_delay_ticks)
+        };
+        let mut files = self.files.values_mut();
+        if let Some(file) = files.find(|file| is_worth(file) && file.may_rewrite(now)) {
+            file.rewrite(around);
+        }
+    }
+
+    pub(super) fn complete(&mut self, done: &DiskCompletion, around: &mut Surroundings<'_>) {
+        self.files.retain(|_, file| {
+            file.complete(done, around);
+            !file.is_removed()
+        });
+    }
+
+    /// Brings the plane's debts and `status` up to date; whether the status has changed.
+    pub(super) fn report(
+        &mut self,
+        status: &mut Status,
+        around: &Surroundings<'_>,
+        debts: &mut Debts,
+    ) -> bool {
+        let mut has_changed = false;
+        while let Some(owed) = self
+            .owed
+            .front()
+            .filter(|owed| self.is(File::has_synced, owed))
+        {
+            status.synced.insert(owed.plane, owed.serial);
+            self.owed.pop_front();
+            has_changed = true;
+        }
+        // Whoever still waits asks again.
+        self.wants_sync &= !has_changed && !self.owed.is_empty();
+        let unwritten = self
+            .owed
+            .iter()
+            .find(|owed| !self.is(File::has_written, owed));
+        let debt = Debt {
+            unwritten_since: unwritten.map(|owed| owed.applied_at),
+            unsynced_since: self.owed.front().map(|owed| owed.applied_at),
+            ..Debt::default()
+        };
+        debts.update(&mut self.debt, debt);
+        if self.files.values().any(File::has_failed) {
+            self.rests_until = around.now + around.options.sync_delay_ticks.max(1);
+        }
+        let intake = self.intake(around);
+        has_changed | (std::mem::replace(&mut status.intake, intake) != intake)
+    }
+
+    /// A file that is gone had only covered records.
+    fn is(&self, has_records: fn(&File, u64) -> bool, owed: &Owed) -> bool {
+        let file = self.files.get(&owed.file);
+        file.is_none_or(|file| has_records(file, owed.records))
+    }
+
+    fn intake(&self, around: &Surroundings<'_>) -> Intake {
+        let is_crowd = self.crowd.present.max(self.crowd.before) >= around.options.tail_crowd;
+        if around.now < self.rests_until {
+            Intake::Failed
+        } else if is_crowd && self.bytes() < 2 * usual_bytes(around.options) {
+            Intake::Open
+        } else {
+            Intake::Closed
+        }
+    }
+}
