@@ -11,26 +11,26 @@ use crate::forks::contains;
 use crate::support::world::World;
 use crate::support::*;
 
-const KEY: ConsumerKey = ConsumerKey::Consumer(1);
+pub(crate) const KEY: ConsumerKey = ConsumerKey::Consumer(1);
 const PARENT: &str = "streams/1/topics/2/partitions";
-const SEGMENT: &str = "00000000000000000000.log";
+pub(crate) const SEGMENT: &str = "00000000000000000000.log";
 const OFFSET: &str = "offsets/consumers/1";
 /// Backups have applied an op by then, and would have written it.
-const SETTLE_TICKS: u64 = 30;
+pub(crate) const SETTLE_TICKS: u64 = 30;
 
-fn file(name: &str) -> DiskPath {
+pub(crate) fn file(name: &str) -> DiskPath {
     DiskPath::new(&format!("{PARENT}/3/{name}")).unwrap()
 }
 
-fn plane(world: &World, node: usize) -> &PartitionPlane {
+pub(crate) fn plane(world: &World, node: usize) -> &PartitionPlane {
     world.nodes[node].plane.as_ref().unwrap()
 }
 
-fn flushed(world: &World) -> [u64; 3] {
+pub(crate) fn flushed(world: &World) -> [u64; 3] {
     [0, 1, 2].map(|node| world.status(node).unwrap().flushed_next)
 }
 
-fn text(number: u64) -> Vec<u8> {
+pub(crate) fn text(number: u64) -> Vec<u8> {
     format!("message {number:03}").into_bytes()
 }
 
@@ -38,10 +38,19 @@ fn text(number: u64) -> Vec<u8> {
 /// consumer is never held, so their files have that and one message.
 fn start(limits: Limits, mut topic: TopicOptions, adjust: fn(&mut RecoveryOptions)) -> World {
     topic.durability = DurabilityPolicy::Persisted;
+    start_as(limits, topic, adjust)
+}
+
+pub(crate) fn start_as(
+    limits: Limits,
+    topic: TopicOptions,
+    adjust: fn(&mut RecoveryOptions),
+) -> World {
     let mut world = World::new(3, limits, spec(topic), 1);
     for node in 0..3 {
         world.crash(node, false);
         world.nodes[node].options.hold_ticks = 100_000;
+        world.nodes[node].options.tail_crowd = 0;
         adjust(&mut world.nodes[node].options);
     }
     (0..3).for_each(|node| world.boot(node));
@@ -52,7 +61,7 @@ fn start(limits: Limits, mut topic: TopicOptions, adjust: fn(&mut RecoveryOption
 }
 
 /// Sends these messages, and stores the offset of the last.
-fn fill(world: &mut World, numbers: std::ops::Range<u64>) {
+pub(crate) fn fill(world: &mut World, numbers: std::ops::Range<u64>) {
     for number in numbers.clone() {
         assert_eq!(world.send(&[text(number)]), number);
     }
@@ -70,7 +79,7 @@ fn holding() -> World {
     world
 }
 
-fn assert_serves(world: &mut World, count: u64) {
+pub(crate) fn assert_serves(world: &mut World, count: u64) {
     let is_back = |world: &World| {
         (0..3).map(|node| plane(world, node)).all(|plane| {
             plane.unready().next().is_none() && plane.stored_offset(group(), KEY) == Some(count - 1)
@@ -85,14 +94,14 @@ fn assert_serves(world: &mut World, count: u64) {
 }
 
 #[track_caller]
-fn assert_written(world: &World, node: usize, count: u64) {
+pub(crate) fn assert_written(world: &World, node: usize, count: u64) {
     assert_eq!(flushed(world)[node], count);
     let offset = world.nodes[node].disk.get(&file(OFFSET)).unwrap();
     assert_eq!(offset[..8], (count - 1).to_le_bytes());
     assert_eq!(plane(world, node).held_disk_bytes(), 0);
 }
 
-fn restart_all(world: &mut World, loses_power: bool) {
+pub(crate) fn restart_all(world: &mut World, loses_power: bool) {
     (0..3).for_each(|node| world.crash(node, loses_power));
     (0..3).for_each(|node| world.boot(node));
 }
@@ -353,6 +362,45 @@ fn held_messages_expire_on_time() {
     restart_all(&mut world, true);
     world.tick(200);
     (0..3).for_each(|node| assert_eq!(world.all_messages(node), []));
+}
+
+#[test]
+fn a_full_disk_is_freed_of_an_expired_segment_that_held_messages_continue() {
+    for durability in [DurabilityPolicy::Persisted, DurabilityPolicy::Replicated] {
+        let topic = TopicOptions {
+            message_expiry: 8_000_000,
+            durability,
+            ..TopicOptions::default()
+        };
+        let mut world = start_as(Limits::tiny(), topic, |_| {});
+        fill(&mut world, 1..5);
+        assert_eq!(flushed(&world), [1; 3]);
+        for node in &mut world.nodes {
+            node.conditions.is_disk_full = true;
+        }
+        world.refused =
+            |op| matches!(op, DiskOp::Write { path, .. } if path.name().ends_with(".log"));
+        world.tick(700);
+        let has_segment =
+            |world: &World, node: usize| world.nodes[node].disk.get(&file(SEGMENT)).is_some();
+        assert!((0..3).all(|node| has_segment(&world, node)));
+        world.tick(500);
+        assert!(
+            (0..3).all(|node| !has_segment(&world, node)),
+            "{}",
+            world.picture()
+        );
+        world.crash(2, true);
+        world.refused = |_| false;
+        for node in &mut world.nodes {
+            node.conditions.is_disk_full = false;
+        }
+        world.boot(2);
+        world.tick(500);
+        assert_eq!(world.send(&[text(5)]), 5);
+        world.tick(SETTLE_TICKS);
+        (0..3).for_each(|node| assert_eq!(world.all_messages(node), [(5, text(5))]));
+    }
 }
 
 #[test]

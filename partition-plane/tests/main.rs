@@ -33,5 +33,6 @@ mod single;
 mod slow_syncs;
 mod stragglers;
 mod support;
+mod tail;
 mod torn_folders;
 mod transfer_faults;

@@ -215,6 +215,7 @@ const FLOORS: &[(&str, u64)] = &[
     ("damaged: indexes and summaries", 5),
     ("disk errors", 1),
     ("nodes that held ops", 10),
+    ("tail files removed", 10),
     ("sessions fenced", 1),
     ("sessions evicted", 1),
     ("consumers joined", 5),

@@ -34,6 +34,11 @@ fn known(name: &str) -> &'static Expectation {
 #[ignore = "slow: scripts/test-thorough"]
 fn each_mutation_is_found_by_its_oracle() {
     assert_found(expectations());
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn each_bug_is_found_by_its_oracle() {
     assert_found(BUGS.iter());
 }
 
@@ -149,7 +154,8 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
     let scenarios = scenarios();
     let staged = concat!(
         include_str!("stage/beliefs.rs"),
-        include_str!("stage/groups.rs")
+        include_str!("stage/groups.rs"),
+        include_str!("stage/tail.rs")
     );
     let declared = include_str!("../../vsr/src/mutation.rs");
     let (_, variants) = declared.split_once("\nbugs! {").expect("the list");

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use biplane_journal::{Chunk, Disk, DiskOp, DiskPath, DiskRequest, MemoryDisk};
+use biplane_journal::{
+    Chunk, Disk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, Fault, MemoryDisk,
+};
 use biplane_partition_plane::{
     Conditions, Coordination, GroupSpec, GroupStatus, Input, Limits, Log, Output, PartitionPlane,
     PollQuery, PollReply, RecoveryOptions, Strategy,
@@ -50,6 +52,8 @@ pub struct World {
     pub stuck_logs: Vec<usize>,
     /// By node: which requests wait, and those that do, with all behind them in their queues.
     held: BTreeMap<usize, (Choice, Vec<DiskRequest>)>,
+    /// The requests that fail for lack of space, on any node.
+    pub refused: Choice,
     /// Links that carry nothing.
     pub cut: Vec<(usize, usize)>,
     /// Frames of logs that never arrive.
@@ -121,6 +125,7 @@ impl World {
             stalled: Vec::new(),
             stuck_logs: Vec::new(),
             held: BTreeMap::new(),
+            refused: |_| false,
             cut: Vec::new(),
             lost: Vec::new(),
             read: BTreeMap::new(),
@@ -246,6 +251,14 @@ impl World {
                         }
                         DiskOp::Truncate { path, len } => self.truncated.push((path.clone(), *len)),
                         _ => {}
+                    }
+                    if (self.refused)(&request.op) {
+                        self.nodes[at].disk.fail(Fault {
+                            verb: request.op.verb(),
+                            path: Some(request.op.path().clone()),
+                            kind: DiskErrorKind::NoSpace,
+                            after: 0,
+                        });
                     }
                     let is_log = request.op.path().as_str().contains("prepares");
                     if let Some((is_chosen, held)) = self.held.get_mut(&at)

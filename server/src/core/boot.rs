@@ -9,7 +9,7 @@
 
 mod folder;
 pub(crate) mod formats;
-mod levels;
+pub(crate) mod levels;
 pub(crate) mod orders;
 mod salvage;
 
@@ -48,7 +48,7 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
-        levels::check(folder)?;
+        levels::check(folder.view())?;
         sync_inherited(folder)?;
         PartitionPlane::check_shared_files(folder.view()).map_err(FileError::from)?;
         formats::upgrade(folder)?;

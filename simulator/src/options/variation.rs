@@ -54,6 +54,8 @@ pub(crate) struct Variation {
     pub(crate) lease: Option<u64>,
     /// The same for the replicas of a cluster, which jump by so many.
     pub(crate) jump: Option<u64>,
+    /// Ticks for which ops are held, with the tail log always in use; `None` varies by start.
+    pub(crate) hold_ticks: Option<u64>,
     pub(crate) has_cipher: bool,
     /// Most starts of the last node hold the feature level at 1, so it rises late or never.
     pub(crate) holds_level: bool,
@@ -99,6 +101,7 @@ impl Default for Variation {
             // Few, so that a run has to renew them.
             lease: Some(64),
             jump: None,
+            hold_ticks: None,
             has_cipher: false,
             holds_level: false,
             has_batches: false,
@@ -201,6 +204,7 @@ impl Variation {
             }
             "lease" => self.lease = Some(number(1, 1 << 20)? as u64),
             "jump" => self.jump = Some(number(JUMP_MIN as usize, 2_000_000)? as u64),
+            "heldfor" => self.hold_ticks = Some(number(0, 1 << 20)? as u64),
             "v12" => self.v12_clients = number(0, 64)?,
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
             "spread" => self.has_spread = truth()?,

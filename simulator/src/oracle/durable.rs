@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use biplane_journal::DiskPath;
-use biplane_wire::{Checksum, Op, View, xxh3};
+use biplane_wire::{Batch, Checksum, Op, Verify, View, xxh3};
 
 use crate::disk::{Version, VirtualDisk};
 
@@ -161,6 +161,16 @@ impl DurableReader {
         self.superblocks.retain(|(owner, _), _| *owner != node);
         self.lines.remove(&node);
     }
+}
+
+/// The batches in the prepare log of a partition, back to back as in a segment.
+pub(crate) fn logged_batches(disk: &VirtualDisk, log: &DiskPath, bytes: &[u8]) -> Vec<u8> {
+    const CHECKSUM: usize = 8;
+    let bytes = redo::replayed(disk, log.as_str(), bytes);
+    let places = scan(&bytes, CHECKSUM).into_values();
+    let bodies = places.map(|(_, place)| &bytes[place.start + HEADER..place.end - CHECKSUM]);
+    let batches = bodies.filter(|body| Batch::decode_prefix(body, Verify::Checksums).is_ok());
+    batches.flatten().copied().collect()
 }
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {

@@ -111,8 +111,11 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
     if config.tiny_limits || variation.budget.is_some() {
         options.holders_max = 2;
     }
+    // The longest hold outlasts a run, so that only a need for the files ends it.
+    let drawn_hold = [30, 300, 12_000][(config.seed % 3) as usize];
+    options.hold_ticks = variation.hold_ticks.unwrap_or(drawn_hold);
     // Most runs have too few partitions for the tail log of a server.
-    if !config.seed.is_multiple_of(5) {
+    if variation.hold_ticks.is_some() || !config.seed.is_multiple_of(5) {
         options.tail_crowd = 1;
     }
     options.scrub_bytes_per_second = if variation.has_scrub { 1 << 20 } else { 0 };
@@ -127,8 +130,6 @@ fn shorten_timers(setup: &mut Setup, config: &PlanesConfig) {
     setup.partitions.timers = config.timers.sparing();
     setup.partitions.view_probe_attempts_max = 3;
     setup.partition_options.scrub_interval_ticks = 300;
-    // The longest hold outlasts a run, so that only a need for the files ends it.
-    setup.partition_options.hold_ticks = [30, 300, 12_000][(config.seed % 3) as usize];
     setup.policy.heartbeat_ticks = 300;
     setup.policy.rebalance_micros = 3_000_000;
     setup.policy.catch_up_ticks = 60;

@@ -6,10 +6,12 @@ use biplane_wire::GroupId;
 
 use super::World;
 use crate::options::{Options, Variation};
-use crate::oracle::Violation;
 use crate::oracle::removals::Scale;
+use crate::oracle::{Violation, durable};
 use crate::planes::TINY_SCALE;
 use crate::time::SECOND;
+
+const PREPARE_LOG: &str = "prepares.wal";
 
 pub(super) fn scale(options: &Options, variation: &Variation) -> Scale {
     let are_clocks_right = options.clock_severity == 0 && !variation.has_mishaps;
@@ -48,6 +50,9 @@ impl World {
             _ => return Ok(()),
         };
         let path = op.path();
+        if path.name().ends_with(".tail") {
+            self.counters.add("tail files removed", 1);
+        }
         if let Some(group) = group_of(path) {
             if matches!(op, DiskOp::Rename { .. }) && self.is_decayed() {
                 return Ok(());
@@ -57,9 +62,11 @@ impl World {
                 .list(path)
                 .unwrap_or_default();
             let files = entries.iter().flat_map(|entry| path.join(&entry.name));
-            return files
-                .filter(is_segment)
-                .try_for_each(|file| self.judge_segment(node, group, &file, 0));
+            let with_messages = files.filter_map(|file| match is_segment(&file) {
+                true => Some(file),
+                false => file.join(PREPARE_LOG).ok(),
+            });
+            return with_messages.try_for_each(|file| self.judge_segment(node, group, &file, 0));
         }
         let folder = path.parent().filter(|_| is_segment(path));
         let Some(group) = folder.as_ref().and_then(group_of) else {
@@ -83,10 +90,11 @@ impl World {
         kept: usize,
     ) -> Result<(), Violation> {
         let disk = &self.nodes[usize::from(node)].disk;
-        let Some(bytes) = disk
-            .content(path)
-            .filter(|bytes| !self.mixups.is_planted(bytes))
-        else {
+        let content = disk.content(path).map(|bytes| match is_segment(path) {
+            true => bytes,
+            false => durable::logged_batches(disk, path, &bytes),
+        });
+        let Some(bytes) = content.filter(|bytes| !self.mixups.is_planted(bytes)) else {
             return Ok(());
         };
         self.counters.add("removals judged", 1);

@@ -38,6 +38,7 @@ enum State {
     Checkpoints,
     Superblock,
     Shared,
+    Tail,
 }
 
 impl Kind {
@@ -54,6 +55,7 @@ impl Kind {
             () if ends(&[CHECKPOINTS_FILE]) => Self::State(State::Checkpoints),
             () if ends(&["superblock.a", "superblock.b"]) => Self::State(State::Superblock),
             () if ends(&[".superblocks", "partitions.known"]) => Self::State(State::Shared),
+            () if ends(&[".tail"]) => Self::State(State::Tail),
             () => return None,
         })
     }
@@ -69,6 +71,7 @@ impl Kind {
             Self::State(State::Checkpoints) => "damaged: checkpoints",
             Self::State(State::Superblock) => "damaged: superblocks",
             Self::State(State::Shared) => "damaged: shared files",
+            Self::State(State::Tail) => "damaged: tail logs",
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use biplane_journal::DiskView;
+
 use super::folder::{self, FileError, Folder};
 use super::formats::{LEVELS_MARKER, RUNTIME};
 use crate::core::checked_json;
@@ -9,8 +11,8 @@ use crate::core::counters::{self, Counters};
 use crate::core::level::{FILE, Level, Record};
 
 /// Refuses a folder that a later build has used at a level that this one would misread.
-pub(super) fn check(folder: &dyn Folder) -> Result<(), FileError> {
-    let stored = Record::read(folder.view()).unwrap_or_default().level;
+pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
+    let stored = Record::read(view).unwrap_or_default().level;
     if stored <= Level::BUILD {
         return Ok(());
     }

@@ -58,6 +58,10 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         _ => {}
     }
     let (files, mut findings) = (FileView::of(path), Vec::new());
+    // A later level may keep messages where this build does not look.
+    boot::levels::check(&files)
+        .map_err(|error| error.source)
+        .at(path)?;
     let outdated = older::outdated_files(path);
     let files: &dyn DiskView = &WithoutDerived(&files, &outdated);
     let replay = Replay::read(files).unwrap_or_else(|error| {
