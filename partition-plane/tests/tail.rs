@@ -34,6 +34,13 @@ fn log_files(world: &World, node: usize) -> Vec<DiskPath> {
         .collect()
 }
 
+fn log_has(world: &World, node: usize, payload: &[u8]) -> bool {
+    let mut files = log_files(world, node)
+        .into_iter()
+        .flat_map(|path| world.nodes[node].disk.get(&path));
+    files.any(|bytes| bytes.windows(payload.len()).any(|window| window == payload))
+}
+
 fn start(adjust: fn(&mut RecoveryOptions)) -> World {
     let mut world = start_as(Limits::default(), TopicOptions::default(), adjust);
     world.tick(ROUND_TICKS);
@@ -274,7 +281,7 @@ fn nothing_old_returns_after_a_purge_or_in_a_recreated_partition() {
         for node in 0..3 {
             assert_eq!(world.all_messages(node), [(offset, text(9))]);
             assert_eq!(plane(&world, node).stored_offset(group(), KEY), None);
-            assert!(!contains(&world.nodes[node].disk, &streams(), &text(3)));
+            assert!(!log_has(&world, node, &text(3)));
         }
     }
     let mut world = holding();
@@ -297,7 +304,7 @@ fn deleted_messages_leave_a_file_that_a_failing_partition_keeps() {
     world.refused = |op| op.path().name().ends_with(".log") && op.verb() == DiskVerb::Write;
     world.siblings.clear();
     (0..3).for_each(|node| world.step(node, Input::CloseGroup { group: sibling }));
-    let has_deleted = |world: &World| contains(&world.nodes[0].disk, &streams(), &text(77));
+    let has_deleted = |world: &World| log_has(world, 0, &text(77));
     world.tick(SETTLE_TICKS);
     assert!(has_deleted(&world));
     // The first rewrite fails.

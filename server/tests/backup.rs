@@ -33,4 +33,5 @@ mod standby;
 mod standby_alone;
 mod standby_care;
 mod standby_starts;
+pub(crate) mod tail;
 mod uploads;

@@ -1,6 +1,7 @@
 //! Disks that are slow, hang or fail, under real processes.
 
 mod images;
+mod power_cuts;
 
 use std::fs;
 use std::time::{Duration, Instant};

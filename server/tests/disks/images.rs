@@ -13,7 +13,7 @@ use crate::backup::site::{STREAM, Site};
 use crate::support::deployment::LIMIT;
 use crate::support::raw_client::{RawError, send_body};
 
-const KINDS: [&str; 2] = ["ext4", "xfs"];
+pub(super) const KINDS: [&str; 2] = ["ext4", "xfs"];
 
 #[track_caller]
 fn run(program: &str, flags: &[&str], paths: &[&Path]) {
@@ -46,7 +46,7 @@ fn mount_new(kind: &str, flags: &[&str], megabytes: u64, file: &Path, folder: &P
 }
 
 /// A file system in a file, mounted as the data folder of a node.
-struct Image {
+pub(super) struct Image {
     /// Another file system, which holds the file. While it is frozen, the device hangs.
     beneath: PathBuf,
     file: PathBuf,
@@ -54,7 +54,7 @@ struct Image {
 }
 
 impl Image {
-    fn mount(kind: &str, site: &Site, node: usize) -> Self {
+    fn mount(kind: &str, megabytes: u64, site: &Site, node: usize) -> Self {
         let beneath = site.path(&format!("{node}.device"));
         let image = Self {
             file: beneath.join("image"),
@@ -62,13 +62,13 @@ impl Image {
             beneath,
         };
         let outer = site.path(&format!("{node}.image"));
-        mount_new("ext4", &["-q"], 1_200, &outer, &image.beneath);
+        mount_new("ext4", &["-q"], 3 * megabytes, &outer, &image.beneath);
         let flags: &[&str] = match kind {
             "ext4" => &["-q", "-N", "4000"],
             "btrfs" => &["-q"],
             _ => &["-q", "-i", "maxpct=1"],
         };
-        mount_new(kind, flags, 400, &image.file, &image.folder);
+        mount_new(kind, flags, megabytes, &image.file, &image.folder);
         image
     }
 
@@ -85,7 +85,7 @@ impl Image {
     }
 
     /// Keeps what has reached the device. Its node has been killed.
-    fn cut_power(&self) {
+    pub(super) fn cut_power(&self) {
         let copy = self.file.with_extension("copy");
         run("cp", &["--sparse=always"], &[&self.file, &copy]);
         run("umount", &[], &[&self.folder]);
@@ -107,9 +107,18 @@ impl Drop for Image {
 
 /// The images have to be dropped first.
 fn on_images(kind: &str, nodes: usize, sync_delay: &str) -> (Site, Vec<Image>) {
+    on_images_of(400, kind, nodes, sync_delay)
+}
+
+pub(super) fn on_images_of(
+    megabytes: u64,
+    kind: &str,
+    nodes: usize,
+    sync_delay: &str,
+) -> (Site, Vec<Image>) {
     let mut site = Site::new(nodes);
     let images = (0..nodes)
-        .map(|node| Image::mount(kind, &site, node))
+        .map(|node| Image::mount(kind, megabytes, &site, node))
         .collect();
     site.cluster
         .set_all("IGGY_PARTITION_SYNC_DELAY", sync_delay);

@@ -10,7 +10,7 @@ use super::runner;
 use super::scenario::Scenario;
 use super::upgrade::unpack;
 use super::variation::{Variation, Varies};
-use crate::backup::site::{assert_says, flip};
+use crate::backup::site::{assert_says, ends_with, flip, program};
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::server::{old_program, program_under_test};
@@ -124,6 +124,8 @@ fn a_single_node_has_a_level_and_refuses_a_folder_of_a_later_one() {
     cluster.start(0);
     assert_eq!(cluster.wait_exit(0).code(), Some(1));
     assert_says(&cluster.log(0), "the folder is at feature level 200");
+    let told = ends_with(1, &mut program("verify", &cluster.data(0)));
+    assert_says(&told, "the folder is at feature level 200");
 }
 
 /// Puts one node after the other on `program`, and kills all while their builds differ.
