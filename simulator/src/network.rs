@@ -155,6 +155,8 @@ struct Direction {
     held: VecDeque<Packet>,
     /// Whether the sender believes in the connection.
     sender_sees: bool,
+    /// The connection that the sender was last told of, and writes into.
+    seen_epoch: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -192,6 +194,7 @@ impl Network {
             swizzled_until: 0,
             held: VecDeque::new(),
             sender_sees: false,
+            seen_epoch: 0,
         };
         Self {
             count,
@@ -241,7 +244,7 @@ impl Network {
                 return events;
             }
             let connection = self.connections[self.pair(from, to)];
-            if !connection.up {
+            if !connection.up || self.directions[index].seen_epoch != epoch {
                 self.counts.into_half_open += u64::from(connection.blind == Some(from));
                 self.counts.lost_with_connection += 1;
                 return events;
@@ -453,18 +456,21 @@ impl Network {
     pub fn notice(&mut self, node: u8, peer: u8, connected: bool, epoch: u32) -> bool {
         let connection = self.connections[self.pair(node, peer)];
         let index = self.at(node, peer);
-        let current = if connected {
-            connection.up && connection.epoch == epoch
-        } else {
-            !connection.up || connection.epoch > epoch
+        let direction = &mut self.directions[index];
+        let is_news = match connected {
+            // As the mesh does, also where a connection replaces one whose break went unnoticed.
+            true => {
+                connection.up
+                    && connection.epoch == epoch
+                    && (!direction.sender_sees || direction.seen_epoch != epoch)
+            }
+            false => !connection.up && direction.sender_sees,
         };
-        let changes = current && self.directions[index].sender_sees != connected;
-        // Breaking and dialing again may be quicker than the news of the break.
-        if changes && (connected || !connection.up) {
-            self.directions[index].sender_sees = connected;
-            return true;
+        if is_news {
+            direction.sender_sees = connected;
+            direction.seen_epoch = epoch;
         }
-        false
+        is_news
     }
 
     /// A node starts: it dials everyone.
