@@ -223,8 +223,19 @@ impl Group {
         self.settle(cx);
     }
 
-    /// Follows the consequences of an input until nothing more happens.
+    /// Follows the consequences of an input until nothing more happens. Each phase works on what
+    /// the earlier ones leave.
     fn settle(&mut self, cx: &mut Context) {
+        self.advance_replica(cx);
+        self.reshape_segments(cx);
+        self.write_files(cx);
+        self.free_memory_and_space(cx);
+        self.report_standing(cx);
+    }
+
+    /// First, because all other phases act on applied ops. Applying also makes room in the pipeline
+    /// for the writes that wait.
+    fn advance_replica(&mut self, cx: &mut Context) {
         self.advance_log(cx);
         if !self.lines.is_empty() {
             self.advance_lines(cx);
@@ -233,6 +244,11 @@ impl Group {
             self.step_repair(RepairStep::Advance, cx);
         }
         self.heal(cx);
+    }
+
+    /// Before the next flush starts: under load, retention and shedding get no other moment at
+    /// which no segment is being written.
+    fn reshape_segments(&mut self, cx: &mut Context) {
         // Before retention, whose pass then waits for the flush.
         self.advance_held(cx);
         let head = self.part.replica.op_head();
@@ -243,11 +259,12 @@ impl Group {
             self.remove_segments(cx);
         }
         self.shed_gap_batches(cx);
-        let (flusher, is_awaited) = (
-            &self.storage.flusher,
-            self.clients.confirmations.awaits_flush(),
-        );
-        if flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
+    }
+
+    /// Writes start before syncs, which cover only what is written.
+    fn write_files(&mut self, cx: &mut Context) {
+        let is_awaited = self.clients.confirmations.awaits_flush();
+        if self.storage.flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
             self.storage.start_flush(&mut self.part, cx);
         }
         if self.clients.confirmations.awaits_store() {
@@ -256,9 +273,17 @@ impl Group {
         self.release_offers(cx);
         let is_locked = self.is_moving_files() || self.purge.is_reached();
         self.storage.make_durable(&mut self.part, is_locked, cx);
+    }
+
+    /// After the writes, because a checkpoint is made from the ops in memory.
+    fn free_memory_and_space(&mut self, cx: &mut Context) {
         flush::evict(&mut self.part, self.offers.is_peer_behind(cx), cx);
         self.part.segments.trim_indexes();
         self.remove_torn_folders(cx);
+    }
+
+    /// Last, so that the registry, peers, clients and the disk rule learn of the final state.
+    fn report_standing(&mut self, cx: &mut Context) {
         let is_refilled = self.membership.is_amnesic() && self.is_refilled();
         self.membership
             .maintain((is_refilled, self.purge.is_due()), &self.part, cx);
