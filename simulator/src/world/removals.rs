@@ -62,7 +62,7 @@ impl World {
                 .list(path)
                 .unwrap_or_default();
             let files = entries.iter().flat_map(|entry| path.join(&entry.name));
-            let with_messages = files.filter_map(|file| match is_segment(&file) {
+            let mut with_messages = files.filter_map(|file| match is_segment(&file) {
                 true => Some(file),
                 false => file.join(PREPARE_LOG).ok(),
             });

@@ -63,7 +63,7 @@ fn a_start_replays_more_ops_than_a_pipeline_has_across_views_and_shards() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_power_cut_as_soon_as_the_log_is_gone_takes_nothing() {
-    assert_caught_with(Bug::RecordGoesUnsynced, "O21", SHORT, |stage| {
+    assert_caught_with(Bug::RecordGoesUnsynced, "serves", SHORT, |stage| {
         hold(stage, 5);
         let is_gone = (0..400).any(|_| {
             stage.play.run(50);
@@ -93,7 +93,7 @@ fn a_second_power_cut_at_any_time_after_the_replay_takes_nothing() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn the_records_of_a_partition_that_stays_closed_wait_for_it() {
-    assert_caught_with(Bug::UnopenedRecordsVoided, "O21", LONG, |stage| {
+    assert_caught_with(Bug::UnopenedRecordsVoided, "serves", LONG, |stage| {
         hold(stage, 5);
         stage.play.run(SYNCED);
         for slip in [FolderSlip::NotMounted, FolderSlip::WrongOwner] {
@@ -108,7 +108,7 @@ fn the_records_of_a_partition_that_stays_closed_wait_for_it() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn ops_that_the_group_has_lost_do_not_return_after_an_install() {
-    assert_caught_with(Bug::VoidRecordReplayed, "hole", LONG, |stage| {
+    assert_caught_with(Bug::VoidRecordReplayed, "O22", LONG, |stage| {
         hold(stage, 10);
         stage.play.crash(2, CrashMode::KeepAll);
         (0..2).for_each(|node| stage.play.crash(node, CrashMode::LoseAll));
