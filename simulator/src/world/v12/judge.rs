@@ -175,12 +175,28 @@ impl World {
             }
             Intent::Login | Intent::Logout | Intent::Other => {}
         }
+        if matches!(request.intent, Intent::Write(..)) {
+            self.date_back(link, number, &tokens);
+        }
         self.v12.judge.links.get_mut(&link)?.open.push(Open {
             request,
             tokens,
             waiting,
             may_bind,
         });
+        Some(())
+    }
+
+    /// No reply says which copy of a request it answers. So a copy that meets an unanswered one is
+    /// judged by what the node knew when that one arrived.
+    fn date_back(&mut self, link: Link, number: u64, tokens: &[u64]) -> Option<()> {
+        let mut unanswered = self.v12.judge.links.get(&link)?.open.iter();
+        let earlier = unanswered.find(|open| open.request.number() == number)?;
+        let known = self.calls.get(earlier.tokens.first()?)?.facts.clone()?;
+        let facts = self.calls.get_mut(tokens.first()?)?.facts.as_mut()?;
+        if facts.incarnation == known.incarnation {
+            facts.purges = known.purges;
+        }
         Some(())
     }
 
