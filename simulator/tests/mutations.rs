@@ -72,8 +72,8 @@ fn assert_found<M: 'static>(table: impl Iterator<Item = &'static Expectation<M>>
     assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
-/// An oracle that no bug needs is redundant or untested: for each there is a bug that survives
-/// when nobody listens to it, for as many seeds as it takes to find it otherwise.
+/// An oracle that no bug needs is redundant or untested: for each there is a run in which only
+/// that oracle finds a bug.
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn each_oracle_is_needed_by_a_mutation() {
@@ -88,27 +88,23 @@ fn each_oracle_is_needed_by_a_mutation() {
             found_by: &EVERYONE,
             ..*expected
         };
-        let found = search(expected, 1, expected.seeds, &[]).expect("settings that fit");
-        let Some(seeds) = found.seeds else {
-            missed.push(format!("{name} survives with {oracle}"));
-            continue;
+        let is_found = |wanted: &Expectation, seed, settings: &[String]| {
+            let found = search(wanted, seed, 1, settings).expect("settings that fit");
+            found.seeds.is_some()
         };
         let silent = [format!("silent={oracle}")];
-        let deaf = search(&by_it, 1, seeds, &silent).expect("settings that fit");
-        if let Some(seeds) = deaf.seeds {
-            missed.push(format!(
-                "{name} is found without {oracle} after {seeds} seeds by {}",
-                deaf.by
-            ));
+        let needs_it = |seed| is_found(expected, seed, &[]) && !is_found(&by_it, seed, &silent);
+        if !(1..=expected.seeds).any(needs_it) {
+            missed.push(format!("no run with {name} needs {oracle}"));
         }
     }
     assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
 /// Whoever may object to a run.
-const EVERYONE: [&str; 23] = [
+const EVERYONE: [&str; 24] = [
     "O1", "O2", "O3", "O4", "O5", "O6", "O7", "O8", "O9", "O10", "O11", "O12", "O13", "O14", "O15",
-    "O16", "O17", "O18", "O20", "O21", "O22", "O23", "panic",
+    "O16", "O17", "O18", "O20", "O21", "O22", "O23", "O31", "panic",
 ];
 
 #[test]

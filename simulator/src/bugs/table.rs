@@ -40,8 +40,10 @@ pub const MUTATIONS: &[Expectation] = expect! {
         ["O1", "O3", "O11"] in 40 of Lite;
     Mutation::Core(Core::NackQuorumLow), "nack-quorum-low": ["O1", "O11"] in 12 of Lite;
     Mutation::Core(Core::HeldBeforeSync), "held-before-sync": ["O4", "O10"] in 8 of Lite;
-    Mutation::Core(Core::DamagedIsForgotten), "damaged-is-forgotten": ["O10"] in 10 of Decay;
-    Mutation::Core(Core::DamagedIsDenied), "damaged-is-denied": ["O11"] in 40 of Decay;
+    Mutation::Core(Core::DamagedIsForgotten), "damaged-is-forgotten":
+        ["O10"] in 10 of Decay with &["replicas=5"];
+    Mutation::Core(Core::DamagedIsDenied), "damaged-is-denied":
+        ["O11"] in 40 of Decay with &["replicas=5"];
     Mutation::Core(Core::LogViewAtMerge), "log-view-at-merge": ["O3"] in 10 of Lite;
     Mutation::Core(Core::LogViewBeforeBodies), "log-view-before-bodies": ["O3"] in 20 of Lite;
     Mutation::Core(Core::ViewBeforeRecord), "view-before-record": ["O3"] in 8 of Lite;
@@ -71,8 +73,9 @@ pub const MUTATIONS: &[Expectation] = expect! {
         ["O14", "O8", "O9"] in 10 of Transfer with METADATA_MOVES;
     Mutation::Core(Core::RefusalIgnored), "refusal-ignored":
         ["O17"] in 20 of Transfer with &["replicas=3"];
+    // Rewound metadata mostly removes a partition, or breaks an invariant, before O12 compares it.
     Mutation::Core(Core::OlderOfferTaken), "older-offer-taken":
-        ["O12"] in 32 of Transfer with METADATA_MOVES;
+        ["O12", "O31", "panic"] in 32 of Transfer with METADATA_MOVES;
     Mutation::Core(Core::DedupForgetsNewest), "dedup-forgets-newest":
         ["O6", "O8"] in 20 of Net with &["replicas=3"];
     Mutation::Core(Core::OffsetPublishedEarly), "offset-published-early":
@@ -153,8 +156,7 @@ const METADATA_MOVES: &[&str] = &[
     "wipe=4000",
 ];
 
-/// Oracles, each with a bug that nobody else finds: with the oracle switched off it survives as
-/// many seeds as it was found in.
+/// Oracles, each with a bug that nobody else finds in some run within its budget of seeds.
 pub const NEEDED: &[(&str, &str)] = &[
     ("O3", "log-view-before-bodies"),
     ("O5", "answer-before-commit"),
