@@ -178,6 +178,35 @@ fn an_expiry_ends_no_session_and_revives_none() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_node_that_has_forgotten_a_deletion_revives_no_http_token_at_the_expiry() {
+    let mut cluster = Deployment::new(Setup::new(1));
+    for key in ["ENCODING", "DECODING"] {
+        cluster.set_all(&format!("IGGY_HTTP_JWT_{key}_SECRET"), &"s".repeat(32));
+    }
+    let mut site = Site::of(cluster);
+    let deleted = site.trade(0, LOGIN, &site.secret("token create deleted --expiry 6s"));
+    let brief = site.secret("token create brief --expiry 6s");
+    let kept = site.trade(0, LOGIN, site.token());
+    site.run("token delete deleted --yes");
+    let snapshot = site.cluster.data(0).join("metadata/snapshot.bin");
+    let has_snapshot = (0..10_000).any(|_| {
+        connect(&site, 0, site.token());
+        snapshot.exists()
+    });
+    assert!(has_snapshot);
+    site.cluster.stop_all();
+    site.cluster.start_all();
+    site.cluster.wait_all_ready();
+    wait_until("the expiry", LIMIT, || match status(&site, 0, &brief) {
+        401 => Ok(()),
+        other => Err(other.to_string()),
+    });
+    assert_eq!(status(&site, 0, &kept), 200);
+    assert_eq!(status(&site, 0, &deleted), 401);
+}
+
+#[test]
 fn a_manager_deletes_the_tokens_of_others_but_not_those_of_root() {
     let site = Site::start(1);
     let admin = site.secret("user create admin --admin --with-token");

@@ -210,7 +210,14 @@ impl<'a> Verifier<'a> {
             .proof
             .is_none_or(|proof| hashes.any(|it| self.proof_of(it) == proof));
         let is_own = |client: ClientId| client.0 as u64 == token.session_tag;
-        let is_revoked = |mark| self.metadata.is_token_revoked(user.id, mark, is_own);
+        // Unlike an ended connection, a refused bearer can try again after its source has expired.
+        let is_in_doubt = |mark: TokenMark| {
+            mark.expiry
+                .is_some_and(|end| token.issued_at <= end / 1_000_000)
+                && self.metadata.token_name(user.id, mark).is_none()
+        };
+        let is_revoked =
+            |mark| self.metadata.is_token_revoked(user.id, mark, is_own) || is_in_doubt(mark);
         if !is_proven || token.source.is_some_and(is_revoked) || user.status != UserStatus::Active {
             return Err(ErrorCode::Unauthenticated);
         }
