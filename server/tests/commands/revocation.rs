@@ -181,6 +181,7 @@ fn an_expiry_ends_no_session_and_revives_none() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_node_that_has_forgotten_a_deletion_revives_no_http_token_at_the_expiry() {
     let mut cluster = Deployment::new(Setup::new(1));
+    cluster.set_all("IGGY_METADATA_JOURNAL_SLOTS", "256");
     for key in ["ENCODING", "DECODING"] {
         cluster.set_all(&format!("IGGY_HTTP_JWT_{key}_SECRET"), &"s".repeat(32));
     }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use super::images::{Image, KINDS, on_images_of};
 use crate::backup::site::{STREAM, Site, program, succeeds};
 use crate::backup::tail::{create_topic, log_files};
+use crate::support::Random;
 use crate::support::background::Background;
-use crate::support::random::Random;
 use crate::support::raw_client::send_body;
 
 const CUTS: usize = 100;

@@ -63,6 +63,7 @@ fn report(groups: usize) -> NodeReport {
     };
     let core = CoreReport {
         catch_up_seconds_left: None,
+        encryption_keys: Vec::new(),
         node: 0,
         name: "node-0".to_owned(),
         cluster: "test".to_owned(),
