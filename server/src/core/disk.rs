@@ -12,7 +12,7 @@ pub(super) use self::backlog::Backlog;
 pub(crate) use self::backlog::DiskReport;
 pub use self::scheduler::{Job, Scheduler};
 
-/// Whether a file is a segment, an index, a log of prepares or the staging file of a state transfer.
+/// Whether a file is a segment, an index, a prepare log, the tail log or staged by a transfer.
 /// A driver keeps these out of the space that it has reserved for a full disk.
 #[must_use]
 pub fn holds_messages(path: &DiskPath) -> bool {
