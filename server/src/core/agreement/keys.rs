@@ -219,8 +219,12 @@ impl Keys {
             Wait::Cluster | Wait::Disk => return None,
             Wait::Peers(lacking) => {
                 let ids = Vec::from_iter(lacking.iter().map(|id| id.to_string()));
+                let subject = match &ids[..] {
+                    [id] => format!("replica {id} has"),
+                    _ => format!("replicas {} have", ids.join(", ")),
+                };
                 (
-                    format!("replica {} has not reported it", ids.join(", ")),
+                    format!("{subject} not reported it"),
                     "start the nodes that are down; if one lacks the key, swap this node's keys \
                      back, and first add the new key to encryption.previous_keys on every node",
                 )

@@ -133,7 +133,12 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
                 None => ("you have".to_owned(), String::new()),
             };
             if !items(&owner.tokens(&cluster)?).any(|token| token["name"] == name) {
-                return Err(format!("{has} no token {name:?}; see `biplane token list`").into());
+                let flag = owner.user.as_ref().map_or("", |_| " --user USER");
+                let text = format!(
+                    "{has} no token {name:?}; see `biplane token list{flag}`. If it has expired, \
+                     deactivate its user to end its sessions"
+                );
+                return Err(text.into());
             }
             consent.require(&cluster, &format!("delete token {name:?}{whose}"))?;
             // Asked first: the command may have logged in with this very token.
