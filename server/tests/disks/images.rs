@@ -63,8 +63,9 @@ impl Image {
         };
         let outer = site.path(&format!("{node}.image"));
         mount_new("ext4", &["-q"], 3 * megabytes, &outer, &image.beneath);
+        let inodes = (10 * megabytes).to_string();
         let flags: &[&str] = match kind {
-            "ext4" => &["-q", "-N", "4000"],
+            "ext4" => &["-q", "-N", &inodes],
             "btrfs" => &["-q"],
             _ => &["-q", "-i", "maxpct=1"],
         };
