@@ -163,9 +163,9 @@ fn power_cuts_take_nothing_that_the_tail_log_has_had_time_to_sync() {
             scene.site.start();
             scene.check(last_acknowledgement);
         }
-        let runs = feed.told().matches("It is generation").count();
+        let runs = feed.told().matches("Generation ").count();
         scene.send_round();
-        feed.wait_for("It is generation", runs + 1);
+        feed.wait_for("Generation ", runs + 1);
         feed.terminate();
         succeeds(&mut program("verify", &store));
         scene.site.cluster.stop_all();
