@@ -28,7 +28,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = "deploy/helm/biplane"
 # The first chart records less about a release than later ones do.
 FIRST_RELEASE = "bd87ee8"
-LAST_RELEASE = "23503f6"
+LAST_RELEASE = "022334e"
 
 KEY = base64.b64encode(b"a" * 32).decode()
 OTHER_KEY = base64.b64encode(b"b" * 32).decode()

@@ -151,6 +151,14 @@ pub(crate) fn a_cluster_of_23503f6_opens(variation: Variation) {
     cluster_opens("cluster-23503f6.tar.gz", &TOPICS, variation);
 }
 
+pub(crate) fn a_cluster_of_022334e_opens(variation: Variation) {
+    cluster_opens("cluster-022334e.tar.gz", &TOPICS, variation);
+}
+
+pub(crate) fn a_single_node_of_022334e_opens(_: Variation) {
+    single_node_opens("single-022334e.tar.gz");
+}
+
 pub(crate) fn a_single_node_of_23503f6_opens(_: Variation) {
     single_node_opens("single-23503f6.tar.gz");
 }
@@ -181,6 +189,7 @@ fn single_node_opens(archive: &str) {
 /// 4cede9d made no backups.
 pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
     for archive in [
+        "backup-022334e.tar.gz",
         "backup-23503f6.tar.gz",
         "backup-19b5dbe.tar.gz",
         "backup-bd87ee8.tar.gz",
@@ -222,12 +231,12 @@ pub(crate) fn a_backup_of_an_earlier_release_is_continued(_: Variation) {
     }
 }
 
-/// Nodes that do not run yet, with the backup of 23503f6. Node 0 has that release's standby, and
+/// Nodes that do not run yet, with the backup of `release`. Node 0 has that release's standby, and
 /// node 1 a standby that it has finished.
-fn with_standbys(nodes: usize) -> Site {
+fn with_standbys(release: &str, nodes: usize) -> Site {
     let site = Site::new(nodes);
-    unpack("backup-23503f6.tar.gz", &site.cluster);
-    unpack("standby-23503f6.tar.gz", &site.cluster);
+    unpack(&format!("backup-{release}.tar.gz"), &site.cluster);
+    unpack(&format!("standby-{release}.tar.gz"), &site.cluster);
     for node in 0..nodes.min(2) {
         let standby = site.path(&format!("standby-{node}"));
         std::fs::rename(standby, site.cluster.data(node)).expect("a folder");
@@ -236,7 +245,15 @@ fn with_standbys(nodes: usize) -> Site {
 }
 
 pub(crate) fn standbys_of_23503f6_form_a_cluster_with_a_new_restore(_: Variation) {
-    let mut site = with_standbys(3);
+    standbys_form_a_cluster("23503f6");
+}
+
+pub(crate) fn standbys_of_022334e_form_a_cluster_with_a_new_restore(_: Variation) {
+    standbys_form_a_cluster("022334e");
+}
+
+fn standbys_form_a_cluster(release: &str) {
+    let mut site = with_standbys(release, 3);
     let backup = site.path("backup");
     let name = listed(&mut program("backup", &backup)).remove(0);
     let told = succeeds(site.restore(0, &backup).args(["--generation", &name]));
@@ -249,9 +266,17 @@ pub(crate) fn standbys_of_23503f6_form_a_cluster_with_a_new_restore(_: Variation
 }
 
 pub(crate) fn a_standby_of_23503f6_follows_its_upgraded_cluster(_: Variation) {
+    standby_follows("23503f6");
+}
+
+pub(crate) fn a_standby_of_022334e_follows_its_upgraded_cluster(_: Variation) {
+    standby_follows("022334e");
+}
+
+fn standby_follows(release: &str) {
     let mut source = Site::new(3);
-    source.cluster = open("cluster-23503f6.tar.gz", &TOPICS, Setup::new(3));
-    let mut site = with_standbys(1);
+    source.cluster = open(&format!("cluster-{release}.tar.gz"), &TOPICS, Setup::new(3));
+    let mut site = with_standbys(release, 1);
     let backup = site.path("backup");
     let mut follower = Background::start(site.restore(0, &backup).arg("--follow"));
     follower.wait_for("has generation", 1);
@@ -269,7 +294,7 @@ pub(crate) fn a_standby_of_23503f6_follows_its_upgraded_cluster(_: Variation) {
 }
 
 pub(crate) fn a_standby_of_23503f6_is_whole_after_one_round(_: Variation) {
-    let site = with_standbys(3);
+    let site = with_standbys("23503f6", 3);
     let backup = site.path("backup");
     let name = listed(&mut program("backup", &backup)).remove(0);
     let mut follower = Background::start(site.restore(0, &backup).arg("--follow"));
