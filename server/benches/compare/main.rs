@@ -10,6 +10,7 @@
 
 mod ceiling;
 mod counts;
+mod feed;
 mod light;
 mod loads;
 #[allow(dead_code, reason = "shared with `biplane bench`")]

@@ -53,16 +53,28 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts `count` nodes and waits until each reports that it is ready.
     pub(crate) async fn start(side: &Side, count: usize, dir: &Path) -> Self {
+        let listeners: &[Listener] = match side.transport {
+            Transport::Quic => &[Listener::Quic],
+            Transport::Tcp | Transport::Tls => &[],
+        };
+        Self::start_with(listeners, side, count, dir).await
+    }
+
+    /// Like `start`, with these listeners beside TCP.
+    pub(crate) async fn start_with(
+        listeners: &'static [Listener],
+        side: &Side,
+        count: usize,
+        dir: &Path,
+    ) -> Self {
         let is_tls = side.transport == Transport::Tls;
         let mut deployment = Deployment::new(Setup {
             name: "compare",
             timers: "",
-            listeners: match side.transport {
-                Transport::Quic => &[Listener::Quic],
-                Transport::Tcp | Transport::Tls => &[],
-            },
+            listeners,
             sections: format!("{LOG_FILES}{QUICK_REDIAL}[tcp.tls]\nenabled = {is_tls}\n"),
-            shared_secret: false,
+            // Nodes accept each other's HTTP tokens only with a secret.
+            shared_secret: listeners.contains(&Listener::Http),
             program: side.program.clone(),
             parent_folder: dir.to_owned(),
             ..Setup::new(count)
@@ -113,6 +125,10 @@ impl Nodes {
                 });
             }
         });
+    }
+
+    pub(crate) fn http_address(&self) -> SocketAddr {
+        self.deployment.ports(0).http.address
     }
 
     pub(crate) fn address(&self) -> SocketAddr {

@@ -11,8 +11,10 @@ use iggy::prelude::{
     Partitioning, PollingStrategy, StreamClient as _, TopicClient as _, TopicCreateOptions,
 };
 
+use crate::feed::Feed;
 use crate::light::{PAYLOAD_BYTES, seconds};
 use crate::nodes::{Nodes, Servers};
+use crate::support::deployment::Listener;
 use crate::tables::{cell, median};
 use crate::{Contest, order_of_turns};
 
@@ -49,6 +51,9 @@ pub(crate) struct WriteOptions {
     /// Measured seconds of that load
     #[arg(long, requires = "writes", default_value = "240", value_parser = seconds)]
     span: Duration,
+    /// Run a feed beside that load, with its store in this folder of another device
+    #[arg(long, requires = "writes", value_name = "FOLDER")]
+    feed: Option<PathBuf>,
 }
 
 impl WriteOptions {
@@ -106,10 +111,15 @@ pub(crate) async fn compare(
             let mut turns: [Vec<Figures>; 2] = Default::default();
             for contender in order_of_turns(rounds) {
                 if let Some(side) = contest.sides.get(contender) {
-                    let servers =
-                        Servers::Nodes(Nodes::start(side, count, &contest.dir).await.into());
+                    let nodes = Nodes::start_with(Listener::ALL, side, count, &contest.dir).await;
+                    let store = options.feed.as_deref();
+                    let feed = store.map(|folder| Feed::start(side, &nodes, folder));
+                    let servers = Servers::Nodes(nodes.into());
                     create_topics(&servers, partitions, contest.mode.persisted).await;
                     turns[contender].push(turn(&servers, partitions, options, &device).await);
+                    if let Some(feed) = feed {
+                        feed.finish();
+                    }
                 }
             }
             print_row(&format!("{count} | {partitions}"), &turns, options.span);

@@ -1,6 +1,7 @@
 //! `Deployment` and what it needs, as the module `support` of programs that bring their own
 //! clients. Nothing here may use an official client, since `sdk-0.12` has another version of it.
 
+pub(crate) mod background;
 mod basics;
 pub(crate) mod deployment;
 mod machine;
