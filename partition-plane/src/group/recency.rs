@@ -1,5 +1,6 @@
 //! Whether a replica is recent enough for a read, and the primary's side of a read barrier.
 
+use biplane_vsr::{ReplicaSet, Status};
 use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader};
 
 use super::Group;
@@ -36,6 +37,12 @@ impl Contact {
     }
 }
 
+/// A peer that knows no queries is never asked, because it would build an offer each time.
+fn answering_peers(cx: &Context) -> ReplicaSet {
+    let know_queries = cx.peers.eager.union(cx.peers.current());
+    know_queries.minus(cx.peers.absent())
+}
+
 impl Group {
     /// Whether a read lacks writes, or may, and waiting can help it.
     pub(crate) fn needs_barrier(&self, recency: Recency, cx: &Context) -> bool {
@@ -59,11 +66,19 @@ impl Group {
         replica.commit_min() >= op && replica.has_applied_view() && !self.is_unreliable()
     }
 
-    /// A primary that knows no queries is never asked, because it would build an offer each time.
-    pub(crate) fn primary_to_ask(&self, cx: &Context) -> Option<ReplicaId> {
+    /// A recovering replica asks every peer. The primary answers with a heartbeat, without which
+    /// the first probe would wait for as long as the read does.
+    pub(crate) fn peers_to_ask(&self, cx: &Context) -> ReplicaSet {
         let replica = &self.part.replica;
-        let know_queries = cx.peers.eager.union(cx.peers.current());
-        let reachable = know_queries.minus(cx.peers.absent());
+        match replica.status().status {
+            Status::Recovering => answering_peers(cx).without(replica.config().replica),
+            _ => self.primary_to_ask(cx).into_iter().collect(),
+        }
+    }
+
+    fn primary_to_ask(&self, cx: &Context) -> Option<ReplicaId> {
+        let replica = &self.part.replica;
+        let reachable = answering_peers(cx);
         let is_backup = replica.is_normal() && !replica.leads();
         Some(replica.primary()).filter(|primary| is_backup && reachable.contains(*primary))
     }

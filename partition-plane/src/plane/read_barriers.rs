@@ -143,7 +143,8 @@ impl ReadBarriers {
         self.review(id, slots, cx);
         if let Some(waiting) = self.waiting.get_mut(&id)
             && let Some(group) = slots.get(&id).and_then(Slot::running)
-            && let Some(primary) = group.primary_to_ask(cx)
+            && let peers = group.peers_to_ask(cx)
+            && !peers.is_empty()
         {
             if !waiting.has(Stage::Asked) && waiting.has(Stage::Unasked) {
                 self.queries += 1;
@@ -154,8 +155,10 @@ impl ReadBarriers {
             if waiting.has(Stage::Asked) && cx.now >= waiting.resend_at {
                 waiting.resend_at = cx.now + RESEND_TICKS;
                 let part = group.part();
-                let query = PeerQuery::for_read(waiting.query).request(part.replica.config());
-                cx.send(&part.spec, primary, query);
+                let query = PeerQuery::for_read(waiting.query);
+                for peer in peers.iter() {
+                    cx.send(&part.spec, peer, query.request(part.replica.config()));
+                }
             }
         }
     }
@@ -179,6 +182,7 @@ impl ReadBarriers {
         let replica = &group.part().replica;
         if let Some(waiting) = self.waiting.get_mut(&id)
             && let Some(peer) = PeerQuery::for_read(waiting.query).read(replica.config(), answer)
+            && replica.is_normal()
             && answer.frame.replica() == replica.primary()
             && peer.view == replica.view()
             && peer.is_normal
