@@ -5,6 +5,7 @@ loopback ports and a temporary folder, https:// becomes http://, and loads are c
 for systemd, Kubernetes and S3 are left to check-deploy, check-chart and check-s3.
 """
 
+import base64
 import json
 import sys
 import urllib.request
@@ -132,6 +133,7 @@ def messages(box: Sandbox) -> None:
     seek = "biplane group seek shop orders billing --to"
     member = box.start("biplane consume shop orders --group billing --follow")
     member.says("ada,2")
+    box.has_fields("group with member", "biplane group describe shop orders billing --json")
     box.run(f"{seek} start --yes", 1)
     client = box.run("biplane evict").split()[0]
     member.kill()
@@ -204,6 +206,13 @@ def access(box: Sandbox) -> None:
     box.has_fields("token create", "biplane token create spare --expiry 7d --json")
     box.has_fields("token list", "biplane token list --json")
     box.has_fields("token delete", "biplane token delete spare --yes --json")
+    box.run("biplane token create stolen --expiry 7d --username eve --password another")
+    box.has_fields("token list", "biplane token list --user eve --json")
+    box.run("biplane token delete stolen --user eve", 1)
+    box.has_fields("token delete", "biplane token delete stolen --user eve --yes --json")
+    box.has_fields("user password", "echo a-third | biplane user password eve --reset --json")
+    box.run("biplane token list --username eve --password a-third")
+    box.run("echo a-third | biplane user password iggy --reset", 1)
 
     box.has_fields("login", "biplane login --json")
     box.run("biplane profile use default")
@@ -213,6 +222,34 @@ def access(box: Sandbox) -> None:
     box.run("test -f ~/.config/biplane/profiles/prod.json")
     box.run("BIPLANE_PASSWORD=wrong biplane lag --profile prod")
     box.run("env -u BIPLANE_USERNAME -u BIPLANE_ADDRESS BIPLANE_PROFILE=prod biplane lag")
+
+
+def root_password(box: Sandbox) -> None:
+    node = single_node(box)
+    recover = "biplane recover root-password --data /var/lib/biplane/0"
+    box.run(recover, 1)
+    node.stop()
+    box.variables["BIPLANE_PASSWORD"] = box.run(recover).strip()
+    [node] = serve(box, 0)
+    node.stop()
+    box.run(f"echo another | {recover} --password-stdin")
+    box.variables["BIPLANE_PASSWORD"] = "another"
+    serve(box, 0)
+
+
+def key_change(box: Sandbox) -> None:
+    old, new = (base64.b64encode(byte * 32).decode() for byte in [b"o", b"n"])
+    box.variables |= {"IGGY_ENCRYPTION_ENABLED": "true", "IGGY_ENCRYPTION_KEY": old}
+    node = single_node(box)
+    box.run("echo first | biplane produce shop orders --create")
+    node.stop()
+    box.variables["IGGY_ENCRYPTION_KEY"] = new
+    box.run(f"biplane serve {NODE.format(0)}", 1)
+    box.variables["IGGY_ENCRYPTION_PREVIOUS_KEYS"] = f"[{old}]"
+    serve(box, 0)
+    box.run("echo second | biplane produce shop orders")
+    box.prints("biplane consume shop orders", "first\nsecond\n")
+    box.has_fields("status with keys", f"{STATUS} --json")
 
 
 def operations(box: Sandbox) -> None:
@@ -282,6 +319,24 @@ def backup(box: Sandbox) -> None:
     box.run("biplane verify /backups/prod", 3)
     box.run(restore, 1)
     box.run(f"{restore} --accept-damage")
+
+
+def adoption(box: Sandbox) -> None:
+    node = single_node(box)
+    box.run("echo hello | biplane produce shop orders --create")
+    box.run("biplane backup /backups/prod")
+    node.stop()
+    data, partition = "/var/lib/biplane/0", "streams/0/topics/0/partitions/0"
+    box.run(f"mv {data} original && rm -r original/{partition}")
+    box.run(f"biplane restore /backups/prod {NODE.format(0)}")
+    [node] = serve(box, 0)
+    node.stop()
+    box.run(f"mv {data}/{partition} original/{partition} && rm -r {data} && mv original {data}")
+    box.run(f"biplane verify {data}", 3)
+    box.run(f"biplane recover adopt 9/9/9 --data {data}", 1)
+    box.run(f"biplane recover adopt 0/0/0 --data {data}")
+    serve(box, 0)
+    box.prints("biplane consume shop orders", "hello\n")
 
 
 def resize(box: Sandbox) -> None:
@@ -398,8 +453,11 @@ CHAPTERS = [
     messages,
     retention,
     access,
+    root_password,
+    key_change,
     operations,
     backup,
+    adoption,
     resize,
     rehearsal,
     lost_site,
