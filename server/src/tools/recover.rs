@@ -307,7 +307,9 @@ fn adopt(location: &Location, partitions: &[GroupId]) -> Result<String, RecoverE
         false => {
             "\nBefore any start, give EVERY node its directory of the same restored cluster, and \
              adopt it there.\nIf a node still has its own, move these away instead: they are \
-             refilled from that node."
+             refilled from that node.\nThe restored nodes must have stopped cleanly. If one has \
+             files streams/*.tail, these directories LACK its newest messages:\nstart and stop \
+             that cluster, then copy and adopt them again."
         }
     };
     let names = Vec::from_iter(found.into_keys().map(group_number)).join(", ");

@@ -160,6 +160,7 @@ impl RestoreError {
             Severity::Unread => return Self::Unread(finding.text.clone()),
             Severity::Removed => return Self::Removed(finding.text.clone()),
             Severity::Incomplete => "incomplete",
+            Severity::Misplaced => "misplaced",
             Severity::Data | Severity::Tail | Severity::Bookkeeping => "damaged",
         };
         let text = finding.describe(&source.metadata.state);

@@ -88,6 +88,8 @@ pub(super) enum Severity {
     Bookkeeping,
     /// Nothing is damaged, but the node had not received all of it yet.
     Incomplete,
+    /// Nothing is damaged, but the node would not open the partition's folder.
+    Misplaced,
     /// A bucket has not given a file, for a reason that is no damage.
     Unread,
     /// A run has removed the generation and these messages while they were read.

@@ -126,10 +126,13 @@ fn verify(source: Source<'_>, repair: &str, at_removal: AtRemoval) -> Option<u8>
     let specs = source.specs();
     let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
     let progress = Progress::start("Verifying", total, words::bytes);
-    let (mut damaged, mut incomplete) = (0, 0);
+    let mut damaged = 0;
+    let mut incomplete = 0;
+    let mut misplaced = 0;
     let mut report = |finding: &Finding| {
         let (label, count) = match finding.severity {
             Severity::Data | Severity::Tail | Severity::Bookkeeping => ("damaged", &mut damaged),
+            Severity::Misplaced => ("misplaced", &mut misplaced),
             Severity::Incomplete | Severity::Unread | Severity::Removed => {
                 ("incomplete", &mut incomplete)
             }
@@ -168,13 +171,14 @@ fn verify(source: Source<'_>, repair: &str, at_removal: AtRemoval) -> Option<u8>
 
     let (title, total) = (&source.title, words::bytes(total));
     let partitions = words::counted(specs.len() as u64, "partition");
-    if damaged + incomplete == 0 {
+    let problems = damaged + incomplete + misplaced;
+    if problems == 0 {
         words::say(format_args!(
             "The {title} is intact: {partitions}, {total}."
         ));
         return Some(INTACT);
     }
-    let problems = words::counted(damaged + incomplete, "problem");
+    let problems = words::counted(problems, "problem");
     words::say(format_args!(
         "The {title} has {problems}; checked {partitions}, {total}."
     ));
@@ -183,6 +187,9 @@ fn verify(source: Source<'_>, repair: &str, at_removal: AtRemoval) -> Option<u8>
     }
     words::say(match (&source.origin, damaged) {
         (Origin::Backup { .. }, _) => repair,
+        (Origin::Node(_), 0) if misplaced > 0 => {
+            "No file is damaged. Follow the advice for each directory before you start the node."
+        }
         (Origin::Node(_), 0) => "Start the node: it fetches the rest from its peers.",
         (Origin::Node(_), _) => {
             "In a cluster, start the node: it repairs itself from its peers when a poll or the \

@@ -323,8 +323,13 @@ fn folders_from_a_restored_node_are_named_as_such_and_can_be_adopted() {
         site.cluster.stop_all();
         for node in 0..nodes {
             let mut verify = program("verify", &site.cluster.data(node));
-            assert_says(&ends_with(3, &mut verify), "recover adopt");
-            site.cluster.recover(node, &["adopt", "0/0/0"]);
+            let advice = ends_with(3, &mut verify);
+            assert_says(&advice, "recover adopt");
+            assert!(!advice.contains("accept-damage"), "{advice}");
+            let mut adopt = program("recover", "adopt".as_ref());
+            adopt.args(["0/0/0", "--data"]).arg(site.cluster.data(node));
+            let told = ends_with(0, &mut adopt);
+            assert_eq!(told.contains("streams/*.tail"), nodes > 1, "{told}");
             site.cluster.recover(node, &["adopt"]);
             succeeds(&mut verify);
         }

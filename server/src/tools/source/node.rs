@@ -18,7 +18,7 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
 use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId};
 
-use super::Severity::{Bookkeeping, Data, Incomplete, Tail};
+use super::Severity::{Bookkeeping, Data, Incomplete, Misplaced, Tail};
 use super::older::{self, WithoutDerived};
 use super::{Finding, Foreign, Origin, Partitions, Source, SourceError};
 use crate::core::boot::{self, formats};
@@ -288,7 +288,8 @@ impl Partitions for Node<'_> {
     fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding> {
         let mut findings = self.findings(spec, &mut |bytes| progress.add(bytes));
         let foreign = self.foreign.get(&spec.group);
-        findings.extend(foreign.map(|whose| Finding::new(Data, Some(spec.group), whose.words())));
+        findings
+            .extend(foreign.map(|whose| Finding::new(Misplaced, Some(spec.group), whose.words())));
         findings
     }
 
