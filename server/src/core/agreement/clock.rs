@@ -15,6 +15,8 @@ pub(super) struct Clock {
     majority: MajorityClock,
     /// No message was stamped later than this since the start.
     stamped: u64,
+    /// The tick from which a jump is reported at once again.
+    next_jump_report: u64,
 }
 
 fn seconds(micros: u64) -> u64 {
@@ -30,14 +32,21 @@ impl Clock {
         self.stamped = self.stamped.max(self.majority.stamp(micros));
     }
 
-    /// Returns whether the own clock has jumped.
+    /// Returns whether the peers are to hear of a jump of the own clock at once. They do once in a
+    /// beat at most: the reports of a clock that keeps jumping would fill a narrow link.
     pub(super) fn tick(&mut self, own: u64, peers: &Peers, now: u64) -> bool {
         let clocks = peers.iter().filter_map(|peer| peer.status().clock(now));
         // An older peer deletes by its own clock, which is not known.
         let older = peers.iter().filter(|peer| peer.is_older()).count();
         self.majority =
             MajorityClock::of(peers.settings().nodes, own, clocks, older).awaiting_peers();
-        std::mem::replace(&mut self.own, own).abs_diff(own) > TOLERANCE_MICROS
+        let before = std::mem::replace(&mut self.own, own);
+        let is_due = before.abs_diff(own) > TOLERANCE_MICROS && now >= self.next_jump_report;
+        let is_first_reading = before == 0;
+        if is_due && !is_first_reading {
+            self.next_jump_report = now + peers.beat();
+        }
+        is_due
     }
 
     /// `logged` is the last timestamp of the metadata log.

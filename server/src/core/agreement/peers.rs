@@ -299,6 +299,11 @@ impl Peers {
         }
     }
 
+    /// Ticks between two regular reports.
+    pub(super) fn beat(&self) -> u64 {
+        self.beat
+    }
+
     pub(super) fn own_report(&self) -> &Report {
         &self.own
     }
