@@ -8,6 +8,8 @@
 //!   other plane ◄─ rows written ──── first plane ◄──┘
 //! ```
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
 
@@ -28,6 +30,11 @@ pub struct Rows {
     views: Vec<Change<Views>>,
     tail: Vec<Relayed>,
 }
+
+// Released programs may rely on these traits. The buffers in `tail` lack them, but no method of
+// `Rows` changes a buffer, so a panic leaves none half changed.
+impl UnwindSafe for Rows {}
+impl RefUnwindSafe for Rows {}
 
 impl Rows {
     fn if_any(self) -> Option<Self> {
