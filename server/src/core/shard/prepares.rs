@@ -10,11 +10,12 @@
 //! Each shard measures its own groups, and adds what the others held when it was last told.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 
 use biplane_partition_plane::{self as plane, Kept, MemoryUse, PartitionPlane};
 use biplane_vsr::{Replica, mutated};
 use biplane_wire::{FrameBuffer, GroupId, Op, Operation, ReplicaFrame, RoutedRequestHeader};
+use rustc_hash::FxHashSet;
 
 use super::{Input, Output};
 use crate::core::budget::{MemoryReport, Shares};
@@ -128,8 +129,8 @@ pub(in crate::core) struct Prepares {
     shares: Shares,
     shards: usize,
     pub(in crate::core) elsewhere: Held,
-    /// Groups that may hold prepares.
-    holders: BTreeSet<GroupId>,
+    /// Groups that may hold prepares. No result depends on their order.
+    holders: FxHashSet<GroupId>,
     /// Bytes at the last measurement.
     uncommitted: usize,
     unflushed: usize,
@@ -158,7 +159,7 @@ impl Prepares {
             shares,
             shards,
             elsewhere: Held::default(),
-            holders: BTreeSet::new(),
+            holders: FxHashSet::default(),
             uncommitted: 0,
             unflushed: 0,
             cached: 0,
