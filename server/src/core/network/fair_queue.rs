@@ -5,10 +5,9 @@
 //! busy groups a small frame waits for hardly more than the one that is being written.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use biplane_wire::{GroupId, Message};
-use rustc_hash::FxHashMap;
 
 use super::Ended;
 
@@ -21,8 +20,8 @@ pub(super) struct Waiting {
 
 #[derive(Debug, Default)]
 pub(super) struct FairQueue {
-    /// Each frame with its stamp. No group's queue is empty, and no result depends on their order.
-    groups: FxHashMap<GroupId, VecDeque<(u64, Waiting)>>,
+    /// Each frame with its stamp. No group's queue is empty.
+    groups: BTreeMap<GroupId, VecDeque<(u64, Waiting)>>,
     /// The stamp of each group's first frame.
     heads: BinaryHeap<Reverse<(u64, GroupId)>>,
     /// Bytes that a group would have sent which was always waiting.

@@ -10,12 +10,11 @@
 //! Each shard measures its own groups, and adds what the others held when it was last told.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 
 use biplane_partition_plane::{self as plane, Kept, MemoryUse, PartitionPlane};
 use biplane_vsr::{Replica, mutated};
 use biplane_wire::{FrameBuffer, GroupId, Op, Operation, ReplicaFrame, RoutedRequestHeader};
-use rustc_hash::FxHashSet;
 
 use super::{Input, Output};
 use crate::core::budget::{MemoryReport, Shares};
@@ -129,8 +128,8 @@ pub(in crate::core) struct Prepares {
     shares: Shares,
     shards: usize,
     pub(in crate::core) elsewhere: Held,
-    /// Groups that may hold prepares. No result depends on their order.
-    holders: FxHashSet<GroupId>,
+    /// Groups that may hold prepares.
+    holders: BTreeSet<GroupId>,
     /// Bytes at the last measurement.
     uncommitted: usize,
     unflushed: usize,
@@ -159,7 +158,7 @@ impl Prepares {
             shares,
             shards,
             elsewhere: Held::default(),
-            holders: FxHashSet::default(),
+            holders: BTreeSet::new(),
             uncommitted: 0,
             unflushed: 0,
             cached: 0,
