@@ -387,7 +387,7 @@ impl Clients {
             Input::JobDone(token, result) => match step.pending.take(token) {
                 Some(Wait::Parked(mut request)) => {
                     request.job = Some(result);
-                    self.dispatch(step, *request);
+                    self.dispatch(step, request);
                 }
                 Some(Wait::Identify(number, name, freshness)) => {
                     identity::on_verified(step, number, &name, freshness, &result);
@@ -516,7 +516,7 @@ impl Clients {
             }
             (Some(Wait::Parked(mut request)), Shard::Answer(_, answer)) => {
                 request.answer = Some(answer);
-                self.dispatch(step, *request);
+                self.dispatch(step, request);
             }
             (Some(Wait::StoredOffsets), Shard::Answer(_, Answer::Stored(offsets))) => {
                 for (cursor, stored) in offsets {

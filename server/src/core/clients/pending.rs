@@ -40,7 +40,7 @@ pub(super) struct Change {
 #[derive(Debug)]
 pub(super) enum Wait {
     /// A request that is dispatched again with the result of a job or the answer of the shard.
-    Parked(Box<Request>),
+    Parked(Request),
     Register(Origin, Account, ClientId),
     /// A Register ahead of the login of this connection.
     HeadStart(ConnectionId, ClientId),

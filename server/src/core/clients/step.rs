@@ -270,13 +270,13 @@ impl Step<'_> {
 
     /// Dispatches the request again with the result of `job`.
     pub(super) fn run_job(&mut self, request: Request, job: Job) {
-        let token = self.pending.add(Wait::Parked(Box::new(request)));
+        let token = self.pending.add(Wait::Parked(request));
         self.out.push(Output::Job(token, job));
     }
 
     /// Dispatches the request again with the shard's answer.
     pub(super) fn ask_shard(&mut self, request: Request, question: Question) {
-        let token = self.pending.add(Wait::Parked(Box::new(request)));
+        let token = self.pending.add(Wait::Parked(request));
         self.tell_shard(shard::Input::Ask(token, question));
     }
 
@@ -302,7 +302,7 @@ impl Step<'_> {
             return Ok(true);
         }
         let parked = Request::new(origin.connection, request.frame.clone());
-        let token = self.pending.add(Wait::Parked(Box::new(parked)));
+        let token = self.pending.add(Wait::Parked(parked));
         let barrier = shard::Input::ReadBarrier(token, group, recency);
         self.tell_shard(barrier);
         Ok(false)

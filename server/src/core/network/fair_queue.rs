@@ -4,8 +4,7 @@
 //! complete if all waiting groups shared the link evenly, and the earliest goes first. So beside
 //! busy groups a small frame waits for hardly more than the one that is being written.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_wire::{GroupId, Message};
 
@@ -23,7 +22,7 @@ pub(super) struct FairQueue {
     /// Each frame with its stamp. No group's queue is empty.
     groups: BTreeMap<GroupId, VecDeque<(u64, Waiting)>>,
     /// The stamp of each group's first frame.
-    heads: BinaryHeap<Reverse<(u64, GroupId)>>,
+    heads: BTreeSet<(u64, GroupId)>,
     /// Bytes that a group would have sent which was always waiting.
     virtual_time: u64,
     len: usize,
@@ -65,7 +64,7 @@ impl FairQueue {
         let start = frames.back().map_or(self.virtual_time, |(stamp, _)| *stamp);
         let stamp = start + size as u64;
         if frames.is_empty() {
-            self.heads.push(Reverse((stamp, group)));
+            self.heads.insert((stamp, group));
         }
         frames.push_back((stamp, waiting));
         self.len += 1;
@@ -75,8 +74,7 @@ impl FairQueue {
     /// Drops the frames of these groups; their bytes.
     pub(super) fn withdraw(&mut self, ended: &Ended) -> usize {
         let before = self.bytes;
-        self.heads
-            .retain(|Reverse((_, group))| !ended.contains(*group));
+        self.heads.retain(|(_, group)| !ended.contains(*group));
         self.groups.retain(|group, frames| {
             let has_ended = ended.contains(*group);
             if has_ended {
@@ -93,17 +91,17 @@ impl FairQueue {
 
     /// What [`Self::pop`] would return.
     pub(super) fn peek(&self) -> Option<&Waiting> {
-        let Reverse((_, group)) = self.heads.peek()?;
+        let (_, group) = self.heads.first()?;
         self.groups.get(group)?.front().map(|(_, waiting)| waiting)
     }
 
     pub(super) fn pop(&mut self) -> Option<Waiting> {
         let sharing = self.heads.len() as u64;
-        let Reverse((_, group)) = self.heads.pop()?;
+        let (_, group) = self.heads.pop_first()?;
         let frames = self.groups.get_mut(&group)?;
         let (stamp, waiting) = frames.pop_front()?;
         match frames.front() {
-            Some((next, _)) => self.heads.push(Reverse((*next, group))),
+            Some((next, _)) => _ = self.heads.insert((*next, group)),
             None => _ = self.groups.remove(&group),
         }
         let size = waiting.message.size();
