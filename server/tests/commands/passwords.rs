@@ -114,7 +114,12 @@ fn a_backup_node_takes_the_lead_and_resets_root_once() {
     let password = printed(site.order_root_password(node, &[], ""));
     let order = fs::read(site.order_file(node)).unwrap();
     site.start_with_order(node);
-    assert_eq!(site.cluster.primary(), node);
+    // The lead can move on at once: a peer that has no link to the node yet skips its view.
+    site.cluster.wait("the node's turn as primary", |cluster| {
+        let log = cluster.log(node);
+        let has_led = log.contains("metadata role change=Primary");
+        has_led.then_some(()).ok_or(log)
+    });
     for node in site.cluster.all() {
         assert!(site.accepts(node, "iggy", password.trim()) && !site.accepts(node, "iggy", "iggy"));
     }
