@@ -145,6 +145,8 @@ pub struct Loss {
     pub cause: LossCause,
     /// The offset after the last message that this replica had.
     pub next_offset: u64,
+    /// The damaged or missing file that has caused the loss, if one has.
+    pub file: Option<String>,
 }
 
 /// How messages were lost.
@@ -167,6 +169,9 @@ pub enum LossCause {
     DamageAccepted,
     /// The file of a consumer offset is damaged, and no replica has a copy.
     ConsumerOffsetLost,
+    /// [`Loss::file`] is damaged or missing, and may have had synced messages or consumer offsets.
+    /// If all partitions share that file, [`Loss::group`] may be the metadata group.
+    FileDamaged,
 }
 
 impl fmt::Display for Loss {
@@ -198,6 +203,13 @@ impl fmt::Display for Loss {
             LossCause::ConsumerOffsetLost => f.write_str(
                 "a stored consumer offset is lost; its consumer starts from the oldest message",
             ),
+            LossCause::FileDamaged => {
+                f.write_str("a file is damaged or missing, and this node may lack what it had")
+            }
+        }?;
+        match &self.file {
+            Some(file) => write!(f, " ({file})"),
+            None => Ok(()),
         }
     }
 }

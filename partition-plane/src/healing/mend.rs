@@ -450,6 +450,7 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
             group,
             cause: LossCause::DamageAccepted,
             next_offset,
+            file: None,
         });
     } else if is_closed {
         cx.findings.scrub.repaired += 1;

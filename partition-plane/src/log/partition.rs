@@ -311,6 +311,7 @@ impl Partition {
             group: self.id(),
             cause,
             next_offset: self.state.committed_next,
+            file: None,
         });
     }
 

@@ -57,6 +57,8 @@ pub(crate) struct Context {
     pub(crate) is_closed: bool,
     /// Whether the host allows new records in the tail log.
     pub(crate) has_tail_log: bool,
+    /// See [`Features::file_records`](crate::Features::file_records).
+    pub(crate) has_file_records: bool,
     pub(crate) refused: Refused,
     /// The caller's outputs, for the length of a step.
     pub(crate) out: Outputs,
@@ -125,6 +127,7 @@ impl Context {
             is_cut_off: false,
             is_closed: false,
             has_tail_log: false,
+            has_file_records: false,
             refused: Refused::default(),
             out: Vec::new(),
             now: 0,

@@ -126,6 +126,10 @@ pub struct Features {
     /// a log that they share. Builds up to 0.4.0 do not read it, so this is off while the node
     /// may go back to one.
     pub tail_log: bool,
+    /// The plane records which files must exist, so that a start notices a missing or shortened
+    /// one. Builds up to 0.5.0 would leave those records stale, so this is off while the node may
+    /// go back to one. A record that exists stays true after a host has turned this off again.
+    pub file_records: bool,
 }
 
 impl Features {
@@ -136,5 +140,6 @@ impl Features {
         eager_peers: None,
         segment_sums: true,
         tail_log: true,
+        file_records: true,
     };
 }

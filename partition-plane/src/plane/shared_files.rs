@@ -159,6 +159,7 @@ impl Amnesia {
                 group,
                 cause: LossCause::DirectoryLost,
                 next_offset: known.reserved,
+                file: None,
             });
         } else if found.verdict == Verdict::Usable {
             skip_lost_offsets(spec, known, found, cx);
@@ -191,6 +192,7 @@ fn skip_lost_offsets(
             group: spec.group,
             cause: LossCause::WritesLost,
             next_offset,
+            file: None,
         });
     }
 }

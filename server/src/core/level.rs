@@ -22,7 +22,7 @@ impl Level {
     /// What 0.2.0 has. No key holds a cluster below it.
     pub(super) const FIRST: Self = Self(1);
     /// The highest that this build knows.
-    pub(super) const BUILD: Self = Self(3);
+    pub(super) const BUILD: Self = Self(4);
 }
 
 impl std::fmt::Display for Level {

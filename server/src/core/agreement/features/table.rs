@@ -16,6 +16,7 @@ pub(in crate::core) enum Feature {
     FixedPartitions,
     KeyChanges,
     TailLog,
+    FileRecords,
     DeepPipelines,
     TimedRoutes,
     ClientProtocol12,
@@ -43,7 +44,7 @@ pub(super) enum Need {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 16] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -53,6 +54,7 @@ impl Feature {
         Self::FixedPartitions,
         Self::KeyChanges,
         Self::TailLog,
+        Self::FileRecords,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -78,6 +80,7 @@ impl Feature {
             Self::FixedPartitions  => ("fixed partitions",     Need::Level(Level(3))),
             Self::KeyChanges       => ("key changes",          Need::Level(Level(3))),
             Self::TailLog          => ("tail log",             Need::Level(Level(3))),
+            Self::FileRecords      => ("file records",         Need::Level(Level(4))),
             Self::DeepPipelines    => ("deep pipelines",       Need::Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Need::Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),
