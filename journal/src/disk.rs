@@ -73,7 +73,8 @@ pub enum DiskOp {
     },
     /// Replaces the whole content of the file, which may be absent, in one step: temporary file
     /// `{path}.tmp`, sync, rename over `path`, sync of the directory. A crash leaves the old
-    /// content or the new one, and after completion the new one.
+    /// content or the new one, and after completion the new one. A crash or a failure can also
+    /// leave the temporary file, with any part of the new content.
     Replace {
         /// The file.
         path: DiskPath,
@@ -94,7 +95,7 @@ pub enum DiskOp {
         path: DiskPath,
     },
     /// Removes a directory with everything in it; its absence is not an error. Durable after
-    /// [`DiskOp::SyncDir`] of its parent.
+    /// [`DiskOp::SyncDir`] of its parent. A crash before that can leave any subset of the entries.
     RemoveTree {
         /// The directory.
         path: DiskPath,

@@ -21,7 +21,7 @@ fn random_op(seed: u64) -> DiskOp {
     let dir = pick(&DIRS, dice[1]);
     let offset = u64::from(dice[2]);
     let data = vec![Chunk::from(dice.to_vec()); usize::from(dice[3] % 4)];
-    match dice[0] % 14 {
+    match dice[0] % 16 {
         0 => DiskOp::Sync { path },
         1 => DiskOp::Truncate { path, len: offset },
         2 | 3 => DiskOp::Read {
@@ -38,6 +38,11 @@ fn random_op(seed: u64) -> DiskOp {
         7 => DiskOp::RemoveTree { path: dir },
         8 | 9 => DiskOp::CreateDirs { path: dir },
         10 => DiskOp::SyncDir { path: dir },
+        14 => DiskOp::RemoveTree { path },
+        15 => DiskOp::Rename {
+            from: pick(&["a/b", "c"], dice[1]),
+            to: pick(&["a/b", "c"], dice[1].wrapping_add(1)),
+        },
         kind => DiskOp::Write {
             path,
             offset,

@@ -2,10 +2,11 @@
 //!
 //! Implements the seam of the journal crate. Requests of one queue are executed in order, each
 //! at a time that is drawn; requests of different queues overtake each other. Until it is
-//! executed a request has no effect, unless the power fails while it runs: then a drawn part of
-//! it had been done. Whoever drives the disk moves its time with [`VirtualDisk::run_until`].
+//! executed a request has no effect, unless a crash comes while it runs: then some of its
+//! system calls had been made. Whoever drives the disk moves its time with [`VirtualDisk::run_until`].
 
 mod boot;
+mod calls;
 mod content;
 mod device;
 mod outage;
@@ -26,6 +27,8 @@ use biplane_journal::{
 };
 
 pub(crate) use self::boot::{BootDisk, Power};
+use self::calls::Breakpoint;
+pub use self::calls::Stall;
 pub use self::content::{CrashMode, Damage, FileContent, SECTOR, Stray};
 pub(crate) use self::device::Speed;
 use self::device::{Device, syncs_of};
@@ -149,6 +152,7 @@ pub struct VirtualDisk {
     spared: bool,
     /// Executed requests after which nothing more is executed until the crash.
     power_off_at: Option<u64>,
+    breakpoint: Breakpoint,
     slip: Option<FolderSlip>,
     /// Without one, any number of queues run at once.
     device: Option<Device>,
@@ -177,6 +181,7 @@ impl VirtualDisk {
             remembers: false,
             spared: false,
             power_off_at: None,
+            breakpoint: Breakpoint::default(),
             slip: None,
             device: None,
             bytes_read: Cell::new(0),
@@ -239,6 +244,7 @@ impl VirtualDisk {
     fn next_head(&self) -> Option<(Nanos, QueueId)> {
         let queues = self.queues.iter();
         queues
+            .filter(|(queue, _)| !self.breakpoint.blocks(**queue))
             .filter_map(|(queue, waiting)| Some((waiting.front()?.due, *queue)))
             .min()
     }
@@ -255,6 +261,9 @@ impl VirtualDisk {
             if waiting.is_empty() {
                 self.queues.remove(&queue);
             }
+            if self.stalls_in(&head.request) {
+                continue;
+            }
             self.finish(head.request);
             if let Some(device) = &mut self.device {
                 device.scheduler.finish(queue);
@@ -267,7 +276,10 @@ impl VirtualDisk {
         let DiskRequest { queue, token, op } = request;
         self.counts.executed += 1;
         let result = match self.strike(&op) {
-            Some(kind) => Err(kind),
+            Some(kind) => {
+                self.leave_temporary(&op);
+                Err(kind)
+            }
             None => self.execute(&op),
         };
         let result = result.map_err(|kind| failure(op.verb(), op.path(), kind));
@@ -315,52 +327,26 @@ impl VirtualDisk {
         if let DiskOp::Write { data, .. } | DiskOp::Replace { data, .. } = op {
             self.bytes_written += Chunk::total(data);
         }
-        match op {
-            DiskOp::Write {
-                path,
-                offset,
-                data,
-                sync,
-            } => {
-                let remembers = self.remembers && is_journal(path.as_str());
-                let file = self.tree.open_or_create(path)?;
-                file.remember(remembers);
-                file.write(*offset, gather(data));
-                if *sync {
-                    file.sync();
-                } else {
-                    file.pages.add_dirty(Chunk::total(data));
-                }
-            }
-            DiskOp::Sync { path } => self.tree.file_mut(path)?.sync(),
-            DiskOp::Truncate { path, len } => {
-                let file = self.tree.file_mut(path)?;
-                file.set_len(*len);
-                file.sync();
-            }
-            DiskOp::Read { path, offset, len } => {
-                self.tree.file_mut(path)?.pages.warm(*offset, (*len).into());
-                let file = self.tree.file(path)?;
-                self.note_read(file, *offset, *len as usize);
-                let mut buffer = ReadBuffer::zeroed(*len as usize);
-                let read = file.read(*offset, buffer.as_mut_bytes());
-                buffer.truncate(read.ok_or(DiskErrorKind::Io(Some(5)))?);
-                return Ok(DiskReply::Data(buffer.freeze()));
-            }
-            DiskOp::Replace { path, data } => {
-                let file = FileContent::durable_from(gather(data));
-                self.tree.create_file(path, file)?;
-                if !self.forgets_names {
-                    let folder = path.parent().ok_or(DiskErrorKind::WrongKind)?;
-                    self.tree.sync_dir(&folder)?;
-                }
-            }
-            DiskOp::SyncDir { .. } if self.forgets_names => {}
-            DiskOp::Rename { from, to } => self.tree.rename(from, to)?,
-            DiskOp::Remove { path } => self.tree.remove(path, false)?,
-            DiskOp::RemoveTree { path } => self.tree.remove(path, true)?,
-            DiskOp::CreateDirs { path } => self.tree.create_dirs(path)?,
-            DiskOp::SyncDir { path } => self.tree.sync_dir(path)?,
+        if let DiskOp::Read { path, offset, len } = op {
+            self.tree.file_mut(path)?.pages.warm(*offset, (*len).into());
+            let file = self.tree.file(path)?;
+            self.note_read(file, *offset, *len as usize);
+            let mut buffer = ReadBuffer::zeroed(*len as usize);
+            let read = file.read(*offset, buffer.as_mut_bytes());
+            buffer.truncate(read.ok_or(DiskErrorKind::Io(Some(5)))?);
+            return Ok(DiskReply::Data(buffer.freeze()));
+        }
+        let calls = self.calls_of(op);
+        self.make_calls(&calls)?;
+        if let DiskOp::Write {
+            path,
+            data,
+            sync: false,
+            ..
+        } = op
+        {
+            let file = self.tree.file_mut(path)?;
+            file.pages.add_dirty(Chunk::total(data));
         }
         Ok(DiskReply::Done)
     }

@@ -11,6 +11,8 @@ use crate::path::DiskPath;
 
 type InodeId = u64;
 const ROOT: InodeId = 0;
+/// Linux's `ENOTEMPTY`.
+const NOT_EMPTY: DiskErrorKind = DiskErrorKind::Io(Some(39));
 
 #[derive(Clone, Debug, Default)]
 struct Directory {
@@ -185,7 +187,11 @@ impl<F: Default> Tree<F> {
     }
 
     /// Creates one directory, unless it exists; its name is volatile.
-    pub(crate) fn create_dir(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
+    ///
+    /// # Errors
+    ///
+    /// No parent directory, or a file of that name.
+    pub fn create_dir(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
         if let Ok(id) = self.resolve(path) {
             return self.directory(id).map(drop);
         }
@@ -202,7 +208,9 @@ impl<F: Default> Tree<F> {
         Ok(())
     }
 
-    pub(crate) fn is_directory(&self, path: &DiskPath) -> bool {
+    /// Whether a directory has this name.
+    #[must_use]
+    pub fn is_directory(&self, path: &DiskPath) -> bool {
         self.resolve(path).and_then(|id| self.directory(id)).is_ok()
     }
 
@@ -210,11 +218,18 @@ impl<F: Default> Tree<F> {
     ///
     /// # Errors
     ///
-    /// No such entry or directory.
+    /// No such entry or directory, a target of the other kind, or one that is not empty.
     pub fn rename(&mut self, from: &DiskPath, to: &DiskPath) -> Result<(), DiskErrorKind> {
         let inode = self.resolve(from)?;
         let source = self.parent(from)?;
         let directory = self.parent(to)?;
+        if let Some(target) = self.resolve(to).ok().filter(|target| *target != inode) {
+            match (self.directory(inode), self.directory(target)) {
+                (Ok(_), Ok(target)) if !target.visible.is_empty() => return Err(NOT_EMPTY),
+                (Ok(_), Ok(_)) | (Err(_), Err(_)) => {}
+                _ => return Err(DiskErrorKind::WrongKind),
+            }
+        }
         self.change(vec![
             Part {
                 directory: source,

@@ -31,17 +31,18 @@ impl Content {
 
     /// Children go before their directory, and each can meet a fate of its own.
     pub(super) fn remove_tree(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
-        for entry in self.tree.list(path).unwrap_or_default().iter().rev() {
-            self.remove_tree(&path.join(&entry.name).expect("it is on the disk"))?;
+        for entry in self.tree.list(path)?.iter().rev() {
+            let child = path.join(&entry.name).expect("it is on the disk");
+            if entry.is_dir {
+                self.remove_tree(&child)?;
+            } else {
+                self.at(&child).remove(&child, false)?;
+            }
         }
         self.at(path).remove(path, true)
     }
 
     pub(super) fn rename(&mut self, from: &DiskPath, to: &DiskPath) -> Result<(), DiskErrorKind> {
-        let replaces_file = self.tree.file(to).is_ok();
-        if self.tree.is_directory(to) || replaces_file && self.tree.is_directory(from) {
-            return Err(DiskErrorKind::WrongKind);
-        }
         self.at(to).rename(from, to)
     }
 

@@ -1,40 +1,9 @@
 //! What the end of a process, a power cut and a change of disks leave.
 
-use biplane_journal::DiskOp;
-
 use super::content::{CrashMode, Fate, Fates, FileContent};
-use super::{Image, Tree, VirtualDisk, gather};
+use super::{Image, Tree, VirtualDisk};
 
 impl VirtualDisk {
-    /// The part of a running operation that had been done when the power failed.
-    pub(super) fn interrupt(&mut self, op: &DiskOp) {
-        // An error changes nothing here: the operation would have failed anyway.
-        let _ = match op {
-            DiskOp::Write {
-                path, offset, data, ..
-            } => {
-                let written = self.tree.open_or_create(path);
-                written.map(|file| file.write(*offset, gather(data)))
-            }
-            DiskOp::Truncate { path, len } => {
-                self.tree.file_mut(path).map(|file| file.set_len(*len))
-            }
-            DiskOp::Replace { path, data } => {
-                let name = match self.prng.chance(500_000) {
-                    true => path.clone(),
-                    false => path.with_suffix(".tmp").expect("far below the limit"),
-                };
-                let file = FileContent::durable_from(gather(data));
-                self.tree.create_file(&name, file)
-            }
-            DiskOp::CreateDirs { .. }
-            | DiskOp::Rename { .. }
-            | DiskOp::Remove { .. }
-            | DiskOp::RemoveTree { .. } => self.execute(op).map(|_| ()),
-            DiskOp::Sync { .. } | DiskOp::SyncDir { .. } | DiskOp::Read { .. } => Ok(()),
-        };
-    }
-
     /// Power off and on. Requests vanish; of the running ones a drawn part had been done.
     pub fn crash(&mut self, mode: CrashMode) {
         self.kill();
@@ -43,7 +12,8 @@ impl VirtualDisk {
 
     /// The process ends. What it has not synced stays so.
     pub(crate) fn kill(&mut self) {
-        let queues = std::mem::take(&mut self.queues);
+        let mut queues = std::mem::take(&mut self.queues);
+        queues.retain(|queue, _| !self.breakpoint.has_cut(*queue));
         self.forget_requests();
         self.power_off_at = None;
         for mut waiting in queues.into_values() {
@@ -59,6 +29,7 @@ impl VirtualDisk {
     }
 
     fn forget_requests(&mut self) {
+        self.breakpoint.clear();
         self.queues.clear();
         self.finished.clear();
         self.set_speed(self.device.as_ref().map(|device| device.speed));

@@ -24,6 +24,10 @@ impl VirtualDisk {
             DiskOp::CreateDirs { path } => {
                 u64::from(self.tree.list(path).is_ok_and(|entries| entries.is_empty()))
             }
+            // A new name may need a block of its directory.
+            DiskOp::Rename { to, .. } => {
+                u64::from(matches!(self.tree.file(to), Err(DiskErrorKind::NotFound)))
+            }
             _ => 0,
         };
         self.reserve.take(bytes)

@@ -1,5 +1,7 @@
 //! What a crash leaves behind, by mode, and what it may never take.
 
+use std::collections::BTreeSet;
+
 use biplane_journal::{
     Chunk, Disk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskView, QueueId,
 };
@@ -135,6 +137,77 @@ fn replace_is_atomic_at_every_crash() {
         disk.crash(CrashMode::Torn);
         let found = content(&disk, "dir/a").expect("one of the two");
         assert!(found == b"old" || found == b"new", "{seed}: {found:?}");
+    }
+}
+
+/// The files that a kill can leave, over many seeds, if `op` runs on `dir/a` and `dir/sub/b`.
+fn states_after_a_kill(op: &DiskOp) -> BTreeSet<String> {
+    let state = |seed| {
+        let mut disk = disk(seed);
+        let sub = path("dir/sub");
+        run(&mut disk, DiskOp::CreateDirs { path: sub });
+        write(&mut disk, "dir/a", 0, b"a", true);
+        write(&mut disk, "dir/sub/b", 0, b"b", true);
+        disk.submit(DiskRequest {
+            queue: QueueId(1),
+            token: 2,
+            op: op.clone(),
+        });
+        disk.kill();
+        let files = disk.inventory().into_iter();
+        let mut names: Vec<_> = files
+            .map(|(name, len, _)| format!("{name}:{len}"))
+            .collect();
+        let made = ["x", "x/y"].into_iter();
+        let made = made.filter(|name| disk.tree.is_directory(&path(name)));
+        names.extend(made.map(str::to_owned));
+        names.join(" ").replace("dir/", "")
+    };
+    (0..300).map(state).collect()
+}
+
+#[test]
+fn a_kill_can_fall_between_any_two_system_calls_of_a_request() {
+    let data = vec![Chunk::from(vec![1; 5000])];
+    let cases: [(DiskOp, &[&str]); 4] = [
+        (
+            DiskOp::RemoveTree { path: path("dir") },
+            &["a:1", "sub/b:1", ""],
+        ),
+        (
+            DiskOp::Replace {
+                path: path("dir/a"),
+                data: data.clone(),
+            },
+            &[
+                "a:1 a.tmp:0 sub/b:1",
+                "a:1 a.tmp:4096 sub/b:1",
+                "a:1 a.tmp:5000 sub/b:1",
+                "a:5000 sub/b:1",
+            ],
+        ),
+        (
+            DiskOp::Write {
+                path: path("dir/c"),
+                offset: 0,
+                data,
+                sync: false,
+            },
+            &[
+                "a:1 c:0 sub/b:1",
+                "a:1 c:4096 sub/b:1",
+                "a:1 c:5000 sub/b:1",
+            ],
+        ),
+        (
+            DiskOp::CreateDirs { path: path("x/y") },
+            &["a:1 sub/b:1 x", "a:1 sub/b:1 x x/y"],
+        ),
+    ];
+    for (op, changed) in cases {
+        let expected = changed.iter().chain(&["a:1 sub/b:1"]);
+        let expected: BTreeSet<String> = expected.map(ToString::to_string).collect();
+        assert_eq!(states_after_a_kill(&op), expected, "{:?}", op.verb());
     }
 }
 
