@@ -63,6 +63,7 @@ use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 use crate::node::io::{Input, OffsetReply, Output, Outputs};
 use crate::node::queues::Queues;
+use crate::node::script::Script;
 use crate::node::tail::Tail;
 use crate::node::terms::Terms;
 
@@ -99,6 +100,8 @@ pub struct PartitionPlane {
     unread: VecDeque<GroupSpec>,
     /// For the next job.
     sweep: Option<Sweep>,
+    /// Removes the folders of deleted partitions that a sweep has found.
+    resumed_removal: Option<Script>,
     /// Groups that open or close, and those that close.
     unsettled: BTreeSet<GroupId>,
     closing: BTreeSet<GroupId>,
@@ -138,6 +141,7 @@ impl PartitionPlane {
             reading: BTreeSet::new(),
             unread: VecDeque::new(),
             sweep: None,
+            resumed_removal: None,
             unsettled: BTreeSet::new(),
             closing: BTreeSet::new(),
             refused: BTreeSet::new(),
@@ -437,7 +441,7 @@ impl PartitionPlane {
             return self.on_shared_file(&done);
         }
         let Some(group) = self.owners.get(&queues).copied() else {
-            return;
+            return self.on_resumed_removal(&done);
         };
         let is_own = |running: &Group| running.part().queues == queues;
         if self.running(group).is_some_and(is_own) {
@@ -469,6 +473,9 @@ impl PartitionPlane {
             if let Some(slot) = self.slots.get_mut(group) {
                 slot.tick(&mut self.cx);
             }
+        }
+        if let Some(removal) = &mut self.resumed_removal {
+            removal.tick(&mut self.cx);
         }
         self.tick_tail();
         self.parking.tick(now, &mut self.cx.out);

@@ -93,7 +93,9 @@ pub(crate) fn recover_with(
         paths: Paths::new(key),
         key,
     };
-    folder.recover()
+    let mut found = folder.recover();
+    found.fate_if_foreign = folder.fate_if_unnamed(&found);
+    found
 }
 
 struct Folder<'a> {

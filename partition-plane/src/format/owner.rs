@@ -4,8 +4,9 @@
 //!   created revision 8 | created at 8 | id of the history, or 0, 8 | XXH3 8
 //! ```
 //!
-//! Its write is not synced and may fail, so that it costs a new partition no sync and keeps no node
-//! from starting on a full disk. A missing or damaged file is written after the next opening.
+//! A new folder syncs it before it gets messages, because only this file can prove after a crash
+//! that the folder's partition was deleted. The write may fail, so that it keeps no node from
+//! starting on a full disk. A missing or damaged file is written after the next opening.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_wire::xxh3;
@@ -35,10 +36,19 @@ impl Owner {
     }
 
     pub(crate) fn write(self, paths: &Paths) -> DiskOp {
+        paths::write(paths.file(FILE_NAME), 0, self.encode(), true)
+    }
+
+    /// For all folders of a node in turn, whose flushes must not wait for thousands of syncs.
+    pub(crate) fn write_unsynced(self, paths: &Paths) -> DiskOp {
+        paths::write(paths.file(FILE_NAME), 0, self.encode(), false)
+    }
+
+    fn encode(self) -> Vec<Chunk> {
         let words = [self.revision, self.created_at, self.history_id.unwrap_or(0)];
         let mut bytes = words.map(u64::to_le_bytes).concat();
         bytes.extend(xxh3(&bytes).to_le_bytes());
-        paths::write(paths.file(FILE_NAME), 0, vec![Chunk::from(bytes)], false)
+        vec![Chunk::from(bytes)]
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {

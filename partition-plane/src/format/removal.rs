@@ -12,6 +12,9 @@ use super::tail;
 /// A file that no data folder has.
 const NEVER_WRITTEN: &str = "refused-rename";
 
+/// Stands between the id of a partition and a number, in the name of a folder that is being removed.
+const DELETED: &str = ".deleted.";
+
 /// Why messages may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
@@ -59,8 +62,17 @@ impl Reason {
         self.logged(DiskOp::Remove { path })
     }
 
-    pub(crate) fn remove_folder(self, paths: &Paths) -> DiskOp {
-        self.remove_tree(paths.dir().clone())
+    /// Removes a partition's folder. A crash can leave any subset of a tree that is being removed,
+    /// such as a segment without the files that name its partition. So the folder first gets,
+    /// durably, a name that no partition opens. `number` keeps that name apart from earlier ones.
+    pub(crate) fn remove_folder(self, paths: &Paths, number: u64) -> [DiskOp; 3] {
+        let deleted = paths.dir().with_suffix(&format!("{DELETED}{number}"));
+        let deleted = deleted.expect("a suffix of allowed characters");
+        [
+            self.set_aside(paths.dir().clone(), deleted.clone()),
+            paths::sync_dir(paths.parent()),
+            self.remove_tree(deleted),
+        ]
     }
 
     pub(crate) fn remove_tree(self, path: DiskPath) -> DiskOp {
@@ -151,6 +163,17 @@ pub(crate) fn target(op: &DiskOp) -> &DiskPath {
         DiskOp::Rename { to, .. } => to,
         other => other.path(),
     }
+}
+
+/// The partition whose folder [`Reason::remove_folder`] has given this name.
+pub(crate) fn deleted_partition(name: &str) -> Option<u32> {
+    let (partition, number) = name.split_once(DELETED)?;
+    number.parse::<u64>().ok().and(partition.parse().ok())
+}
+
+/// Whether `op` is the rename with which [`Reason::remove_folder`] begins.
+pub(crate) fn begins_folder_removal(op: &DiskOp) -> bool {
+    matches!(op, DiskOp::Rename { to, .. } if deleted_partition(to.name()).is_some())
 }
 
 /// Whether `op` sets a segment aside.

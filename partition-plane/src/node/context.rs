@@ -201,6 +201,11 @@ impl Context {
         self.tokens
     }
 
+    /// A number for the name of a folder, which no earlier process is likely to have used.
+    pub(crate) fn unique_number(&self) -> u64 {
+        self.wall_micros.max(self.now)
+    }
+
     /// Submits `op` and returns its token.
     pub(crate) fn submit(&mut self, queue: QueueId, op: DiskOp) -> u64 {
         let token = self.token();

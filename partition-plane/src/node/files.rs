@@ -7,8 +7,9 @@ use super::io::Outputs;
 use super::rows::{DormantViews, Known};
 use super::shared_file::SharedFile;
 use super::tail::Tail;
-use crate::config::spec::NodeIdentity;
-use crate::recovery::Views;
+use crate::config::spec::{GroupSpec, NodeIdentity};
+use crate::format::paths::Paths;
+use crate::recovery::{Recovered, Views};
 
 #[derive(Debug)]
 pub(crate) struct SharedFiles {
@@ -56,6 +57,18 @@ impl SharedFiles {
             self.views.damage(),
         ];
         found.into_iter().flatten()
+    }
+
+    /// A partition enters the registry before it takes any op. So if it is not there, a folder that
+    /// names no partition is what an interrupted removal or creation has left, and is not opened.
+    pub(crate) fn disown_leftovers(&self, spec: &GroupSpec, found: &mut Recovered) {
+        let (group, revision) = (spec.group, spec.created_revision);
+        if let (Some(fate), Some(key)) = (found.fate_if_foreign, group.unpack())
+            && self.registry.surely_lacks(group, revision)
+            && self.dormant.row(group, revision).is_none()
+        {
+            *found = Recovered::stale(&Paths::new(key), fate);
+        }
     }
 
     /// The partition is gone.

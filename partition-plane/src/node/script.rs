@@ -9,7 +9,8 @@ use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
 use super::context::Context;
 use super::io::Output;
 use super::queues::Queues;
-use crate::format::{owner, removal};
+use crate::format::owner;
+use crate::format::removal::{self, Reason};
 
 /// What became of a completion handed to a script.
 #[derive(Debug, PartialEq, Eq)]
@@ -87,7 +88,18 @@ impl Script {
             .steps
             .current()
             .is_some_and(removal::sets_segment_aside);
-        let may_be_missing = self.is_removal || is_quarantine;
+        let renamed = (self.steps.current()).filter(|op| removal::begins_folder_removal(op));
+        let may_be_missing = self.is_removal || is_quarantine || renamed.is_some();
+        if let (Some(rename), Err(error)) = (renamed, &done.result)
+            && error.kind == DiskErrorKind::NoSpace
+        {
+            // A new name can need space, and a deletion is what frees a full disk.
+            let in_place = Reason::Deleted.remove_tree(rename.path().clone());
+            self.steps.succeed();
+            self.steps.precede(in_place);
+            self.tick(cx);
+            return Progress::Running;
+        }
         let may_fail = self.steps.current().is_some_and(owner::is_write);
         if let Err(error) = &done.result
             && !may_fail

@@ -90,6 +90,8 @@ pub(crate) struct SharedFile<R> {
     identity: NodeIdentity,
     role: Role<R>,
     is_loaded: bool,
+    /// The start has read the file, and it was intact.
+    was_found: bool,
     damage: Option<String>,
     /// All rows as they were asked for last.
     rows: BTreeMap<GroupId, R>,
@@ -111,6 +113,7 @@ impl<R: Row> SharedFile<R> {
             identity,
             role: Role::Alone,
             is_loaded: false,
+            was_found: false,
             damage: None,
             rows: BTreeMap::new(),
             staged: Vec::new(),
@@ -133,7 +136,7 @@ impl<R: Row> SharedFile<R> {
             Err(error) => Err(error.to_string()),
         };
         match read {
-            Ok(found) => file.rows = found,
+            Ok(found) => (file.rows, file.was_found) = (found, true),
             Err(reason) => file.damage = Some(format!("{}: {reason}", R::NAME)),
         }
         file
@@ -141,7 +144,7 @@ impl<R: Row> SharedFile<R> {
 
     /// Takes over what [`Self::read`] found.
     pub(crate) fn adopt(&mut self, mut read: Self) {
-        self.is_loaded = true;
+        (self.is_loaded, self.was_found) = (true, read.was_found);
         self.rows.append(&mut read.rows);
         self.damage = read.damage;
     }
@@ -150,6 +153,11 @@ impl<R: Row> SharedFile<R> {
     pub(crate) fn row(&self, group: GroupId, revision: u64) -> Option<R> {
         let row = self.rows.get(&group).copied();
         row.filter(|row| row.revision() == revision)
+    }
+
+    /// Whether this incarnation has no row, and no loss of the file can be the cause.
+    pub(crate) fn surely_lacks(&self, group: GroupId, revision: u64) -> bool {
+        self.was_found && self.row(group, revision).is_none()
     }
 
     /// Why the file cannot be believed, if it cannot.

@@ -148,6 +148,7 @@ impl<'a> StoppedNode<'a> {
         };
         let settings = (&Limits::default(), &options);
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
+        self.shared.disown_leftovers(spec, &mut found);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
         let tail = self.damaged_tail(spec, &found);
         damage.extend(tail.map_err(|error| error.to_string())?);
@@ -225,6 +226,7 @@ impl<'a> StoppedNode<'a> {
     /// Why the files cannot be read to their end.
     pub fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, String> {
         let mut found = recovery::recover(self.identity, &Limits::default(), spec, self.view);
+        self.shared.disown_leftovers(spec, &mut found);
         let records = self.tail_of(spec, &mut found);
         if let Verdict::Quarantine { reason, .. }
         | Verdict::Refused { reason }

@@ -9,7 +9,7 @@ use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use super::slots::{Reading, Slot};
-use super::sweep::Sweep;
+use super::sweep::{Sweep, Swept};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
@@ -19,7 +19,6 @@ use crate::group::Group;
 use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
 use crate::recovery::fenced::Survey;
-use crate::recovery::strays::Stray;
 use crate::recovery::{self, Recovered, Verdict};
 
 /// Groups in one [`RecoveryJob`] at most: many partitions cost few thread hops, and the first of
@@ -47,7 +46,7 @@ pub struct RecoveryResult {
     shared_files: Option<Box<SharedFiles>>,
     folders: Vec<(GroupSpec, Recovered)>,
     /// `None` without a sweep.
-    strays: Option<Vec<Stray>>,
+    swept: Option<Swept>,
 }
 
 impl RecoveryJob {
@@ -69,7 +68,7 @@ impl RecoveryJob {
             seed: self.seed,
             shared_files: self.reads_shared_files.then(read_shared),
             folders: self.specs.into_iter().map(read).collect(),
-            strays: self.sweep.map(|sweep| sweep.run(self.identity, view)),
+            swept: self.sweep.map(|sweep| sweep.run(self.identity, view)),
         }
     }
 }
@@ -139,9 +138,8 @@ impl PartitionPlane {
             for (spec, recovered) in result.folders {
                 plane.finish_reading(spec, recovered);
             }
-            if let Some(strays) = &result.strays {
-                strays.iter().for_each(|stray| plane.clear_away(stray));
-                plane.sweep_tail();
+            if let Some(swept) = result.swept {
+                plane.finish_sweep(swept);
             }
         });
     }
@@ -156,6 +154,7 @@ impl PartitionPlane {
             return;
         };
         if reading.is_closed {
+            self.cx.files.disown_leftovers(&spec, &mut recovered);
             self.cx.files.remove_rows(group, spec.created_revision);
             let is_absent = recovered.verdict == Verdict::Absent;
             self.begin_closing(group, (None, is_absent), reading.spec, None);

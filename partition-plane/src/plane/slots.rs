@@ -5,7 +5,7 @@
 //! after the last of them is answered: a late write must not land in the folder of the next
 //! incarnation.
 
-use biplane_journal::DiskCompletion;
+use biplane_journal::{DiskCompletion, DiskOp};
 use biplane_vsr::{self as vsr, Unready};
 use biplane_wire::{GroupId, Op, ReplicaFrame};
 
@@ -109,6 +109,26 @@ pub(super) struct Closing {
     removal: Option<Script>,
 }
 
+impl Closing {
+    /// The disk work by which the folder meets its fate.
+    fn steps(&self, group: GroupId, paths: &Paths, cx: &Context) -> Vec<DiskOp> {
+        let dir = paths.dir().clone();
+        let mut steps = Vec::new();
+        match self.fate {
+            // At most an attempt to make its files is left, without views or messages in it.
+            Fate::Remove if self.was_dormant => return vec![Reason::Deleted.remove_tree(dir)],
+            Fate::Remove => steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number())),
+            Fate::SetAside(number) => {
+                steps.extend(cx.files.tail.inherited.copy_to_folder(group, paths));
+                steps.push(Reason::Foreign.set_aside(dir, paths.fenced(number)));
+                steps.push(paths::sync_dir(paths.parent()));
+            }
+        }
+        steps.insert(0, Reason::Deleted.remove_file(paths.kept_writes()));
+        steps
+    }
+}
+
 impl Slot {
     pub(super) fn running(&self) -> Option<&Group> {
         match self {
@@ -189,6 +209,7 @@ impl PartitionPlane {
 
     pub(super) fn begin_opening(&mut self, spec: GroupSpec, mut recovered: Recovered) {
         let (group, cx) = (spec.group, &mut self.cx);
+        cx.files.disown_leftovers(&spec, &mut recovered);
         if spec.is_new && recovered.verdict == Verdict::Stale {
             // Rows of the same revision describe the other partition's folder.
             cx.files.remove_rows(group, spec.created_revision);
@@ -493,7 +514,7 @@ impl PartitionPlane {
                 running
                     .part()
                     .report_loss(LossCause::Diverged, &mut self.cx);
-                let (number, reason) = (self.cx.wall_micros.max(self.cx.now), reason.to_string());
+                let (number, reason) = (self.cx.unique_number(), reason.to_string());
                 let mut recovered = Recovered::empty(Verdict::Quarantine { number, reason });
                 recovered.superblock.record = running.storage().superblock.latest();
                 self.reopen(group, recovered);
@@ -523,24 +544,7 @@ impl PartitionPlane {
         for group in quiet {
             match (self.slots.get_mut(&group), group.unpack().map(Paths::new)) {
                 (Some(Slot::Closing(closing)), Some(paths)) if closing.reopens.is_none() => {
-                    let mut steps = vec![match closing.fate {
-                        Fate::Remove => Reason::Deleted.remove_folder(&paths),
-                        Fate::SetAside(number) => {
-                            Reason::Foreign.set_aside(paths.dir().clone(), paths.fenced(number))
-                        }
-                    }];
-                    if let Fate::SetAside(_) = closing.fate {
-                        steps.splice(
-                            ..0,
-                            self.cx.files.tail.inherited.copy_to_folder(group, &paths),
-                        );
-                    }
-                    // Of a dormant group at most an attempt to make its files is left, without
-                    // views in it, so its removal need not be durable.
-                    if !closing.was_dormant {
-                        steps.push(Reason::Deleted.remove_file(paths.kept_writes()));
-                        steps.push(paths::sync_dir(paths.parent()));
-                    }
+                    let steps = closing.steps(group, &paths, &self.cx);
                     let removal = Script::start_removal(closing.queues, steps, &mut self.cx);
                     closing.removal = Some(removal);
                 }
@@ -572,28 +576,4 @@ fn update_next(next: &mut Option<GroupSpec>, spec: GroupSpec) {
 }
 
 #[cfg(test)]
-mod tests {
-    use biplane_journal::DiskErrorKind;
-
-    use super::*;
-    use crate::log::testing::{complete, partition};
-
-    #[test]
-    fn only_a_removal_is_done_when_its_folder_is_missing() {
-        for (is_removal, error, expected) in [
-            (true, DiskErrorKind::NotFound, Progress::Done),
-            (true, DiskErrorKind::NoSpace, Progress::Running),
-            (false, DiskErrorKind::NotFound, Progress::Running),
-        ] {
-            let (part, mut cx) = partition(3);
-            let steps = vec![paths::sync_dir(part.paths.parent())];
-            let mut script = match is_removal {
-                true => Script::start_removal(part.queues, steps, &mut cx),
-                false => Script::start(part.queues, steps, &mut cx),
-            };
-            let done = complete(&mut cx, Some(error)).remove(0);
-            assert_eq!(script.complete(&done, "a test", &mut cx), expected);
-            assert_eq!(script.is_failing(), expected == Progress::Running);
-        }
-    }
-}
+mod tests;

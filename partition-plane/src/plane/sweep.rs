@@ -1,18 +1,22 @@
-//! The search for folders that no log of the host accounts for, as after a return to an old copy.
+//! The search for folders that no log of the host accounts for, as after a crash during a deletion
+//! or a return to an old copy.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
-use biplane_journal::DiskView;
+use biplane_journal::{DiskCompletion, DiskPath, DiskView};
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use super::slots::Slot;
 use crate::config::history::History;
 use crate::config::spec::NodeIdentity;
-use crate::format::paths::Paths;
+use crate::format::paths::{self, Paths};
+use crate::format::removal::Reason;
+use crate::node::queues::Queues;
+use crate::node::script::{Progress, Script};
 use crate::recovery::fenced;
 use crate::recovery::strays::{self, Fate, Stray};
 
@@ -27,6 +31,14 @@ pub(super) struct Sweep {
     is_own: Arc<dyn Fn(GroupId) -> bool + Send + Sync + RefUnwindSafe>,
 }
 
+/// What a [`Sweep`] has found.
+#[derive(Debug)]
+pub(super) struct Swept {
+    strays: Vec<Stray>,
+    /// Folders whose removal has begun.
+    deleted: Vec<DiskPath>,
+}
+
 impl fmt::Debug for Sweep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Sweep({})", self.revision)
@@ -34,7 +46,7 @@ impl fmt::Debug for Sweep {
 }
 
 impl Sweep {
-    pub(super) fn run(self, node: NodeIdentity, view: &dyn DiskView) -> Vec<Stray> {
+    pub(super) fn run(self, node: NodeIdentity, view: &dyn DiskView) -> Swept {
         let listing = strays::list(view);
         for (group, path) in &listing.fenced {
             // The recovery of a partition's folder has judged the directories beside it.
@@ -44,10 +56,15 @@ impl Sweep {
             }
         }
         let folders = listing.groups.into_iter();
-        folders
+        let strays = folders
             .filter(|group| (self.is_own)(*group) && !self.known.contains(group))
-            .filter_map(|group| Stray::read(group, (self.history_id, self.revision), node, view))
-            .collect()
+            .filter_map(|group| Stray::read(group, (self.history_id, self.revision), node, view));
+        let deleted = listing.deleted.into_iter();
+        let deleted = deleted.filter_map(|(group, path)| (self.is_own)(group).then_some(path));
+        Swept {
+            strays: strays.collect(),
+            deleted: deleted.collect(),
+        }
     }
 }
 
@@ -72,7 +89,7 @@ impl PartitionPlane {
                 Some(Slot::Running(running)) if running.storage().superblock.has_files() => {
                     let part = running.part();
                     if let Some(owner) = cx.lineage.owner(&part.spec) {
-                        cx.submit(part.queues.files(), owner.write(&part.paths));
+                        cx.submit(part.queues.files(), owner.write_unsynced(&part.paths));
                     }
                 }
                 Some(Slot::Running(running)) if running.storage().superblock.is_dormant() => {}
@@ -87,7 +104,8 @@ impl PartitionPlane {
 
     /// Makes the next [recovery](Self::recover) clear away the folders without a log, among the
     /// groups for which `is_own` holds. The plane removes a folder that its
-    /// [history](Self::set_history) created before `revision`, and quarantines any other.
+    /// [history](Self::set_history) created before `revision`, and quarantines any other. It also
+    /// finishes the removals that a crash has interrupted.
     ///
     /// The host has given the plane all logs of that revision, and knows that the node has never
     /// been at a later one.
@@ -104,7 +122,35 @@ impl PartitionPlane {
         });
     }
 
-    pub(super) fn clear_away(&mut self, stray: &Stray) {
+    pub(super) fn finish_sweep(&mut self, Swept { strays, deleted }: Swept) {
+        strays.iter().for_each(|stray| self.clear_away(stray));
+        self.sweep_tail();
+        if deleted.is_empty() {
+            return;
+        }
+        tracing::info!(
+            folders = deleted.len(),
+            "finishing the removal of deleted partitions"
+        );
+        // This process may have renamed a folder just now, and has yet to sync that name.
+        let parents: BTreeSet<_> = deleted.iter().filter_map(DiskPath::parent).collect();
+        let syncs = parents.into_iter().map(paths::sync_dir);
+        let removals = deleted
+            .into_iter()
+            .map(|it| Reason::Deleted.remove_tree(it));
+        self.next_slot += 1;
+        let (queues, steps) = (Queues::of_slot(self.next_slot), syncs.chain(removals));
+        self.resumed_removal = Some(Script::start_removal(queues, steps.collect(), &mut self.cx));
+    }
+
+    /// A completion that no group waits for.
+    pub(super) fn on_resumed_removal(&mut self, done: &DiskCompletion) {
+        let cx = &mut self.cx;
+        self.resumed_removal
+            .take_if(|it| it.complete(done, "removing a partition", cx) == Progress::Done);
+    }
+
+    fn clear_away(&mut self, stray: &Stray) {
         let group = stray.group;
         // A partition that was created during the search has dealt with the folder itself.
         if self.slots.contains_key(&group) || self.retired.contains(&group) {

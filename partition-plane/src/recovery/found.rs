@@ -84,6 +84,8 @@ pub struct Recovered {
     pub(crate) owner: Option<Owner>,
     /// Of the folder, should its partition be deleted before it opens.
     pub(crate) fate: Fate,
+    /// Of a folder that names no partition, should it turn out to be another one's.
+    pub(crate) fate_if_foreign: Option<Fate>,
     /// Later views than the superblock has.
     pub(crate) views: Option<Views>,
     pub(crate) segments: Vec<Segment>,
@@ -146,6 +148,7 @@ impl Recovered {
             },
             owner: None,
             fate: Fate::Remove,
+            fate_if_foreign: None,
             views: None,
             segments: Vec::new(),
             sums: Sums::default(),

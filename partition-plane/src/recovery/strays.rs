@@ -4,11 +4,12 @@ use biplane_journal::{DiskError, DiskPath, DiskView, SuperblockRecord, load_supe
 use biplane_wire::GroupId;
 
 use super::quarantine::fence_number;
-use super::{Folder, NodeIdentity, Recovered, Verdict, fenced, scan};
+use super::{Folder, NodeIdentity, Recovered, SUPERBLOCKS, Verdict, fenced, scan};
 use crate::config::history::Kinship;
 use crate::format::owner::{self, Owner};
 use crate::format::paths::Paths;
-use crate::format::removal::Reason;
+use crate::format::removal::{self, Reason};
+use crate::format::{ledger, purge_record};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
@@ -40,12 +41,15 @@ impl Stray {
             .ok()
             .and_then(|loaded| marked_revision(loaded.record));
         let is_empty = view.list(paths.dir()).ok()?.is_empty();
+        let may_go = was_deleted(owner, history_id, revision)
+            || owner.is_none() && !may_hold_data(paths.dir(), view);
         (!is_empty).then(|| Self {
             group,
             revision: owner.map(|owner| owner.revision).or(marked),
-            fate: match was_deleted(owner, history_id, revision) {
-                true => Fate::Remove,
-                false => Fate::SetAside(fence_number(&paths, view)),
+            fate: if may_go {
+                Fate::Remove
+            } else {
+                Fate::SetAside(fence_number(&paths, view))
             },
         })
     }
@@ -55,6 +59,29 @@ impl Stray {
 fn was_deleted(owner: Option<Owner>, history_id: Option<u64>, revision: u64) -> bool {
     owner.is_some_and(|owner| {
         owner.revision < revision && owner.kinship(history_id) == Kinship::Same
+    })
+}
+
+/// False if each file below `folder` is empty, or only describes other files.
+fn may_hold_data(folder: &DiskPath, view: &dyn DiskView) -> bool {
+    const DESCRIPTIONS: [&str; 6] = [
+        owner::FILE_NAME,
+        ledger::END_NAME,
+        ledger::TABLE_NAME,
+        purge_record::FILE_NAME,
+        ".index",
+        ".tmp",
+    ];
+    let Ok(entries) = view.list(folder) else {
+        return true;
+    };
+    entries.iter().any(|entry| match folder.join(&entry.name) {
+        Ok(path) if entry.is_dir => may_hold_data(&path, view),
+        Ok(path) => {
+            let is_description = DESCRIPTIONS.iter().any(|it| entry.name.ends_with(it));
+            !is_description && view.len(&path) != Ok(Some(0))
+        }
+        Err(_) => true,
     })
 }
 
@@ -91,6 +118,8 @@ pub(crate) struct Listing {
     /// The partitions that have a folder.
     pub(crate) groups: Vec<GroupId>,
     pub(crate) fenced: Vec<(GroupId, DiskPath)>,
+    /// The folders whose removal has begun.
+    pub(crate) deleted: Vec<(GroupId, DiskPath)>,
 }
 
 pub(crate) fn list(view: &dyn DiskView) -> Listing {
@@ -108,11 +137,12 @@ pub(crate) fn list(view: &dyn DiskView) -> Listing {
             let group_of = |id| GroupId::partition(stream, topic, id);
             for name in names(&parent) {
                 listing.groups.extend(name.parse().ok().and_then(group_of));
-                if let Some(group) = fenced::partition_of(&name).and_then(group_of)
-                    && let Ok(path) = DiskPath::new(&format!("{parent}/{name}"))
-                {
-                    listing.fenced.push((group, path));
-                }
+                let entry = |partition: Option<u32>| {
+                    let group = group_of(partition?)?;
+                    Some((group, DiskPath::new(&format!("{parent}/{name}")).ok()?))
+                };
+                listing.fenced.extend(entry(fenced::partition_of(&name)));
+                (listing.deleted).extend(entry(removal::deleted_partition(&name)));
             }
         }
     }
@@ -140,23 +170,49 @@ impl Folder<'_> {
             (Some(own), Some(stored)) => own.is_same_partition(stored),
             // An older release has written it, so not for a partition that is created now.
             (Some(_), None) => !(self.spec.is_new && marked.is_some() && predates_owners()),
-            (None, _) => true,
+            (None, stored) => stored.is_none_or(|stored| stored.revision == revision),
         };
         if is_owner && marked.is_none_or(|marked| marked == revision) {
             return None;
         }
         let is_deleted = match self.owner {
             Some(own) => was_deleted(found.owner, own.history_id, revision),
-            None => marked < Some(revision),
+            None => marked.or(found.owner.map(|owner| owner.revision)) < Some(revision),
         };
-        let mut stale = Recovered::empty(Verdict::Stale);
-        if !is_deleted {
-            let number = self.fence_number();
-            let fenced = self.paths.fenced(number);
-            stale.fate = Fate::SetAside(number);
-            (stale.repairs).push(Reason::Foreign.set_aside(self.paths.dir().clone(), fenced));
+        Some(Recovered::stale(&self.paths, self.fate(is_deleted)))
+    }
+
+    /// The fate that the folder deserves as another partition's, if it has neither an owner nor a
+    /// superblock. Only the registry can tell whether it is this partition's, and has lost both.
+    pub(super) fn fate_if_unnamed(&self, found: &Recovered) -> Option<Fate> {
+        let is_absent = |name: &&str| self.view.len(&self.paths.file(name)) == Ok(None);
+        let is_unnamed = found.owner.is_none()
+            && !matches!(found.verdict, Verdict::Absent | Verdict::Stale)
+            && SUPERBLOCKS.iter().all(is_absent)
+            && read_owner(&self.paths, self.view) == Ok(None)
+            && (self.view.list(self.paths.dir())).is_ok_and(|entries| !entries.is_empty());
+        is_unnamed.then(|| self.fate(!may_hold_data(self.paths.dir(), self.view)))
+    }
+
+    fn fate(&self, may_go: bool) -> Fate {
+        if may_go {
+            Fate::Remove
+        } else {
+            Fate::SetAside(self.fence_number())
+        }
+    }
+}
+
+impl Recovered {
+    /// The result for a folder that another partition has written.
+    pub(crate) fn stale(paths: &Paths, fate: Fate) -> Self {
+        let mut stale = Self::empty(Verdict::Stale);
+        stale.fate = fate;
+        if let Fate::SetAside(number) = fate {
+            let rename = Reason::Foreign.set_aside(paths.dir().clone(), paths.fenced(number));
+            stale.repairs.push(rename);
             stale.note("the folder is of a partition that metadata does not know".to_owned());
         }
-        Some(stale)
+        stale
     }
 }

@@ -18,6 +18,7 @@ use crate::node::context::Context;
 use crate::node::queues::Queues;
 use crate::node::rows::DormantViews;
 use crate::node::script::{Progress, Script};
+use crate::recovery::strays::Fate;
 use crate::recovery::{Recovered, Verdict, without_data};
 
 /// How the replica of an opened group starts.
@@ -160,10 +161,10 @@ fn repair_steps(
     let is_named_later = awaits_owner(recovered);
     let mut steps = std::mem::take(&mut recovered.repairs);
     if recovered.verdict == Verdict::Stale {
-        steps.extend([
-            Reason::Deleted.remove_folder(paths),
-            paths::sync_dir(paths.parent()),
-        ]);
+        match recovered.fate {
+            Fate::Remove => steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number())),
+            Fate::SetAside(_) => steps.push(paths::sync_dir(paths.parent())),
+        }
     }
     let loaded = &mut recovered.superblock;
     if let Verdict::Quarantine { number, .. } = recovered.verdict {

@@ -54,7 +54,9 @@ impl World {
             self.counters.add("tail files removed", 1);
         }
         if let Some(group) = group_of(path) {
-            if matches!(op, DiskOp::Rename { .. }) && self.is_decayed() {
+            let is_quarantine =
+                matches!(op, DiskOp::Rename { to, .. } if to.name().contains(".fenced."));
+            if is_quarantine && self.is_decayed() {
                 return Ok(());
             }
             let entries = self.nodes[usize::from(node)]

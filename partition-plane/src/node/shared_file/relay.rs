@@ -54,6 +54,7 @@ impl<R: Row> SharedFile<R> {
         let own = writer.rows.iter().filter(|(group, _)| is_own(**group));
         self.rows = own.map(|(group, row)| (*group, *row)).collect();
         self.damage.clone_from(&writer.damage);
+        self.was_found = writer.was_found;
         (self.is_loaded, self.role) = (true, Role::Follower);
     }
 

@@ -1,0 +1,39 @@
+//! The scripts that remove a partition's folder, on a disk that fails.
+
+use biplane_journal::DiskErrorKind;
+
+use super::*;
+use crate::log::testing::{complete, partition};
+
+#[test]
+fn only_a_removal_is_done_when_its_folder_is_missing() {
+    for (is_removal, error, expected) in [
+        (true, DiskErrorKind::NotFound, Progress::Done),
+        (true, DiskErrorKind::NoSpace, Progress::Running),
+        (false, DiskErrorKind::NotFound, Progress::Running),
+    ] {
+        let (part, mut cx) = partition(3);
+        let steps = vec![paths::sync_dir(part.paths.parent())];
+        let mut script = match is_removal {
+            true => Script::start_removal(part.queues, steps, &mut cx),
+            false => Script::start(part.queues, steps, &mut cx),
+        };
+        let done = complete(&mut cx, Some(error)).remove(0);
+        assert_eq!(script.complete(&done, "a test", &mut cx), expected);
+        assert_eq!(script.is_failing(), expected == Progress::Running);
+    }
+}
+
+#[test]
+fn a_folder_that_cannot_be_renamed_on_a_full_disk_is_removed_in_place() {
+    let (part, mut cx) = partition(3);
+    let steps = Reason::Deleted.remove_folder(&part.paths, 1).to_vec();
+    let mut script = Script::start(part.queues, steps, &mut cx);
+    let done = complete(&mut cx, Some(DiskErrorKind::NoSpace)).remove(0);
+    script.complete(&done, "a test", &mut cx);
+    let [Output::Disk(request)] = &cx.out[..] else {
+        panic!("one request follows");
+    };
+    assert!(matches!(&request.op, DiskOp::RemoveTree { path } if path == part.paths.dir()));
+    assert!(!script.is_failing());
+}
