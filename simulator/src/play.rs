@@ -4,12 +4,12 @@
 //! to nodes and links in between. It ends like any run: all is healed, the cluster must finish
 //! and converge, and every oracle watches from the beginning.
 
-use biplane_journal::DiskPath;
+use biplane_journal::{DiskPath, DiskView};
 use biplane_server::core::boot::OrderKind;
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, View};
 
-use crate::disk::{CrashMode, FolderSlip};
+use crate::disk::{CrashMode, FolderSlip, Stall};
 use crate::machine::{Answer, Call, Machine};
 use crate::options::{FaultOptions, MachineKind, Options, Profile};
 use crate::partitions::Cuts;
@@ -242,6 +242,30 @@ impl Play {
     #[must_use]
     pub fn disk_steps(&self, node: u8) -> u64 {
         self.world.disk_steps(node)
+    }
+
+    /// System calls that have changed the disk of a node since the beginning.
+    #[must_use]
+    pub fn disk_calls(&self, node: u8) -> u64 {
+        self.world.nodes[usize::from(node)].disk.calls_made()
+    }
+
+    /// Lets the disk of a node make `calls` more of those, and then stall until the node crashes.
+    pub fn stall_disk_after(&mut self, node: u8, calls: u64, stall: Stall) {
+        let disk = &mut self.world.nodes[usize::from(node)].disk;
+        disk.stall_after(calls, stall);
+    }
+
+    /// Whether that stall has begun.
+    #[must_use]
+    pub fn is_disk_stalled(&self, node: u8) -> bool {
+        self.world.nodes[usize::from(node)].disk.is_stalled()
+    }
+
+    /// The files of a node, as its next start would read them.
+    #[must_use]
+    pub fn disk(&self, node: u8) -> &dyn DiskView {
+        &self.world.nodes[usize::from(node)].disk
     }
 
     /// What a node has read and written, and what it holds in memory.

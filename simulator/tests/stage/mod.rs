@@ -8,6 +8,7 @@ mod disks;
 mod freeze;
 mod groups;
 mod pipelines;
+mod removals;
 mod tail;
 
 use std::collections::BTreeMap;
