@@ -42,11 +42,13 @@
 
 mod format;
 mod machine;
+mod marker;
 mod replay;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use self::format::{BLOCK_BYTES, file_len_min};
+use self::marker::Marker;
 use crate::disk::{Chunk, DiskCompletion, DiskOp, DiskRequest, QueueId};
 use crate::path::DiskPath;
 
@@ -134,6 +136,8 @@ type Writes = Vec<(u64, Vec<Chunk>)>;
 pub struct GroupCommit {
     config: GroupCommitConfig,
     files: Files,
+    marker: Marker,
+    has_file_records: bool,
     /// Number of the present epoch; its batches are in file `epoch % 2`.
     epoch: u64,
     /// Number of the next batch of the epoch, and where it goes.
@@ -203,10 +207,15 @@ impl GroupCommit {
             "a file holds its head, the largest write and a note"
         );
         config.file_bytes = (config.file_bytes).max(file_len_min(config.gathered_bytes_max));
+        let marker = replay
+            .marker()
+            .map_or(Marker::Absent(0), |_| Marker::Present);
         let (writes, replayed) = replay.into_parts();
         let mut this = Self {
             config,
             files: Files::Absent,
+            marker,
+            has_file_records: false,
             epoch: 1,
             batch: 0,
             len: BLOCK_BYTES,
@@ -232,7 +241,7 @@ impl GroupCommit {
             token: 0,
             now: 0,
         };
-        if !this.replayed.is_empty() {
+        if !this.replayed.is_empty() || marker == Marker::Present {
             this.files = Files::Removing;
             this.flush_files(out);
         }

@@ -58,7 +58,8 @@ impl Rig {
     fn start(disk: MemoryDisk, logs: Vec<Log>, salt: u64) -> Self {
         let replay = Replay::read(&disk).unwrap();
         let mut out = Vec::new();
-        let commit = GroupCommit::open(GroupCommitConfig::tiny(salt), replay, &mut out);
+        let mut commit = GroupCommit::open(GroupCommitConfig::tiny(salt), replay, &mut out);
+        commit.set_file_records(salt % 2 == 1);
         let mut rig = Self {
             disk,
             commit,

@@ -10,6 +10,7 @@ mod group_commit;
 mod no_room;
 mod paired;
 mod recovery_table;
+mod redo_damage;
 mod snapshot;
 mod superblock_copies;
 mod support;

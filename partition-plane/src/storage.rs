@@ -197,6 +197,7 @@ impl Storage {
             self.checkpoints.note_record(header.op(), views);
             self.recorder.append(prepare, views, part, cx);
         }
+        self.checkpoints.on_tail_log_use(is_held, part, cx);
         is_held
     }
 

@@ -16,7 +16,7 @@ use crate::support::world::World;
 use crate::support::*;
 
 /// A sync round has closed by then.
-const ROUND_TICKS: u64 = 300;
+pub(crate) const ROUND_TICKS: u64 = 300;
 
 fn streams() -> DiskPath {
     DiskPath::new("streams").unwrap()
@@ -26,7 +26,7 @@ fn is_of_log(op: &DiskOp) -> bool {
     op.path().name().ends_with(".tail")
 }
 
-fn log_files(world: &World, node: usize) -> Vec<DiskPath> {
+pub(crate) fn log_files(world: &World, node: usize) -> Vec<DiskPath> {
     let entries = world.nodes[node].disk.list(&streams()).unwrap().into_iter();
     let files = entries.filter(|entry| entry.name.contains(".tail"));
     files
@@ -41,14 +41,14 @@ fn log_has(world: &World, node: usize, payload: &[u8]) -> bool {
     files.any(|bytes| bytes.windows(payload.len()).any(|window| window == payload))
 }
 
-fn start(adjust: fn(&mut RecoveryOptions)) -> World {
+pub(crate) fn start(adjust: fn(&mut RecoveryOptions)) -> World {
     let mut world = start_as(Limits::default(), TopicOptions::default(), adjust);
     world.tick(ROUND_TICKS);
     world
 }
 
 /// All replicas have five messages. Four of them and an offset are only in the log, and synced.
-fn holding() -> World {
+pub(crate) fn holding() -> World {
     let mut world = start(|_| {});
     fill(&mut world, 1..5);
     world.tick(150);
@@ -57,7 +57,7 @@ fn holding() -> World {
 }
 
 /// Further partitions with one message each.
-fn add_siblings(world: &mut World, ids: std::ops::Range<u32>) -> Vec<GroupId> {
+pub(crate) fn add_siblings(world: &mut World, ids: std::ops::Range<u32>) -> Vec<GroupId> {
     let groups = Vec::from_iter(ids.map(|id| GroupId::partition(1, 2, id).unwrap()));
     let sibling = |group: &GroupId| GroupSpec {
         group: *group,
@@ -82,7 +82,7 @@ fn only_the_log_is_written_until_the_hold_is_due_and_then_it_goes() {
         world
             .written
             .keys()
-            .all(|path| path.name().ends_with(".tail"))
+            .all(|path| path.name().contains("tail"))
     );
     assert_serves(&mut world, 5);
     assert_eq!(plane(&world, 0).arrears().unsynced_ticks, 0);

@@ -28,6 +28,7 @@ mod readers;
 mod refusals;
 mod restores;
 mod retention;
+mod shared_logs;
 pub(crate) mod site;
 mod standby;
 mod standby_alone;

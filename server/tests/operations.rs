@@ -13,7 +13,7 @@ mod forgetting;
 pub(crate) mod forks;
 mod freeze;
 mod handover;
-mod histories;
+pub(crate) mod histories;
 mod levels;
 mod manual;
 mod readiness;

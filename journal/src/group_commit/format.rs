@@ -6,6 +6,8 @@
 //!   │ magic 8        │ magic 8 │ epoch 8 │ batch 8       │ head │ entries ...
 //!   │ salt 8         │ retired 8 │ length 4 │ entries 4  │
 //!   │ XXH3 of both 8 │ XXH3 8, seeded │ entries, zeros   │
+//!   │ length 8       │                                   │
+//!   │ XXH3 of all 8  │                                   │
 //!   └────────────────┴──────────────────────────────────┴──────────────────────
 //!   entry: path length 2 │ zero 2 │ data length 4 │ offset 8 │ path │ data
 //! ```
@@ -48,11 +50,13 @@ pub(super) fn redo_dir() -> DiskPath {
     DiskPath::new("commits").expect("a legal path")
 }
 
-/// The first block of a file.
-pub(super) fn file_head(salt: u64) -> Vec<u8> {
+/// The first block of a file of `len` bytes.
+pub(super) fn file_head(salt: u64, len: u64) -> Vec<u8> {
     let mut head = Vec::new();
     head.extend(FILE_MAGIC.to_le_bytes());
     head.extend(salt.to_le_bytes());
+    head.extend(xxh3_64_with_seed(&head, 0).to_le_bytes());
+    head.extend(len.to_le_bytes());
     head.extend(xxh3_64_with_seed(&head, 0).to_le_bytes());
     head.resize(usize::try_from(BLOCK_BYTES).unwrap_or(0), 0);
     head
@@ -63,6 +67,18 @@ pub(super) fn salt_of(head: &[u8]) -> Option<u64> {
     let is_ours = u64_at(head, 0)? == FILE_MAGIC
         && u64_at(head, 16)? == xxh3_64_with_seed(head.get(..16)?, 0);
     if is_ours { u64_at(head, 8) } else { None }
+}
+
+/// The length with which the file of this first block was made. Builds up to 0.5.0 record none.
+pub(super) fn len_of(head: &[u8]) -> Option<u64> {
+    let is_intact = u64_at(head, 32)? == xxh3_64_with_seed(head.get(..32)?, 0);
+    u64_at(head, 24).filter(|_| is_intact)
+}
+
+/// The epoch that a block names if it begins like a batch, whole or not.
+pub(super) fn epoch_of(block: &[u8]) -> Option<u64> {
+    let is_batch = [BATCH_MAGIC, COPY_MAGIC].contains(&u64_at(block, 0)?);
+    u64_at(block, 8).filter(|_| is_batch)
 }
 
 /// What stands in front of the entries of a batch.
@@ -157,6 +173,7 @@ pub(super) struct Batch {
     pub(super) head: Head,
     /// Blocks it takes.
     pub(super) blocks: u64,
+    pub(super) is_copy: bool,
     /// Path, offset and bytes of each write, in order.
     pub(super) writes: Vec<(DiskPath, u64, Vec<u8>)>,
 }
@@ -196,6 +213,7 @@ pub(super) fn decode(bytes: &[u8], salt: u64) -> Option<Batch> {
     Some(Batch {
         head,
         blocks: batch_len(length as u64) / BLOCK_BYTES,
+        is_copy: u64_at(bytes, 0)? == COPY_MAGIC,
         writes,
     })
 }

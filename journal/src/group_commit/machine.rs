@@ -3,6 +3,7 @@
 use super::format::{
     BLOCK_BYTES, Head, encode, entry_len, file_head, redo_dir, redo_path, stored_len, zeros,
 };
+use super::marker::Marker;
 use super::replay::{Overlay, ReplayedView};
 use super::{
     ALLOWANCE_BYTES_PER_TICK, Files, GATHERED_NAME, GroupCommit, QUEUE_FILES, QUEUE_REDO,
@@ -93,6 +94,7 @@ impl GroupCommit {
     pub fn is_idle(&self) -> bool {
         self.queued.is_empty()
             && self.writing.is_none()
+            && !matches!(self.marker, Marker::Writing(_))
             && self.flushing.is_empty()
             && self.lines.is_empty()
             && self.under_way.values().all(super::UnderWay::is_nothing)
@@ -113,6 +115,8 @@ impl GroupCommit {
         }
         if completion.queue == QUEUE_FILES {
             self.on_file(completion.token, completion.result, out);
+        } else if queue == QUEUE_REDO && self.marker == Marker::Writing(token) {
+            self.on_marker_written(completion.result.is_ok());
         } else if completion.queue == QUEUE_REDO {
             self.on_redo(completion.result);
         } else {
@@ -182,6 +186,7 @@ impl GroupCommit {
     }
 
     fn next_batch(&mut self, out: &mut Vec<DiskRequest>) {
+        self.write_marker(out);
         let wants_turn = self.wants_turn();
         if wants_turn && self.retired + 1 == self.epoch {
             self.turn(out);
@@ -260,7 +265,12 @@ impl GroupCommit {
         self.repeatable.insert((QUEUE_REDO, token), op);
     }
 
-    fn submit_own(&mut self, queue: QueueId, op: DiskOp, out: &mut Vec<DiskRequest>) -> u64 {
+    pub(super) fn submit_own(
+        &mut self,
+        queue: QueueId,
+        op: DiskOp,
+        out: &mut Vec<DiskRequest>,
+    ) -> u64 {
         self.token += 1;
         let token = self.token;
         out.push(DiskRequest { queue, token, op });
@@ -274,7 +284,10 @@ impl GroupCommit {
         let zeros = zeros(ZEROS_BYTES.min(self.config.file_bytes));
         self.submit_own(QUEUE_REDO, DiskOp::CreateDirs { path: redo_dir() }, out);
         for epoch in [0, 1] {
-            let mut data = vec![Chunk::from(file_head(self.config.salt))];
+            let mut data = vec![Chunk::from(file_head(
+                self.config.salt,
+                self.config.file_bytes,
+            ))];
             let mut left = self.config.file_bytes - BLOCK_BYTES;
             while left >= zeros.len() as u64 {
                 data.push(zeros.clone());
@@ -390,7 +403,7 @@ impl GroupCommit {
         out: &mut Vec<DiskRequest>,
     ) {
         let Some(path) = self.flushing.remove(&token) else {
-            self.on_removed(result.is_ok());
+            self.on_removed(result.is_ok(), out);
             return;
         };
         match result {
@@ -422,6 +435,9 @@ impl GroupCommit {
     /// The files of an earlier life go, the older epoch first: the newer alone is never wrong.
     pub(super) fn remove_replayed(&mut self, out: &mut Vec<DiskRequest>) {
         self.change_failed = false;
+        if self.marker == Marker::Present {
+            return self.remove_marker(out);
+        }
         for path in self.replayed.clone() {
             self.submit_own(QUEUE_FILES, DiskOp::Remove { path }, out);
             self.submit_own(QUEUE_FILES, DiskOp::SyncDir { path: redo_dir() }, out);
@@ -429,7 +445,7 @@ impl GroupCommit {
         }
     }
 
-    fn on_removed(&mut self, succeeded: bool) {
+    fn on_removed(&mut self, succeeded: bool, out: &mut Vec<DiskRequest>) {
         self.change_failed |= !succeeded;
         self.changes_left -= 1;
         if self.changes_left > 0 {
@@ -438,6 +454,10 @@ impl GroupCommit {
         if self.change_failed {
             self.retry_at = self.now + RETRY_TICKS;
             return;
+        }
+        let was_marker = std::mem::replace(&mut self.marker, Marker::Absent(0)) == Marker::Present;
+        if was_marker && !self.replayed.is_empty() {
+            return self.remove_replayed(out);
         }
         self.replayed.clear();
         self.retiring.clear();

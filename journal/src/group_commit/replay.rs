@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use thiserror::Error;
 
-use super::Writes;
-use super::format::{BLOCK_BYTES, Batch, decode, redo_path, salt_of};
+use super::format::{BLOCK_BYTES, Batch, decode, epoch_of, len_of, redo_path, salt_of};
+use super::{Writes, marker};
 use crate::buffer::ReadBytes;
-use crate::disk::{Chunk, DirEntry, DiskError, DiskView, ReadFileError, read_file};
+use crate::disk::{
+    Chunk, DirEntry, DiskError, DiskErrorKind, DiskOp, DiskVerb, DiskView, ReadFileError, read_file,
+};
 use crate::path::DiskPath;
 use crate::scan::{MEDIUM_ERROR, read_around_damage};
 
@@ -17,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The redo files cannot be believed: writes that were reported durable may be lost.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReplayError {
-    /// A file cannot be read.
+    /// A file cannot be read, or is missing.
     #[error(transparent)]
     Read(#[from] ReadFileError),
     /// A file does not begin as it was made.
@@ -26,8 +28,8 @@ pub enum ReplayError {
         /// The file.
         path: DiskPath,
     },
-    /// A batch in front of a whole one is missing.
-    #[error("{path} is damaged: batch {batch} of epoch {epoch} is missing and later ones are not")]
+    /// A batch in front of a whole one is missing, or the file is cut off where batches may follow.
+    #[error("{path} is damaged: batch {batch} of epoch {epoch} is missing")]
     Hole {
         /// The file.
         path: DiskPath,
@@ -38,6 +40,19 @@ pub enum ReplayError {
     },
 }
 
+impl ReplayError {
+    /// The file that it is about.
+    #[must_use]
+    pub fn path(&self) -> &DiskPath {
+        match self {
+            Self::Read(ReadFileError::Disk(DiskError { path, .. }))
+            | Self::Read(ReadFileError::TooLong { path, .. })
+            | Self::Head { path }
+            | Self::Hole { path, .. } => path,
+        }
+    }
+}
+
 /// Writes of the epochs that were not retired.
 #[derive(Clone, Debug, Default)]
 pub struct Replay {
@@ -46,6 +61,8 @@ pub struct Replay {
     orphans: BTreeMap<DiskPath, Writes>,
     /// Files that are there, the older epoch first.
     files: Vec<DiskPath>,
+    marker: Option<DiskPath>,
+    shortened: Vec<DiskPath>,
 }
 
 impl Replay {
@@ -70,6 +87,7 @@ impl Replay {
     pub fn salvage(view: &dyn DiskView) -> Result<(Self, Option<ReplayError>), ReplayError> {
         let mut damage = None;
         let mut contents = Vec::new();
+        let marker = view.len(&marker::path()).map_err(ReadFileError::from)?;
         for path in [redo_path(0), redo_path(1)] {
             let bytes = match read_file(view, &path, FILE_BYTES_MAX) {
                 Err(ReadFileError::Disk(error)) if error.kind == MEDIUM_ERROR => {
@@ -79,12 +97,19 @@ impl Replay {
                 }
                 read => read?,
             };
+            if bytes.is_none() && marker.is_some() {
+                let (verb, path, kind) = (DiskVerb::Read, path.clone(), DiskErrorKind::NotFound);
+                damage.get_or_insert(ReadFileError::Disk(DiskError { verb, path, kind }).into());
+            }
             contents.extend(bytes.map(|bytes| (path, bytes)));
         }
         // One process made both files.
         let shared = contents
             .iter()
             .find_map(|(_, bytes)| salt(bytes.as_bytes()));
+        let made_len = |bytes: &[u8]| len_of(bytes).unwrap_or(bytes.len() as u64);
+        let full_len = contents.iter().map(|it| made_len(it.1.as_bytes())).max();
+        let mut shortened = Vec::new();
         let mut epochs: BTreeMap<u64, (DiskPath, Vec<Batch>)> = BTreeMap::new();
         let mut files: Vec<(Option<u64>, DiskPath)> = Vec::new();
         for (path, bytes) in contents {
@@ -94,7 +119,14 @@ impl Replay {
             }
             let mut newest = None;
             let found = own.or(shared).map(|salt| batches(bytes.as_bytes(), salt));
-            for batch in found.unwrap_or_default() {
+            let (found, end) = found.unwrap_or_default();
+            if own.is_some() && Some(bytes.as_bytes().len() as u64) < full_len {
+                match first_cut_batch(&path, bytes.as_bytes(), &found, end) {
+                    Some(error) => damage = damage.or(Some(error)),
+                    None => shortened.push(path.clone()),
+                }
+            }
+            for batch in found {
                 newest = newest.max(Some(batch.head.epoch));
                 let (_, found) = epochs
                     .entry(batch.head.epoch)
@@ -136,6 +168,8 @@ impl Replay {
         }
         let mut replay = Self {
             files,
+            marker: marker.map(|_| marker::path()),
+            shortened,
             ..Self::default()
         };
         for (path, writes) in writes {
@@ -166,6 +200,19 @@ impl Replay {
         &self.files
     }
 
+    /// The file that says that both redo files exist, if it is there. It must be durably removed
+    /// before they are.
+    #[must_use]
+    pub fn marker(&self) -> Option<&DiskPath> {
+        self.marker.as_ref()
+    }
+
+    /// The redo files that are cut off behind their last batch, which has cost no write.
+    #[must_use]
+    pub fn shortened(&self) -> &[DiskPath] {
+        &self.shortened
+    }
+
     /// `inner` with every write of this replay in place.
     #[must_use]
     pub fn view<'a>(&'a self, inner: &'a dyn DiskView) -> ReplayedView<'a> {
@@ -189,19 +236,37 @@ fn salt(file: &[u8]) -> Option<u64> {
     salt_of(file.get(..usize::try_from(BLOCK_BYTES).ok()?)?)
 }
 
-/// Every batch of a file that is whole or has a whole copy, in the order they stand.
-fn batches(bytes: &[u8], salt: u64) -> Vec<Batch> {
+/// Every batch of a file that is whole or has a whole copy, in the order they stand, and the
+/// position at which the newest epoch would continue.
+fn batches(bytes: &[u8], salt: u64) -> (Vec<Batch>, u64) {
     let block = usize::try_from(BLOCK_BYTES).unwrap_or(usize::MAX);
     let mut found = Vec::new();
     let mut at = block;
+    let mut newest = (0, BLOCK_BYTES);
     while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
         let batch = decode(rest, salt);
         let blocks = batch.as_ref().map_or(1, |batch| batch.blocks);
+        if let Some(batch) = &batch {
+            let copies = if batch.is_copy { 1 } else { 2 };
+            newest = newest.max((batch.head.epoch, at as u64 + copies * blocks * BLOCK_BYTES));
+        }
         found.extend(batch);
         at += block * usize::try_from(blocks).unwrap_or(1);
     }
     found.dedup_by_key(|batch| batch.head);
-    found
+    (found, newest.1)
+}
+
+/// The first batch that a file may have had behind its cut. An epoch leaves no gap, so there was
+/// none if the block at its `end` is still there, and is blank or of an earlier epoch.
+fn first_cut_batch(path: &DiskPath, file: &[u8], found: &[Batch], end: u64) -> Option<ReplayError> {
+    let first_epoch = if *path == redo_path(1) { 1 } else { 2 };
+    let next = found.iter().map(|it| (it.head.epoch, it.head.batch + 1));
+    let (epoch, batch) = next.max().unwrap_or((first_epoch, 0));
+    let is_unused = |block: &[u8]| epoch_of(block).is_none_or(|of_block| of_block < epoch);
+    let block = file.get(end as usize..(end + BLOCK_BYTES) as usize);
+    let path = path.clone();
+    (!block.is_some_and(is_unused)).then_some(ReplayError::Hole { path, epoch, batch })
 }
 
 /// A snapshot of the writes that were only in the redo files. It stays true for every file that is
@@ -212,6 +277,22 @@ pub struct Overlay {
 }
 
 impl Overlay {
+    /// Of the writes among `ops`.
+    #[must_use]
+    pub fn of(ops: &[DiskOp]) -> Self {
+        let mut overlay = Self::default();
+        for op in ops {
+            if let DiskOp::Write {
+                path, offset, data, ..
+            } = op
+            {
+                let writes = overlay.layers[0].entry(path.clone()).or_default();
+                writes.push((*offset, data.clone()));
+            }
+        }
+        overlay
+    }
+
     /// `inner` with these writes in place.
     #[must_use]
     pub fn view<'a>(&'a self, inner: &'a dyn DiskView) -> ReplayedView<'a> {

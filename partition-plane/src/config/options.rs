@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use biplane_journal::DiskPath;
 use biplane_wire::GroupId;
 
 use super::cipher::SharedCipher;
@@ -172,6 +173,19 @@ pub enum LossCause {
     /// [`Loss::file`] is damaged or missing, and may have had synced messages or consumer offsets.
     /// If all partitions share that file, [`Loss::group`] may be the metadata group.
     FileDamaged,
+}
+
+impl Loss {
+    /// What a damaged or missing file that all partitions share may have cost.
+    #[must_use]
+    pub fn of_shared_file(path: &DiskPath) -> Self {
+        Self {
+            group: GroupId::METADATA,
+            cause: LossCause::FileDamaged,
+            next_offset: 0,
+            file: Some(path.to_string()),
+        }
+    }
 }
 
 impl fmt::Display for Loss {

@@ -22,9 +22,10 @@ pub const CHECKPOINTS_FILE: &str = "checkpoints";
 const FULL: u32 = 1;
 const HAS_HEADER: u32 = 1 << 1;
 const MEMBER: u32 = 1 << 2;
-/// Older builds ignore these two.
+/// Older builds ignore these three.
 const DROP: u32 = 1 << 3;
 const VOIDS_RECORDS: u32 = 1 << 4;
+const USES_TAIL_LOG: u32 = 1 << 5;
 
 /// Bits of a key above its id.
 const GROUP: u64 = 1 << 32;
@@ -52,6 +53,8 @@ pub(crate) struct Checkpoint {
     pub(crate) is_member: bool,
     /// Of an install over a diverged replica: no record of the tail log continues it.
     pub(crate) voids_records: bool,
+    /// The tail log may have later ops, so the folder is not complete by itself. A stop clears it.
+    pub(crate) uses_tail_log: bool,
 }
 
 /// The two views that a checkpoint at an op has.
@@ -130,6 +133,7 @@ impl Checkpoint {
             | (u32::from(self.header.is_some()) * HAS_HEADER)
             | (u32::from(self.dropped_below.is_some()) * DROP)
             | (u32::from(self.voids_records) * VOIDS_RECORDS)
+            | (u32::from(self.uses_tail_log) * USES_TAIL_LOG)
             | (u32::from(self.is_member) * MEMBER);
         let count = u32::try_from(keys.len()).expect("the keys of a partition are bounded");
         let mut out = Vec::with_capacity(2 * HEADER_SIZE);
@@ -215,6 +219,7 @@ fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
         next_offset: u64::from_le_bytes(take(rest)?),
         is_member: flags & MEMBER != 0,
         voids_records: flags & VOIDS_RECORDS != 0,
+        uses_tail_log: flags & USES_TAIL_LOG != 0,
         ..Checkpoint::default()
     };
     if flags & HAS_HEADER != 0 {

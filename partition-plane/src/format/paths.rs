@@ -170,6 +170,14 @@ pub(crate) fn kept_writes(dir: &DiskPath) -> DiskPath {
     kept_folder().join(&name).expect("the parts of a path")
 }
 
+pub(crate) const KEPT_MARKER_SUFFIX: &str = ".kept";
+
+/// The file that says that these kept writes exist. It lies outside their folder.
+pub(crate) fn kept_marker(kept_writes: &DiskPath) -> DiskPath {
+    let name = format!("{}{KEPT_MARKER_SUFFIX}", kept_writes.name());
+    DiskPath::new(&name).expect("a part of a path")
+}
+
 /// Whether `path` is the log of a segment in a quarantine directory.
 pub(crate) fn is_fenced_segment(path: &DiskPath) -> bool {
     path.as_str().contains(".fenced.") && path.name().ends_with(".log")

@@ -9,6 +9,8 @@
 //! The checksum is seeded with the salt and the batch's position. So neither a payload nor a block
 //! of a removed file passes for a batch, and reading can go on behind a defect.
 
+pub(crate) mod manifest;
+
 use biplane_journal::DiskPath;
 use biplane_wire::{GroupId, HEADER_SIZE, Header as _, Message, PrepareHeader, View};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -16,6 +18,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::checkpoint::{OpViews, take};
 
 pub(crate) const SUFFIX: &str = ".tail";
+/// Of a quarantined file, which no start reads.
+pub(crate) const FENCED_SUFFIX: &str = ".tail.fenced";
 const MAGIC: &[u8; 8] = b"bipltal1";
 const BATCH_HEAD_BYTES: usize = 24;
 const RECORD_HEAD_BYTES: usize = 24;
@@ -46,8 +50,23 @@ impl Name {
         (name.path().name() == text).then_some(name)
     }
 
+    /// For a file with copies of these records, if there are any. A repeated copy gets the same name.
+    pub(crate) fn of_copy<'a>(records: impl IntoIterator<Item = &'a Record>) -> Option<Self> {
+        let identities = records.into_iter().map(|it| it.header().frame.checksum());
+        let salt = identities.map(|it| it.0 as u64).reduce(u64::wrapping_add)?;
+        Some(Self { number: 0, salt })
+    }
+
     pub(crate) fn path(self) -> DiskPath {
-        let text = format!("{:016x}-{:016x}{SUFFIX}", self.number, self.salt);
+        self.path_with(SUFFIX)
+    }
+
+    pub(crate) fn fenced(self) -> DiskPath {
+        self.path_with(FENCED_SUFFIX)
+    }
+
+    fn path_with(self, suffix: &str) -> DiskPath {
+        let text = format!("{:016x}-{:016x}{suffix}", self.number, self.salt);
         folder().join(&text).expect("digits, letters and a dash")
     }
 
@@ -85,10 +104,11 @@ impl Name {
         file
     }
 
-    pub(crate) fn decode(self, file: &[u8]) -> Content {
+    /// `listed_len` is the synced length in the manifest, or zero.
+    pub(crate) fn decode(self, file: &[u8], listed_len: u64) -> Content {
         let mut records = Vec::new();
         let mut first_defect = None;
-        let mut synced_len = 0;
+        let mut synced_len = listed_len;
         let mut position = 0;
         while position < file.len() {
             let Some((synced, mut encoded)) = self.batch_at(position, file) else {
@@ -100,9 +120,15 @@ impl Name {
             synced_len = synced_len.max(synced);
             records.extend(std::iter::from_fn(|| Record::decode(&mut encoded)));
         }
+        // A defect beyond the synced length is a torn write.
+        let damage = match first_defect.filter(|position| *position < synced_len) {
+            _ if (file.len() as u64) < synced_len => Some(Damage::Cut(file.len() as u64)),
+            defect => defect.map(Damage::At),
+        };
         Content {
             records,
-            damaged_at: first_defect.filter(|position| *position < synced_len),
+            synced_len,
+            damage,
         }
     }
 
@@ -121,8 +147,29 @@ impl Name {
 /// What a file holds.
 pub(crate) struct Content {
     pub(crate) records: Vec<Record>,
-    /// The first defect in bytes that were synced. A later one is a torn write.
-    pub(crate) damaged_at: Option<u64>,
+    /// So many bytes are known to have been synced.
+    pub(crate) synced_len: u64,
+    pub(crate) damage: Option<Damage>,
+}
+
+/// How a file lacks bytes that were synced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Damage {
+    Missing,
+    /// Only so many bytes are left.
+    Cut(u64),
+    /// The position of the first batch that does not verify.
+    At(u64),
+}
+
+impl std::fmt::Display for Damage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Missing => f.write_str("is missing"),
+            Self::Cut(len) => write!(f, "is damaged: it is cut off after {len} bytes"),
+            Self::At(position) => write!(f, "is damaged at byte {position}"),
+        }
+    }
 }
 
 /// An op that a replica has applied.
@@ -207,22 +254,31 @@ mod tests {
         for position in 0..file.len() {
             let mut changed = file.clone();
             changed[position] ^= 0x80;
-            let content = NAME.decode(&changed);
+            let content = NAME.decode(&changed, 0);
             let mut left = vec![0, 1, 2];
             left.remove(position / size);
             assert_eq!(serials(&content), left);
-            assert_eq!(content.damaged_at, (position < size).then_some(0));
-            let cut = NAME.decode(&file[..position]);
-            assert_eq!((cut.records.len(), cut.damaged_at), (position / size, None));
+            assert_eq!(content.damage, (position < size).then_some(Damage::At(0)));
+            let cut = NAME.decode(&file[..position], 0);
+            assert_eq!((cut.records.len(), cut.damage), (position / size, None));
+            for bytes in [&changed[..], &file[..position]] {
+                let damage = NAME.decode(bytes, 2 * size as u64).damage;
+                assert_eq!(damage.is_some(), position < 2 * size);
+            }
         }
     }
 
     #[test]
     fn a_batch_counts_only_at_its_place_in_its_file() {
         let batch = NAME.batch(0, 0, &encoded(1, b"inner"));
-        assert!(Name { salt: 10, ..NAME }.decode(&batch).records.is_empty());
+        assert!(
+            Name { salt: 10, ..NAME }
+                .decode(&batch, 0)
+                .records
+                .is_empty()
+        );
         let mut outer = NAME.batch(0, 0, &encoded(2, &batch));
         outer[0] = 0;
-        assert!(NAME.decode(&outer).records.is_empty());
+        assert!(NAME.decode(&outer, 0).records.is_empty());
     }
 }

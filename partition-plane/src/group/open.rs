@@ -65,8 +65,10 @@ impl Group {
             boot.commit_min = checkpoint.op;
             boot.commit_min_checksum = Some(checkpoint.identity).filter(|it| !it.is_zero());
         }
-        let incarnation = (spec.group, spec.created_revision);
-        let records = found.continue_with(cx.files.tail.inherited.get(incarnation));
+        let records =
+            cx.files
+                .tail
+                .continue_partition(&spec, &mut found, &cx.options, &mut cx.findings);
         if let Some(last) = records.last() {
             boot.commit_min = last.header().op();
             boot.commit_min_checksum = Some(last.header().frame.checksum());

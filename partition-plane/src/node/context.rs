@@ -174,6 +174,7 @@ impl Context {
             options: &self.options,
             is_closed: self.is_closed,
             is_disk_full: self.disk.is_full,
+            has_file_records: self.has_file_records,
             tokens: &mut self.tokens,
             out: &mut self.out,
         };

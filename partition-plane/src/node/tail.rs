@@ -10,6 +10,8 @@
 
 mod file;
 mod inherited;
+mod manifest;
+mod quarantine;
 mod relay;
 mod writer;
 
@@ -22,9 +24,12 @@ pub(crate) use self::relay::{Intake, Relayed};
 use self::relay::{Parcel, Status};
 use self::writer::Writer;
 use super::arrears::Debts;
+use super::findings::Findings;
+use crate::config::options::{Loss, LossCause, RecoveryOptions};
+use crate::config::spec::GroupSpec;
 use crate::format::checkpoint::OpViews;
 use crate::format::tail::{Incarnation, Record};
-use crate::recovery;
+use crate::recovery::{self, Recovered};
 
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
@@ -52,6 +57,58 @@ impl Tail {
             inherited,
             ..Self::default()
         }
+    }
+
+    /// Reports what the start has found wrong with the log.
+    pub(crate) fn report(&self, findings: &mut Findings) {
+        for (path, reason) in self.inherited.damage() {
+            tracing::error!(%reason, "the tail log is damaged; peers that have its ops send them");
+            findings.scrub.found += 1;
+            findings.note_loss(Loss::of_shared_file(path));
+        }
+        let quarantined = self.inherited.quarantined().iter();
+        quarantined.for_each(recovery::tail::log_quarantined);
+    }
+
+    /// The inherited records that continue a partition. Those that damage keeps from doing so are
+    /// quarantined. A folder that needs the log of another node counts as a possible loss.
+    pub(crate) fn continue_partition(
+        &mut self,
+        spec: &GroupSpec,
+        found: &mut Recovered,
+        options: &RecoveryOptions,
+        findings: &mut Findings,
+    ) -> Vec<Record> {
+        let records = self.inherited.get((spec.group, spec.created_revision));
+        if records.is_empty() {
+            // A clean stop clears that flag in all folders of its node.
+            if let Some(checkpoint) = found.checkpoint.as_ref().filter(|it| it.uses_tail_log)
+                && options.stopped_cleanly
+            {
+                tracing::error!(
+                    group = %spec.group,
+                    "the partition's directory is a copy from a node that had not stopped cleanly"
+                );
+                findings.note_loss(Loss {
+                    group: spec.group,
+                    cause: LossCause::FileDamaged,
+                    next_offset: checkpoint.next_offset,
+                    file: Some("streams/*.tail of the node that had the directory".to_owned()),
+                });
+            }
+            return Vec::new();
+        }
+        let chain = found.continue_with(records);
+        let is_damaged = !self.inherited.damage().is_empty();
+        let stranded = recovery::tail::stranded(spec, found, (records, &chain), is_damaged);
+        if !stranded.is_empty() {
+            tracing::warn!(
+                group = %spec.group, records = stranded.len(),
+                "quarantining records of the tail log: the checkpoint or the op before them is lost"
+            );
+            self.parcel.stranded.extend(stranded);
+        }
+        chain
     }
 
     /// The side of another plane of the node.
@@ -108,7 +165,9 @@ impl Tail {
 
     /// Whether the log has removed all files that it can, and writes nothing.
     pub(crate) fn is_settled(&self) -> bool {
-        self.parcel.covers.is_empty() && self.writer.as_ref().is_none_or(Writer::is_settled)
+        self.parcel.covers.is_empty()
+            && self.parcel.stranded.is_empty()
+            && self.writer.as_ref().is_none_or(Writer::is_settled)
     }
 
     pub(crate) fn tick(&mut self, around: &mut Surroundings<'_>, debts: &mut Debts) {

@@ -8,14 +8,15 @@ use biplane_journal::{
     DiskError, DiskPath, DiskView, SuperblockCopy, SuperblockRecord, encode_superblock, read_file,
 };
 use biplane_wire::{
-    Checksum, Message, Op, PrepareHeader, ReplicaId, RoutedRequestHeader, View, prepare, xxh3,
+    Checksum, GroupId, Message, Op, PrepareHeader, ReplicaId, RoutedRequestHeader, View, prepare,
+    xxh3,
 };
 
 use crate::config::limits::{DurabilityPolicy, Limits};
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
-use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
+use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::{self, ConsumerKey};
 use crate::format::ledger::{END_NAME, End, ScrubPlace, TABLE_NAME, Table};
 use crate::format::marker::Marker;
@@ -72,6 +73,20 @@ pub enum Lack {
     Directory,
     /// The node was fetching it from its peers.
     Refilling,
+    /// Its directory is a copy from a node that had not stopped cleanly, whose tail log may have
+    /// had its newest ops.
+    TailLog,
+}
+
+/// Whether the tail log of the node that has written a partition's folder may have later ops than
+/// the folder. That is never so after a clean stop, and only known from feature level 4 on.
+pub fn uses_tail_log(group: GroupId, created_revision: u64, view: &dyn DiskView) -> bool {
+    let path = group.unpack().map(|key| Paths::new(key).checkpoints());
+    let file = path.and_then(|path| read_file(view, &path, u64::MAX).ok()?);
+    let bytes = file.as_ref().map_or(&[][..], |file| file.as_bytes());
+    let last = checkpoint::decode(bytes, created_revision).pop();
+    // An unreadable entry behind it may be that of a stop.
+    last.is_some_and(|last| last.checkpoint.uses_tail_log && last.end == bytes.len() as u64)
 }
 
 /// The partitions of a stopped node. Nothing here writes.
@@ -100,7 +115,7 @@ impl<'a> StoppedNode<'a> {
     /// What is wrong with the tail log, which may have the newest ops of any partition.
     pub fn tail_damage(&self) -> impl Iterator<Item = &str> {
         let inherited = &self.shared.tail.inherited;
-        let damage = inherited.damage().iter().map(String::as_str);
+        let damage = inherited.damage().iter().map(|(_, text)| text.as_str());
         damage.chain(inherited.unavailable())
     }
 
@@ -120,6 +135,13 @@ impl<'a> StoppedNode<'a> {
         let is_installing = read_file(self.view, &paths.file(INSTALL_MARK), 4096);
         if known.is_some_and(|it| it.is_amnesic) || is_installing.is_ok_and(|it| it.is_some()) {
             return Some(Lack::Refilling);
+        }
+        let incarnation = (spec.group, spec.created_revision);
+        if stopped_cleanly
+            && self.shared.tail.inherited.get(incarnation).is_empty()
+            && uses_tail_log(spec.group, spec.created_revision, self.view)
+        {
+            return Some(Lack::TailLog);
         }
         let is_empty = |path: &DiskPath| self.view.list(path).is_ok_and(|it| it.is_empty());
         let has_no_row = dormant.row(spec.group, spec.created_revision).is_none();

@@ -7,7 +7,6 @@ use biplane_wire::{Op, View};
 use super::PartitionPlane;
 use crate::config::options::{Loss, LossCause};
 use crate::config::spec::GroupSpec;
-use crate::format::tail::Name;
 use crate::node::context::Context;
 use crate::node::files::SharedFiles;
 use crate::node::rows::{DormantViews, Known};
@@ -49,10 +48,7 @@ impl Amnesia {
             return;
         }
         cx.files.adopt(files);
-        for reason in cx.files.tail.inherited.damage() {
-            tracing::error!(%reason, "the tail log is damaged; the peers send its ops again");
-            cx.findings.scrub.found += 1;
-        }
+        cx.files.tail.report(&mut cx.findings);
         if let Some(reason) = cx.files.registry.discard_damage() {
             // Any partition may have been marked in it.
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
@@ -224,8 +220,7 @@ impl PartitionPlane {
     /// A file cannot be read for a cause other than damage, such as a missing permission.
     pub fn check_shared_files(view: &dyn DiskView) -> Result<(), DiskError> {
         let of_rows = [DormantViews::NAME, Known::NAME, Views::NAME].map(shared_file::path);
-        let of_tail = tail::names(view)?.into_iter().map(Name::path);
-        for path in of_rows.into_iter().chain(of_tail) {
+        for path in of_rows.into_iter().chain(tail::paths(view)?) {
             match view.read(&path, 0, &mut [0]) {
                 Err(error) if error.kind != DiskErrorKind::NotFound && !is_medium_error(&error) => {
                     return Err(error);

@@ -124,7 +124,11 @@ impl Closing {
                 steps.push(paths::sync_dir(paths.parent()));
             }
         }
-        steps.insert(0, Reason::Deleted.remove_file(paths.kept_writes()));
+        let kept = [
+            paths::kept_marker(&paths.kept_writes()),
+            paths.kept_writes(),
+        ];
+        steps.splice(..0, kept.map(|file| Reason::Deleted.remove_file(file)));
         steps
     }
 }

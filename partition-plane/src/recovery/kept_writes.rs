@@ -6,6 +6,9 @@
 //! ```text
 //!   entries: path length 8 | path | data length 8 | data | offset 8;  then XXH3 8
 //! ```
+//!
+//! Each file has a marker at the top of the data folder, with the path of one of its logs. It is
+//! written after the file and removed before it, so that a start notices a missing file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +16,8 @@ use biplane_journal::{Chunk, DiskError, DiskOp, DiskPath, DiskView, Replay};
 use biplane_wire::xxh3;
 
 use super::scan;
-use crate::format::{paths, removal};
+use crate::format::paths;
+use crate::format::removal::{self, Reason};
 
 /// The result of [`kept_writes`].
 #[derive(Debug, Default)]
@@ -21,8 +25,32 @@ use crate::format::{paths, removal};
 pub struct KeptWrites {
     /// Some are lost. Before the steps, the host must mark the node as one that has forgotten.
     pub is_damaged: bool,
+    /// The files that are damaged or missing.
+    pub damaged: Vec<DiskPath>,
     /// To be executed in order, before the group commit and any plane open.
     pub steps: Vec<DiskOp>,
+    /// They record which files exist, and follow the steps if the host has
+    /// [`Features::file_records`](crate::Features::file_records).
+    pub records: Vec<DiskOp>,
+}
+
+impl KeptWrites {
+    fn add_damaged(&mut self, file: &DiskPath) {
+        self.is_damaged = true;
+        self.damaged.push(file.clone());
+    }
+
+    fn add_marker(&mut self, file: &DiskPath, log: &DiskPath) {
+        let marker = paths::replace(paths::kept_marker(file), log.as_str());
+        self.records.push(marker);
+    }
+
+    fn remove_marker(&mut self, file: &DiskPath) {
+        self.steps.extend([
+            removal::discard(paths::kept_marker(file)),
+            paths::sync_dir(DiskPath::root()),
+        ]);
+    }
 }
 
 /// Plans to put kept writes into the folders that are back, and to keep the writes of `replay`
@@ -33,6 +61,15 @@ pub struct KeptWrites {
 /// The kept writes cannot be read.
 pub fn kept_writes(replay: &Replay, view: &dyn DiskView) -> Result<KeptWrites, DiskError> {
     let mut plan = KeptWrites::default();
+    for entry in view.list(&DiskPath::root())? {
+        if let Some(name) = entry.name.strip_suffix(paths::KEPT_MARKER_SUFFIX)
+            && let Ok(file) = paths::kept_folder().join(name)
+            && !entry.is_dir
+            && view.len(&file)?.is_none()
+        {
+            check_missing(&file, view, &mut plan)?;
+        }
+    }
     for entry in view.list(&paths::kept_folder())? {
         if let Ok(file) = paths::kept_folder().join(&entry.name)
             && !entry.name.ends_with(".tmp")
@@ -40,22 +77,23 @@ pub fn kept_writes(replay: &Replay, view: &dyn DiskView) -> Result<KeptWrites, D
             put_back(file, view, &mut plan)?;
         }
     }
-    let mut kept: BTreeMap<DiskPath, Vec<u8>> = BTreeMap::new();
+    let mut kept: BTreeMap<DiskPath, (&DiskPath, Vec<u8>)> = BTreeMap::new();
     for (path, writes) in replay.orphans() {
         if let Some(folder) = missing_folder(path, view)? {
-            let bytes = kept.entry(folder).or_default();
+            let (_, bytes) = kept.entry(folder).or_insert((path, Vec::new()));
             for (offset, data) in writes {
                 encode(path, *offset, data, bytes);
             }
         }
     }
-    for (folder, mut bytes) in kept {
+    for (folder, (log, mut bytes)) in kept {
+        let file = paths::kept_writes(&folder);
         bytes.extend(xxh3(&bytes).to_le_bytes());
+        plan.add_marker(&file, log);
         plan.steps.push(DiskOp::CreateDirs {
             path: paths::kept_folder(),
         });
-        plan.steps
-            .push(paths::replace(paths::kept_writes(&folder), bytes));
+        plan.steps.push(paths::replace(file, bytes));
     }
     Ok(plan)
 }
@@ -68,13 +106,40 @@ fn missing_folder(path: &DiskPath, view: &dyn DiskView) -> Result<Option<DiskPat
     Ok(view.list(&folder)?.is_empty().then_some(folder))
 }
 
+/// A marker has outlived its `file`. That is a loss only once the log of the writes is back: a
+/// deleted partition needs them no more, and the log of its successor has another path.
+fn check_missing(
+    file: &DiskPath,
+    view: &dyn DiskView,
+    plan: &mut KeptWrites,
+) -> Result<(), DiskError> {
+    let text = scan::read(view, &paths::kept_marker(file), 0, u64::MAX)?;
+    if let Ok(log) = DiskPath::new(&String::from_utf8_lossy(&text))
+        && !text.is_empty()
+    {
+        if missing_folder(&log, view)?.is_some() {
+            return Ok(());
+        }
+        if view.len(&log)?.is_some() {
+            plan.add_damaged(file);
+        }
+    }
+    plan.remove_marker(file);
+    Ok(())
+}
+
 fn put_back(file: DiskPath, view: &dyn DiskView, plan: &mut KeptWrites) -> Result<(), DiskError> {
-    let writes = decode(&scan::read(view, &file, 0, u64::MAX)?);
-    plan.is_damaged |= writes.is_none();
-    let writes = writes.unwrap_or_default();
+    let bytes = scan::read(view, &file, 0, u64::MAX)?;
+    let Some(writes) = decode(&bytes) else {
+        quarantine(file, &bytes, plan);
+        return Ok(());
+    };
     if let Some(first) = writes.first()
         && missing_folder(first.path(), view)?.is_some()
     {
+        if view.len(&paths::kept_marker(&file))?.is_none() {
+            plan.add_marker(&file, first.path());
+        }
         return Ok(());
     }
     let mut written = BTreeSet::new();
@@ -86,11 +151,28 @@ fn put_back(file: DiskPath, view: &dyn DiskView, plan: &mut KeptWrites) -> Resul
     }
     plan.steps
         .extend(written.into_iter().map(|path| DiskOp::Sync { path }));
+    plan.remove_marker(&file);
     plan.steps.extend([
         removal::discard(file),
         paths::sync_dir(paths::kept_folder()),
     ]);
     Ok(())
+}
+
+/// The file leaves its folder, in which older builds would read it again under any name.
+fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
+    let name = format!("{}.{:016x}.fenced", file.name(), xxh3(bytes));
+    plan.add_damaged(&file);
+    plan.remove_marker(&file);
+    plan.steps.extend([
+        match DiskPath::new(&name) {
+            Ok(fenced) => Reason::Damaged.set_aside(file, fenced),
+            // No node has written a file of so long a name.
+            Err(_) => removal::discard(file),
+        },
+        paths::sync_dir(DiskPath::root()),
+        paths::sync_dir(paths::kept_folder()),
+    ]);
 }
 
 fn encode(path: &DiskPath, offset: u64, data: &[Chunk], out: &mut Vec<u8>) {

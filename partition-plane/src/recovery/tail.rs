@@ -5,27 +5,101 @@
 
 use std::collections::BTreeMap;
 
-use biplane_journal::{DiskError, DiskView};
+use biplane_journal::{DiskError, DiskPath, DiskView};
 use biplane_vsr::mutated;
 
-use super::scan;
+use super::{Recovered, Verdict, scan};
+use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::checkpoint::Checkpoint;
-use crate::format::tail::{self, Content, Name, Record};
+use crate::format::tail::manifest::{self, Lengths};
+use crate::format::tail::{self, Content, Damage, Name, Record};
 
-/// The files of the log, oldest first.
-pub(crate) fn names(view: &dyn DiskView) -> Result<Vec<Name>, DiskError> {
-    let entries = view.list(&tail::folder())?;
-    let names = entries.iter().filter_map(|entry| Name::parse(&entry.name));
-    Ok(names.collect())
+/// The log as a start finds it.
+pub(crate) struct Found {
+    /// Also those that are missing.
+    pub(crate) files: BTreeMap<Name, Content>,
+    /// `None` without a manifest.
+    pub(crate) listed: Option<Lengths>,
+    pub(crate) quarantined: Vec<DiskPath>,
 }
 
-pub(crate) fn read(view: &dyn DiskView) -> Result<Vec<(Name, Content)>, DiskError> {
-    let read_file = |name: Name| {
-        let bytes = scan::read(view, &name.path(), 0, u64::MAX)?;
-        Ok((name, name.decode(&bytes)))
+/// The files that [`read`] reads. The manifest among them may not exist.
+pub(crate) fn paths(view: &dyn DiskView) -> Result<Vec<DiskPath>, DiskError> {
+    let entries = view.list(&tail::folder())?;
+    let names = entries.iter().filter_map(|entry| Name::parse(&entry.name));
+    Ok(names.map(Name::path).chain([manifest::path()]).collect())
+}
+
+pub(crate) fn read(view: &dyn DiskView) -> Result<Found, DiskError> {
+    let listed = manifest::decode(&scan::read(view, &manifest::path(), 0, u64::MAX)?);
+    let (mut files, mut quarantined) = (BTreeMap::new(), Vec::new());
+    for entry in view.list(&tail::folder())? {
+        if let Some(name) = Name::parse(&entry.name) {
+            let bytes = scan::read(view, &name.path(), 0, u64::MAX)?;
+            let listed_len = listed.get(&name).copied().unwrap_or(0);
+            files.insert(name, name.decode(&bytes, listed_len));
+        } else if entry.name.ends_with(tail::FENCED_SUFFIX) {
+            quarantined.extend(tail::folder().join(&entry.name));
+        }
+    }
+    for (name, len) in &listed {
+        files.entry(*name).or_insert(Content {
+            records: Vec::new(),
+            synced_len: *len,
+            damage: Some(Damage::Missing),
+        });
+    }
+    Ok(Found {
+        files,
+        listed: view.len(&manifest::path())?.map(|_| listed),
+        quarantined,
+    })
+}
+
+pub(crate) fn log_quarantined(path: &DiskPath) {
+    tracing::warn!(
+        %path,
+        "a quarantined file of the tail log stays until an operator deletes it; no purge, deletion \
+         or retention removes its messages"
+    );
+}
+
+/// Those of a partition's `records` that a start cannot apply only because of damage: the partition
+/// has lost its checkpoint, or a damaged log lacks an op before them. `chain` has those that it
+/// applies.
+pub(crate) fn stranded(
+    spec: &GroupSpec,
+    found: &Recovered,
+    (records, chain): (&[Record], &[Record]),
+    is_log_damaged: bool,
+) -> Vec<Record> {
+    let is_unread = matches!(found.verdict, Verdict::Quarantine { .. });
+    let has_lost_checkpoint = is_unread || found.checkpoint.is_none();
+    // A purge or an install voids all of them, even before it is finished.
+    let is_purged = spec.purge_generation > found.applied_generation && !is_unread;
+    let checkpoint = found.checkpoint.clone().unwrap_or_default();
+    let is_replaced = is_purged || found.is_partial || checkpoint.voids_records;
+    if is_replaced || !(has_lost_checkpoint || is_log_damaged) {
+        return Vec::new();
+    }
+    let (op, views) = match chain.last() {
+        Some(last) => (last.header().op(), last.views),
+        None => (checkpoint.op, checkpoint.views()),
     };
-    names(view)?.into_iter().map(read_file).collect()
+    // A record of the next op is not in the chain because it is void, and so are its successors.
+    let next = records.iter().rfind(|it| it.header().op() == op.next());
+    let void_view = next.map(|record| record.views.log_view);
+    let purged = found.purged.map(|floor| floor.op);
+    let is_stranded = |record: &&Record| {
+        let is_in_segments = BatchHeader::of_prepare(&record.prepare)
+            .is_some_and(|batch| batch.base_offset < found.ledger.synced.next);
+        Some(record.header().op()) > purged.max(Some(op))
+            && record.views.log_view >= views.view
+            && Some(record.views.log_view) > void_view
+            && !is_in_segments
+    };
+    records.iter().filter(is_stranded).cloned().collect()
 }
 
 /// Those of a partition's `records` that continue its checkpoint, in order. The records ascend by

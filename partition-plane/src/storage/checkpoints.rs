@@ -116,6 +116,22 @@ impl Checkpoints {
         }
     }
 
+    /// Records that the tail log takes the group's ops, so that a copy of the folder shows what it
+    /// lacks. An op that is not held gets an entry anyway, so only a held one costs a write.
+    pub(super) fn on_tail_log_use(&mut self, is_held: bool, part: &Partition, cx: &mut Context) {
+        if let Some(state) = &mut self.state
+            && !state.uses_tail_log
+            && cx.has_file_records
+            && !cx.is_closed
+        {
+            state.uses_tail_log = true;
+            if is_held {
+                self.unwritten.get_or_insert_default();
+                self.append(part, cx);
+            }
+        }
+    }
+
     /// The group has lost ops that the tail log may have, and whose parent an install may bring.
     pub(crate) fn void_records(&mut self) {
         self.voids_records = true;
@@ -214,6 +230,7 @@ impl Checkpoints {
             view: state.view,
             generation: state.generation,
             next_offset: end,
+            uses_tail_log: state.uses_tail_log,
             ..Checkpoint::default()
         };
         next.set_prepare(last.message.header());
@@ -239,7 +256,8 @@ impl Checkpoints {
             (log.prepares, log.is_member) = (Vec::new(), false);
         }
         // Thousands of idle partitions stop where they started, and need no write.
-        let is_same = state.is_member && log.is_member && self.file.len() > 0;
+        let used_tail_log = std::mem::take(&mut state.uses_tail_log);
+        let is_same = state.is_member && log.is_member && self.file.len() > 0 && !used_tail_log;
         if !is_same || !state.prepares.is_empty() || !log.prepares.is_empty() {
             (state.view, state.log_view) = (log.view, log.log_view);
             (state.prepares, state.is_member) = (log.prepares, log.is_member);

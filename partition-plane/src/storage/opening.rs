@@ -4,7 +4,9 @@
 //! Nothing of a group leaves the node before its folder, its first segment and its superblock
 //! are durable: a restart must be able to tell that it ran.
 
-use biplane_journal::{DiskCompletion, DiskOp, LoadedSuperblock, SuperblockFile, SuperblockRecord};
+use biplane_journal::{
+    DiskCompletion, DiskOp, DiskPath, LoadedSuperblock, SuperblockFile, SuperblockRecord,
+};
 use biplane_wire::View;
 
 use crate::config::spec::GroupSpec;
@@ -223,8 +225,10 @@ fn refills(spec: &GroupSpec, cx: &Context) -> u64 {
 }
 
 /// Marks a folder that replaces another one, whose kept writes must not reach its prepare log.
-fn refill_steps(paths: &Paths, refills: u64) -> [DiskOp; 4] {
+fn refill_steps(paths: &Paths, refills: u64) -> [DiskOp; 6] {
     [
+        removal::discard(paths::kept_marker(&paths.kept_writes())),
+        paths::sync_dir(DiskPath::root()),
         DiskOp::CreateDirs {
             path: paths::kept_folder(),
         },

@@ -17,7 +17,7 @@ use std::io;
 
 use biplane_journal::DiskOp;
 use biplane_metadata_plane::{RECOVERY_MARK, RESTORED_MARK};
-use biplane_partition_plane::{FolderOwner, PartitionPlane, REGISTRY_FILE};
+use biplane_partition_plane::{FolderOwner, Loss, PartitionPlane, REGISTRY_FILE};
 use tracing::warn;
 
 pub(crate) use self::folder::read;
@@ -58,7 +58,7 @@ impl Core {
         if nodes > 1 && is_new {
             levels::begin(folder, nodes)?;
         }
-        salvage::secure_redo(folder, setup.metadata.seed)?;
+        let lost_files = salvage::secure_redo(folder, setup.metadata.seed)?;
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         if nodes > 1 {
             settle_counters(folder, is_new || force_lead.covers_metadata())?;
@@ -86,7 +86,12 @@ impl Core {
         options.force_lead = force_lead.partitions();
         options.accept_damage = Order::read(folder, OrderKind::AcceptDamage)?.partitions();
         options.stopped_cleanly = read(folder, CLEAN_STOP)?.is_some();
-        Self::open(setup, folder.view(), wall_micros, out)
+        let mut core = Self::open(setup, folder.view(), wall_micros, out)?;
+        for loss in lost_files.iter().map(Loss::of_shared_file) {
+            core.monitor.note_loss(&core.metadata, &loss, core.tick);
+            out.push(Output::Lost(loss));
+        }
+        Ok(core)
     }
 }
 

@@ -50,6 +50,10 @@ enum Action {
         /// such directory
         #[arg(value_parser = parse_partition)]
         partitions: Vec<GroupId>,
+        /// Also adopt directories from a node that had not stopped cleanly. They may lack the
+        /// messages and offsets of its last two minutes
+        #[arg(long)]
+        accept_loss: bool,
         #[command(flatten)]
         location: Location,
     },
@@ -102,6 +106,11 @@ enum RecoverError {
     Source(#[from] SourceError),
     #[error("nothing was adopted: partition {0}: {1}")]
     NoCopy(String, &'static str),
+    #[error(
+        "nothing was adopted: partition {0}: {words}. --accept-loss adopts it as it is",
+        words = Foreign::CopyAfterCrash.words()
+    )]
+    CopyAfterCrash(String),
     #[error("a node is running on {}: stop it first", .0.display())]
     Running(PathBuf),
     #[error("the data folder {} does not exist: name it with --data or --config", .0.display())]
@@ -146,8 +155,9 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         Action::ForceLead { group, location } => force_lead(&location, group),
         Action::Adopt {
             partitions,
+            accept_loss,
             location,
-        } => adopt(&location, &partitions),
+        } => adopt(&location, &partitions, accept_loss),
         Action::AcceptDamage {
             partitions,
             location,
@@ -281,19 +291,27 @@ fn foreign_folders(location: &Location) -> Result<BTreeMap<GroupId, Foreign>, Re
     })?)
 }
 
-fn adopt(location: &Location, partitions: &[GroupId]) -> Result<String, RecoverError> {
+fn adopt(
+    location: &Location,
+    partitions: &[GroupId],
+    accept_loss: bool,
+) -> Result<String, RecoverError> {
     let mut found = foreign_folders(location)?;
     for group in partitions {
         let why = match found.get(group) {
-            Some(Foreign::Copy) => continue,
+            Some(Foreign::Copy | Foreign::CopyAfterCrash) => continue,
             Some(other) => other.words(),
             None => "it has no directory of another history; see `biplane verify`",
         };
         return Err(RecoverError::NoCopy(group_number(*group), why));
     }
     found.retain(|group, whose| {
-        *whose == Foreign::Copy && (partitions.is_empty() || partitions.contains(group))
+        *whose != Foreign::OtherPartition && (partitions.is_empty() || partitions.contains(group))
     });
+    let after_crash = found.iter().find(|it| *it.1 == Foreign::CopyAfterCrash);
+    if let Some((group, _)) = after_crash.filter(|_| !accept_loss) {
+        return Err(RecoverError::CopyAfterCrash(group_number(*group)));
+    }
     if found.is_empty() {
         return Ok("No directory is a copy from another history; nothing was changed.".to_owned());
     }

@@ -11,7 +11,7 @@ use crate::support::server::old_program;
 
 const TOPIC: &str = "many";
 const PARTITIONS: u32 = 20;
-const PAYLOAD: &[u8] = b"a quiet event";
+pub(super) const PAYLOAD: &[u8] = b"a quiet event";
 
 pub(crate) fn create_topic(site: &mut Site, name: &str, partitions: u32, expiry_micros: u64) {
     let topic = json!({
@@ -27,7 +27,7 @@ pub(crate) fn log_files(site: &Site, node: usize) -> Vec<PathBuf> {
     Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|ending| ending == "tail")))
 }
 
-fn start(variables: &[(&str, &str)]) -> Site {
+pub(super) fn start(variables: &[(&str, &str)]) -> Site {
     let mut site = Site::new(3);
     for (name, value) in variables {
         site.cluster.set_all(name, value);
@@ -47,7 +47,7 @@ fn send_round(site: &mut Site, round: u64) {
     succeeds(&mut site.backup(&site.path("backup")));
 }
 
-fn fill_log(site: &mut Site) {
+pub(super) fn fill_log(site: &mut Site) {
     let rounds = (0..20).find(|round| {
         send_round(site, *round);
         (0..3).all(|node| !log_files(site, node).is_empty())

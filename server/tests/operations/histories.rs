@@ -283,7 +283,7 @@ fn upgraded_folders_get_the_id_without_a_second_start() {
 }
 
 /// The id of the history in a partition's folder, once it has one.
-fn wait_owner(folder: PathBuf) -> Vec<u8> {
+pub(crate) fn wait_owner(folder: PathBuf) -> Vec<u8> {
     wait_until("the id in a folder", LIMIT, || {
         let owner = fs::read(folder.join("owner")).unwrap_or_default();
         let id = owner.get(16..24).filter(|id| *id != [0_u8; 8]);

@@ -195,6 +195,7 @@ impl World {
             let has_diverged = matches!(loss.cause, LossCause::LogReplaced | LossCause::Diverged);
             let judged = match self.memory_only(node, group) {
                 None if self.key_on(node, group).is_none() => Ok(()),
+                None if self.explains_shared_file(&loss) => Ok(()),
                 None if self.explains_lone(node, &loss) => Ok(()),
                 None if self.explains_offset(node, &loss) => Ok(()),
                 Some(key) if !has_diverged => self.losses.reported(node, key),
@@ -209,6 +210,17 @@ impl World {
             };
             self.judge(judged);
         }
+    }
+
+    /// Whether the run has damaged a file of the kind that a node reports. A crash alone must not
+    /// look like that.
+    fn explains_shared_file(&self, loss: &Loss) -> bool {
+        let counter = match &loss.file {
+            Some(file) if file.ends_with(".tail") => "damaged: tail logs",
+            Some(file) if file.starts_with("commits/") => "redo files salvaged",
+            _ => return false,
+        };
+        self.counters.get(counter) > 0
     }
 
     /// Whether a consumer offset is lost because its file is damaged and no peer has come as far.

@@ -4,21 +4,27 @@
 use std::collections::BTreeMap;
 
 use biplane_journal::retry::Backoff;
-use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskRequest, QueueId};
+use biplane_journal::{
+    Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskPath, DiskRequest, QueueId,
+};
 
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::format::paths;
 use crate::format::removal::{self, Reason};
-use crate::format::tail::{self, Incarnation, Name, Record};
+use crate::format::tail::{self, Content, Damage, Incarnation, Name, Record};
 use crate::node::io::{Output, Outputs};
 use crate::node::queues::Queues;
+use crate::recovery::tail::log_quarantined;
 
 /// No write waits for a sync, and neither waits for a rewrite or a removal.
 const WRITES: QueueId = Queues::SHARED.spool();
 const SYNCS: QueueId = Queues::SHARED.anchor();
-const UPKEEP: QueueId = Queues::SHARED.removal();
+pub(super) const UPKEEP: QueueId = Queues::SHARED.removal();
 pub(super) const QUEUES: [QueueId; 3] = [WRITES, SYNCS, UPKEEP];
+
+/// The synced length of a file that a rewrite may have replaced: it begins with an intact batch.
+const ANY_LEN: u64 = 1;
 
 /// What the plane lends the log for a call.
 pub(crate) struct Surroundings<'a> {
@@ -29,12 +35,13 @@ pub(crate) struct Surroundings<'a> {
     /// The node stops or freezes.
     pub(crate) is_closed: bool,
     pub(crate) is_disk_full: bool,
+    pub(crate) has_file_records: bool,
     pub(crate) tokens: &'a mut u64,
     pub(crate) out: &'a mut Outputs,
 }
 
 impl Surroundings<'_> {
-    fn submit(&mut self, queue: QueueId, op: DiskOp) -> u64 {
+    pub(super) fn submit(&mut self, queue: QueueId, op: DiskOp) -> u64 {
         *self.tokens += 1;
         let token = *self.tokens;
         let request = DiskRequest { queue, token, op };
@@ -67,8 +74,10 @@ enum Task {
     Sync(Mark),
     /// The first sync counts once the name of the file is durable too.
     SyncName(Mark),
-    /// With so many bytes of records.
-    Rewrite(u64),
+    Rewrite {
+        record_bytes: u64,
+        len: u64,
+    },
     Remove,
     SyncRemoval,
 }
@@ -78,6 +87,13 @@ pub(super) struct File {
     name: Name,
     path: DiskPath,
     condition: Condition,
+    /// An earlier process wrote it, and its removal has not begun.
+    is_inherited: bool,
+    damage: Option<Damage>,
+    /// It must stay as it is, even if all its records are covered.
+    is_pinned: bool,
+    /// It waits until the manifest names no length that the new content may lack.
+    is_rewrite_due: bool,
     /// The tick at which it was begun, rewritten or first seen.
     since: Option<u64>,
     /// The records that are not covered. They share their prepares with the groups.
@@ -92,6 +108,8 @@ pub(super) struct File {
     synced: Mark,
     /// No batch names the synced length yet, so damage would pass for a torn write.
     owes_batch: bool,
+    /// The tick at which the last write began.
+    written_at: u64,
     write: Option<(u64, Mark)>,
     task: Option<(u64, Task)>,
     backoff: Backoff,
@@ -103,6 +121,10 @@ impl File {
             name,
             path: name.path(),
             condition: Condition::Open,
+            is_inherited: false,
+            damage: None,
+            is_pinned: false,
+            is_rewrite_due: false,
             since: None,
             live: BTreeMap::new(),
             live_bytes: 0,
@@ -112,6 +134,7 @@ impl File {
             written: Mark::default(),
             synced: Mark::default(),
             owes_batch: false,
+            written_at: 0,
             write: None,
             task: None,
             backoff: Backoff::default(),
@@ -119,11 +142,39 @@ impl File {
     }
 
     /// A file of an earlier process.
-    pub(super) fn found(name: Name, records: Vec<Record>) -> Self {
+    pub(super) fn found(name: Name, content: Content) -> Self {
         let mut file = Self::new(name);
-        records.into_iter().for_each(|record| file.keep(record));
+        content.records.into_iter().for_each(|it| file.keep(it));
+        file.is_inherited = true;
+        file.damage = content.damage;
+        file.synced.len = content.synced_len;
         file.seal();
         file
+    }
+
+    pub(super) fn is_inherited(&self) -> bool {
+        self.is_inherited
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        self.damage.is_some()
+    }
+
+    pub(super) fn has_live_records(&self) -> bool {
+        !self.live.is_empty()
+    }
+
+    pub(super) fn pin(&mut self, is_pinned: bool) {
+        self.is_pinned = is_pinned;
+    }
+
+    fn is_needed(&self) -> bool {
+        self.has_live_records() || self.is_pinned
+    }
+
+    /// The length that the manifest may name. `None` if a crash may leave no file.
+    pub(super) fn assured_len(&self) -> Option<u64> {
+        Some(self.synced.len).filter(|len| *len > 0 && self.is_needed())
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -142,7 +193,7 @@ impl File {
     }
 
     pub(super) fn is_rewriting(&self) -> bool {
-        matches!(self.task, Some((_, Task::Rewrite(_))))
+        self.is_rewrite_due || matches!(self.task, Some((_, Task::Rewrite { .. })))
     }
 
     fn is_idle(&self) -> bool {
@@ -150,8 +201,8 @@ impl File {
     }
 
     /// A file of covered records that the disk does not remove is harmless.
-    pub(super) fn is_settled(&self) -> bool {
-        self.is_idle() && (!self.live.is_empty() || self.backoff.failures() > 0)
+    pub(super) fn is_settled(&self, is_stuck: bool) -> bool {
+        self.is_idle() && (self.is_needed() || is_stuck || self.backoff.failures() > 0)
     }
 
     pub(super) fn age(&self, now: u64) -> u64 {
@@ -211,17 +262,31 @@ impl File {
         }
     }
 
-    /// Writes what was appended, or removes a file whose records are all covered.
-    pub(super) fn tick(&mut self, around: &mut Surroundings<'_>) {
+    /// Writes what was appended, or removes a file whose records are all covered. `listed` is its
+    /// length in the manifest.
+    pub(super) fn tick(&mut self, listed: Option<u64>, around: &mut Surroundings<'_>) {
         self.since.get_or_insert(around.now);
-        if self.live.is_empty() {
-            return self.remove(around);
+        self.is_rewrite_due &= self.has_live_records() && !self.is_pinned;
+        if !self.is_needed() {
+            self.seal();
+            if listed.is_none() {
+                self.remove(around);
+            }
+        } else if !self.is_rewrite_due {
+            self.write(around);
+            self.sync_last_batch(around);
+        } else if listed <= Some(ANY_LEN) && self.is_idle() {
+            self.rewrite(around);
         }
+    }
+
+    fn write(&mut self, around: &mut Surroundings<'_>) {
         let has_batch = !self.buffer.is_empty() || self.owes_batch && !around.is_disk_full;
         if !has_batch || self.write.is_some() || self.has_failed() {
             return;
         }
         self.owes_batch = false;
+        self.written_at = around.now;
         let position = self.written.len;
         let records = std::mem::take(&mut self.buffer);
         let batch = self.name.batch(position, self.synced.len, &records);
@@ -235,10 +300,25 @@ impl File {
 
     /// Syncs the written records, unless a sync is under way.
     pub(super) fn sync(&mut self, around: &mut Surroundings<'_>) {
-        if self.task.is_none()
-            && !self.has_synced(self.written.records)
-            && self.condition != Condition::SyncFailed
+        if !self.has_synced(self.written.records) {
+            self.begin_sync(around);
+        }
+    }
+
+    /// The batch behind the last sync has no records. It is synced once the load has ended, so
+    /// that the manifest covers every byte of an idle file.
+    fn sync_last_batch(&mut self, around: &mut Surroundings<'_>) {
+        if around.has_file_records
+            && self.written.len > self.synced.len
+            && around.now >= self.written_at + around.options.sync_delay_ticks
+            && !self.has_failed()
         {
+            self.begin_sync(around);
+        }
+    }
+
+    fn begin_sync(&mut self, around: &mut Surroundings<'_>) {
+        if self.task.is_none() && !self.is_rewrite_due && self.condition != Condition::SyncFailed {
             let path = self.path.clone();
             let token = around.submit(SYNCS, DiskOp::Sync { path });
             self.task = Some((token, Task::Sync(self.written)));
@@ -247,26 +327,49 @@ impl File {
 
     pub(super) fn may_rewrite(&self, now: u64) -> bool {
         let is_finished = !self.is_open() && self.has_synced(self.appended) || self.has_failed();
-        is_finished && self.is_idle() && !self.live.is_empty() && self.backoff.is_over(now)
+        let may_change = self.has_live_records() && !self.is_pinned && !self.is_damaged();
+        is_finished && may_change && self.is_idle() && self.backoff.is_over(now)
+    }
+
+    /// Lowers the assured length. The rewrite follows when the manifest has that.
+    pub(super) fn begin_rewrite(&mut self) {
+        self.is_rewrite_due = true;
+        self.owes_batch = false;
+        self.synced.len = self.synced.len.min(ANY_LEN);
+        self.written.len = self.synced.len;
     }
 
     /// Replaces the file by a synced one that has only the live records.
-    pub(super) fn rewrite(&mut self, around: &mut Surroundings<'_>) {
-        self.owes_batch = false;
+    fn rewrite(&mut self, around: &mut Surroundings<'_>) {
+        self.is_rewrite_due = false;
         self.buffer = Vec::new();
         let content = self.name.whole(self.live.values().flatten());
+        let task = Task::Rewrite {
+            record_bytes: self.live_bytes,
+            len: content.len() as u64,
+        };
         let token = around.submit(UPKEEP, Reason::Covered.replace(self.path.clone(), content));
-        self.task = Some((token, Task::Rewrite(self.live_bytes)));
+        self.task = Some((token, task));
+    }
+
+    /// Whether the file is renamed in place of its removal: no reader has seen all of its records.
+    fn needs_quarantine(&self) -> bool {
+        !matches!(self.damage, None | Some(Damage::Missing | Damage::Cut(0)))
     }
 
     fn remove(&mut self, around: &mut Surroundings<'_>) {
-        self.seal();
         if self.is_idle() && self.backoff.is_over(around.now) {
+            // Nothing can pin it from here on, and the manifest must not list it again.
+            self.is_inherited = false;
             // An interrupted rewrite leaves it.
             let draft = self.path.with_suffix(".tmp").expect("letters and a dot");
             around.submit(UPKEEP, removal::discard(draft));
-            let token = around.submit(UPKEEP, Reason::Covered.remove_file(self.path.clone()));
-            self.task = Some((token, Task::Remove));
+            let removal = if self.needs_quarantine() {
+                Reason::Damaged.set_aside(self.path.clone(), self.name.fenced())
+            } else {
+                Reason::Covered.remove_file(self.path.clone())
+            };
+            self.task = Some((around.submit(UPKEEP, removal), Task::Remove));
         }
     }
 
@@ -279,8 +382,14 @@ impl File {
                 Err(_) => self.condition = Condition::WriteFailed,
             }
         } else if let Some((_, task)) = self.task.take_if(|(token, _)| *token == done.token) {
-            match done.result {
+            match &done.result {
                 Ok(_) => self.finish(task, around),
+                // The rename is repeated when the sync behind it has failed.
+                Err(error)
+                    if matches!(task, Task::Remove) && error.kind == DiskErrorKind::NotFound =>
+                {
+                    return self.finish(task, around);
+                }
                 Err(_) => self.fail(task, around),
             }
         } else {
@@ -311,18 +420,24 @@ impl File {
                 self.task = Some((sync_folder(SYNCS), Task::SyncName(end)));
             }
             Task::Sync(end) | Task::SyncName(end) => {
+                self.owes_batch |= end.records > self.synced.records;
                 self.synced = end;
-                self.owes_batch = true;
             }
-            Task::Rewrite(bytes) => {
+            Task::Rewrite { record_bytes, len } => {
                 self.condition = Condition::Sealed;
                 self.since = None;
-                self.bytes = bytes;
+                self.bytes = record_bytes;
+                self.synced.len = len;
                 self.synced.records = self.appended;
                 self.backoff.succeed();
             }
             Task::Remove => self.task = Some((sync_folder(UPKEEP), Task::SyncRemoval)),
-            Task::SyncRemoval => self.condition = Condition::Removed,
+            Task::SyncRemoval => {
+                self.condition = Condition::Removed;
+                if self.needs_quarantine() {
+                    log_quarantined(&self.name.fenced());
+                }
+            }
         }
     }
 }

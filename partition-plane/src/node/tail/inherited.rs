@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use biplane_journal::{DiskError, DiskOp};
+use biplane_journal::{DiskError, DiskOp, DiskPath};
 use biplane_wire::GroupId;
 
 use crate::format::paths::{self, Paths};
-use crate::format::tail::{Content, Incarnation, Name, Record};
+use crate::format::tail::{Incarnation, Name, Record};
+use crate::recovery::tail::Found;
 
 #[derive(Debug, Default)]
 pub(crate) struct Inherited {
@@ -14,19 +15,25 @@ pub(crate) struct Inherited {
     records: BTreeMap<Incarnation, Vec<Record>>,
     /// Those of their partitions that the host no longer has.
     gone: BTreeSet<Incarnation>,
-    damage: Vec<String>,
+    /// The damaged or missing files, each with a text that begins with its path.
+    damage: Vec<(DiskPath, String)>,
+    quarantined: Vec<DiskPath>,
     unavailable: Option<String>,
 }
 
 impl Inherited {
-    pub(super) fn of(found: &Result<Vec<(Name, Content)>, DiskError>) -> Self {
+    pub(super) fn of(found: &Result<Found, DiskError>) -> Self {
         let mut inherited = Self {
             unavailable: found.as_ref().err().map(ToString::to_string),
             ..Self::default()
         };
-        for (name, content) in found.iter().flatten() {
-            let describe = |position| format!("{} is damaged at byte {position}", name.path());
-            inherited.damage.extend(content.damaged_at.map(describe));
+        let Ok(found) = found else {
+            return inherited;
+        };
+        inherited.quarantined.clone_from(&found.quarantined);
+        for (name, content) in &found.files {
+            let describe = |damage| (name.path(), format!("{} {damage}", name.path()));
+            inherited.damage.extend(content.damage.map(describe));
             for record in &content.records {
                 let own = inherited.records.entry(record.incarnation()).or_default();
                 own.push(record.clone());
@@ -49,14 +56,19 @@ impl Inherited {
         self.records = others;
         Self {
             records,
+            damage: self.damage.clone(),
             unavailable: self.unavailable.clone(),
             ..Self::default()
         }
     }
 
-    /// One text for each damaged file.
-    pub(crate) fn damage(&self) -> &[String] {
+    pub(crate) fn damage(&self) -> &[(DiskPath, String)] {
         &self.damage
+    }
+
+    /// The files that earlier processes have quarantined.
+    pub(crate) fn quarantined(&self) -> &[DiskPath] {
+        &self.quarantined
     }
 
     /// Why the log could not be read, which says nothing of its content.
@@ -92,10 +104,7 @@ impl Inherited {
     pub(crate) fn copy_to_folder(&self, group: GroupId, paths: &Paths) -> Option<DiskOp> {
         let own = self.records.range((group, 0)..=(group, u64::MAX));
         let records = own.flat_map(|(_, records)| records);
-        let name = Name {
-            number: 0,
-            salt: records.clone().next()?.header().frame.checksum().0 as u64,
-        };
+        let name = Name::of_copy(records.clone())?;
         let path = paths.file(name.path().name());
         Some(paths::replace(path, name.whole(records)))
     }

@@ -19,6 +19,8 @@ pub(crate) struct Parcel {
     pub(super) applied_at: Option<u64>,
     /// Each with the serial of the partition's last covered record.
     pub(super) covers: Vec<(Incarnation, u64)>,
+    /// Inherited records that need a copy before they are covered.
+    pub(super) stranded: Vec<Record>,
     pub(super) quiet_partitions: usize,
     pub(super) wants_sync: bool,
 }
@@ -27,6 +29,7 @@ impl Parcel {
     pub(super) fn is_empty(&self) -> bool {
         self.records.is_empty()
             && self.covers.is_empty()
+            && self.stranded.is_empty()
             && self.quiet_partitions == 0
             && !self.wants_sync
     }

@@ -7,11 +7,14 @@ use biplane_journal::DiskCompletion;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::file::{File, Surroundings};
+use super::manifest::Manifest;
+use super::quarantine::Quarantine;
 use super::relay::{Intake, Parcel, Status};
 use crate::config::options::RecoveryOptions;
-use crate::format::tail::{Content, Name};
+use crate::format::tail::Name;
 use crate::node::arrears::{Debt, Debts};
 use crate::node::holders::MEAN_BYTES_MAX;
+use crate::recovery::tail::Found;
 
 /// A file is sealed at this share of the log's usual size, or of the longest hold.
 const FILE_BYTES_SHARE: u64 = 16;
@@ -53,6 +56,8 @@ impl Crowd {
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     files: BTreeMap<Name, File>,
+    manifest: Manifest,
+    quarantine: Quarantine,
     /// Of the newest file.
     number: u64,
     owed: VecDeque<Owed>,
@@ -65,19 +70,25 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(found: Vec<(Name, Content)>) -> Self {
-        let mut writer = Self::default();
-        for (name, content) in found {
+    pub(super) fn new(found: Found) -> Self {
+        let mut writer = Self {
+            manifest: Manifest::new(found.listed),
+            ..Self::default()
+        };
+        for (name, content) in found.files {
             writer.number = writer.number.max(name.number);
-            writer
-                .files
-                .insert(name, File::found(name, content.records));
+            writer.files.insert(name, File::found(name, content));
         }
         writer
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.files.values().all(File::is_settled)
+        let is_stuck =
+            |name: &Name| self.manifest.is_stuck() && self.manifest.listed(*name).is_some();
+        let is_settled = |(name, file): (&Name, &File)| file.is_settled(is_stuck(name));
+        self.files.iter().all(is_settled)
+            && self.manifest.is_settled()
+            && self.quarantine.is_settled()
     }
 
     fn bytes(&self) -> u64 {
@@ -103,6 +114,7 @@ impl Writer {
                 records: file.appended(),
             });
         }
+        self.quarantine.add(parcel.stranded);
         for (incarnation, serial) in parcel.covers {
             for file in self.files.values_mut() {
                 file.cover(incarnation, serial);
@@ -128,13 +140,15 @@ impl Writer {
         let is_late = |owed: &Owed| around.now >= owed.applied_at + options.sync_delay_ticks / 4;
         let is_sync_due =
             self.wants_sync || around.is_closed || self.owed.front().is_some_and(is_late);
-        for file in self.files.values_mut() {
+        self.quarantine.tick(around);
+        self.pin_inherited();
+        for (name, file) in &mut self.files {
             if file.bytes() >= usual_bytes(options) / FILE_BYTES_SHARE
                 || file.age(around.now) >= options.hold_ticks / FILE_TICKS_SHARE
             {
                 file.seal();
             }
-            file.tick(around);
+            file.tick(self.manifest.listed(*name), around);
             if is_sync_due {
                 file.sync(around);
             }
@@ -143,6 +157,31 @@ impl Writer {
         if !around.is_disk_full && !self.files.values().any(File::is_rewriting) {
             self.rewrite_one(around);
         }
+        self.update_manifest(around);
+    }
+
+    /// Keeps the files of earlier processes until their stranded records have a copy. A damaged
+    /// one also stays until all partitions have opened, because it tells the next start that
+    /// records may be stranded.
+    fn pin_inherited(&mut self) {
+        let mut inherited = self.files.values().filter(|file| file.is_inherited());
+        let is_replaying = inherited.any(File::has_live_records);
+        for file in self.files.values_mut().filter(|file| file.is_inherited()) {
+            file.pin(!self.quarantine.is_empty() || file.is_damaged() && is_replaying);
+        }
+    }
+
+    fn update_manifest(&mut self, around: &mut Surroundings<'_>) {
+        let entry = |(name, file): (&Name, &File)| {
+            let mut len = file.assured_len();
+            // Without the feature, an existing manifest stays true and gets nothing new.
+            if !around.has_file_records {
+                len = len.min(self.manifest.listed(*name));
+            }
+            Some((*name, len?))
+        };
+        let wanted = self.files.iter().filter_map(entry).collect();
+        self.manifest.follow(wanted, around);
     }
 
     /// A partition that fails, or stays closed, must keep neither space nor removed messages.
@@ -159,7 +198,7 @@ impl Writer {
         };
         let mut files = self.files.values_mut();
         if let Some(file) = files.find(|file| is_worth(file) && file.may_rewrite(now)) {
-            file.rewrite(around);
+            file.begin_rewrite();
         }
     }
 
@@ -168,6 +207,10 @@ impl Writer {
             file.complete(done, around);
             !file.is_removed()
         });
+        self.manifest.complete(done, around);
+        self.quarantine.complete(done, around);
+        self.pin_inherited();
+        self.update_manifest(around);
     }
 
     /// Brings the plane's debts and `status` up to date; whether the status has changed.

@@ -7,29 +7,43 @@
 use biplane_journal::{DiskOp, DiskPath, Replay};
 use biplane_partition_plane::recovery::kept_writes;
 use biplane_vsr::mutated;
-use tracing::error;
+use tracing::{error, warn};
 
 use super::folder::{self, FileError, Folder};
+use crate::core::agreement::Feature;
+use crate::core::level::Record;
 
 /// Saves what a plain replay would lose. Files that cannot be read are left to the opening of the
-/// core, which reports them.
-pub(super) fn secure_redo(folder: &mut dyn Folder, unique: u64) -> Result<(), FileError> {
+/// core, which reports them. Returns the files whose damage or absence may have cost writes.
+pub(super) fn secure_redo(
+    folder: &mut dyn Folder,
+    unique: u64,
+) -> Result<Vec<DiskPath>, FileError> {
     let Ok((replay, damage)) = Replay::salvage(folder.view()) else {
-        return Ok(());
+        return Ok(Vec::new());
     };
+    for path in replay.shortened() {
+        warn!(%path, "a redo file is cut off behind its last write; nothing is lost");
+    }
     let kept = kept_writes(&replay, folder.view())?;
+    let mut lost = kept.damaged;
+    for path in &lost {
+        error!(%path, "kept writes are damaged or missing; this node recovers from its peers");
+    }
     if kept.is_damaged {
-        error!("a file in kept-writes/ is damaged; this node recovers from its peers");
         super::rejoin(folder)?;
     }
-    for step in kept.steps {
+    let level = Record::read(folder.view()).unwrap_or_default().level;
+    let records = (kept.records.into_iter()).filter(|_| Feature::FileRecords.is_of_level(level));
+    for step in kept.steps.into_iter().chain(records) {
         folder::execute(folder, step)?;
     }
     if let Some(damage) = damage {
         error!(%damage, "this node recovers from its peers; the redo files are kept as *.fenced");
         set_aside(&replay, folder, unique)?;
+        lost.push(damage.path().clone());
     }
-    Ok(())
+    Ok(lost)
 }
 
 /// Puts the intact writes of damaged redo files in place, and renames the files.
@@ -48,6 +62,9 @@ fn set_aside(replay: &Replay, folder: &mut dyn Folder, unique: u64) -> Result<()
             folder::execute(folder, write)?;
         }
         folder::execute(folder, DiskOp::Sync { path: path.clone() })?;
+    }
+    if let Some(marker) = replay.marker() {
+        folder::remove(folder, &[marker.as_str()])?;
     }
     for redo in replay.files() {
         let (from, to) = (

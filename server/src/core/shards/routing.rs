@@ -128,6 +128,8 @@ impl Shards {
             self.give(index, Input::Tick(of_shard), out);
         }
         self.settle(out);
+        self.commit
+            .set_file_records(conditions.features.file_records);
         self.commit.tick(&mut self.disk_out);
     }
 

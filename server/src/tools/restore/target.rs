@@ -43,7 +43,8 @@ const MARKS: [&str; 5] = [
     Origin::FILE,
 ];
 /// What a start that has failed may have noted about the identity and the generation of its finish.
-const START_NOTES: [&str; 6] = [
+const START_NOTES: [&str; 7] = [
+    "redo.in-use",
     "commits",
     REGISTRY_FILE,
     "partitions.view",

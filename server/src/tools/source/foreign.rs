@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use biplane_metadata_plane::state::MetadataState;
+use biplane_partition_plane::offline::uses_tail_log;
 use biplane_partition_plane::{FolderOwner, History, Kinship};
 use biplane_wire::GroupId;
 
@@ -15,6 +16,8 @@ use crate::driver::storage::file_disk::FileView;
 pub(in crate::tools) enum Foreign {
     /// That of the same partition in another history.
     Copy,
+    /// The same, from a node whose tail log may have had its newest ops.
+    CopyAfterCrash,
     OtherPartition,
 }
 
@@ -27,6 +30,11 @@ impl Foreign {
             let is_same = owner.created_revision == spec.created_revision
                 && owner.created_at == spec.created_at;
             let foreign = match history.compare(History::with_id(owner.history_id)) {
+                Kinship::Other
+                    if is_same && uses_tail_log(spec.group, spec.created_revision, &files) =>
+                {
+                    Self::CopyAfterCrash
+                }
                 Kinship::Other if is_same => Self::Copy,
                 Kinship::Other => Self::OtherPartition,
                 // A node may stop before it has removed the folder of a deleted partition.
@@ -43,6 +51,11 @@ impl Foreign {
             Self::Copy => {
                 "its directory is a copy from another history, such as a restored node's; \
                  `biplane recover adopt` keeps its messages"
+            }
+            Self::CopyAfterCrash => {
+                "its directory is a copy from a node that had not stopped cleanly, and may lack \
+                 the newest messages and offsets, which are in streams/*.tail of that node; start \
+                 and stop that node, and copy the directory again"
             }
             Self::OtherPartition => {
                 "its directory is of another partition; put the right one back, or move it away"

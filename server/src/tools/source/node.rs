@@ -6,15 +6,16 @@ use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 use biplane_journal::{
-    DiskPath, DiskView, Entry, Identity, JOURNAL_SLOTS_DEFAULT, QueueId, Replay, SuperblockRecord,
-    WalConfig, check_pairing, decode_superblock, open_snapshot, read_file, recover,
+    DiskPath, DiskView, Entry, Identity, JOURNAL_SLOTS_DEFAULT, Overlay, QueueId, Replay,
+    SuperblockRecord, WalConfig, check_pairing, decode_superblock, open_snapshot, read_file,
+    recover,
 };
 use biplane_metadata_plane::snapshot::{Snapshot, TableImage, decode_snapshot};
 use biplane_metadata_plane::state::{MetadataState, Prepared};
 use biplane_metadata_plane::{RECOVERY_MARK, find_damage};
 use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Lack, Sink, StoppedNode};
-use biplane_partition_plane::recovery::NodeIdentity;
+use biplane_partition_plane::recovery::{NodeIdentity, kept_writes};
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
 use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId};
 
@@ -68,7 +69,9 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         findings.push(Finding::new(Data, None, error));
         Replay::default()
     });
-    let view = replay.view(files);
+    let kept = check_writes(&replay, files, &mut findings);
+    let with_kept = kept.view(files);
+    let view = replay.view(&with_kept);
     let record = superblock(&path.join("metadata"));
     let cluster = record.map_or_else(|| cluster_of_log(&view), |it| it.identity.cluster);
     match find_damage(&view) {
@@ -114,6 +117,26 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
             foreign,
         },
     }))
+}
+
+/// Checks the files with writes that the prepare logs lack. Returns the kept writes, which a start
+/// puts in place before those of the redo files.
+fn check_writes(replay: &Replay, files: &dyn DiskView, findings: &mut Vec<Finding>) -> Overlay {
+    for path in replay.shortened() {
+        let text = format!("{path} is cut off behind its last write");
+        findings.push(Finding::new(Bookkeeping, None, text));
+    }
+    match kept_writes(replay, files) {
+        Ok(kept) => {
+            let text = |path| format!("{path} is damaged or missing");
+            findings.extend((kept.damaged.iter()).map(|path| Finding::new(Data, None, text(path))));
+            Overlay::of(&kept.steps)
+        }
+        Err(error) => {
+            findings.push(Finding::new(Data, None, error));
+            Overlay::default()
+        }
+    }
 }
 
 fn single(cluster: ClusterId) -> Identity {
@@ -255,6 +278,7 @@ impl Node<'_> {
         let mut findings = Vec::new();
         match self.partitions.lack(spec, self.stopped_cleanly) {
             Some(Lack::Directory) => return vec![found(Data, "its directory is missing")],
+            Some(Lack::TailLog) => findings.push(found(Data, Foreign::CopyAfterCrash.words())),
             Some(_) => findings.push(found(Incomplete, "the node was fetching it from its peers")),
             None => {}
         }

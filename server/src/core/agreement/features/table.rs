@@ -63,6 +63,11 @@ impl Feature {
         Self::EagerTransfers,
     ];
 
+    /// Whether no build without the feature opens a folder of this level.
+    pub(in crate::core) fn is_of_level(self, level: Level) -> bool {
+        matches!(self.row().1, Need::Level(needed) if needed <= level)
+    }
+
     /// Its name for operators, and what it needs.
     #[rustfmt::skip]
     pub(super) fn row(self) -> (&'static str, Need) {

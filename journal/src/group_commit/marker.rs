@@ -1,0 +1,55 @@
+//! The empty file that says that both redo files exist, so that a start notices a missing one.
+//!
+//! It lies outside their folder. It is created after them and removed before them, so no crash
+//! leaves it without them.
+
+use super::{GroupCommit, QUEUE_FILES, QUEUE_REDO, RETRY_TICKS};
+use crate::disk::{DiskOp, DiskRequest};
+use crate::path::DiskPath;
+
+pub(super) fn path() -> DiskPath {
+    DiskPath::new("redo.in-use").expect("a legal path")
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Marker {
+    /// It is not written before this tick.
+    Absent(u64),
+    /// With the token of the request.
+    Writing(u64),
+    Present,
+}
+
+impl GroupCommit {
+    /// Whether the machine records that its redo files exist. Builds up to 0.5.0 would remove the
+    /// files and leave that record, so a host allows it only once it cannot go back to one.
+    pub fn set_file_records(&mut self, is_allowed: bool) {
+        self.has_file_records = is_allowed;
+    }
+
+    /// Both files exist. The request shares the queue of the batches, so the first batch is answered after it.
+    pub(super) fn write_marker(&mut self, out: &mut Vec<DiskRequest>) {
+        if self.has_file_records && matches!(self.marker, Marker::Absent(tick) if self.now >= tick)
+        {
+            let (path, data) = (path(), Vec::new());
+            let token = self.submit_own(QUEUE_REDO, DiskOp::Replace { path, data }, out);
+            self.marker = Marker::Writing(token);
+        }
+    }
+
+    /// Batches go on without the marker. Retries are rare, because batches wait behind them.
+    pub(super) fn on_marker_written(&mut self, has_succeeded: bool) {
+        self.marker = if has_succeeded {
+            Marker::Present
+        } else {
+            Marker::Absent(self.now + 50 * RETRY_TICKS)
+        };
+    }
+
+    pub(super) fn remove_marker(&mut self, out: &mut Vec<DiskRequest>) {
+        let root = DiskPath::root();
+        self.submit_own(QUEUE_FILES, DiskOp::Remove { path: path() }, out);
+        self.submit_own(QUEUE_FILES, DiskOp::SyncDir { path: root }, out);
+        self.changes_left += 2;
+    }
+}

@@ -1,0 +1,163 @@
+//! Keeps the manifest of the tail log up to date, so that a start notices a missing or cut file.
+//!
+//! The manifest may lag the log, but must never lead it, or a crash would look like damage. So an
+//! entry is written after the sync that it reports, and a file is removed or rewritten only after
+//! its entries are durably gone.
+
+use biplane_journal::{Chunk, DiskCompletion, DiskOp};
+
+use super::file::{Surroundings, UPKEEP};
+use crate::format::tail::manifest::{self, Lengths};
+use crate::format::tail::{self, Name};
+use crate::format::{paths, removal};
+
+#[derive(Debug)]
+enum Task {
+    Append,
+    Sync,
+    Replace(Lengths),
+    Remove,
+    SyncRemoval,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Manifest {
+    /// The most that a start could read in the file.
+    listed: Lengths,
+    /// The bytes of the file that can take entries.
+    free: std::ops::Range<u64>,
+    task: Option<(u64, Task)>,
+    is_behind: bool,
+    is_unsynced: bool,
+    /// The first tick for the next sync.
+    sync_at: u64,
+    /// The file is unreadable or a write has failed. Its removal needs no disk space.
+    must_go: bool,
+    /// The first tick for the next write after a failure.
+    write_at: u64,
+    /// The same for a removal that has failed.
+    remove_at: Option<u64>,
+}
+
+impl Manifest {
+    /// `found` is `None` if there is no file.
+    pub(super) fn new(found: Option<Lengths>) -> Self {
+        Self {
+            is_behind: found.is_some(),
+            must_go: found.as_ref().is_some_and(Lengths::is_empty),
+            listed: found.unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn listed(&self, name: Name) -> Option<u64> {
+        self.listed.get(&name).copied()
+    }
+
+    /// Whether the disk refuses to remove the manifest, so that no listed file can go.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.remove_at.is_some()
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.task.is_none() && (!self.is_behind || self.is_stuck())
+    }
+
+    /// Takes the next step towards a file that lists `wanted`.
+    pub(super) fn follow(&mut self, wanted: Lengths, around: &mut Surroundings<'_>) {
+        if self.task.is_some() {
+            return;
+        }
+        let is_too_much = |(name, len): (&Name, &u64)| wanted.get(name) < Some(len);
+        let must_shrink = self.listed.iter().any(is_too_much);
+        self.must_go |= must_shrink && wanted.is_empty();
+        self.is_behind = self.must_go;
+        if self.must_go {
+            self.remove(around);
+        } else if must_shrink {
+            self.replace(wanted, around);
+        } else if self.is_unsynced && around.now >= self.sync_at {
+            // A kill takes no written entry, so only a power cut needs this sync. Two in a sync
+            // delay keep its cost below one device write a second.
+            self.sync_at = around.now + around.options.sync_delay_ticks / 2;
+            self.is_unsynced = false;
+            let path = manifest::path();
+            self.start(Task::Sync, DiskOp::Sync { path }, around);
+        } else if wanted != self.listed && around.now >= self.write_at {
+            self.append(wanted, around);
+        }
+    }
+
+    fn start(&mut self, task: Task, op: DiskOp, around: &mut Surroundings<'_>) {
+        self.task = Some((around.submit(UPKEEP, op), task));
+    }
+
+    fn append(&mut self, wanted: Lengths, around: &mut Surroundings<'_>) {
+        let is_new = |(name, len): &(&Name, &u64)| self.listed.get(name) != Some(len);
+        let entries = manifest::encode(wanted.iter().filter(is_new));
+        let position = self.free.start;
+        self.free.start += entries.len() as u64;
+        if self.free.start > self.free.end {
+            return self.replace(wanted, around);
+        }
+        self.listed = wanted;
+        self.is_unsynced = true;
+        let write = paths::write(
+            manifest::path(),
+            position,
+            vec![Chunk::from(entries)],
+            false,
+        );
+        self.start(Task::Append, write, around);
+    }
+
+    fn replace(&mut self, wanted: Lengths, around: &mut Surroundings<'_>) {
+        // Until the request is done, a crash leaves either file.
+        for (name, len) in &wanted {
+            let listed = self.listed.entry(*name).or_default();
+            *listed = (*len).max(*listed);
+        }
+        let mut content = manifest::encode(&wanted);
+        let len = manifest::file_len(content.len());
+        self.free = content.len() as u64..len as u64;
+        content.resize(len, 0);
+        self.is_unsynced = false;
+        let replace = paths::replace(manifest::path(), content);
+        self.start(Task::Replace(wanted), replace, around);
+    }
+
+    fn remove(&mut self, around: &mut Surroundings<'_>) {
+        if self.remove_at.is_none_or(|tick| around.now >= tick) {
+            (self.free, self.is_unsynced) = (0..0, false);
+            // An interrupted replacement leaves it.
+            let draft = manifest::path().with_suffix(".tmp");
+            around.submit(UPKEEP, removal::discard(draft.expect("letters and a dot")));
+            self.start(Task::Remove, removal::discard(manifest::path()), around);
+        }
+    }
+
+    /// A completion that may be of the manifest.
+    pub(super) fn complete(&mut self, done: &DiskCompletion, around: &mut Surroundings<'_>) {
+        let Some((_, task)) = self.task.take_if(|(token, _)| *token == done.token) else {
+            return;
+        };
+        if let Err(error) = &done.result {
+            if !self.is_stuck() {
+                tracing::warn!(%error, "a request for the manifest of the tail log failed");
+            }
+            self.write_at = around.now + around.options.sync_delay_ticks.max(1);
+            self.remove_at = self.must_go.then_some(self.write_at);
+            self.must_go = true;
+            return;
+        }
+        match task {
+            Task::Append | Task::Sync => {}
+            Task::Replace(listed) => self.listed = listed,
+            Task::Remove => self.start(Task::SyncRemoval, paths::sync_dir(tail::folder()), around),
+            Task::SyncRemoval => {
+                self.listed.clear();
+                (self.must_go, self.remove_at) = (false, None);
+            }
+        }
+    }
+}

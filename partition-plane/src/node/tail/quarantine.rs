@@ -1,0 +1,60 @@
+//! Saves the records that a start cannot apply because of damage, before their files go.
+
+use biplane_journal::retry::Backoff;
+use biplane_journal::{DiskCompletion, DiskPath};
+
+use super::file::{Surroundings, UPKEEP};
+use crate::format::paths;
+use crate::format::tail::{Name, Record};
+use crate::recovery::tail::log_quarantined;
+
+#[derive(Debug, Default)]
+pub(super) struct Quarantine {
+    waiting: Vec<Record>,
+    /// The request under way, with its file and its number of records.
+    write: Option<(u64, DiskPath, usize)>,
+    backoff: Backoff,
+}
+
+impl Quarantine {
+    pub(super) fn add(&mut self, records: Vec<Record>) {
+        self.waiting.extend(records);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// While the disk refuses the copy, the records stay in the log.
+    pub(super) fn is_settled(&self) -> bool {
+        self.write.is_none() && (self.is_empty() || self.backoff.failures() > 0)
+    }
+
+    pub(super) fn tick(&mut self, around: &mut Surroundings<'_>) {
+        if self.write.is_none()
+            && self.backoff.is_over(around.now)
+            && let Some(name) = Name::of_copy(&self.waiting)
+        {
+            let write = paths::replace(name.fenced(), name.whole(&self.waiting));
+            let token = around.submit(UPKEEP, write);
+            self.write = Some((token, name.fenced(), self.waiting.len()));
+        }
+    }
+
+    /// A completion that may be of the copy.
+    pub(super) fn complete(&mut self, done: &DiskCompletion, around: &Surroundings<'_>) {
+        let Some((_, path, count)) = self.write.take_if(|(token, ..)| *token == done.token) else {
+            return;
+        };
+        if let Err(error) = &done.result {
+            self.backoff.fail(around.now, around.limits.disk_pause());
+            if self.backoff.failures().is_power_of_two() {
+                tracing::warn!(%error, "cannot quarantine records of the tail log; will retry");
+            }
+        } else {
+            self.waiting.drain(..count);
+            self.backoff.succeed();
+            log_quarantined(&path);
+        }
+    }
+}
