@@ -1,6 +1,7 @@
 //! No node deletes or gives up messages because of what it alone sees. With real processes.
 
 mod absences;
+mod deletions;
 mod folders;
 mod healed;
 mod interface;

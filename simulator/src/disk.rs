@@ -3,7 +3,8 @@
 //! Implements the seam of the journal crate. Requests of one queue are executed in order, each
 //! at a time that is drawn; requests of different queues overtake each other. Until it is
 //! executed a request has no effect, unless a crash comes while it runs: then some of its
-//! system calls had been made. Whoever drives the disk moves its time with [`VirtualDisk::run_until`].
+//! system calls had been made. Whoever drives the disk moves its time with
+//! [`VirtualDisk::run_until`].
 
 mod boot;
 mod calls;

@@ -12,7 +12,7 @@ use super::tail;
 /// A file that no data folder has.
 const NEVER_WRITTEN: &str = "refused-rename";
 
-/// Stands between the id of a partition and a number, in the name of a folder that is being removed.
+/// Stands between a partition's id and a number, in the name of a folder that is being removed.
 const DELETED: &str = ".deleted.";
 
 /// Why messages may go.

@@ -11,6 +11,7 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
@@ -82,6 +83,16 @@ int fdatasync(int fd) {
     transfer(fd);
     wait_for_disk();
     return syscall(SYS_fdatasync, fd);
+}
+
+// With $SHIM_REMOVALS=stall, the removal of a tree takes the segments last, and hangs before them.
+int unlinkat(int folder, const char *name, int flags) {
+    const char *mode = getenv("SHIM_REMOVALS"), *suffix = strrchr(name, '.');
+    int stalls = mode && !strcmp(mode, "stall");
+    if (stalls && suffix && !strcmp(suffix, ".log")) return 0;
+    int result = syscall(SYS_unlinkat, folder, name, flags);
+    while (stalls && result && errno == ENOTEMPTY) sleep(1);
+    return result;
 }
 
 // As its unused second argument, this lets a call of syncfs pass the filter.

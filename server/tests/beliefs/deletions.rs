@@ -1,0 +1,106 @@
+//! A crash while the folders of a deleted topic are being removed brings no message back.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::folders::filled;
+use super::{assert_all_serve, topic_path};
+use crate::backup::site::{PARTITIONS, Site, TOPICS, program, succeeds};
+use crate::support::deployment::LIMIT;
+use crate::support::shim::Shim;
+use crate::support::wait_until;
+
+/// The entries of a folder that a running node may be removing.
+fn entries(folder: &Path) -> Vec<PathBuf> {
+    let listed = fs::read_dir(folder).into_iter().flatten().flatten();
+    listed.map(|entry| entry.path()).collect()
+}
+
+/// The folders of all partitions of all nodes, under any name.
+fn folders(site: &Site) -> Vec<PathBuf> {
+    let topics = site.cluster.all().map(|node| site.cluster.data(node));
+    let topics = topics.flat_map(|data| entries(&data.join("streams/0/topics")));
+    topics
+        .flat_map(|topic| entries(&topic.join("partitions")))
+        .collect()
+}
+
+fn is_segment(file: &Path) -> bool {
+    file.extension().is_some_and(|it| it == "log")
+}
+
+fn has_messages(folder: &Path) -> bool {
+    let has_bytes = |file: &PathBuf| file.metadata().is_ok_and(|it| it.len() > 0);
+    (entries(folder).iter()).any(|file| is_segment(file) && has_bytes(file))
+}
+
+/// Deletes the topics, creates them again, and kills all nodes when only the segments are left.
+fn killed_during_a_deletion(nodes: usize) -> Site {
+    let (mut site, shim) = (filled(nodes), Shim::new());
+    for (name, value) in shim.variables() {
+        site.cluster.set_all(name, &value);
+    }
+    site.cluster.set_all("SHIM_REMOVALS", "stall");
+    site.start();
+    for topic in TOPICS {
+        site.call("DELETE", &topic_path(topic), Value::Null);
+    }
+    TOPICS.iter().for_each(|topic| site.create_topic(topic));
+    wait_until("only segments to be left", LIMIT, || {
+        let mut files = folders(&site).into_iter().flat_map(|it| entries(&it));
+        let other = files.find(|file| !is_segment(file));
+        other.map_or(Ok(()), |file| Err(file.display().to_string()))
+    });
+    site.cluster.kill_all();
+    site.cluster.set_all("LD_PRELOAD", "");
+    site
+}
+
+fn assert_topics_are_empty(site: &mut Site) {
+    succeeds(&mut program("verify", &site.cluster.data(0)));
+    let mut restored = Site::restored(1, &site.cluster.data(0));
+    site.start();
+    site.cluster.wait_status(0);
+    for topic in TOPICS {
+        for partition in 0..PARTITIONS {
+            assert_all_serve(site, (topic, partition), 0, 0);
+            assert_all_serve(&mut restored, (topic, partition), 0, 0);
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_start_finishes_the_removal_of_a_topic_that_was_created_again() {
+    for nodes in [1, 3] {
+        let mut site = killed_during_a_deletion(nodes);
+        assert!(folders(&site).iter().any(|folder| has_messages(folder)));
+        assert_topics_are_empty(&mut site);
+        wait_until("the space to return", LIMIT, || {
+            let is_left = |it: &PathBuf| it.extension().is_some() || has_messages(it);
+            let left = folders(&site).into_iter().find(is_left);
+            left.map_or(Ok(()), |folder| Err(folder.display().to_string()))
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn segments_that_an_older_release_left_in_place_are_quarantined() {
+    let mut site = killed_during_a_deletion(1);
+    let count = folders(&site).iter().filter(|it| has_messages(it)).count();
+    for folder in folders(&site) {
+        // From `1.deleted.7` back to `1`.
+        fs::rename(&folder, folder.with_extension("").with_extension("")).unwrap();
+    }
+    assert_topics_are_empty(&mut site);
+    let mut kept = folders(&site);
+    kept.retain(|folder| has_messages(folder));
+    let is_fenced = |folder: &PathBuf| folder.to_string_lossy().contains(".fenced.");
+    assert!(
+        kept.len() == count && kept.iter().all(is_fenced),
+        "{kept:?}"
+    );
+}
