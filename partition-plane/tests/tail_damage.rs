@@ -76,7 +76,10 @@ fn every_cut_and_every_changed_byte_of_an_idle_log_is_reported() {
         let disk = &mut world.nodes[node].disk;
         let bytes = disk.get(&path).unwrap();
         assert_eq!(damage(disk), [""; 0]);
-        let is_reported = |disk: &MemoryDisk| matches!(&damage(disk)[..], [text] if text.starts_with(path.as_str()));
+        let is_reported = |disk: &MemoryDisk| {
+            let texts = damage(disk);
+            texts.len() == 1 && texts[0].starts_with(path.as_str())
+        };
         // No batch is shorter than that step.
         for position in (0..bytes.len()).step_by(31).chain([bytes.len() - 1]) {
             disk.put(&path, &bytes[..position]);

@@ -27,7 +27,7 @@ impl GroupCommit {
         self.has_file_records = is_allowed;
     }
 
-    /// Both files exist. The request shares the queue of the batches, so the first batch is answered after it.
+    /// Both files exist. The request shares the queue of the batches, so it precedes the first.
     pub(super) fn write_marker(&mut self, out: &mut Vec<DiskRequest>) {
         if self.has_file_records && matches!(self.marker, Marker::Absent(tick) if self.now >= tick)
         {

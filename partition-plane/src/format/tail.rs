@@ -50,7 +50,7 @@ impl Name {
         (name.path().name() == text).then_some(name)
     }
 
-    /// For a file with copies of these records, if there are any. A repeated copy gets the same name.
+    /// For a file with copies of these records, if there are any. The same records get one name.
     pub(crate) fn of_copy<'a>(records: impl IntoIterator<Item = &'a Record>) -> Option<Self> {
         let identities = records.into_iter().map(|it| it.header().frame.checksum());
         let salt = identities.map(|it| it.0 as u64).reduce(u64::wrapping_add)?;
