@@ -8,8 +8,8 @@
 //!
 //! An Apache Iggy primary writes no marker. Its first batch with base offset 0 stands for one.
 //!
-//! Where the purge took place is recorded first, that it took place last: one that is
-//! interrupted is finished when the partition is opened again.
+//! `purge.floor` records a purge before anything is removed, and again when it has finished. A
+//! start finishes one that was interrupted (see [`crate::recovery`]).
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -18,7 +18,6 @@ use biplane_wire::Op;
 use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
 use crate::format::paths;
-use crate::format::purge_record::{self, Floor};
 use crate::format::removal::{self, Reason};
 use crate::format::segments::Segments;
 use crate::log::acks::Obstacle;
@@ -36,6 +35,9 @@ pub(crate) struct Purge {
     /// The generation that the files have seen, and the one that metadata has committed.
     applied: u64,
     wanted: u64,
+    /// Only `purge.gen` says that `applied` is above `wanted`. Either the metadata here is behind,
+    /// or that file is damaged and would hide the next purges.
+    is_in_doubt: bool,
     /// Tick since which a backup waits for the marker.
     since: u64,
     /// Applying the log came to this purge, perhaps while an earlier one is running.
@@ -75,9 +77,10 @@ pub(crate) enum PurgeEvent {
 
 impl Purge {
     /// Of files that have seen the generation `applied`.
-    pub(crate) fn new(applied: u64, part: &mut Partition, now: u64) -> Self {
+    pub(crate) fn new(applied: u64, is_in_doubt: bool, part: &mut Partition, now: u64) -> Self {
         let mut purge = Self {
             applied,
+            is_in_doubt,
             ..Self::default()
         };
         purge.want(part.spec.purge_generation, part, now);
@@ -85,7 +88,7 @@ impl Purge {
     }
 
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.is_due())
+        while_busy(self.is_due() || self.is_in_doubt)
     }
 
     /// The generation the files have seen.
@@ -168,6 +171,7 @@ impl Purge {
     /// A transfer brought the state of this generation.
     pub(crate) fn on_installed(&mut self, generation: u64, part: &mut Partition) {
         self.applied = generation;
+        self.is_in_doubt = false;
         self.reached.take_if(|_| !vsr::mutated!(PurgeAfterInstall));
         self.publish(part);
     }
@@ -179,6 +183,9 @@ impl Purge {
         storage: &mut Storage,
         cx: &mut Context,
     ) -> Option<PurgeEvent> {
+        if self.is_in_doubt && cx.read_index.has_confirmed() {
+            self.correct_generation(part);
+        }
         match self.stage {
             Stage::Log(target) => return self.empty(target, part, storage),
             Stage::Frontier(_) | Stage::Files(..) => self.retry(cx),
@@ -196,6 +203,16 @@ impl Purge {
             Stage::Idle => {}
         }
         None
+    }
+
+    /// The metadata is current, and no file can have seen a purge that it lacks.
+    fn correct_generation(&mut self, part: &Partition) {
+        self.is_in_doubt = false;
+        if self.applied > self.wanted {
+            let (group, found) = (part.id(), self.applied);
+            tracing::warn!(%group, found, "purge.gen names a purge that was never committed");
+            self.applied = self.wanted;
+        }
     }
 
     /// Submits the disk work that waits.
@@ -255,20 +272,19 @@ impl Purge {
             self.stage = Stage::Log(target);
             return None;
         }
-        target.generation = target.generation.max(self.applied);
+        if !std::mem::take(&mut self.is_in_doubt) {
+            target.generation = target.generation.max(self.applied);
+        }
         let Target { op, generation } = target;
-        let floor = Floor {
-            generation,
-            op,
-            is_ahead: false,
-            is_unmarked: false,
-        };
-        let floor = floor.encode(part.spec.created_revision);
-        let mut steps = vec![paths::replace(
-            part.paths.file(purge_record::FLOOR_NAME),
-            floor,
-        )];
-        steps.extend(part.reset_ledger(|_| false));
+        // `segments.end` is emptied first. A start that finds it empty beside this floor knows that
+        // nothing was written after the purge.
+        let mut steps = Vec::from(part.reset_ledger(|_| false));
+        steps.push(
+            part.paths
+                .begin_purge(generation, op, part.spec.created_revision),
+        );
+        part.ledger.purged_at = op;
+        let keys = part.take_offset_files();
         let Partition {
             paths,
             state,
@@ -280,10 +296,9 @@ impl Purge {
             .iter()
             .flat_map(|segment| Reason::Purged.remove_segment(paths, segment.start));
         steps.extend(files.chain(paths.create_segment(0)));
-        let keys = state.offsets.keys().into_iter();
-        steps.extend(keys.map(|key| removal::discard(paths.offset(key))));
+        steps.extend(keys.iter().map(|key| removal::discard(paths.offset(*key))));
         steps.extend(paths.offset_folders().map(paths::sync_dir));
-        steps.push(paths.record_purge(generation, spec.created_revision));
+        steps.extend(paths.record_purge(generation, op, spec.created_revision));
 
         *segments = Segments::fresh(0, spec.options.segment_size);
         state.offsets.clear();
@@ -348,7 +363,7 @@ mod tests {
         );
         commit_batch(&mut part, &mut cx);
         part.spec.purge_generation = 1;
-        let mut purge = Purge::new(0, &mut part, 0);
+        let mut purge = Purge::new(0, false, &mut part, 0);
         purge.reach_marker(Op(2), 1);
         let Some(PurgeEvent::Due(target)) = purge.tick(&mut part, &mut storage, &mut cx) else {
             panic!("a marker that was reached is due");

@@ -13,8 +13,11 @@ mod found;
 mod gaps;
 mod kept_writes;
 pub(crate) mod ledger;
+mod offsets;
 pub(crate) mod prepare_log;
+mod purge;
 mod quarantine;
+mod salvage;
 pub(crate) mod scan;
 mod staging;
 pub(crate) mod strays;
@@ -23,11 +26,10 @@ mod torn_index;
 mod verify;
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
 
 use biplane_journal::{
     DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError, SuperblockRecord,
-    decode_superblock, load_superblock, read_file,
+    decode_superblock, load_superblock,
 };
 use biplane_wire::{Checksum, Op, PartitionKey, View};
 
@@ -36,6 +38,7 @@ pub use self::found::Recovered;
 pub(crate) use self::found::{Verdict, Views};
 pub use self::kept_writes::{KeptWrites, kept_writes};
 use self::prepare_log::{LogError, RecoveredLog};
+use self::purge::Data;
 pub use self::verify::verify;
 pub(crate) use self::verify::verify_found;
 use crate::config::limits::Limits;
@@ -43,11 +46,9 @@ use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;
 pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
-use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
 use crate::format::marker::Marker;
 use crate::format::owner::Owner;
-use crate::format::paths::{self, CONSUMERS, GROUPS, INSTALL_MARK, Paths, sync_dir};
-use crate::format::purge_record::{self, Floor};
+use crate::format::paths::{self, INSTALL_MARK, Paths, sync_dir};
 use crate::format::removal::{self, Reason};
 
 const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
@@ -246,35 +247,26 @@ impl Folder<'_> {
         )?;
         found.refills = refills.try_into().map_or(0, u64::from_le_bytes);
         found.receipts = scan::read(self.view, &self.paths.file(paths::RECEIPTS), 0, u64::MAX)?;
-        let record = read_file(self.view, &self.paths.file(purge_record::FILE_NAME), 4096)?;
-        found.applied_generation = record.map_or(0, |bytes| {
-            purge_record::decode(bytes.as_bytes(), self.spec.created_revision)
-        });
-        found.is_partial = read_file(self.view, &self.paths.file(INSTALL_MARK), 4096)?.is_some();
-        let floor = read_file(self.view, &self.paths.file(purge_record::FLOOR_NAME), 4096)?;
-        found.purged =
-            floor.and_then(|bytes| Floor::decode(bytes.as_bytes(), self.spec.created_revision));
-        let has_log = self.node.replica_count > 1 && self.spec.options.needs_prepare_log();
-        if has_log && !found.has_forgotten {
+        found.is_partial = self.view.len(&self.paths.file(INSTALL_MARK))?.is_some();
+        self.read_floor(found)?;
+        if self.has_log() && !found.has_forgotten {
             self.read_log(found)?;
         }
-        let is_in_memory = self.node.replica_count > 1 && !has_log;
+        let is_in_memory = self.node.replica_count > 1 && !self.has_log();
         let checkpoints = is_in_memory.then(|| self.read_checkpoints()).transpose()?;
-        let begun = checkpoints.as_ref().filter(|_| !found.is_partial);
-        let begun = begun
-            .map(|it| it.generation())
-            .max(found.purged.map(|it| it.generation));
+        let checkpoint = checkpoints.as_ref().and_then(|it| it.last());
         let mut gap_runs = None;
-        match begun.filter(|generation| *generation > found.applied_generation) {
-            Some(generation) => self.finish_purge(generation, found)?,
-            None => {
-                let table = self.read_segments(found)?;
-                self.read_offsets(&table.keys, found)?;
-                gap_runs = table.gap_runs;
-            }
+        if self.recover_purge(checkpoint.filter(|_| !found.is_partial), found)? == Data::Stays {
+            let table = self.read_segments(found)?;
+            self.read_offsets(&table, found)?;
+            gap_runs = table.gap_runs;
         }
         checkpoints.map_or(Ok(()), |it| self.restore_checkpoint(it, found))?;
         self.find_gaps(gap_runs.as_deref(), found)
+    }
+
+    fn has_log(&self) -> bool {
+        self.node.replica_count > 1 && self.spec.options.needs_prepare_log()
     }
 
     fn read_log(&self, found: &mut Recovered) -> Result<(), Unreadable> {
@@ -313,68 +305,6 @@ impl Folder<'_> {
             .take_while(|prepare| Marker::purge_generation(prepare).is_none())
             .find_map(BatchHeader::of_prepare);
         first.map(|batch| batch.base_offset)
-    }
-
-    /// A purge was cut short: what is left of it is done now.
-    fn finish_purge(&self, generation: u64, found: &mut Recovered) -> Result<(), Unreadable> {
-        let is_data = |name: &str| name.ends_with(".log") || name.ends_with(".index");
-        let folder = self.view.list(self.paths.dir())?;
-        let data = folder.iter().filter(|entry| is_data(&entry.name));
-        let repairs = &mut found.repairs;
-        repairs.extend(crate::format::ledger::reset(&self.paths));
-        repairs.extend(data.map(|entry| Reason::Purged.remove_file(self.paths.file(&entry.name))));
-        let mut syncs = vec![self.paths.sync_dir()];
-        for folder in self.paths.offset_folders() {
-            let entries = self.view.list(&folder)?;
-            let files = entries.iter().flat_map(|entry| folder.join(&entry.name));
-            // Whatever lies there goes, under any name.
-            repairs.extend(files.map(|file| Reason::Purged.remove_file(file)));
-            syncs.extend((!entries.is_empty()).then(|| sync_dir(folder)));
-        }
-        repairs.extend(syncs);
-        let revision = self.spec.created_revision;
-        repairs.push(self.paths.record_purge(generation, revision));
-        found.applied_generation = generation;
-        if let Some(record) = &mut found.superblock.record {
-            record.offset_frontier = 0;
-        }
-        Ok(())
-    }
-
-    /// `listed` are the keys that had a file when the table was last written.
-    fn read_offsets(
-        &self,
-        listed: &[ConsumerKey],
-        found: &mut Recovered,
-    ) -> Result<(), Unreadable> {
-        let end = found.segments.last().map_or(0, |segment| segment.next);
-        let mut missing: BTreeSet<ConsumerKey> = listed.iter().copied().collect();
-        let consumers = (CONSUMERS, ConsumerKey::Consumer as fn(u32) -> ConsumerKey);
-        for (folder, key_of) in [consumers, (GROUPS, ConsumerKey::Group)] {
-            for entry in self.view.list(&self.paths.file(folder))? {
-                let Ok(key) = entry.name.parse::<u32>().map(key_of) else {
-                    continue;
-                };
-                missing.remove(&key);
-                let bytes = scan::read(self.view, &self.paths.offset(key), 0, RECORD_BYTES_MAX)?;
-                if let FileValue::Offset(offset) = consumer_offsets::decode_file(&bytes) {
-                    // With the replicated policy a file may be ahead of the messages.
-                    found
-                        .offsets
-                        .push((key, key.within(offset, end).unwrap_or(0)));
-                } else {
-                    // The file stays until the group has repaired it or given it up.
-                    self.keep_copy(&key.file(), 0..RECORD_BYTES_MAX, found)?;
-                    found.faults.lost_offsets.insert(key);
-                }
-            }
-        }
-        // After a crash the table may still list a key that was deleted.
-        match self.options.stopped_cleanly {
-            true => found.faults.lost_offsets.extend(missing),
-            false => found.lists_deleted_offsets = !missing.is_empty(),
-        }
-        Ok(())
     }
 
     fn damaged(&self, damage: Unreadable, superblock: LoadedSuperblock) -> Recovered {

@@ -351,6 +351,7 @@ impl Storage {
         if is_locked {
             return;
         }
+        self.offsets.follow_table(&mut self.syncer, part, cx);
         self.log.checkpoint(
             part,
             &mut self.superblock,
@@ -384,6 +385,10 @@ impl Storage {
             cx,
         ) {
             self.superblock.write_shared_views(part, cx);
+        }
+        // After the start, because a round without disk work closes at once.
+        if self.offsets.has_tombstones() {
+            self.offsets.remove_tombstones(&self.syncer, part, cx);
         }
         if cx.disk.preallocates(part.id()) && self.superblock.has_files() {
             self.reservation.follow(part, cx);

@@ -32,6 +32,7 @@ mod replies;
 mod rolling;
 mod single;
 mod slow_syncs;
+mod small_files;
 mod stragglers;
 mod support;
 mod tail;

@@ -6,6 +6,7 @@ mod failed_syncs;
 mod gap_batches;
 mod indexes;
 mod scrub;
+mod small_files;
 
 use std::fs;
 use std::ops::Range;

@@ -194,6 +194,15 @@ pub(crate) fn decode(file: &[u8], revision: u64) -> Vec<Entry> {
     entries
 }
 
+/// Whether the write of the first entry in `bytes` has reached its end. A failed write leaves a
+/// short file, or zeros in front of the next entry.
+pub(crate) fn begins_with_whole_entry(mut bytes: &[u8]) -> bool {
+    let length = take(&mut bytes).and_then(|word| usize::try_from(u64::from_le_bytes(word)).ok());
+    // The length counts its own word and not the checksum, which has the same size.
+    let last_byte = length.and_then(|length| bytes.get(..length)?.last());
+    last_byte.is_some_and(|byte| *byte != 0)
+}
+
 pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (field, rest) = bytes.split_first_chunk()?;
     *bytes = rest;

@@ -200,6 +200,11 @@ impl ConsumerOffsets {
         self.dirty.contains(&key)
     }
 
+    /// The keys whose file is behind, including deleted ones.
+    pub(crate) fn dirty_keys(&self) -> impl Iterator<Item = ConsumerKey> {
+        self.dirty.iter().copied()
+    }
+
     /// Whether any file is behind.
     pub fn is_dirty(&self) -> bool {
         !self.dirty.is_empty()

@@ -7,6 +7,7 @@
 //! An earlier build passes over the sums in them, and voids those whenever it writes the file.
 
 use biplane_journal::{Chunk, DiskOp};
+use biplane_wire::Op;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::consumer_offsets::ConsumerKey;
@@ -40,6 +41,11 @@ const NO_SUM: u64 = 1 << 32;
 /// Of what follows the record in a slot of the end file. The record seeds its checksum.
 const ANNEX_MAGIC: u64 = u64::from_le_bytes(*b"biplsum1");
 const ANNEX_WORDS: usize = 6;
+/// Of the op of the synced checkpoint, which follows that annex and has the same seed.
+const CHECKPOINT_MAGIC: u64 = u64::from_le_bytes(*b"biplchk1");
+const CHECKPOINT_WORDS: usize = 3;
+/// Stands behind the damaged segments of a table whose keys [are exact](Table::has_exact_keys).
+const EXACT_KEYS_MARK: u64 = SUM_MARK - 1;
 pub(super) const SUMMARY_WORDS: usize = 9;
 const END_WORDS: usize = 5 + SUMMARY_WORDS + 1;
 
@@ -81,6 +87,9 @@ pub(crate) struct End {
     /// Of that part.
     pub(crate) sum: Option<u64>,
     pub(crate) scrubbed: ScrubPlace,
+    /// The file `checkpoints` has a synced entry of this op or a later one. Zero if that is
+    /// unknown.
+    pub(crate) checkpoint_op: Op,
 }
 
 impl End {
@@ -100,6 +109,10 @@ impl End {
         let annex = sum_words(self.sum).into_iter().chain(place);
         let seed = xxh3_64(&bytes);
         append_sealed(&mut bytes, ANNEX_MAGIC, annex, seed);
+        if self.checkpoint_op > Op::ZERO {
+            let words = [self.checkpoint_op.0].into_iter();
+            append_sealed(&mut bytes, CHECKPOINT_MAGIC, words, seed);
+        }
         bytes
     }
 
@@ -116,6 +129,9 @@ impl End {
                 }
                 _ => Default::default(),
             };
+            let checkpoint = behind.get(ANNEX_WORDS * 8..(ANNEX_WORDS + CHECKPOINT_WORDS) * 8);
+            let checkpoint = checkpoint
+                .and_then(|bytes| unseal(CHECKPOINT_MAGIC, bytes, xxh3_64(record))?.pop());
             let (&[sequence, page_cache_id, first, written], rest) = words.split_first_chunk()?;
             Some(Self {
                 sequence,
@@ -125,6 +141,7 @@ impl End {
                 synced: summary_of(rest)?,
                 sum,
                 scrubbed,
+                checkpoint_op: Op(checkpoint.unwrap_or(0)),
             })
         };
         let slots = bytes.chunks(SLOT_BYTES).filter_map(slot);
@@ -145,6 +162,8 @@ pub(crate) struct Table {
     pub(crate) gap_runs: Option<Vec<Run>>,
     /// The consumer offsets that have a file.
     pub(crate) keys: Vec<ConsumerKey>,
+    /// Each of them has its file or a tombstone, also after a crash.
+    pub(crate) has_exact_keys: bool,
 }
 
 impl Table {
@@ -154,6 +173,7 @@ impl Table {
             ConsumerKey::Group(id) => 1 << 32 | u64::from(id),
         };
         let mut notes = self.damaged.clone();
+        notes.extend(self.has_exact_keys.then_some(EXACT_KEYS_MARK));
         notes.extend(self.sums.iter().copied().flat_map(sum_words));
         if let Some(runs) = &self.gap_runs {
             let ranges = runs.iter().flat_map(|run| [&run.bytes, &run.offsets]);
@@ -177,6 +197,7 @@ impl Table {
         let (notes, keys) = rest.split_at_checked(usize::try_from(notes).ok()?)?;
         let (notes, runs) = notes.split_at(notes.partition_point(|word| *word < RUN_MARK));
         let (damaged, sums) = notes.split_at(notes.partition_point(|word| *word < SUM_MARK));
+        let unmarked = damaged.strip_suffix(&[EXACT_KEYS_MARK]);
         let range = |words: &[u64]| (words[0] & !RUN_MARK)..(words[1] & !RUN_MARK);
         let run = |words: &[u64]| Run {
             bytes: range(words),
@@ -190,11 +211,12 @@ impl Table {
         Some(Self {
             sealed: sealed.collect::<Option<_>>()?,
             sums: sums.chunks(2).map(sum_of).collect(),
-            damaged: damaged.to_vec(),
+            damaged: unmarked.unwrap_or(damaged).to_vec(),
             gap_runs: runs
                 .get(1..)
                 .map(|words| words.chunks_exact(4).map(run).collect()),
             keys: keys.iter().map(key).collect(),
+            has_exact_keys: unmarked.is_some(),
         })
     }
 
@@ -316,6 +338,7 @@ mod tests {
                 offsets: 5..7,
             }]),
             keys: vec![ConsumerKey::Consumer(u32::MAX), ConsumerKey::Group(0)],
+            has_exact_keys: true,
         };
         let bytes = table.encode(7);
         assert_eq!(Table::decode(&bytes, 8), None);

@@ -6,18 +6,24 @@ use std::sync::OnceLock;
 use biplane_journal::{
     Chunk, DiskOp, DiskPath, SuperblockCopy, SuperblockRecord, encode_superblock,
 };
-use biplane_wire::PartitionKey;
+use biplane_wire::{Op, PartitionKey};
 
 use super::checkpoint::CHECKPOINTS_FILE;
 use super::consumer_offsets::{self, ConsumerKey};
-use super::{ledger, purge_record, segments};
+use super::purge_record::{self, Floor};
+use super::{ledger, segments};
 
-/// Folder of the offsets of plain consumers, below the partition folder.
+/// Folder of all consumer offsets, below the partition folder.
+pub(crate) const OFFSETS: &str = "offsets";
+/// Folder of the offsets of plain consumers.
 pub(crate) const CONSUMERS: &str = "offsets/consumers";
 /// Folder of the offsets of groups.
 pub(crate) const GROUPS: &str = "offsets/groups";
 /// Suffix of files of an unfinished transfer.
 pub(crate) const STAGING: &str = ".staging";
+
+/// Suffix of a deleted offset file that `segments.table` may still list.
+pub(crate) const TOMBSTONE: &str = ".deleted";
 
 /// A file that is there while transferred state takes the place of what was, for a restart.
 pub(crate) const INSTALL_MARK: &str = "install.begun";
@@ -116,6 +122,11 @@ impl Paths {
         self.file(&key.file())
     }
 
+    /// The name that this file has from its deletion until no table lists it.
+    pub(crate) fn tombstone(&self, key: ConsumerKey) -> DiskPath {
+        self.file(&(key.file() + TOMBSTONE))
+    }
+
     /// Log and index file of the segment that starts at `start`.
     pub(crate) fn segment(&self, start: u64) -> [DiskPath; 2] {
         [self.log(start), self.index(start)]
@@ -143,10 +154,20 @@ impl Paths {
         [log, index, self.sync_dir()]
     }
 
-    /// Records the purge generation that the files have seen.
-    pub(crate) fn record_purge(&self, generation: u64, revision: u64) -> DiskOp {
+    /// Records that the purge of this generation begins at `op`.
+    pub(crate) fn begin_purge(&self, generation: u64, op: Op, revision: u64) -> DiskOp {
+        let floor = Floor::at(generation, op).encode(revision);
+        replace(self.file(purge_record::FLOOR_NAME), floor)
+    }
+
+    /// Records that the files have seen the purge of this generation, which took place at `op`.
+    pub(crate) fn record_purge(&self, generation: u64, op: Op, revision: u64) -> [DiskOp; 2] {
         let bytes = purge_record::encode(generation, revision);
-        replace(self.file(purge_record::FILE_NAME), bytes)
+        let floor = Floor::at(generation, op).encode_finished(revision);
+        [
+            replace(self.file(purge_record::FILE_NAME), bytes),
+            replace(self.file(purge_record::FLOOR_NAME), floor),
+        ]
     }
 
     /// Writes the file of a consumer offset.

@@ -1,11 +1,12 @@
 //! What a partition's folder says of purges (chapter 06 section 14.1).
 //!
-//! `purge.gen` says which purge the files have seen. It is written last of a purge and always
-//! synced. `purge.floor`, a file of this server's own, says where in the log the last purge was;
-//! it is written first, so that one that is cut short can be finished. Both are keyed by the
-//! partition's incarnation: a record left behind by an earlier one can neither swallow a purge
-//! nor cause one.
+//! `purge.gen` has the generation that the files have seen. It keeps Apache Iggy's format, which
+//! has no checksum, so it proves nothing by itself. `purge.floor` has a checksum. A purge writes it
+//! before it removes anything, and again with a flag when it has finished. Both files name the
+//! partition's incarnation, so that a record of an earlier one can neither hide a purge nor cause
+//! one.
 
+use biplane_journal::DiskOp;
 use biplane_wire::{Op, xxh3};
 
 /// Size of the record.
@@ -23,21 +24,23 @@ pub fn encode(generation: u64, created_revision: u64) -> [u8; FILE_BYTES] {
 
 /// The applied generation: 0 when the record is short or of another incarnation.
 pub fn decode(bytes: &[u8], created_revision: u64) -> u64 {
-    let Some((generation, rest)) = bytes.split_first_chunk::<8>() else {
-        return 0;
-    };
-    match rest.first_chunk::<8>() {
-        Some(revision) if u64::from_le_bytes(*revision) == created_revision => {
-            u64::from_le_bytes(*generation)
-        }
-        _ => 0,
-    }
+    generation(bytes, created_revision).unwrap_or(0)
+}
+
+/// The same, with `None` for such a record.
+pub(crate) fn generation(bytes: &[u8], created_revision: u64) -> Option<u64> {
+    let (generation, rest) = bytes.split_first_chunk()?;
+    let revision = u64::from_le_bytes(*rest.first_chunk()?);
+    (revision == created_revision).then(|| u64::from_le_bytes(*generation))
 }
 
 /// Name of the file that says where the last purge was.
 pub const FLOOR_NAME: &str = "purge.floor";
 /// Size of that file.
 pub const FLOOR_BYTES: usize = 40;
+
+/// The fourth word of a finished purge. Releases up to 0.5.0 write 0 there and ignore the word.
+const FINISHED: u64 = 4;
 
 /// Where the last purge was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +56,15 @@ pub struct Floor {
 }
 
 impl Floor {
+    pub(crate) fn at(generation: u64, op: Op) -> Self {
+        Self {
+            generation,
+            op,
+            is_ahead: false,
+            is_unmarked: false,
+        }
+    }
+
     /// The file's bytes.
     pub fn encode(&self, created_revision: u64) -> [u8; FLOOR_BYTES] {
         let unsaid = match (self.is_ahead, self.is_unmarked) {
@@ -60,7 +72,16 @@ impl Floor {
             (false, true) => 2,
             (false, false) => 0,
         };
-        let fields = [self.generation, created_revision, self.op.0, unsaid];
+        self.encode_state(unsaid, created_revision)
+    }
+
+    /// The file's bytes once the folder has no message or consumer offset from before the purge.
+    pub(crate) fn encode_finished(&self, created_revision: u64) -> [u8; FLOOR_BYTES] {
+        self.encode_state(FINISHED, created_revision)
+    }
+
+    fn encode_state(&self, state: u64, created_revision: u64) -> [u8; FLOOR_BYTES] {
+        let fields = [self.generation, created_revision, self.op.0, state];
         let mut out = [0; FLOOR_BYTES];
         for (bytes, field) in out.chunks_exact_mut(8).zip(fields) {
             bytes.copy_from_slice(&field.to_le_bytes());
@@ -84,9 +105,24 @@ impl Floor {
             generation: field(0)?,
             op: Op(field(16)?),
             is_ahead: field(24)? == 1,
-            is_unmarked: field(24)? != 0,
+            is_unmarked: matches!(field(24)?, 1 | 2),
         })
     }
+}
+
+/// Whether the bytes of an intact floor say that its purge has finished.
+pub(crate) fn is_finished(floor: &[u8]) -> bool {
+    floor.get(24..32) == Some(&FINISHED.to_le_bytes())
+}
+
+/// Whether `op` records a finished purge. That write may fail, so that a full disk blocks neither a
+/// purge nor a start: the folder is then like one of an older release, and the next start repeats
+/// it.
+pub(crate) fn is_proof(op: &DiskOp) -> bool {
+    let DiskOp::Replace { path, data } = op else {
+        return false;
+    };
+    path.name() == FLOOR_NAME && data.iter().any(|chunk| is_finished(chunk.slices()[0]))
 }
 
 #[cfg(test)]
@@ -96,10 +132,9 @@ mod tests {
     #[test]
     fn floor_is_read_back_and_damage_or_another_incarnation_is_not() {
         let floor = Floor {
-            generation: 2,
-            op: Op(9),
             is_ahead: true,
             is_unmarked: true,
+            ..Floor::at(2, Op(9))
         };
         let bytes = floor.encode(57);
         assert_eq!(Floor::decode(&bytes, 57), Some(floor));
@@ -112,6 +147,9 @@ mod tests {
             };
             assert_eq!(Floor::decode(&said.encode(57), 57), Some(said));
         }
+        let finished = floor.encode_finished(57);
+        assert_eq!(Floor::decode(&finished, 57), Some(Floor::at(2, Op(9))));
+        assert!(is_finished(&finished) && !is_finished(&bytes));
         assert_eq!(Floor::decode(&bytes, 58), None);
         assert_eq!(Floor::decode(&bytes[..39], 57), None);
         for at in 0..FLOOR_BYTES {

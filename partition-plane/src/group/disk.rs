@@ -72,7 +72,7 @@ impl Group {
         self.settle(cx);
     }
 
-    fn on_shared_queue(&mut self, done: DiskCompletion, cx: &mut Context) {
+    fn on_shared_queue(&mut self, mut done: DiskCompletion, cx: &mut Context) {
         let is_locked = self.is_moving_files();
         let (part, storage) = (&mut self.part, &mut self.storage);
         match storage.shedder.complete(&done, part, cx) {
@@ -96,7 +96,7 @@ impl Group {
         } else if done.queue == part.queues.files() {
             self.on_file(&done, cx);
         } else if done.queue == part.queues.offsets() {
-            if let Some(key) = storage.offsets.complete(&done, part, cx) {
+            if let Some(key) = storage.offsets.complete(&mut done, part, cx) {
                 if done.result.is_ok() {
                     storage.syncer.note(Some(key), part, cx);
                     storage.owe_offset(part, cx);

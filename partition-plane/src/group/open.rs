@@ -13,6 +13,7 @@ use super::waking::Clock;
 use crate::clients::lines::Lines;
 use crate::clients::polls::Polls;
 use crate::clients::requests::Clients;
+use crate::config::options::{Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
@@ -88,8 +89,7 @@ impl Group {
             part.ledger.scrubbed = ScrubPlace::finished(cx.wall_micros);
         }
         part.faults = std::mem::take(&mut found.faults);
-        cx.findings.scrub.found +=
-            (part.faults.lost_offsets.len() + found.damaged_files.len()) as u64;
+        report_damage(&found, &part, cx);
         let mut checkpoints = Checkpoints::default();
         if in_memory {
             checkpoints = resume(&mut part, &mut found, records.last(), known, cx);
@@ -112,6 +112,7 @@ impl Group {
             replica.amnesia_marked(&mut part.state, &mut cx.scratch.vsr);
         }
         let mut storage = Storage::new(superblock, PrepareLog::new(wal, &part), checkpoints, cx);
+        storage.offsets.adopt_tombstones(&found.tombstones);
         storage.replay(&records, &mut part, cx);
         // What the last process wrote and did not sync looks like the rest.
         let is_urgent = part.ledger.lacks_end || part.spec.options.needs_prepare_log();
@@ -123,7 +124,7 @@ impl Group {
         if found.views.is_some()
             || !found.damaged_files.is_empty()
             || storage.checkpoints.needs_sync()
-            || found.lists_deleted_offsets
+            || found.has_outdated_keys
             || found.lacks_gap_runs
         {
             storage.syncer.schedule(&part, cx);
@@ -133,7 +134,12 @@ impl Group {
             clients: Clients::default(),
             lines: Lines::default(),
             polls: Polls::default(),
-            purge: Purge::new(found.applied_generation, &mut part, cx.now),
+            purge: Purge::new(
+                found.applied_generation,
+                found.is_generation_in_doubt,
+                &mut part,
+                cx.now,
+            ),
             transfer: Transfer::new(&part, cx).resume(&mut found),
             offers: Offers::default(),
             older: Older::new(may_lack_base),
@@ -157,6 +163,25 @@ impl Group {
         group.settle(cx);
         Ok(group)
     }
+}
+
+/// Logs and counts the damaged files that the start has found.
+fn report_damage(found: &Recovered, part: &Partition, cx: &mut Context) {
+    let group = part.id();
+    let replaced = found.damaged_files.iter().map(String::as_str);
+    for file in replaced.chain(found.redundant_files.iter().copied()) {
+        tracing::warn!(%group, file, "a damaged or missing file is rebuilt");
+        cx.findings.scrub.found += 1;
+    }
+    for name in &found.lost_files {
+        cx.findings.note_loss(Loss {
+            group,
+            cause: LossCause::FileDamaged,
+            next_offset: part.state.committed_next,
+            file: Some(part.paths.file(name).to_string()),
+        });
+    }
+    cx.findings.scrub.found += (part.faults.lost_offsets.len() + found.lost_files.len()) as u64;
 }
 
 /// Puts a replica whose log is in memory at its position, and has the files of consumer offsets

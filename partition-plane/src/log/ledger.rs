@@ -1,8 +1,11 @@
 //! What a running partition writes into its ledger files.
 
+use std::collections::BTreeSet;
+
 use biplane_journal::DiskOp;
 
 use super::partition::Partition;
+use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::ledger::{self, End, Table};
 use crate::format::paths;
 use crate::format::segments::Segment;
@@ -30,6 +33,7 @@ impl Partition {
             synced: ledger.synced.clone(),
             sum: ledger.synced_sum,
             scrubbed: ledger.scrubbed,
+            checkpoint_op: ledger.checkpoint_op,
         };
         end.write(&self.paths, self.spec.created_revision, sync)
     }
@@ -57,13 +61,13 @@ impl Partition {
 
     /// The table without its segments.
     pub(crate) fn table_notes(&self) -> Table {
-        let mut keys = self.state.offsets.keys();
-        keys.extend(&self.faults.lost_offsets);
+        let keys = Vec::from_iter(self.ledger.offset_files.iter().copied());
         // One segment without gap batches needs no table.
         let gap_runs = self.segments.gap_runs.complete();
         Table {
             gap_runs: gap_runs.filter(|runs| !runs.is_empty() || self.segments.count() > 1),
             damaged: self.faults.segments().into_iter().collect(),
+            has_exact_keys: self.ledger.keeps_tombstones && !keys.is_empty(),
             keys,
             ..Table::default()
         }
@@ -95,6 +99,14 @@ impl Partition {
         self.faults.retain(stay);
         self.faults.lost_offsets.clear();
         ledger::reset(&self.paths)
+    }
+
+    /// The consumer offsets that may have a file. The caller removes or replaces all those files.
+    pub(crate) fn take_offset_files(&mut self) -> BTreeSet<ConsumerKey> {
+        let mut keys = std::mem::take(&mut self.ledger.offset_files);
+        keys.extend(self.state.offsets.keys());
+        keys.extend(self.state.offsets.dirty_keys());
+        keys
     }
 
     /// Offset of the last message that a poll may return. Without peers a message is visible only

@@ -9,8 +9,8 @@ use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
 use super::context::Context;
 use super::io::Output;
 use super::queues::Queues;
-use crate::format::owner;
 use crate::format::removal::{self, Reason};
+use crate::format::{owner, purge_record};
 
 /// What became of a completion handed to a script.
 #[derive(Debug, PartialEq, Eq)]
@@ -100,7 +100,8 @@ impl Script {
             self.tick(cx);
             return Progress::Running;
         }
-        let may_fail = self.steps.current().is_some_and(owner::is_write);
+        let may_fail = (self.steps.current())
+            .is_some_and(|op| owner::is_write(op) || purge_record::is_proof(op));
         if let Err(error) = &done.result
             && !may_fail
             && !(may_be_missing && error.kind == DiskErrorKind::NotFound)

@@ -23,7 +23,7 @@ use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::paths::{INSTALL_MARK, Paths};
-use crate::format::purge_record;
+use crate::format::purge_record::{self, Floor};
 use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, log_name};
 use crate::format::tail::Record;
 use crate::log::lease::Lease;
@@ -122,7 +122,10 @@ impl<'a> StoppedNode<'a> {
     /// The ops that only the tail log has.
     fn tail_of(&self, spec: &GroupSpec, found: &mut Recovered) -> Vec<Record> {
         let inherited = &self.shared.tail.inherited;
-        found.continue_with(inherited.get((spec.group, spec.created_revision)))
+        let records = inherited.get((spec.group, spec.created_revision));
+        let mut chain = found.continue_with(records);
+        chain.extend(found.stranded(records));
+        chain
     }
 
     /// What the node lacks of this partition.
@@ -152,8 +155,8 @@ impl<'a> StoppedNode<'a> {
         (has_run && dormant.damage().is_none() && has_no_row && is_gone).then_some(Lack::Directory)
     }
 
-    /// As [`recovery::verify`]. After a clean stop a missing offset file is damage too. So is an
-    /// unreadable end of an earlier release's segments, whose offsets end at `u64::MAX`.
+    /// As [`recovery::verify`]. An unreadable end of an earlier release's segments is damage too,
+    /// and so are lost checkpoints. The offsets of both end at `u64::MAX`.
     ///
     /// # Errors
     ///
@@ -171,6 +174,7 @@ impl<'a> StoppedNode<'a> {
         let settings = (&Limits::default(), &options);
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         self.shared.disown_leftovers(spec, &mut found);
+        let records = self.tail_of(spec, &mut found);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
         let tail = self.damaged_tail(spec, &found);
         damage.extend(tail.map_err(|error| error.to_string())?);
@@ -179,12 +183,18 @@ impl<'a> StoppedNode<'a> {
             damage.push(log);
         }
         let written = found.segments.last().map_or(0, |segment| segment.next);
-        let records = self.tail_of(spec, &mut found);
         let recorded = records.iter().map(|record| &record.prepare);
         let logged = recorded.chain(found.log.prepares_above(found.applied()));
         let batches = logged.filter_map(BatchHeader::of_prepare);
+        let mut end = written;
         for held in batches.filter(|batch| batch.base_offset >= written) {
             progress(held.length);
+            end = held.meta().next_offset();
+        }
+        // Everything up to there can still be read.
+        let is_of_end = |it: &&mut Damage| it.file == CHECKPOINTS_FILE && !it.is_redundant;
+        if let Some(lost) = damage.iter_mut().find(is_of_end) {
+            lost.offsets = Some(end..u64::MAX);
         }
         Ok(damage)
     }
@@ -247,7 +257,14 @@ impl<'a> StoppedNode<'a> {
     ///
     /// Why the files cannot be read to their end.
     pub fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, String> {
-        let mut found = recovery::recover(self.identity, &Limits::default(), spec, self.view);
+        // This keeps the messages that only a clean stop proves newer than the last purge. After a
+        // crash, `verify` has reported them.
+        let options = RecoveryOptions {
+            stopped_cleanly: true,
+            ..RecoveryOptions::default()
+        };
+        let settings = (&Limits::default(), &options);
+        let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         self.shared.disown_leftovers(spec, &mut found);
         let records = self.tail_of(spec, &mut found);
         if let Verdict::Quarantine { reason, .. }
@@ -410,6 +427,8 @@ pub fn restored_files(
         let bytes = purge_record::encode(spec.purge_generation, spec.created_revision);
         files.push((purge_record::FILE_NAME.to_owned(), bytes.to_vec()));
     }
+    let floor = Floor::at(spec.purge_generation, Op::ZERO).encode_finished(spec.created_revision);
+    files.push((purge_record::FLOOR_NAME.to_owned(), floor.to_vec()));
     for (key, offset) in clamped {
         files.push((key.file(), consumer_offsets::encode_file(offset).to_vec()));
     }
@@ -438,6 +457,7 @@ pub fn summary_files(
         synced: active.summary(),
         sum: Some(*sum),
         scrubbed: ScrubPlace::finished(verified_at),
+        checkpoint_op: Op::ZERO,
     };
     let (sealed, sums) = (sealed.iter())
         .map(|(segment, sum)| (segment.summary(), Some(*sum)))
@@ -448,6 +468,7 @@ pub fn summary_files(
         damaged: Vec::new(),
         gap_runs: Some(Vec::new()),
         keys: contents.clamped().map(|(key, _)| key).collect(),
+        has_exact_keys: false,
     };
     vec![
         (END_NAME.to_owned(), end.encode(spec.created_revision)),

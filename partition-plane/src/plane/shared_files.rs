@@ -175,7 +175,7 @@ fn skip_lost_offsets(
     // With a persisted policy the files tell of every message that was acknowledged or polled.
     let is_in_doubt = !spec.options.needs_prepare_log()
         && !biplane_vsr::mutated!(LeaseNotSkipped)
-        && found.superblock.record.is_some()
+        && (found.superblock.record.is_some() || found.segments.iter().any(|it| it.size > 0))
         && known.is_some_and(|known| known.may_have_lost_writes(&cx.options));
     let end = found.segments.last().map_or(0, |segment| segment.next);
     if is_in_doubt || found.lost_through.is_some() {

@@ -117,6 +117,7 @@ impl Folder<'_> {
         if let Some(end) = &end {
             found.sums.set(&end.synced, end.sum);
             found.ledger.scrubbed = end.scrubbed;
+            found.ledger.checkpoint_op = end.checkpoint_op;
         }
         for (at, segment) in table.sealed.iter().enumerate() {
             found
@@ -154,6 +155,7 @@ impl Folder<'_> {
             end,
             sealed,
         };
+        found.has_all_writes = record.has_all_writes;
         Ok((record, table))
     }
 

@@ -3,6 +3,10 @@
 //! It is the last one whose messages the segments have. What was written after it is cut, because
 //! nothing says which ops made it; the peers send it again. Synced messages are never cut: without
 //! a checkpoint that covers them the replica has no position.
+//!
+//! A power cut may tear the last entries, but none that `segments.end` records as synced. A file
+//! that lacks one of those is damaged. Its intact entries would take the messages and consumer
+//! offsets back to an earlier op, so the replica keeps its files and has no position.
 
 use biplane_journal::{Chunk, DiskOp};
 
@@ -19,12 +23,14 @@ pub(super) struct Checkpoints {
     /// `None` without a file.
     len: Option<u64>,
     entries: Vec<Entry>,
+    /// What follows them is an entry that was written to its end, and does not verify.
+    has_bad_entry: bool,
 }
 
 impl Checkpoints {
-    /// The purge generation of the last entry, which a purge writes before it removes anything.
-    pub(super) fn generation(&self) -> u64 {
-        self.entries.last().map_or(0, |it| it.checkpoint.generation)
+    /// The last intact entry. A purge writes one before it removes anything.
+    pub(super) fn last(&self) -> Option<&Checkpoint> {
+        self.entries.last().map(|entry| &entry.checkpoint)
     }
 }
 
@@ -32,19 +38,35 @@ impl Folder<'_> {
     pub(super) fn read_checkpoints(&self) -> Result<Checkpoints, Unreadable> {
         let path = self.paths.file(CHECKPOINTS_FILE);
         let bytes = scan::read(self.view, &path, 0, u64::MAX)?;
+        let entries = checkpoint::decode(&bytes, self.spec.created_revision);
+        let intact = entries.last().map_or(0, |entry| entry.end as usize);
         Ok(Checkpoints {
             len: self.view.len(&path)?,
-            entries: checkpoint::decode(&bytes, self.spec.created_revision),
+            entries,
+            has_bad_entry: checkpoint::begins_with_whole_entry(&bytes[intact..]),
         })
     }
 
     /// Brings the segments that were found back to their checkpoint.
     pub(super) fn restore_checkpoint(
         &self,
-        Checkpoints { len, mut entries }: Checkpoints,
+        checkpoints: Checkpoints,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
+        let (len, mut entries) = (checkpoints.len, checkpoints.entries);
         (found.checkpoint, found.checkpoints_len) = (None, len.map(|_| 0));
+        let ops = entries.iter().map(|entry| entry.checkpoint.op);
+        let lacks_synced = ops.max().unwrap_or_default() < found.ledger.checkpoint_op;
+        let has_rotted = checkpoints.has_bad_entry && found.has_all_writes;
+        if !found.is_partial && (lacks_synced || has_rotted) {
+            // A clean stop has written every applied op to the segments and the offset files.
+            if self.options.stopped_cleanly {
+                found.redundant_files.push(CHECKPOINTS_FILE);
+            } else {
+                found.lost_files.push(CHECKPOINTS_FILE);
+            }
+            return Ok(());
+        }
         let first = found.segments.first().map_or(0, |segment| segment.start);
         let end = found.segments.last().map_or(0, |segment| segment.next);
         let starts_empty = match entries.first() {

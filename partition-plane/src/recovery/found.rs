@@ -100,8 +100,12 @@ pub struct Recovered {
     pub(crate) marks: Vec<BatchMark>,
     pub(crate) offsets: Vec<(ConsumerKey, u64)>,
     pub(crate) applied_generation: u64,
+    /// No checksum backs that generation, and it is above the one in metadata.
+    pub(crate) is_generation_in_doubt: bool,
     /// Where the last purge was.
     pub(crate) purged: Option<Floor>,
+    /// `purge.floor` says that this purge has finished.
+    pub(super) is_purge_finished: bool,
     pub(crate) log: RecoveredLog,
     /// Transferred state was taking the place of what was: some of both may be missing.
     pub(crate) is_partial: bool,
@@ -124,8 +128,16 @@ pub struct Recovered {
     pub(crate) torn_folders: Vec<TornFolder>,
     pub(crate) ledger: Ledger,
     pub(crate) faults: Faults,
-    /// The table lists consumer offsets that were deleted before a crash.
-    pub(crate) lists_deleted_offsets: bool,
+    /// The table does not list the offset files that the folder has.
+    pub(crate) has_outdated_keys: bool,
+    /// The deleted consumer offsets that have left a tombstone.
+    pub(crate) tombstones: Vec<ConsumerKey>,
+    /// The last process was only killed: the files have all that it wrote, synced or not.
+    pub(super) has_all_writes: bool,
+    /// Damaged or missing files that may have cost data.
+    pub(crate) lost_files: Vec<&'static str>,
+    /// Damaged or missing files whose content other files have too.
+    pub(crate) redundant_files: Vec<&'static str>,
     /// Damaged files that the repairs replace.
     pub(crate) damaged_files: Vec<String>,
     /// The start drops index entries of the synced segment that are wrong, and not merely blank.
@@ -159,7 +171,9 @@ impl Recovered {
             marks: Vec::new(),
             offsets: Vec::new(),
             applied_generation: 0,
+            is_generation_in_doubt: false,
             purged: None,
+            is_purge_finished: false,
             log: RecoveredLog::default(),
             is_partial: false,
             // Nothing was acknowledged without files.
@@ -177,7 +191,11 @@ impl Recovered {
             torn_folders: Vec::new(),
             ledger: Ledger::new(),
             faults: Faults::default(),
-            lists_deleted_offsets: false,
+            has_outdated_keys: false,
+            tombstones: Vec::new(),
+            has_all_writes: false,
+            lost_files: Vec::new(),
+            redundant_files: Vec::new(),
             damaged_files: Vec::new(),
             drops_wrong_entries: false,
             has_forgotten: false,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 
-use biplane_wire::GroupId;
+use biplane_wire::{GroupId, Op};
 
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::ledger::ScrubPlace;
@@ -44,6 +44,14 @@ pub(crate) struct Ledger {
     pub(crate) lacks_end: bool,
     /// Counts the purges and installs: work that began before one is void.
     pub(crate) epoch: u64,
+    /// The op in `purge.floor`.
+    pub(crate) purged_at: Op,
+    /// See [`End::checkpoint_op`](crate::format::ledger::End::checkpoint_op).
+    pub(crate) checkpoint_op: Op,
+    /// The consumer offsets whose file was written, and whose removal has not begun.
+    pub(crate) offset_files: BTreeSet<ConsumerKey>,
+    /// The deletion of such a file leaves a tombstone, so the table may call its keys exact.
+    pub(crate) keeps_tombstones: bool,
 }
 
 impl Ledger {
@@ -63,6 +71,10 @@ impl Ledger {
             anchored: None,
             lacks_end: false,
             epoch: 0,
+            purged_at: Op::ZERO,
+            checkpoint_op: Op::ZERO,
+            offset_files: BTreeSet::new(),
+            keeps_tombstones: false,
         }
     }
 
@@ -71,6 +83,9 @@ impl Ledger {
         *self = Self {
             epoch: self.epoch + 1,
             scrubbed: self.scrubbed,
+            purged_at: self.purged_at,
+            offset_files: std::mem::take(&mut self.offset_files),
+            keeps_tombstones: self.keeps_tombstones,
             ..Self::new()
         };
     }
@@ -228,6 +243,8 @@ pub struct Damage {
     pub file: String,
     /// The messages that cannot be read; `None` for a file without messages.
     pub offsets: Option<Range<u64>>,
+    /// Other files have all that this one had, so no data is missing.
+    pub is_redundant: bool,
 }
 
 impl Damage {
@@ -236,6 +253,7 @@ impl Damage {
             group,
             file: segments::log_name(hole.segment),
             offsets: Some(hole.offsets.clone()),
+            is_redundant: false,
         }
     }
 
@@ -244,6 +262,7 @@ impl Damage {
             group,
             file,
             offsets: None,
+            is_redundant: false,
         }
     }
 }

@@ -10,7 +10,7 @@ use biplane_journal::DiskOp;
 use super::*;
 use crate::config::limits::DurabilityPolicy::{Persisted, Replicated};
 use crate::config::limits::TopicOptions;
-use crate::format::consumer_offsets::encode_file;
+use crate::format::consumer_offsets::{ConsumerKey, encode_file};
 use crate::format::segments::IndexEntry;
 use crate::format::testing::{T, segment_of_two, stamped};
 

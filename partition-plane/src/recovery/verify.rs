@@ -42,6 +42,16 @@ pub(crate) fn verify_found(
     }
     let of_file = |file| Damage::of_file(spec.group, file);
     let mut damage: Vec<_> = found.damaged_files.iter().cloned().map(of_file).collect();
+    damage.extend(
+        found
+            .lost_files
+            .iter()
+            .map(|name| of_file((*name).to_owned())),
+    );
+    damage.extend(found.redundant_files.iter().map(|name| Damage {
+        is_redundant: true,
+        ..of_file((*name).to_owned())
+    }));
     damage.extend(found.faults.damage(spec.group));
     let is_damaged =
         |entry: &LogEntry| matches!(entry, LogEntry::Damaged(op) if *op > found.applied());

@@ -88,6 +88,13 @@ impl Checkpoints {
         state.map_or(part.replica.commit_min(), |state| state.op)
     }
 
+    /// The op that `segments.end` should record once the entries are synced. A build that knows
+    /// neither feature may delete the checkpoints, which would then look lost.
+    pub(super) fn op_to_record(&self, part: &Partition, cx: &Context) -> Option<Op> {
+        let op = self.state.as_ref()?.op;
+        ((cx.has_file_records || cx.has_tail_log) && op != part.ledger.checkpoint_op).then_some(op)
+    }
+
     /// Whether the file has the state that a start needs to apply a record of this op.
     pub(super) fn is_parent_of(&self, header: &PrepareHeader) -> bool {
         let is_parent = |state: &Checkpoint| {
@@ -295,6 +302,7 @@ impl Checkpoints {
     pub(crate) fn rebase(&mut self, generation: u64, part: &mut Partition) {
         self.take_state(part.replica.commit_min(), None, generation, part);
         self.file.give_up();
+        part.ledger.checkpoint_op = Op::ZERO;
         self.ends_install = true;
     }
 

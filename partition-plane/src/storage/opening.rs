@@ -7,7 +7,7 @@
 use biplane_journal::{
     DiskCompletion, DiskOp, DiskPath, LoadedSuperblock, SuperblockFile, SuperblockRecord,
 };
-use biplane_wire::View;
+use biplane_wire::{Op, View};
 
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
@@ -99,6 +99,8 @@ impl Opening {
             if awaits_owner(&recovered) {
                 cx.lineage.unnamed.push_back(spec.group);
             }
+            let records = (cx.files.tail.inherited).get((spec.group, spec.created_revision));
+            recovered.salvage(records, &paths);
             repair_steps(&spec, &paths, &mut recovered, row.map(|_| first), cx)
         };
         Some(Self {
@@ -310,14 +312,17 @@ pub(super) fn folder_steps(paths: &Paths) -> [DiskOp; 2] {
 
 /// A partition that is created under a committed purge has nothing to purge: its record says so
 /// from the start, or a restart would purge what came since.
-pub(crate) fn generation_step(paths: &Paths, generation: u64, revision: u64) -> Option<DiskOp> {
-    (generation > 0).then(|| paths.record_purge(generation, revision))
+pub(crate) fn generation_step(paths: &Paths, generation: u64, revision: u64) -> Vec<DiskOp> {
+    if generation == 0 {
+        return Vec::new();
+    }
+    paths.record_purge(generation, Op::ZERO, revision).into()
 }
 
 #[cfg(test)]
 mod tests {
     use biplane_journal::Identity;
-    use biplane_wire::{Checksum, ClusterId, Op, ReplicaId};
+    use biplane_wire::{Checksum, ClusterId, ReplicaId};
 
     use super::*;
 

@@ -100,6 +100,11 @@ struct Round {
     table: Option<(Vec<u8>, u64)>,
     /// The checkpoint of that moment, if its file is to be replaced.
     checkpoint: Option<Vec<u8>>,
+    /// Its op, if the end file is behind.
+    checkpoint_op: Option<Op>,
+    /// Only that op changes in the end file. A later round syncs it, so that a steady stream of
+    /// consumer offsets pays no further sync.
+    defers_end_sync: bool,
     offsets: BTreeSet<ConsumerKey>,
     owed: Unsynced,
 }
@@ -267,6 +272,12 @@ impl Syncer {
             self.schedule(part, cx);
         }
         let has_segment = std::mem::take(&mut self.has_segment);
+        let records_end = has_segment || table.is_some();
+        let checkpoint_op = checkpoints.op_to_record(part, cx);
+        let defers_end_sync = checkpoint_op.is_some() && !records_end && !is_stopping;
+        if defers_end_sync {
+            self.schedule(part, cx);
+        }
         let mut round = Box::new(Round {
             stage: Stage::Syncing,
             position: 0,
@@ -277,10 +288,12 @@ impl Syncer {
             },
             waiting: Vec::new(),
             has_failed: false,
-            end: (has_segment || table.is_some()).then(|| part.segments.active().summary()),
+            end: records_end.then(|| part.segments.active().summary()),
             end_sum: part.segments.sums.of(part.segments.active()),
             table,
             checkpoint: checkpoints.base(part).filter(|_| !is_put_off),
+            checkpoint_op,
+            defers_end_sync,
             offsets: std::mem::take(&mut self.offsets),
             owed: std::mem::take(&mut self.owed),
         });
@@ -380,6 +393,10 @@ impl Syncer {
     fn repeat(&mut self, round: &Round, part: &mut Partition, cx: &Context) {
         if round.reach.epoch == part.ledger.epoch {
             part.ledger.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
+            if round.table.is_some() {
+                // No table has this fingerprint: the rename may or may not have happened.
+                part.ledger.table = u64::MAX;
+            }
             // Their files are written again, and synced by the round after that.
             for key in round.offsets.iter().filter(|_| round.is_of_data()) {
                 part.state.offsets.mark_dirty(*key);
@@ -480,7 +497,14 @@ impl Round {
             let rename = table::put_in_place(&part.paths);
             self.waiting.push(cx.submit(part.queues.files(), rename));
         }
+        if let Some(op) = self.checkpoint_op {
+            part.ledger.checkpoint_op = op;
+        }
         let Some(end) = self.end.take() else {
+            if self.checkpoint_op.is_some() {
+                let write = part.write_end(false, cx);
+                self.waiting.push(cx.submit(part.queues.files(), write));
+            }
             return;
         };
         let ledger = &mut part.ledger;
@@ -503,7 +527,7 @@ impl Round {
             let sync = part.paths.sync_dir();
             self.waiting.push(cx.submit(part.queues.syncs(0), sync));
         }
-        if part.ledger.is_end_unsynced {
+        if part.ledger.is_end_unsynced && !self.defers_end_sync {
             let path = part.paths.end();
             self.waiting
                 .push(cx.submit(part.queues.spool(), DiskOp::Sync { path }));

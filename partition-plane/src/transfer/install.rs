@@ -267,10 +267,15 @@ impl Install {
             InstallStep::ClearMemory if self.generation(part) == self.purged => {}
             InstallStep::ClearMemory => {
                 // A group can lose a purge with its marker, and a start would finish that one.
-                let floor = removal::discard(paths.file(FLOOR_NAME));
-                let floor = (self.generation(part) < self.purged).then_some(floor);
-                let record = paths.record_purge(self.generation(part), part.spec.created_revision);
-                self.write(floor.into_iter().chain([record]), part);
+                let generation = self.generation(part);
+                let mut steps = Vec::new();
+                if generation < self.purged {
+                    steps.push(removal::discard(paths.file(FLOOR_NAME)));
+                    part.ledger.purged_at = Op::ZERO;
+                }
+                let (op, revision) = (part.ledger.purged_at, part.spec.created_revision);
+                steps.extend(paths.record_purge(generation, op, revision));
+                self.write(steps, part);
             }
             // The prepare log is not moved: what it holds stays true of a replica that is behind.
             // A mark says to a restart that this was not finished, as the backup would.
@@ -506,8 +511,8 @@ impl Install {
         let end = self.plan.next_offset();
         let clamp = |(key, offset): (ConsumerKey, u64)| Some((key, key.within(offset, end)?));
         let rows: Vec<_> = consumers.chain(groups).filter_map(clamp).collect();
+        let mut gone = part.take_offset_files();
         let (paths, state) = (&part.paths, &mut part.state);
-        let mut gone = state.offsets.keys();
         gone.retain(|key| rows.iter().all(|row| row.0 != *key));
         let removals = gone.iter().map(|key| removal::discard(paths.offset(*key)));
         let mut steps: Vec<_> = removals.collect();
@@ -515,6 +520,7 @@ impl Install {
         for (key, offset) in rows {
             steps.push(paths.write_offset(key, offset, state.is_persisted()));
             state.offsets.restore(key, offset);
+            part.ledger.offset_files.insert(key);
         }
         steps.extend(paths.offset_folders().map(paths::sync_dir));
         self.write(steps, part);

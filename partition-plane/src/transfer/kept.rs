@@ -141,6 +141,7 @@ pub(super) fn relist(
         synced,
         sum,
         scrubbed: ledger.scrubbed,
+        checkpoint_op: ledger.checkpoint_op,
     };
     Some([
         paths::replace(part.paths.file(END_NAME), end.encode(revision)),

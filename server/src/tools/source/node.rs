@@ -287,7 +287,7 @@ impl Node<'_> {
             Ok(damage) => findings.extend(damage.into_iter().map(|it| {
                 let severity = match &it.offsets {
                     Some(offsets) if offsets.end == u64::MAX => Tail,
-                    None if it.file.ends_with(".index") => Bookkeeping,
+                    None if it.is_redundant || it.file.ends_with(".index") => Bookkeeping,
                     _ => Data,
                 };
                 Finding {

@@ -1,0 +1,84 @@
+//! The files of consumer offsets after a restart, compared with the list in `segments.table`.
+
+use std::collections::BTreeSet;
+
+use super::damage::Unreadable;
+use super::{Folder, RECORD_BYTES_MAX, Recovered, scan};
+use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
+use crate::format::ledger::Table;
+use crate::format::paths::{CONSUMERS, GROUPS, TOMBSTONE};
+use crate::format::removal;
+
+impl Folder<'_> {
+    pub(super) fn read_offsets(
+        &self,
+        table: &Table,
+        found: &mut Recovered,
+    ) -> Result<(), Unreadable> {
+        let files = self.list_offsets(found)?;
+        let mut listed = BTreeSet::from_iter(table.keys.iter().copied());
+        found.has_outdated_keys = listed != files;
+        for key in &found.tombstones {
+            listed.remove(key);
+        }
+        for key in &files {
+            self.read_offset(*key, listed.contains(key), found)?;
+        }
+        // Without tombstones, a crash may leave a table that still lists a deleted offset.
+        if self.options.stopped_cleanly || table.has_exact_keys && !found.is_partial {
+            found.faults.lost_offsets.extend(listed.difference(&files));
+        }
+        let intact = found.offsets.iter().map(|(key, _)| key);
+        found.ledger.offset_files = intact.chain(&found.faults.lost_offsets).copied().collect();
+        found.ledger.keeps_tombstones = table.has_exact_keys;
+        Ok(())
+    }
+
+    /// The keys that have a file. Those that have a tombstone go to `found`.
+    fn list_offsets(&self, found: &mut Recovered) -> Result<BTreeSet<ConsumerKey>, Unreadable> {
+        let mut files = BTreeSet::new();
+        let consumers = (CONSUMERS, ConsumerKey::Consumer as fn(u32) -> ConsumerKey);
+        for (folder, key_of) in [consumers, (GROUPS, ConsumerKey::Group)] {
+            for entry in self.view.list(&self.paths.file(folder))? {
+                if let Some(id) = entry.name.strip_suffix(TOMBSTONE) {
+                    found.tombstones.extend(id.parse().map(key_of));
+                } else if entry.name.ends_with(".tmp") && !entry.is_dir {
+                    // A crash has interrupted the replacement of a file.
+                    let path = self.paths.file(folder).join(&entry.name);
+                    found.repairs.extend(path.map(removal::discard));
+                } else {
+                    files.extend(entry.name.parse().map(key_of));
+                }
+            }
+        }
+        Ok(files)
+    }
+
+    fn read_offset(
+        &self,
+        key: ConsumerKey,
+        is_listed: bool,
+        found: &mut Recovered,
+    ) -> Result<(), Unreadable> {
+        let path = self.paths.offset(key);
+        let bytes = scan::read(self.view, &path, 0, RECORD_BYTES_MAX)?;
+        // A `persisted` offset gets its name only when it is synced.
+        let may_be_unwritten =
+            !is_listed && !self.options.stopped_cleanly && !self.spec.options.needs_prepare_log();
+        if let FileValue::Offset(offset) = consumer_offsets::decode_file(&bytes) {
+            // With the replicated policy a file may be ahead of the messages.
+            let end = found.segments.last().map_or(0, |segment| segment.next);
+            found
+                .offsets
+                .push((key, key.within(offset, end).unwrap_or(0)));
+        } else if bytes.is_empty() && may_be_unwritten {
+            // The crash came between the creation of the file and its first write or sync.
+            found.repairs.push(removal::discard(path));
+        } else {
+            // The file stays until the group has repaired it or given it up.
+            self.keep_copy(&key.file(), 0..RECORD_BYTES_MAX, found)?;
+            found.faults.lost_offsets.insert(key);
+        }
+        Ok(())
+    }
+}

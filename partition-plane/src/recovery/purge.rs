@@ -1,0 +1,208 @@
+//! Which purge a folder has seen, and whether a crash has interrupted it.
+//!
+//! `purge.gen` has no checksum, and a purge writes it last. So a missing or low one fits both an
+//! interrupted purge and a damaged file, and other files have to decide. Messages are removed only
+//! if those show that nothing was written after the purge began, or that a log still has it.
+
+use biplane_wire::{Op, PrepareHeader};
+
+use super::damage::Unreadable;
+use super::{Folder, RECORD_BYTES_MAX, Recovered, scan};
+use crate::format::checkpoint::Checkpoint;
+use crate::format::ledger;
+use crate::format::marker::Marker;
+use crate::format::paths::{self, OFFSETS};
+use crate::format::purge_record::{self, FILE_NAME, FLOOR_NAME, Floor};
+use crate::format::removal::Reason;
+
+/// What becomes of the messages and consumer offsets in the folder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Data {
+    Stays,
+    Goes,
+}
+
+/// How far a purge has come that `purge.gen` does not name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Finished,
+    Interrupted,
+    /// An older release has written the floor, and then crashed at an unknown time.
+    Unknown,
+}
+
+impl Folder<'_> {
+    pub(super) fn read_floor(&self, found: &mut Recovered) -> Result<(), Unreadable> {
+        let path = self.paths.file(FLOOR_NAME);
+        let bytes = scan::read(self.view, &path, 0, RECORD_BYTES_MAX)?;
+        found.purged = Floor::decode(&bytes, self.spec.created_revision);
+        found.is_purge_finished = found.purged.is_some() && purge_record::is_finished(&bytes);
+        if found.purged.is_none() && self.view.len(&path)?.is_some() {
+            found.redundant_files.push(FLOOR_NAME);
+        }
+        Ok(())
+    }
+
+    /// Finds the generation of the folder, finishes an interrupted purge, and repairs both records.
+    /// `checkpoint` is the last one, if the partition has any that describes its files.
+    pub(super) fn recover_purge(
+        &self,
+        checkpoint: Option<&Checkpoint>,
+        found: &mut Recovered,
+    ) -> Result<Data, Unreadable> {
+        let (path, revision) = (self.paths.file(FILE_NAME), self.spec.created_revision);
+        let bytes = scan::read(self.view, &path, 0, RECORD_BYTES_MAX)?;
+        let readable = purge_record::generation(&bytes, revision);
+        let stored = readable.unwrap_or(0);
+        let of_floor = found.purged.map(|floor| floor.generation);
+        let proven = of_floor.max(checkpoint.map(|it| it.generation));
+        // A state transfer of an older release raises `purge.gen` and leaves the floor.
+        let is_current = self.node.replica_count == 1 || checkpoint.is_some();
+        let mut data = Data::Stays;
+        if let Some(generation) = proven.filter(|proven| *proven >= stored || is_current) {
+            found.applied_generation = generation;
+            if generation > stored {
+                data = self.finish_purge(self.progress(checkpoint, found)?, found)?;
+            }
+            if generation != stored && data == Data::Stays {
+                found.redundant_files.push(FILE_NAME);
+            }
+        } else {
+            // A single node writes the file only after a purge, so never with generation 0.
+            let is_plausible = readable.is_some() && (stored > 0 || self.node.replica_count > 1);
+            let is_damaged = !is_plausible && self.view.len(&path)?.is_some();
+            self.accept_unproven(stored, is_damaged, found);
+        }
+        if found.purged.is_none() {
+            self.find_floor_in_log(found)?;
+        }
+        found.ledger.purged_at = found.purged.map_or(Op::ZERO, |floor| floor.op);
+        if let Some(checkpoint) = checkpoint.filter(|_| data == Data::Goes) {
+            // The crash may have come before the floor was written.
+            found.ledger.purged_at = checkpoint.op;
+        }
+        let (generation, op) = (found.applied_generation, found.ledger.purged_at);
+        let [record, proof] = self.paths.record_purge(generation, op, revision);
+        let is_proven = of_floor == Some(generation) && found.is_purge_finished;
+        let needs_proof = generation > 0 || found.redundant_files.contains(&FLOOR_NAME);
+        found
+            .repairs
+            .extend((generation != stored).then_some(record));
+        if needs_proof && !is_proven && !found.is_generation_in_doubt {
+            found.repairs.push(proof);
+        }
+        Ok(data)
+    }
+
+    /// Only `purge.gen` has the generation: an older release has restored or installed the folder,
+    /// or its floor is lost, or it was never purged.
+    fn accept_unproven(&self, stored: u64, is_damaged: bool, found: &mut Recovered) {
+        let committed = self.spec.purge_generation;
+        // A restore writes the committed generation, and no purge has reached the folder since.
+        let is_just_restored = found.owner.is_none()
+            && found.superblock.sequence == 1
+            && (found.superblock.record).is_some_and(|record| record.offset_frontier > 0);
+        found.applied_generation = stored;
+        found.is_generation_in_doubt = stored > committed;
+        if stored < committed && (is_damaged || is_just_restored) {
+            // Purging again could take later messages. If the last purge was still due, its
+            // messages stay, so the operator has to know.
+            found.applied_generation = committed;
+            found.lost_files.push(FILE_NAME);
+        }
+    }
+
+    /// How far the purge of the applied generation has come.
+    fn progress(
+        &self,
+        checkpoint: Option<&Checkpoint>,
+        found: &Recovered,
+    ) -> Result<Progress, Unreadable> {
+        let generation = found.applied_generation;
+        let floor = found.purged.filter(|floor| floor.generation == generation);
+        if floor.is_some() && found.is_purge_finished {
+            return Ok(Progress::Finished);
+        }
+        // The entry of a flush precedes its messages, and no flush starts during a purge.
+        if let Some(checkpoint) = checkpoint.filter(|it| it.generation == generation) {
+            return Ok(finished_if(checkpoint.next_offset > 0));
+        }
+        // Until its checkpoint passes the purge, the prepare log has every later op.
+        if let Some(floor) = floor.filter(|_| self.has_log() && !found.has_forgotten) {
+            return Ok(finished_if(found.applied() > floor.op));
+        }
+        Ok(if self.view.len(&self.paths.end())? == Some(0) {
+            Progress::Interrupted
+        } else if self.options.stopped_cleanly {
+            Progress::Finished
+        } else {
+            Progress::Unknown
+        })
+    }
+
+    /// Does what is left of a purge, except for its records.
+    fn finish_purge(&self, progress: Progress, found: &mut Recovered) -> Result<Data, Unreadable> {
+        let entries = self.view.list(self.paths.dir())?.into_iter();
+        let names = entries.map(|entry| entry.name);
+        let segments = names.filter(|name| name.ends_with(".log") || name.ends_with(".index"));
+        match progress {
+            Progress::Finished => return Ok(Data::Stays),
+            Progress::Interrupted => {
+                found.repairs.extend(ledger::reset(&self.paths));
+                let remove = |name: String| Reason::Purged.remove_file(self.paths.file(&name));
+                found.repairs.extend(segments.map(remove));
+                found.repairs.push(self.paths.sync_dir());
+                self.remove_offsets(found)?;
+            }
+            Progress::Unknown => {
+                found.note(format!(
+                    "{FILE_NAME} does not say if the messages are purged"
+                ));
+                found.lost_files.push(FILE_NAME);
+                // The reset comes last: after it, a start would remove what is left.
+                self.quarantine(Reason::Damaged, segments.chain([OFFSETS.to_owned()]), found)?;
+                found.repairs.extend(ledger::reset(&self.paths));
+            }
+        }
+        if let Some(record) = &mut found.superblock.record {
+            record.offset_frontier = 0;
+        }
+        Ok(Data::Goes)
+    }
+
+    /// Removes every file in the offset folders, whatever its name.
+    fn remove_offsets(&self, found: &mut Recovered) -> Result<(), Unreadable> {
+        for folder in self.paths.offset_folders() {
+            let entries = self.view.list(&folder)?;
+            let files = entries.iter().flat_map(|entry| folder.join(&entry.name));
+            found
+                .repairs
+                .extend(files.map(|file| Reason::Purged.remove_file(file)));
+            found
+                .repairs
+                .extend((!entries.is_empty()).then(|| paths::sync_dir(folder)));
+        }
+        Ok(())
+    }
+
+    /// Without the floor, the replica would apply the purged ops in its prepare log again. The
+    /// marker in that log has the same op.
+    fn find_floor_in_log(&self, found: &mut Recovered) -> Result<(), Unreadable> {
+        let generation = found.applied_generation;
+        let marker = (found.log.prepares_above(found.applied()))
+            .find(|prepare| Marker::purge_generation(prepare) == Some(generation));
+        let Some(op) = marker.map(|prepare| prepare.header::<PrepareHeader>().op()) else {
+            return Ok(());
+        };
+        found.purged = Some(Floor::at(generation, op));
+        self.read_log(found)
+    }
+}
+
+fn finished_if(is_finished: bool) -> Progress {
+    if is_finished {
+        Progress::Finished
+    } else {
+        Progress::Interrupted
+    }
+}
