@@ -298,6 +298,21 @@ fn a_torn_last_checkpoint_is_no_damage() {
     }
 }
 
+/// Whether the nodes lack data of [`purged`], and yet are ready and report nothing.
+fn is_silently_short(world: &mut World) -> bool {
+    // Only a read finds damage in synced messages, and then the repair begins.
+    let nodes = 0..world.nodes.len();
+    nodes
+        .clone()
+        .for_each(|node| drop(world.all_messages(node)));
+    world.tick(100);
+    nodes
+        .clone()
+        .all(|node| plane(world, node).unready().next().is_none())
+        && !serves(world, 4, &[(KEY, 3)])
+        && alarms(world).is_empty()
+}
+
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn no_file_of_the_folder_loses_data_silently() {
@@ -318,8 +333,7 @@ fn no_file_of_the_folder_loses_data_silently() {
                     if missing(world).is_empty() && !restores_all(world) {
                         silent.push(format!("restore: {case}"));
                     }
-                    // A node that is not ready says why.
-                    if start(world) && !serves(world, 4, &[(KEY, 3)]) && alarms(world).is_empty() {
+                    if start(world) && is_silently_short(world) {
                         silent.push(format!("start: {case}"));
                     }
                 }
