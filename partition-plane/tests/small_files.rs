@@ -5,7 +5,7 @@ mod cases;
 
 use std::ops::ControlFlow;
 
-use biplane_journal::Fate;
+use biplane_journal::{DiskOp, Fate};
 use biplane_partition_plane::offline::{Contents, StoppedNode, restored_files};
 use biplane_partition_plane::{CHECKPOINTS_FILE, Input, LossCause};
 
@@ -322,7 +322,13 @@ fn no_file_of_the_folder_loses_data_silently() {
         .flat_map(|it| POLICIES.map(|policy| (it, policy)))
     {
         for how in ENDS {
-            let mut image = Image::of(purged(count, policy), how);
+            let mut world = purged(count, policy);
+            if count == 1 {
+                // A single node leaves this write to the kernel. The guarantees name that window.
+                let path = file("segments.end");
+                execute(&mut world.nodes[0].disk, DiskOp::Sync { path });
+            }
+            let mut image = Image::of(world, how);
             assert_costs_nothing(image.harmed(FLOOR, Harm::Delete, 0));
             let names = names(&image.disks[0], &folder());
             let cases = names.iter().flat_map(|name| HARMS.map(|what| (name, what)));

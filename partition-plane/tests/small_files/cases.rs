@@ -52,6 +52,12 @@ pub(super) enum End {
 
 pub(super) const ENDS: [End; 3] = [End::Kill, End::PowerCut, End::Stop];
 
+pub(super) fn execute(disk: &mut MemoryDisk, op: DiskOp) {
+    let (queue, token) = (QueueId(1), 1);
+    disk.submit(DiskRequest { queue, token, op });
+    disk.poll().unwrap().result.unwrap();
+}
+
 pub(super) fn harm(disk: &mut MemoryDisk, name: &str, harm: Harm) {
     let path = file(name);
     let Some(mut bytes) = disk.get(&path) else {
@@ -60,9 +66,7 @@ pub(super) fn harm(disk: &mut MemoryDisk, name: &str, harm: Harm) {
     let middle = bytes.len() / 2;
     match harm {
         Harm::Delete => {
-            let (queue, token, op) = (QueueId(1), 1, DiskOp::Remove { path });
-            disk.submit(DiskRequest { queue, token, op });
-            disk.poll().unwrap().result.unwrap();
+            execute(disk, DiskOp::Remove { path });
             return disk.crash_keeping_all();
         }
         _ if bytes.is_empty() => {}
