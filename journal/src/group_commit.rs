@@ -143,6 +143,9 @@ pub struct GroupCommit {
     /// Number of the next batch of the epoch, and where it goes.
     batch: u64,
     len: u64,
+    /// Bytes of the epoch's entries, and how many it may have.
+    entry_bytes: u64,
+    entry_bytes_max: u64,
     /// Writes that wait for the next batch.
     queued: VecDeque<DiskRequest>,
     /// Bytes of writes above [`SMALL_BYTES`] that may still be gathered.
@@ -219,6 +222,8 @@ impl GroupCommit {
             epoch: 1,
             batch: 0,
             len: BLOCK_BYTES,
+            entry_bytes: 0,
+            entry_bytes_max: u64::MAX,
             queued: VecDeque::new(),
             allowance: config.file_bytes,
             writing: None,
@@ -246,6 +251,16 @@ impl GroupCommit {
             this.flush_files(out);
         }
         this
+    }
+
+    /// Keeps the writes that only the redo files have below about `bytes`. No log can be removed,
+    /// and after a crash none can be written, until they are in place. So a host limits them to the
+    /// space that it has left on a full disk. Call this before the first [`Self::submit`].
+    pub fn limit_deferred_bytes(&mut self, bytes: u64) {
+        // Two epochs may be unretired, and each must hold any write that is gathered.
+        self.entry_bytes_max = (bytes / 2).max(2 * SMALL_BYTES);
+        let gathered_max = &mut self.config.gathered_bytes_max;
+        *gathered_max = (self.entry_bytes_max / 2).min(*gathered_max);
     }
 
     /// Takes a request of a plane. Call [`Self::flush`] once all that have arrived together have

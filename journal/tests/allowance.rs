@@ -11,13 +11,19 @@ const MEDIUM: u64 = 50_000;
 struct Log {
     commit: GroupCommit,
     len: u64,
+    /// Where the log's own file ends.
+    written: u64,
 }
 
 impl Log {
     fn new() -> Self {
         let replay = Replay::read(&MemoryDisk::new()).unwrap();
         let commit = GroupCommit::open(GroupCommitConfig::new(1), replay, &mut Vec::new());
-        Self { commit, len: 0 }
+        Self {
+            commit,
+            len: 0,
+            written: 0,
+        }
     }
 
     /// Lets `ticks` pass and appends `len` bytes; whether they went to the redo file.
@@ -37,7 +43,14 @@ impl Log {
         let is_gathered = out.is_empty();
         self.commit.flush(&mut out);
         while !out.is_empty() {
-            let DiskRequest { queue, token, .. } = out.remove(0);
+            let DiskRequest { queue, token, op } = out.remove(0);
+            if let DiskOp::Write {
+                path, offset, data, ..
+            } = op
+                && path.name() == "prepares.wal"
+            {
+                self.written = offset + Chunk::total(&data);
+            }
             let result = Ok(DiskReply::Done);
             let done = DiskCompletion {
                 queue,
@@ -88,4 +101,16 @@ fn writes_that_are_too_large_to_gather_leave_the_allowance_to_others() {
     let mut log = Log::new();
     assert!((0..20).all(|_| !log.is_gathered(0, 1 << 20)));
     assert!(log.is_gathered(0, MEDIUM));
+}
+
+#[test]
+fn no_more_than_the_limit_is_in_the_redo_files_alone() {
+    const LIMIT: u64 = 160_000;
+    let mut log = Log::new();
+    log.commit.limit_deferred_bytes(LIMIT);
+    for _ in 0..100 {
+        assert!(log.is_gathered(1, 10_000));
+        assert!(log.len - log.written <= LIMIT);
+    }
+    assert!(!log.is_gathered(100, MEDIUM), "an epoch could not hold two");
 }

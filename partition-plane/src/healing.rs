@@ -166,7 +166,7 @@ impl Healing {
     ) {
         match frame {
             ReplicaFrame::RequestStateTransfer(_) | ReplicaFrame::RequestStateChunk(_)
-                if storage.held.awaits_flush(part) && !storage.is_failing(cx) =>
+                if storage.held.awaits_flush(part) && !storage.is_failing(part, cx) =>
             {
                 self.postponed.insert(from, frame.clone());
             }

@@ -160,8 +160,9 @@ impl Storage {
     }
 
     /// Whether the disk hangs, or refuses this group's writes or syncs.
-    pub(crate) fn is_failing(&self, cx: &Context) -> bool {
+    pub(crate) fn is_failing(&self, part: &Partition, cx: &Context) -> bool {
         cx.disk.pace == DiskPace::Stalled
+            || !self.held.is_waiting() && self.spares_reserve(part, cx)
             || self.flusher.failures().max(self.syncer.failures()) >= FAILURES_MAX
     }
 
@@ -323,9 +324,20 @@ impl Storage {
         }
     }
 
+    /// Whether held messages stay in their log because the disk has only its reserve left. That
+    /// goes to the partitions that have acknowledged an op which no log has: a checkpoint can record
+    /// a consumer offset only behind all earlier messages.
+    fn spares_reserve(&self, part: &Partition, cx: &Context) -> bool {
+        if !cx.disk.is_exhausted || self.syncer.is_forced() || !self.held.has_messages(part) {
+            return false;
+        }
+        let has_synced_records = self.held.is_replayed() || self.recorder.is_synced(cx);
+        part.state.is_persisted() || has_synced_records && !self.held.precedes_client_op(part)
+    }
+
     /// Starts a flush behind its checkpoint, unless that has to wait.
     pub(crate) fn start_flush(&mut self, part: &mut Partition, cx: &mut Context) {
-        if self.checkpoints.holds_flush() {
+        if self.checkpoints.holds_flush() || self.spares_reserve(part, cx) {
             return;
         }
         self.held.release();

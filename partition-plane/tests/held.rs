@@ -331,6 +331,30 @@ fn only_so_many_partitions_hold_and_their_cohorts_take_turns() {
 }
 
 #[test]
+fn a_host_with_a_slow_disk_lowers_the_number_of_holders() {
+    let mut world = start(Limits::tiny(), TopicOptions::default(), |_| {});
+    world.nodes[0].conditions.holders_max = 2;
+    let groups = [4, 5, 6, 7, 8].map(|id| GroupId::partition(1, 2, id).unwrap());
+    let sibling = |group| GroupSpec {
+        group,
+        ..spec(world.spec.options.clone())
+    };
+    world.add_siblings(groups.map(sibling).to_vec());
+    world.tick(SETTLE_TICKS);
+    for group in groups {
+        world.submit_to(0, group, send_request_to(group, 0x55, &[text(0)]));
+    }
+    world.tick(SETTLE_TICKS);
+    let holders = [0, 1].map(|node| {
+        let states = groups
+            .iter()
+            .filter_map(|id| plane(&world, node).status(*id));
+        states.filter(|status| status.flushed_next == 0).count()
+    });
+    assert_eq!(holders, [2, 5]);
+}
+
+#[test]
 fn nothing_held_returns_after_a_purge_and_a_power_cut() {
     for ticks in [0, 1, 2, 3, SETTLE_TICKS] {
         let mut world = holding();

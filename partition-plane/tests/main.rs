@@ -10,6 +10,7 @@ mod crowd;
 mod damage;
 mod dormant;
 mod forks;
+mod full_disks;
 mod gap_batches;
 mod held;
 mod hot_path;

@@ -176,6 +176,7 @@ impl Core {
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
             Input::InodesLow(are_low) => self.lacks_inodes = are_low,
             Input::DiskRoom(bytes) => self.room.set_free(bytes),
+            Input::Syncs(totals) => self.backlog.set_sync_totals(totals),
             Input::Unwritten(bytes) => self.shards.set_unwritten(bytes),
             Input::Threads(threads) => self.shards.set_threads(threads),
             Input::ShardDone(done) => self.with_shards(|it, out| it.take_back(done, out), out),
@@ -245,6 +246,7 @@ impl Core {
         conditions.is_closed |= self.stop.is_stopping();
         conditions.is_disk_full = self.is_disk_full;
         conditions.disk_room = self.room.free();
+        conditions.holders_max = self.backlog.holders_max(self.policy.stop_ticks);
         conditions.disk_grant = self.backlog.grant();
         conditions.lacks_inodes = self.lacks_inodes;
         self.queue_shard(shard::Input::Tick(Box::new(conditions)));

@@ -393,7 +393,9 @@ fn verify_judges_the_changes_of_an_older_build_by_the_files_alone() {
     }
     assert_eq!(scene.verify(0).0, Some(3));
     let runtime = scene.cluster.nodes.data(0).join("runtime");
-    fs::remove_file(runtime.join("format.3")).unwrap();
+    for marker in ["format.3", "format.4", "levels"] {
+        fs::remove_file(runtime.join(marker)).unwrap();
+    }
     let (code, text) = scene.verify(0);
     assert_eq!(code, Some(0), "{text}");
 

@@ -2,6 +2,8 @@
 
 mod images;
 mod power_cuts;
+mod reserve;
+mod slow_stops;
 
 use std::fs;
 use std::time::{Duration, Instant};

@@ -416,9 +416,11 @@ fn single_node_starts_after_a_write_that_lost_its_first_sectors() {
 #[test]
 fn witness_is_not_believed_after_an_older_build_has_run() {
     let mut node = Single::with(3);
-    // An older build empties the runtime folder, and may cut the log without telling the witness.
+    // An older build leaves only its configuration in the runtime folder, and may cut the log
+    // without telling the witness.
     fs::remove_dir_all(node.file("runtime")).expect("the folder");
     fs::create_dir(node.file("runtime")).expect("the folder");
+    fs::write(node.file("runtime/current_config.toml"), "").expect("the file");
     harm(&node.file(LOG), 0, &stream(2), Harm::Cut);
     assert_eq!(node.streams(), 2);
     harm(&node.file(LOG), 0, &stream(1), Harm::Cut);

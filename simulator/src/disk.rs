@@ -298,7 +298,7 @@ impl VirtualDisk {
         if self.spared && !matches!(op, DiskOp::Read { .. }) {
             return None;
         }
-        if self.reserve.refuses(op) || !self.take_room(op) {
+        if !self.take_room(op) {
             return Some(self.run_out_of_room(op));
         }
         match op {

@@ -290,7 +290,8 @@ impl PlanesNode {
         let room = self.variation.budget.map_or(u64::MAX, |it| it as u64 / 2);
         let tick = [
             self.threads.on_tick(),
-            Input::DiskRoom(room),
+            Input::DiskRoom(if self.counts_as_full() { 0 } else { room }),
+            Input::Syncs(self.space.syncs),
             Input::DiskFull(self.counts_as_full()),
             Input::InodesLow(self.counts_as_full() && self.variation.budget.is_some()),
             Input::Tick,

@@ -225,8 +225,8 @@ fn stop_on_full_disks_saves_messages_in_the_reserve() {
         stage.create_topic("replicated");
         stage.write(5);
         stage.settle();
-        (0..3).for_each(|node| stage.play.fill_disk(node, true));
         stage.write(1);
+        (0..3).for_each(|node| stage.play.fill_disk(node, true));
         let exits = [2, 1, 0].map(|node| stage.try_stop(node));
         stage.expect(exits == [true; 3], "clean stops");
         for node in 0..3 {
@@ -244,8 +244,8 @@ fn stop_on_full_disks_saves_every_message_or_fails() {
         stage.create_topic("replicated");
         stage.write(5);
         stage.settle();
-        (0..3).for_each(|node| stage.play.fill_disk_and_reserve(node));
         stage.write(1);
+        (0..3).for_each(|node| stage.play.fill_disk_and_reserve(node));
         let exits = [2, 1, 0].map(|node| stage.try_stop(node));
         for node in 0..3 {
             stage.play.fill_disk(node, false);

@@ -211,6 +211,7 @@ impl GroupCommit {
     /// Whether a batch with entries of `length` bytes fits and leaves room for a note.
     fn has_room(&self, length: u64) -> bool {
         self.len + stored_len(length) + stored_len(0) <= self.config.file_bytes
+            && self.entry_bytes + length <= self.entry_bytes_max
     }
 
     /// Whether the present epoch should end: its file is full, or somebody waits for a file it
@@ -232,6 +233,7 @@ impl GroupCommit {
         self.epoch += 1;
         self.batch = 0;
         self.len = BLOCK_BYTES;
+        self.entry_bytes = 0;
         self.flush_files(out);
     }
 
@@ -259,6 +261,7 @@ impl GroupCommit {
         };
         self.batch += 1;
         self.len += stored_len(length);
+        self.entry_bytes += length;
         self.noted = self.flushed;
         self.writing = Some(writes);
         let token = self.submit_own(QUEUE_REDO, op.clone(), out);

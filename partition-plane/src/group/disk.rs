@@ -5,6 +5,7 @@ use biplane_vsr as vsr;
 use biplane_wire::Message;
 
 use super::Group;
+use crate::format::removal::Reason;
 use crate::log::acks::Obstacle;
 use crate::log::state::Keeping;
 use crate::node::context::Context;
@@ -220,7 +221,7 @@ impl Group {
     }
 
     pub(crate) fn write_held(&mut self, cx: &mut Context) {
-        self.storage.held.release();
+        self.storage.held.release_soon(cx.now);
         self.settle(cx);
     }
 
@@ -253,6 +254,9 @@ impl Group {
         if self.is_moving_files() || self.storage.flusher.is_busy() {
             return;
         }
+        if cx.disk.is_full && self.purge.awaits_marker() {
+            self.free_space(Reason::Purged, cx);
+        }
         let is_current = self.purge.allows_offsets(&self.part)
             && self.purge.applied() == self.part.spec.purge_generation;
         let generation = if is_current {
@@ -267,6 +271,24 @@ impl Group {
         {
             self.storage.syncer.hasten(cx);
         }
+    }
+
+    /// Removes the segments ahead of a committed purge or deletion, if the disk is full. The purge's
+    /// marker and the folder's removal both wait for the prepare log, which may wait for that space.
+    pub(crate) fn free_space(&mut self, reason: Reason, cx: &mut Context) {
+        let part = &self.part;
+        // An unfinished install may have left messages from after the purge.
+        let is_unknown = part.needs_state() || part.state.history.is_incomplete();
+        if !cx.disk.is_full || !part.state.is_persisted() || is_unknown || self.is_moving_files() {
+            return;
+        }
+        let (part, storage) = (&mut self.part, &mut self.storage);
+        let is_flushing = storage.flusher.is_busy();
+        if !is_flushing {
+            storage.flusher.remove_unfinished(reason, part, cx);
+        }
+        let count = part.segments.count() - usize::from(is_flushing);
+        storage.retention.remove_covered(count, reason, part, cx);
     }
 
     /// Like retention, it needs the moment between two flushes.
@@ -302,7 +324,9 @@ impl Group {
                 self.polls.abandon(&self.part, cx);
                 self.polls.forget_served(None);
                 self.clients.on_files_gone(cx);
-                self.storage.flusher.abandon();
+                let flusher = &mut self.storage.flusher;
+                flusher.remove_unfinished(Reason::Purged, &self.part, cx);
+                flusher.abandon();
                 self.repair.forget_refusal(&mut self.part);
                 self.purge.retry(cx);
             }

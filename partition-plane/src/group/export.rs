@@ -83,7 +83,7 @@ impl Group {
             }
             self.settle(cx);
         }
-        match self.storage.is_failing(cx) {
+        match self.storage.is_failing(&self.part, cx) {
             true => SyncProgress::Failing,
             false => SyncProgress::Pending,
         }

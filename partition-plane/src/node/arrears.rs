@@ -23,6 +23,8 @@ pub struct Arrears {
     pub(super) syncing_bytes: u64,
     /// Groups with unsynced bytes.
     pub(super) groups: u64,
+    /// Groups with acknowledged data of any kind that a power cut would take.
+    pub(super) unsynced_groups: u64,
 }
 
 impl Arrears {
@@ -37,6 +39,7 @@ impl Arrears {
             unwritten_bytes: self.unwritten_bytes + other.unwritten_bytes,
             syncing_bytes: self.syncing_bytes + other.syncing_bytes,
             groups: self.groups + other.groups,
+            unsynced_groups: self.unsynced_groups + other.unsynced_groups,
         }
     }
 
@@ -132,6 +135,8 @@ impl Debts {
         totals.synced_bytes += old.unsynced_bytes.saturating_sub(new.unsynced_bytes);
         totals.groups += u64::from(new.unsynced_bytes > 0);
         totals.groups -= u64::from(old.unsynced_bytes > 0);
+        totals.unsynced_groups += u64::from(new.unsynced_since.is_some());
+        totals.unsynced_groups -= u64::from(old.unsynced_since.is_some());
     }
 
     /// How many groups have unsynced bytes.

@@ -6,6 +6,7 @@
 //! Under overload, pacing keeps the node away from those bounds.
 
 use biplane_vsr::Timers;
+use biplane_vsr::constants::TICK_MICROS;
 
 use super::arrears::{Arrears, DiskPace};
 use super::pacing::{DiskGrant, Pacing};
@@ -14,6 +15,12 @@ use crate::config::options::RecoveryOptions;
 
 /// A shorter bound would hold back acknowledgements for every flush.
 const WRITE_TICKS_MIN: u64 = 5;
+
+/// Syncs that a group's round takes at least: its segment, its checkpoints and its end file.
+const ROUND_SYNCS: u64 = 3;
+/// So many groups may wait for their round on any disk. The measured rate of a disk with little to
+/// do is too low, and must not slow down a node with few partitions.
+const UNSYNCED_GROUPS_MIN: u64 = 512;
 
 /// The settings of the rule, in ticks.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +50,8 @@ pub struct DiskRule {
     pacing: Pacing,
     /// A full disk has a reason and a remedy of its own, so that time makes no stall.
     ticks_with_space: u64,
+    /// Groups whose rounds the disk can finish within the bound on syncs.
+    unsynced_groups_max: u64,
 }
 
 impl DiskRule {
@@ -61,7 +70,17 @@ impl DiskRule {
             arrears: Arrears::default(),
             pacing: Pacing::default(),
             ticks_with_space: 0,
+            unsynced_groups_max: u64::MAX,
         }
+    }
+
+    /// Takes the files that the disk syncs in a second. The disk is then also behind while more
+    /// groups wait for a sync than it can serve in time. Otherwise one message to each of thousands
+    /// of partitions would leave it minutes of work before any age shows that.
+    pub fn set_sync_rate(&mut self, per_second: u64) {
+        let bound_micros = self.bounds.of_syncs().saturating_mul(TICK_MICROS);
+        let syncs = per_second.saturating_mul(bound_micros) / 1_000_000;
+        self.unsynced_groups_max = (syncs / ROUND_SYNCS).max(UNSYNCED_GROUPS_MIN);
     }
 
     /// The pace for the next tick, by the arrears of all planes after the last one.
@@ -86,9 +105,12 @@ impl DiskRule {
             (self.arrears.unwritten_ticks + 1).checked_sub(self.bounds.of_writes()),
             (self.arrears.unsynced_ticks + 1).checked_sub(self.bounds.of_syncs()),
         );
+        let has_too_many = self.arrears.unsynced_ticks > 0
+            && self.arrears.unsynced_groups > self.unsynced_groups_max;
         match overdue.map(|ticks| ticks.min(self.ticks_with_space)) {
             Some(ticks) if ticks >= self.bounds.heartbeat_timeout => DiskPace::Stalled,
             Some(_) => DiskPace::Behind,
+            None if has_too_many => DiskPace::Behind,
             None => DiskPace::KeepsUp,
         }
     }
@@ -127,5 +149,24 @@ mod tests {
         assert_eq!(turns(unwritten, 0), [Some(19), Some(319)]);
         assert_eq!(turns(unsynced, 0), [Some(519), Some(819)]);
         assert_eq!(turns(unwritten, 1_000), [Some(19), Some(1_299)]);
+    }
+
+    #[test]
+    fn a_disk_is_behind_with_more_groups_than_it_syncs_in_time() {
+        let pace = |rate, unsynced_groups| {
+            let mut rule = DiskRule::within(BOUNDS);
+            rule.set_sync_rate(rate);
+            let arrears = Arrears {
+                unsynced_ticks: 1,
+                unsynced_groups,
+                ..Arrears::default()
+            };
+            rule.on_tick(arrears, false)
+        };
+        for (rate, most) in [(1, 512), (3_000, 5_200)] {
+            assert_eq!(pace(rate, most), DiskPace::KeepsUp);
+            assert_eq!(pace(rate, most + 1), DiskPace::Behind);
+        }
+        assert_eq!(pace(u64::MAX, 1_000_000), DiskPace::KeepsUp);
     }
 }

@@ -11,6 +11,8 @@ use super::pacing::DiskGrant;
 pub(crate) struct DiskState {
     /// Sends are refused.
     pub(crate) is_full: bool,
+    /// Messages can only be written into the host's reserve, which is too small for all of them.
+    pub(crate) is_exhausted: bool,
     /// The first offset of a consumer is refused.
     pub(crate) lacks_inodes: bool,
     /// It follows from the debts of all planes of the node.

@@ -19,7 +19,10 @@ const BLOCKS_BYTES: usize = 3 * 4096;
 #[derive(Debug)]
 pub(crate) struct Holders {
     hold_ticks: u64,
+    planes: usize,
     count_max: usize,
+    /// At most `count_max`, and less on a disk whose syncs are slow.
+    limit: usize,
     /// Four times the space that the holders of all planes may need.
     room_min: u64,
     has_room: bool,
@@ -35,7 +38,9 @@ impl Holders {
         let count_max = (options.holders_max / planes).max(1);
         Self {
             hold_ticks: options.hold_ticks,
+            planes,
             count_max,
+            limit: count_max,
             room_min: (4 * planes * count_max * (MEAN_BYTES_MAX + BLOCKS_BYTES)) as u64,
             has_room: true,
             cohorts: BTreeMap::new(),
@@ -53,17 +58,23 @@ impl Holders {
         }
     }
 
+    /// Takes the limit for the whole node. Holders above it stay until they are due, because a
+    /// slow disk could not write them much sooner.
+    pub(crate) fn set_limit(&mut self, holders: usize) {
+        self.limit = (holders / self.planes).clamp(1, self.count_max);
+    }
+
     pub(crate) fn all(&self) -> Vec<GroupId> {
         self.cohorts.values().flatten().copied().collect()
     }
 
     pub(crate) fn fits(&self, bytes: usize) -> bool {
-        self.has_room && self.bytes + bytes <= self.count_max * MEAN_BYTES_MAX
+        self.has_room && self.bytes + bytes <= self.limit * MEAN_BYTES_MAX
     }
 
     /// Makes a group a holder, if there is a place; the tick at which it is due.
     pub(crate) fn join(&mut self, group: GroupId, now: u64) -> Option<u64> {
-        if self.count >= self.count_max {
+        if self.count >= self.limit {
             return None;
         }
         let spacing = (self.hold_ticks / COHORTS).max(1);

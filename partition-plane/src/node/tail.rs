@@ -156,9 +156,14 @@ impl Tail {
         self.parcel.covers.push((incarnation, serial));
     }
 
-    /// Whether the records of this plane up to `serial` are synced. If not, the log hastens that.
+    /// Whether the records of this plane up to `serial` are synced.
+    pub(crate) fn has_synced(&self, serial: u64) -> bool {
+        self.status.synced.get(&self.plane) >= Some(&serial)
+    }
+
+    /// The same, and if they are not, the log hastens their sync.
     pub(crate) fn sync_through(&mut self, serial: u64) -> bool {
-        let is_synced = self.status.synced.get(&self.plane) >= Some(&serial);
+        let is_synced = self.has_synced(serial);
         self.parcel.wants_sync |= !is_synced;
         is_synced
     }

@@ -21,8 +21,12 @@ pub struct Conditions {
     /// The disk is too full for messages, so sends are refused.
     pub is_disk_full: bool,
     /// Bytes that messages may still take on the disk. Well before they run out, the plane stops
-    /// [holding ops](crate::RecoveryOptions::hold_ticks).
+    /// [holding ops](crate::RecoveryOptions::hold_ticks). With 0 on a full disk, it writes held
+    /// messages only if a later op could not be stored without them.
     pub disk_room: u64,
+    /// Partitions of the node whose files a stop can sync in time. No more than these begin to
+    /// hold ops.
+    pub holders_max: usize,
     /// The host takes no more writes, so those that [wait](crate::Terms::wait_ticks) are refused.
     pub is_closed: bool,
     /// From the [`DiskRule`](crate::DiskRule) of a host that [coordinates](Coordination::ByHost).
@@ -58,6 +62,7 @@ impl Conditions {
             features: Features::ALL,
             is_disk_full: false,
             disk_room: u64::MAX,
+            holders_max: usize::MAX,
             is_closed: false,
             disk_grant: DiskGrant::default(),
             lacks_inodes: false,

@@ -161,6 +161,8 @@ impl PartitionPlane {
         self.change_spread_hosts(conditions.spread_hosts);
         self.steer(conditions.lead);
         self.change_disk_full(conditions.is_disk_full);
+        self.cx.disk.is_exhausted = conditions.is_disk_full && conditions.disk_room == 0;
+        self.cx.holders.set_limit(conditions.holders_max);
         let is_full = conditions.is_disk_full || conditions.lacks_inodes;
         let room = if is_full { 0 } else { conditions.disk_room };
         for holder in self.cx.holders.set_room(room) {

@@ -365,6 +365,7 @@ impl PartitionPlane {
         };
         let (queues, was_dormant) = match slot {
             Slot::Running(running) => {
+                running.free_space(Reason::Deleted, &mut self.cx);
                 running.close(&mut self.cx);
                 (Some(running.part().queues), running.is_dormant())
             }

@@ -5,6 +5,8 @@
 //! from the prepares in memory. The segments' cursors move when all its writes completed; after
 //! a failure the same bytes are planned again at the same places.
 
+use std::collections::BTreeSet;
+
 use biplane_journal::retry::Backoff;
 use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskPath, DiskVerb};
 use biplane_wire::Op;
@@ -14,6 +16,7 @@ use super::sync::Unsynced;
 use crate::config::limits::Limits;
 use crate::format::batch::BatchHeader;
 use crate::format::paths::{self, Paths};
+use crate::format::removal::Reason;
 use crate::format::segments::{FlushPlan, IndexEntry};
 use crate::log::partition::Partition;
 use crate::log::resident::Resident;
@@ -41,6 +44,9 @@ pub(crate) struct Flusher {
     last_log: LastLog,
     /// The start of a full segment whose empty successor waits for the anchor.
     unrolled: Option<u64>,
+    /// The starts of the segments that failed flushes may have created. The partition does not
+    /// list them until a flush succeeds.
+    unfinished: BTreeSet<u64>,
 }
 
 /// The log file that was written last, by the start of its segment. Without peers every request may
@@ -120,6 +126,16 @@ impl Flusher {
             is_forced: self.is_forced,
             ..Self::default()
         };
+    }
+
+    /// Removes the segments that only failed flushes have written to. No flush is under way.
+    pub(crate) fn remove_unfinished(&mut self, reason: Reason, part: &Partition, cx: &mut Context) {
+        let starts = std::mem::take(&mut self.unfinished).into_iter();
+        for start in starts.filter(|start| *start > part.segments.active().start) {
+            for step in reason.remove_segment(&part.paths, start) {
+                cx.submit(part.queues.files(), step);
+            }
+        }
     }
 
     pub(crate) fn note_committed(&mut self, bytes: u64, now: u64) {
@@ -304,6 +320,8 @@ impl Flusher {
         };
         if let Some(error) = error {
             self.backoff.fail(cx.now, cx.limits.disk_pause());
+            let created = plan.parts.iter().filter(|piece| piece.creates);
+            self.unfinished.extend(created.map(|piece| piece.start));
             // A full disk fails every retry.
             let (group, failures) = (part.id(), self.failures());
             if failures.is_power_of_two() {
@@ -318,6 +336,10 @@ impl Flusher {
         part.segments.apply(plan);
         if part.spec.options.needs_prepare_log() {
             part.ledger.named = Some(part.segments.active().start);
+        }
+        if self.failures() > 0 {
+            let active = part.segments.active().start;
+            self.unfinished.retain(|start| *start > active);
         }
         self.backoff.succeed();
         let rest = part.unwritten_ops();

@@ -11,6 +11,7 @@
 
 use biplane_wire::{Message, Op, Operation, PrepareHeader};
 
+use crate::format::marker::Marker;
 use crate::log::admission;
 use crate::log::partition::Partition;
 use crate::node::arrears::earlier;
@@ -30,6 +31,8 @@ pub(crate) struct Held(Option<Box<Hold>>);
 struct Hold {
     /// The tick of its cohort. Ops that a start has replayed have none.
     due: Option<u64>,
+    /// An earlier tick at which it is released.
+    release_at: u64,
     newest: Applied,
     /// The op whose sync in the prepare log is awaited. A quorum may commit without this replica.
     unsynced: Option<Applied>,
@@ -54,6 +57,7 @@ impl Hold {
     fn new(due: Option<u64>, newest: Applied) -> Box<Self> {
         Box::new(Self {
             due,
+            release_at: NEVER,
             newest,
             unsynced: None,
             record_at: NEVER,
@@ -68,7 +72,7 @@ impl Hold {
     fn deadline(&self, cx: &Context) -> u64 {
         let patience = cx.options.sync_delay_ticks.div_ceil(4);
         let given_up = self.unsynced.map(|oldest| oldest.tick + patience);
-        earlier(self.due, given_up).unwrap_or(NEVER)
+        earlier(self.due, given_up).map_or(self.release_at, |tick| tick.min(self.release_at))
     }
 }
 
@@ -214,6 +218,25 @@ impl Held {
         if let Some(hold) = &mut self.0 {
             hold.is_released = true;
         }
+    }
+
+    /// The same with the next tick, whose conditions say whether the disk has space for them.
+    pub(crate) fn release_soon(&mut self, now: u64) {
+        if let Some(hold) = &mut self.0 {
+            hold.release_at = hold.release_at.min(now + 1);
+        }
+    }
+
+    /// Whether a start has read the held ops from the tail log.
+    pub(super) fn is_replayed(&self) -> bool {
+        self.0.as_ref().is_some_and(|hold| hold.due.is_none())
+    }
+
+    /// Whether a send or a consumer offset was applied behind the held ops.
+    pub(super) fn precedes_client_op(&self, part: &Partition) -> bool {
+        let applied = part.state.resident.iter().rev();
+        let mut later = applied.take_while(|entry| Some(entry.op) > self.newest_op());
+        later.any(|entry| Marker::of(entry.message.header(), entry.message.body()).is_none())
     }
 
     /// Follows the log and the clock. `is_synced` says whether the log has synced an op. Returns

@@ -105,6 +105,12 @@ impl Recorder {
             .is_some_and(|record| cx.files.tail.sync_through(record.serial))
     }
 
+    /// Whether the log has synced all records of the present hold.
+    pub(super) fn is_synced(&self, cx: &Context) -> bool {
+        self.newest
+            .is_some_and(|record| cx.files.tail.has_synced(record.serial))
+    }
+
     /// The group's files have the held ops, so their next sync round covers the records.
     pub(super) fn end_hold(&mut self, syncer: &mut Syncer, part: &Partition, cx: &Context) {
         self.awaited = None;

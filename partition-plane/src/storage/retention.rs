@@ -140,6 +140,20 @@ impl Retention {
         awaits_sync
     }
 
+    /// Removes the oldest `count` segments, whose messages a committed purge or deletion covers.
+    pub(crate) fn remove_covered(
+        &mut self,
+        count: usize,
+        reason: Reason,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
+        let count = count.min(rule::count_below(&part.segments, u64::MAX));
+        if count > 0 {
+            remove_oldest(count, reason, &mut self.remover, part, cx);
+        }
+    }
+
     fn retry(&mut self, cx: &Context) {
         self.due = self.due.min(cx.now + RETRY_TICKS);
     }

@@ -53,6 +53,7 @@ impl Core {
         PartitionPlane::check_shared_files(folder.view()).map_err(FileError::from)?;
         formats::upgrade(folder)?;
         levels::drop_stale(folder)?;
+        formats::mark(folder)?;
         let nodes = setup.metadata.replica_count;
         let is_new = !has_metadata(folder)? || read(folder, RESTORED_MARK)?.is_some();
         if nodes > 1 && is_new {

@@ -4,19 +4,13 @@
 //! it has acknowledged and the disk still lacks, and holds back acknowledgements by it.
 
 mod backlog;
+mod reserve;
 mod scheduler;
-
-use biplane_journal::DiskPath;
+mod sync_rate;
 
 pub(super) use self::backlog::Backlog;
 pub(crate) use self::backlog::DiskReport;
+pub(super) use self::reserve::redo_share;
+pub use self::reserve::{holds_messages, reserve_floor};
 pub use self::scheduler::{Job, Scheduler};
-
-/// Whether a file is a segment, an index, a prepare log, the tail log or staged by a transfer.
-/// A driver keeps these out of the space that it has reserved for a full disk.
-#[must_use]
-pub fn holds_messages(path: &DiskPath) -> bool {
-    let path = path.as_str();
-    let marks = [".log", ".index", "/prepares-", ".staging", ".tail"];
-    path.starts_with("streams/") && marks.iter().any(|mark| path.contains(mark))
-}
+pub use self::sync_rate::SyncTotals;

@@ -78,6 +78,9 @@ pub enum Input {
     LinkLoad(ReplicaId, LinkLoad),
     /// Whether the disk has too few inodes for more files.
     InodesLow(bool),
+    /// What the disk has synced so far; it comes before each tick.
+    #[doc(hidden)]
+    Syncs(super::disk::SyncTotals),
 }
 
 /// An order of `biplane drain`, `biplane lead` or `biplane freeze`.

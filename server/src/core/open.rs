@@ -80,7 +80,7 @@ impl Core {
             plane
         };
         let planes = (0..setup.shards.clamp(1, SHARDS_MAX)).map(new_plane);
-        let shards = Shards::open(
+        let mut shards = Shards::open(
             planes.collect(),
             setup.memory,
             setup.shard_job_bytes_min,
@@ -88,6 +88,7 @@ impl Core {
             replay,
             disk,
         );
+        shards.limit_redo(super::disk::redo_share(setup.reserve_bytes));
         let mut core = Self {
             policy: setup.policy,
             agreement: Agreement::new(

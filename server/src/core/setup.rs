@@ -36,6 +36,8 @@ pub struct Setup {
     pub partition_options: partition::RecoveryOptions,
     /// Of the group commit of partitions.
     pub commit: GroupCommitConfig,
+    /// The disk space that the driver releases when the disk is full.
+    pub(crate) reserve_bytes: u64,
     /// Shards among which the partition groups are divided, 1 to
     /// [`SHARDS_MAX`](super::SHARDS_MAX). It may differ at every start.
     pub shards: usize,
@@ -171,6 +173,7 @@ impl Setup {
             partitions: partition_config(config, &identity, seed ^ 1),
             partition_options,
             commit: GroupCommitConfig::new(salt),
+            reserve_bytes: u64::MAX,
             shards: 1,
             shard_job_bytes_min: SHARD_JOB_BYTES_MIN,
             first_tick: 0,

@@ -136,6 +136,11 @@ impl Shards {
         }
     }
 
+    /// See [`GroupCommit::limit_deferred_bytes`].
+    pub(super) fn limit_redo(&mut self, bytes: u64) {
+        self.commit.limit_deferred_bytes(bytes);
+    }
+
     pub(super) fn set_wall_clock(&mut self, wall_micros: u64) {
         self.wall_micros = wall_micros;
     }

@@ -53,9 +53,6 @@ pub use boot::{Settings, StopHandle};
 pub use boot_error::BootError;
 pub use local::{Addresses, LocalCluster};
 
-/// The configuration in effect, which every build writes into the runtime folder at its start.
-pub(crate) const CURRENT_CONFIG: &str = "current_config.toml";
-
 /// Everything that arrives at the loop.
 struct Inbox {
     bell: Arc<Bell>,

@@ -21,10 +21,10 @@ use serde_json::Value;
 use super::deadline::parse_timeout;
 use super::words;
 use crate::config::{Config, Identity, RosterNode, Variables};
+use crate::core::boot::formats::CURRENT_CONFIG;
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::hosts::Host;
 use crate::driver::net::tls::{self, Findings, TlsError};
-use crate::driver::node::CURRENT_CONFIG;
 use crate::driver::os::runtime;
 
 /// Name of the subcommand.

@@ -30,11 +30,16 @@ pub(crate) struct SmallDisk {
 
 impl SmallDisk {
     pub(crate) fn mount(folder: PathBuf) -> Self {
+        Self::mount_of(60, folder)
+    }
+
+    pub(crate) fn mount_of(mebibytes: u32, folder: PathBuf) -> Self {
         fs::create_dir(&folder).expect("a folder");
         let holder = Command::new("unshare")
             .args(["--map-root-user", "--mount", "sh", "-c"])
-            .arg("mount -t tmpfs -o size=60m none \"$0\" && echo && exec cat")
+            .arg("mount -t tmpfs -o size=$1m none \"$0\" && echo && exec cat")
             .arg(&folder)
+            .arg(mebibytes.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
@@ -48,7 +53,7 @@ impl SmallDisk {
     }
 
     /// Runs the server on it.
-    fn server(&self) -> Command {
+    pub(crate) fn server(&self) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--user", "--mount", "--preserve-credentials", "--target"]);
         command.arg(self.holder.id().to_string());
@@ -66,7 +71,7 @@ impl SmallDisk {
     }
 
     /// Takes every free byte, as another program might.
-    fn fill(&self) {
+    pub(crate) fn fill(&self) {
         let filler = fs::File::options()
             .create(true)
             .append(true)

@@ -1,5 +1,5 @@
 // A library for LD_PRELOAD that moves the wall clock and makes syncs hang or slow. The file
-// $SHIM_STATE holds four 64-bit numbers, which the test may change at any time.
+// $SHIM_STATE holds five 64-bit numbers, which the test may change at any time.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -21,7 +21,7 @@
 #include <unistd.h>
 
 static volatile struct {
-    int64_t seconds_ahead, syncs_hang, sync_micros, bytes_per_second;
+    int64_t seconds_ahead, syncs_hang, sync_micros, bytes_per_second, syncs_per_second;
 } *state;
 static int (*real_clock)(clockid_t, struct timespec *);
 
@@ -40,15 +40,29 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     return result;
 }
 
-static void wait_for_disk(void) {
-    while (state->syncs_hang) usleep(10000);
-    if (state->sync_micros) usleep(state->sync_micros);
-}
-
 static int64_t micros_now(void) {
     struct timespec now;
     clock_gettime(CLOCK_MONOTONIC, &now);
     return now.tv_sec * 1000000 + now.tv_nsec / 1000;
+}
+
+// Waits for a device that serves one sync at a time.
+static void take_turn(int64_t rate) {
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+    static int64_t busy_until;
+    pthread_mutex_lock(&lock);
+    int64_t now = micros_now();
+    busy_until = (busy_until > now ? busy_until : now) + 1000000 / rate;
+    int64_t wait = busy_until - now;
+    pthread_mutex_unlock(&lock);
+    usleep(wait);
+}
+
+static void wait_for_disk(void) {
+    while (state->syncs_hang) usleep(10000);
+    if (state->sync_micros) usleep(state->sync_micros);
+    int64_t rate = state->syncs_per_second;
+    if (rate) take_turn(rate);
 }
 
 // Waits while a device of that rate takes what the file has grown by. Files take turns by the MiB.
@@ -98,6 +112,8 @@ int unlinkat(int folder, const char *name, int flags) {
 // As its unused second argument, this lets a call of syncfs pass the filter.
 #define HAS_WAITED 0x5ca1ab1e
 
+static int is_syncfs_missing;
+
 static void on_syncfs(int signal, siginfo_t *info, void *context) {
     mcontext_t *machine = &((ucontext_t *)context)->uc_mcontext;
 #if defined(__x86_64__)
@@ -105,13 +121,18 @@ static void on_syncfs(int signal, siginfo_t *info, void *context) {
 #else
     unsigned long long fd = machine->regs[0], *result = machine->regs;
 #endif
+    if (is_syncfs_missing) {
+        *result = -ENOSYS;
+        return;
+    }
     int error = errno;
     wait_for_disk();
     *result = syscall(SYS_syncfs, fd, HAS_WAITED) ? -errno : 0;
     errno = error;
 }
 
-// The node calls syncfs without the C library. With $SHIM_SYNCFS that is turned into a signal.
+// The node calls syncfs without the C library. With $SHIM_SYNCFS that is turned into a signal,
+// and with the value "missing" the call fails.
 __attribute__((constructor)) static void trap_syncfs(void) {
     struct sigaction action = {.sa_sigaction = on_syncfs, .sa_flags = SA_SIGINFO};
     struct sock_filter filter[] = {
@@ -123,7 +144,9 @@ __attribute__((constructor)) static void trap_syncfs(void) {
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
     };
     struct sock_fprog program = {sizeof filter / sizeof *filter, filter};
-    if (getenv("SHIM_SYNCFS") &&
+    const char *mode = getenv("SHIM_SYNCFS");
+    is_syncfs_missing = mode && !strcmp(mode, "missing");
+    if (mode &&
         (sigaction(SIGSYS, &action, NULL) || prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) ||
          prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program)))
         abort();

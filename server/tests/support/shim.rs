@@ -22,7 +22,7 @@ impl Shim {
             .status();
         assert!(compiled.expect("a C compiler").success());
         let state = File::create(folder.path().join("state")).unwrap();
-        state.set_len(32).unwrap();
+        state.set_len(40).unwrap();
         Self { folder, state }
     }
 
@@ -52,6 +52,13 @@ impl Shim {
     pub(crate) fn cap_rate(&self, bytes_per_second: u64) {
         self.state
             .write_all_at(&bytes_per_second.to_ne_bytes(), 24)
+            .unwrap();
+    }
+
+    /// Each process then gets so many syncs a second, one at a time. 0 lifts the cap.
+    pub(crate) fn cap_syncs(&self, per_second: u64) {
+        self.state
+            .write_all_at(&per_second.to_ne_bytes(), 32)
             .unwrap();
     }
 

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use biplane_journal::{Chunk, DiskOp, DiskRequest};
-use biplane_server::core::disk::{Job, Scheduler};
+use biplane_server::core::disk::{Job, Scheduler, SyncTotals};
 
 use super::VirtualDisk;
 use crate::prng::Prng;
@@ -24,6 +24,8 @@ pub(crate) struct Speed {
     pub(crate) requests_max: usize,
     /// The node's threads for syncs. With few, the groups of a run make a crowd.
     pub(crate) threads: usize,
+    /// Whether its file system has `syncfs`.
+    pub(crate) can_share: bool,
 }
 
 impl Speed {
@@ -34,6 +36,7 @@ impl Speed {
             bytes_per_second: 125_000_000,
             requests_max: 16,
             threads: 2,
+            can_share: true,
         }
     }
 
@@ -43,6 +46,7 @@ impl Speed {
             bytes_per_second: 1 << prng.between(23, 27),
             requests_max: 1 << prng.between(2, 5),
             threads: 1 << prng.between(0, 3),
+            can_share: true,
         }
     }
 }
@@ -65,13 +69,24 @@ pub(super) struct Device {
     transferred_at: Nanos,
     /// In the order in which they are due.
     transfers: VecDeque<Transfer>,
+    syncs: SyncTotals,
+    /// When the last sync of a single file ends.
+    syncing_until: Nanos,
 }
 
 impl Device {
     pub(super) fn new(speed: Speed) -> Self {
+        let mut scheduler = Scheduler::new(speed.threads);
+        if !speed.can_share {
+            scheduler.stop_sharing();
+        }
+        let mut syncs = SyncTotals::default();
+        syncs.can_share = speed.can_share;
         Self {
             speed,
-            scheduler: Scheduler::new(speed.threads),
+            scheduler,
+            syncs,
+            syncing_until: 0,
             places: vec![0; speed.requests_max],
             transferred_at: 0,
             transfers: VecDeque::new(),
@@ -86,11 +101,34 @@ impl Device {
         *place = self.transferred_at + wait;
         *place
     }
+
+    /// Counts a sync of so many files, as the driver does.
+    fn note_sync(&mut self, files: usize, from: Nanos, until: Nanos) {
+        let (totals, micros) = (&mut self.syncs, (until - from) / 1_000);
+        if files > 1 {
+            totals.shared_files += files as u64;
+            totals.shared_micros += micros;
+        } else {
+            totals.singles += 1;
+            totals.single_micros += micros;
+            totals.busy_micros += until.saturating_sub(from.max(self.syncing_until)) / 1_000;
+            self.syncing_until = self.syncing_until.max(until);
+        }
+    }
 }
 
 impl VirtualDisk {
     pub(crate) fn set_speed(&mut self, speed: Option<Speed>) {
         self.device = speed.map(Device::new);
+    }
+
+    /// A disk without a speed syncs any number of files at once.
+    pub(crate) fn sync_totals(&self) -> SyncTotals {
+        let mut unlimited = SyncTotals::default();
+        (unlimited.can_share, unlimited.shared_files) = (true, 1);
+        self.device
+            .as_ref()
+            .map_or(unlimited, |device| device.syncs)
     }
 
     pub(crate) fn set_rate(&mut self, bytes_per_second: u64) {
@@ -160,7 +198,9 @@ impl VirtualDisk {
             due = device.serve(transfer.bytes_left, 0, due);
         }
         for bytes in [transfer.bytes_left, 0].into_iter().take(syncs) {
-            due = device.serve(bytes, device.speed.sync_time, due);
+            let from = due;
+            due = device.serve(bytes, device.speed.sync_time, from);
+            device.note_sync(transfer.requests.len(), from, due);
         }
         for request in transfer.requests {
             self.enqueue(request, self.now, due);

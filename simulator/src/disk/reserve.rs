@@ -2,7 +2,7 @@
 //! still record views, metadata and deletions.
 
 use biplane_journal::DiskOp;
-use biplane_server::core::disk::holds_messages;
+use biplane_server::core::disk::reserve_floor;
 
 /// What a real node reserves on a file system of 100 MiB.
 const RESERVE_BYTES: u64 = 1 << 20;
@@ -13,9 +13,9 @@ pub(crate) enum Reserve {
     Absent,
     /// Releasing it will give the node so many bytes.
     Kept(u64),
-    /// So many bytes are left for all but messages.
+    /// So many bytes are left, of which messages may take only a part.
     Released(u64),
-    /// The node is stopping, so messages may take these bytes too.
+    /// The node is stopping, so messages may take all of these bytes.
     Waived(u64),
 }
 
@@ -56,10 +56,17 @@ impl Reserve {
         }
     }
 
-    /// Whether the driver fails this request without asking the disk.
-    pub(super) fn refuses(self, op: &DiskOp) -> bool {
-        matches!(self, Self::Released(_))
-            && matches!(op, DiskOp::Write { path, .. } if holds_messages(path))
+    /// Whether the driver fails a request that needs so many bytes without asking the disk.
+    pub(super) fn refuses(self, op: &DiskOp, bytes: u64) -> bool {
+        let Self::Released(left) = self else {
+            return false;
+        };
+        let floor = match op {
+            DiskOp::Write { path, .. } => reserve_floor(path, false, RESERVE_BYTES),
+            DiskOp::Replace { path, .. } => reserve_floor(path, true, RESERVE_BYTES),
+            _ => 0,
+        };
+        bytes > 0 && floor > 0 && left < floor + bytes
     }
 
     /// Whether so many bytes fit. They count if they do.

@@ -13,7 +13,12 @@ impl VirtualDisk {
         if !self.full {
             return true;
         }
-        let bytes = match op {
+        let bytes = self.growth(op);
+        !self.reserve.refuses(op, bytes) && self.reserve.take(bytes)
+    }
+
+    fn growth(&self, op: &DiskOp) -> u64 {
+        match op {
             DiskOp::Write {
                 path, offset, data, ..
             } => {
@@ -29,19 +34,19 @@ impl VirtualDisk {
                 u64::from(matches!(self.tree.file(to), Err(DiskErrorKind::NotFound)))
             }
             _ => 0,
-        };
-        self.reserve.take(bytes)
+        }
     }
 
     /// A write ends where the room ends, which may be before its first byte.
     pub(super) fn run_out_of_room(&mut self, op: &DiskOp) -> DiskErrorKind {
         self.counts.refused += 1;
+        let is_refused = self.reserve.refuses(op, self.growth(op));
         if let DiskOp::Write {
             path, offset, data, ..
         } = op
             && let Ok(file) = self.tree.file_mut(path)
             && !self.is_brimful
-            && !self.reserve.refuses(op)
+            && !is_refused
             && self.prng.chance(500_000)
         {
             self.is_brimful = true;

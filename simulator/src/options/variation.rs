@@ -202,6 +202,12 @@ impl Variation {
                 let time = number(0, 1_000)? as u64 * MILLISECOND;
                 self.disk_speed = (time > 0).then(|| Speed::with_sync_time(time));
             }
+            "syncfs" => {
+                let can_share = truth()?;
+                if let Some(speed) = &mut self.disk_speed {
+                    speed.can_share = can_share;
+                }
+            }
             "lease" => self.lease = Some(number(1, 1 << 20)? as u64),
             "jump" => self.jump = Some(number(JUMP_MIN as usize, 2_000_000)? as u64),
             "heldfor" => self.hold_ticks = Some(number(0, 1 << 20)? as u64),

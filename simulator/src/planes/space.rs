@@ -1,6 +1,7 @@
-//! Stands for the driver's watch on free space.
+//! Stands for what the driver measures of its disk: free space and syncs.
 
 use biplane_journal::{DiskCompletion, DiskErrorKind};
+use biplane_server::core::disk::SyncTotals;
 
 use super::PlanesNode;
 
@@ -13,6 +14,7 @@ pub(super) struct SpaceWatch {
     full_until: u64,
     /// The stop has closed the connections, and now saves the messages in memory.
     pub(super) is_saving: bool,
+    pub(super) syncs: SyncTotals,
 }
 
 impl SpaceWatch {
@@ -31,6 +33,10 @@ impl PlanesNode {
     /// The disk counts as full for as long as its reserve is released.
     pub(crate) fn note_released_reserve(&mut self) {
         self.space.full_until = self.core.tick() + FULL_TICKS;
+    }
+
+    pub(crate) fn note_syncs(&mut self, totals: SyncTotals) {
+        self.space.syncs = totals;
     }
 
     pub(crate) fn waives_reserve(&self) -> bool {

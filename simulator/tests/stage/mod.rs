@@ -9,6 +9,7 @@ mod freeze;
 mod groups;
 mod pipelines;
 mod removals;
+mod space;
 mod tail;
 
 use std::collections::BTreeMap;

@@ -13,14 +13,14 @@ const SHORT: &[&str] = &["heldfor=900"];
 /// Milliseconds after which the guarantees say that a power cut takes nothing.
 const SYNCED: u64 = 7_500;
 
-fn bytes_of(stage: &mut Stage, node: u8, suffix: &str) -> u64 {
+pub(super) fn bytes_of(stage: &mut Stage, node: u8, suffix: &str) -> u64 {
     let files = stage.play.files(node).into_iter();
     let chosen = files.filter(|(name, _)| name.ends_with(suffix));
     chosen.map(|(_, len)| len).sum()
 }
 
 /// All nodes hold so many messages and a consumer offset.
-fn hold(stage: &mut Stage, count: u32) {
+pub(super) fn hold(stage: &mut Stage, count: u32) {
     stage.create_topic("replicated");
     stage.write(1);
     stage.store(0);
@@ -38,7 +38,7 @@ fn hold(stage: &mut Stage, count: u32) {
     }
 }
 
-fn restart_all(stage: &mut Stage, mode: CrashMode) {
+pub(super) fn restart_all(stage: &mut Stage, mode: CrashMode) {
     (0..3).for_each(|node| stage.play.crash(node, mode));
     (0..3).for_each(|node| stage.play.start(node));
 }

@@ -1,7 +1,11 @@
 //! A data folder that an older release has used since this one.
 //!
 //! Some files describe others, and older releases do not keep them up to date. Each data format
-//! therefore leaves a marker in the runtime folder, which older releases empty at their start.
+//! therefore leaves a marker in the runtime folder. At its start, a release removes all files there
+//! except the markers that it knows, and then writes its configuration. So the newest marker tells
+//! which release ran last, and a configuration without any marker means the first release.
+//!
+//! An empty runtime folder says nothing: a tmpfs is empty after each reboot.
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskView, WITNESS_SUFFIX};
 use biplane_partition_plane::CHECKPOINTS_FILE;
@@ -9,9 +13,12 @@ use tracing::info;
 
 use super::CLEAN_STOP;
 use super::folder::{self, FileError, Folder};
+use crate::core::level::{Level, Record};
 
 /// The core's name for the runtime folder, wherever the configuration puts it.
 pub(crate) const RUNTIME: &str = "runtime";
+/// The file of the runtime folder in which every release writes the configuration in effect.
+pub(crate) const CURRENT_CONFIG: &str = "current_config.toml";
 
 /// A data format, and the files that it has added.
 struct Format {
@@ -35,20 +42,45 @@ const FORMATS: [Format; 2] = [
 /// Missing when a build without feature levels has run since this one.
 pub(crate) const LEVELS_MARKER: &str = "levels";
 
-/// The files of the runtime folder that a start keeps.
-pub(crate) fn markers() -> Vec<&'static str> {
+/// The markers, oldest first.
+fn markers() -> impl DoubleEndedIterator<Item = &'static str> {
     let of_formats = FORMATS.iter().map(|format| format.marker);
-    of_formats.chain([LEVELS_MARKER]).collect()
+    of_formats.chain([LEVELS_MARKER])
+}
+
+/// The files of the runtime folder that the driver must leave for [`upgrade`] to read.
+pub(crate) fn evidence() -> Vec<&'static str> {
+    markers().chain([CURRENT_CONFIG]).collect()
+}
+
+fn exists(view: &dyn DiskView, runtime: &DiskPath, name: &str) -> bool {
+    let path = runtime.join(name);
+    path.is_ok_and(|path| matches!(view.len(&path), Ok(Some(_))))
 }
 
 /// The derived files that the release that last used this runtime folder did not keep up to date.
+/// A missing marker below the newest one is damage, and no sign of an older release.
 pub(crate) fn outdated_files(view: &dyn DiskView, runtime: &DiskPath) -> Vec<&'static str> {
-    let exists = |name| {
-        let path = runtime.join(name);
-        path.is_ok_and(|path| matches!(view.len(&path), Ok(Some(_))))
-    };
-    let unknown = FORMATS.iter().skip_while(|it| exists(it.marker));
+    let present = markers().enumerate();
+    let newest = present
+        .filter(|(_, name)| exists(view, runtime, name))
+        .last();
+    let unknown = FORMATS
+        .iter()
+        .skip(newest.map_or(0, |(index, _)| index + 1));
     unknown.flat_map(|it| it.derived).copied().collect()
+}
+
+/// Whether the folder may have been used by a release that lacks one of the formats.
+fn may_be_outdated(view: &dyn DiskView, runtime: &DiskPath) -> bool {
+    if evidence().iter().any(|name| exists(view, runtime, name)) {
+        return true;
+    }
+    // Without evidence, the feature level decides. Above the first level such releases are not
+    // supported, and the tail log needs the checkpoints. Up to it, the segments and the offset files
+    // have all data, so rebuilding loses nothing. A new or restored folder has no runtime folder.
+    let level = Record::read(view).unwrap_or_default().level;
+    level <= Level::FIRST && is_directory(view, runtime)
 }
 
 /// Whether that release was one before data format 3, which leaves the marker of the clean stop
@@ -57,15 +89,11 @@ pub(crate) fn ignored_clean_stop(outdated: &[&str]) -> bool {
     outdated.contains(&WITNESS_SUFFIX)
 }
 
-/// Deletes the derived files that are outdated, which the planes make anew, and marks the formats.
+/// Deletes the derived files that are outdated, which the planes make anew.
 pub(super) fn upgrade(folder: &mut dyn Folder) -> Result<(), FileError> {
     let runtime = folder::path(RUNTIME);
     let outdated = outdated_files(folder.view(), &runtime);
-    if outdated.is_empty() {
-        return Ok(());
-    }
-    // Without a runtime folder no node has run here: the folder is new, or restored.
-    if is_directory(folder.view(), &runtime) {
+    if !outdated.is_empty() && may_be_outdated(folder.view(), &runtime) {
         if ignored_clean_stop(&outdated) {
             folder::remove(folder, &[CLEAN_STOP])?;
         }
@@ -80,9 +108,27 @@ pub(super) fn upgrade(folder: &mut dyn Folder) -> Result<(), FileError> {
             );
         }
     }
-    folder::execute(folder, DiskOp::CreateDirs { path: runtime })?;
-    let mut markers = FORMATS.iter().map(|it| format!("{RUNTIME}/{}", it.marker));
-    markers.try_for_each(|name| folder::write(folder, &name, ""))
+    Ok(())
+}
+
+/// Records that this build is the last one that has used the folder.
+pub(super) fn mark(folder: &mut dyn Folder) -> Result<(), FileError> {
+    let runtime = folder::path(RUNTIME);
+    if !is_directory(folder.view(), &runtime) {
+        let path = runtime.clone();
+        folder::execute(folder, DiskOp::CreateDirs { path })?;
+    }
+    // The newest comes first: after a crash, an older marker alone would point to an older release.
+    for name in markers().rev() {
+        if !exists(folder.view(), &runtime, name) {
+            folder::write(folder, &format!("{RUNTIME}/{name}"), "")?;
+        }
+    }
+    if exists(folder.view(), &runtime, CURRENT_CONFIG) {
+        let path = folder::path(&format!("{RUNTIME}/{CURRENT_CONFIG}"));
+        folder::execute(folder, DiskOp::Remove { path })?;
+    }
+    Ok(())
 }
 
 /// Removes the derived files below a directory; how many there were.

@@ -40,7 +40,7 @@ pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
         folder::write(folder, counters::FILE, &checked_json::encode(&stale))?;
         folder::remove(folder, &[FILE])?;
     }
-    folder::write(folder, &marker, "")
+    Ok(())
 }
 
 /// Records, before the node can join anything, that its folder has no past.

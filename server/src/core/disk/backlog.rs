@@ -5,6 +5,14 @@ use biplane_partition_plane::{Arrears, DiskGrant, DiskPace, DiskRule};
 use biplane_vsr::constants::TICK_MICROS;
 use serde::Serialize;
 
+use super::sync_rate::{SyncRate, SyncTotals};
+
+/// Syncs that a stop needs for a partition that holds ops: its segment, an offset file and its
+/// folder, its checkpoints and its end file.
+const HOLDER_SYNCS: u64 = 5;
+/// So many partitions may hold ops on any disk.
+const HOLDERS_MIN: usize = 16;
+
 /// The disk as operators see it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct DiskReport {
@@ -18,6 +26,7 @@ pub(crate) struct DiskReport {
 #[derive(Debug)]
 pub(in crate::core) struct Backlog {
     rule: DiskRule,
+    sync_rate: SyncRate,
     arrears: Arrears,
     pace: DiskPace,
     behind_ticks: u64,
@@ -29,6 +38,7 @@ impl Backlog {
     pub(in crate::core) fn new(rule: DiskRule) -> Self {
         Self {
             rule,
+            sync_rate: SyncRate::default(),
             arrears: Arrears::default(),
             pace: DiskPace::KeepsUp,
             behind_ticks: 0,
@@ -42,6 +52,18 @@ impl Backlog {
 
     pub(in crate::core) fn grant(&self) -> DiskGrant {
         self.rule.grant()
+    }
+
+    pub(in crate::core) fn set_sync_totals(&mut self, totals: SyncTotals) {
+        self.sync_rate.set_totals(totals);
+    }
+
+    /// The partitions with held ops that a stop syncs in half of `stop_ticks`. The handover may
+    /// take the other half.
+    pub(in crate::core) fn holders_max(&self, stop_ticks: u64) -> usize {
+        let micros = stop_ticks.saturating_mul(TICK_MICROS) / 2;
+        let syncs = self.sync_rate.per_second().saturating_mul(micros) / 1_000_000;
+        usize::try_from(syncs / HOLDER_SYNCS).map_or(usize::MAX, |most| most.max(HOLDERS_MIN))
     }
 
     /// Why the oldest data is not on the disk, unless the disk only does not answer.
@@ -65,6 +87,8 @@ impl Backlog {
             *age += 1;
             *age > arrears.unsynced_ticks + 1
         });
+        self.sync_rate.on_tick();
+        self.rule.set_sync_rate(self.sync_rate.per_second());
         self.pace = self.rule.on_tick(arrears, is_disk_full);
         self.behind_ticks += u64::from(self.pace != DiskPace::KeepsUp || self.grant().is_empty());
     }

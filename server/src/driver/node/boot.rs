@@ -45,7 +45,7 @@ use crate::driver::peer::{
     self, INBOUND_CAPACITY, INBOUND_FIRST_CAPACITY, Inbound, Mesh, MeshConfig,
 };
 use crate::driver::storage::boot_folder::{self, BootFolder};
-use crate::driver::storage::file_disk::space::SpaceWatch;
+use crate::driver::storage::file_disk::space::{self, SpaceWatch};
 use crate::driver::storage::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
 use crate::driver::threads::bulk::BulkThread;
 use crate::driver::threads::{Balancer, Threads, cpus};
@@ -106,7 +106,7 @@ impl Node {
 
     /// Writes the configuration in effect, with the bound addresses, for whoever started the node.
     fn write_current(config: &Config, folder: &Path) -> Result<(), BootError> {
-        let path = folder.join(super::CURRENT_CONFIG);
+        let path = folder.join(formats::CURRENT_CONFIG);
         let written = || -> io::Result<()> {
             // A reader that waits for the file never sees half of it.
             let temporary = path.with_extension("toml.tmp");
@@ -143,8 +143,7 @@ impl Node {
         let frames = Arc::new(FramePool::new(shares.recycled));
         let memory: Arc<dyn Recycler> = frames.clone();
         let encryption = Encryption::open(&settings.config, &settings.variables, &folder, &memory)?;
-        let markers = formats::markers();
-        let runtime_folder = folder.renew(&settings.config.runtime.path, &markers)?;
+        let runtime_folder = folder.renew(&settings.config.runtime.path, &formats::evidence())?;
         let root = root::resolve(
             folder.path(),
             identity.clustered,
@@ -169,6 +168,7 @@ impl Node {
         };
         let mut setup = Setup::of_node(&config, Identity::clone(&identity), root, host);
         setup.policy.shares_http_tokens = web.as_ref().is_some_and(|door| door.tokens.cluster_wide);
+        setup.reserve_bytes = space::reserve_bytes(folder.path());
         let mut files = BootFolder::with_runtime(folder.path(), runtime_folder.clone());
         let (wall_micros, mut outputs) = (clock::wall_micros(), Vec::new());
         let core = Core::boot(setup, &mut files, wall_micros, &mut outputs).map_err(|failure| {

@@ -134,6 +134,10 @@ impl Node {
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::InodesLow(self.space.lacks_inodes()));
+            self.step(Input::DiskRoom(self.space.room()));
+            if let Some(disk) = &self.disk {
+                self.step(Input::Syncs(disk.sync_totals()));
+            }
             self.tick_links();
             self.step(Input::Tick);
             self.questions.status.time.set(self.core.time());

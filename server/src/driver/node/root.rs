@@ -136,6 +136,9 @@ pub(super) fn resolve(
     if let Some(stored) = read(&path)? {
         return Ok(stored);
     }
+    if folder.join("metadata/journal.wal").exists() {
+        warn!("{ROOT_FILE} is missing; unless a snapshot has the root user, it is created anew");
+    }
     let (username, password) = match given {
         Some(pair) => pair,
         None if clustered => return Err(RootError::Missing),

@@ -12,6 +12,7 @@ mod pieces;
 mod pool;
 mod preallocate;
 mod race;
+mod reserve_guard;
 mod shared_sync;
 pub(crate) mod space;
 pub(crate) mod sync_meter;
@@ -30,7 +31,7 @@ use biplane_wire::{Recycler, ReplicaId};
 use rustix::fs::Access;
 use rustix::io::Errno;
 
-use crate::core::disk::Scheduler;
+use crate::core::disk::{Scheduler, SyncTotals};
 use crate::driver::limits::Borrower;
 use crate::driver::limits::descriptors::{self, retrying};
 use crate::driver::os::mailbox::Post;
@@ -40,7 +41,7 @@ use file_systems::FileSystems;
 pub(crate) use file_systems::sync_inherited;
 use handles::Handles;
 use pool::Pool;
-use space::ReserveGuard;
+use reserve_guard::ReserveGuard;
 use sync_meter::{SyncMeter, SyncTimes};
 
 /// Each sync has a file open, so there is one at a time for so many handles, and at most this many.
@@ -316,6 +317,14 @@ impl FileDisk {
     /// How long syncs took since the start.
     pub(crate) fn sync_times(&self) -> Vec<SyncTimes> {
         self.caller.files().meter.times()
+    }
+
+    pub(crate) fn sync_totals(&self) -> SyncTotals {
+        let files = self.caller.files();
+        SyncTotals {
+            can_share: files.systems.can_share(),
+            ..files.meter.totals()
+        }
     }
 
     /// Executes what is queued and ends the threads.

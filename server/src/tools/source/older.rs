@@ -5,8 +5,7 @@ use std::path::Path;
 
 use biplane_journal::{DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView};
 
-use crate::core::boot::formats;
-use crate::driver::node::CURRENT_CONFIG;
+use crate::core::boot::formats::{self, CURRENT_CONFIG};
 use crate::driver::storage::file_disk::FileView;
 
 /// Levels below the data folder in which the runtime folder is looked for.

@@ -17,7 +17,7 @@ use super::direct::{Direct, read_at};
 use super::file_systems::FileSystems;
 use super::handles::Handles;
 use super::pieces::Portion;
-use super::space::ReserveGuard;
+use super::reserve_guard::ReserveGuard;
 use super::sync_meter::{SyncMeter, Synced};
 use super::{OwnReplica, disk_error, page_cache, writeback};
 use crate::core::disk::Scheduler;
@@ -26,6 +26,8 @@ use crate::driver::os::platform;
 
 /// Slices of one vectored write.
 const SLICES_MAX: usize = 1024;
+/// The unit in which common file systems allocate.
+const BLOCK_BYTES: u64 = 4096;
 /// A flush is this large when it has gathered behind a slow one. The page cache takes it, or the
 /// backlog would grow until the backup drops prepares.
 const BACKLOG_MIN: usize = 12 << 20;
@@ -88,9 +90,15 @@ impl Files {
 
     /// The file that will replace `path`, not yet synced.
     pub(super) fn write_temporary(&self, path: &DiskPath, data: &[Chunk]) -> io::Result<File> {
-        let file = retrying(|| File::create(self.temporary(path)))?;
-        write_at(&file, 0, data)?;
-        self.guard.note_written(data.iter().map(Chunk::len).sum());
+        let (temporary, len) = (self.temporary(path), Chunk::total(data));
+        let grant = self.guard.admit(path, true, || len)?;
+        let file = retrying(|| File::create(&temporary))?;
+        if let Err(error) = write_at(&file, 0, data) {
+            // On a full disk the part that was written has taken the last free blocks.
+            let _ = fs::remove_file(temporary);
+            return Err(error);
+        }
+        grant.note_written(len);
         Ok(file)
     }
 
@@ -217,11 +225,10 @@ impl Worker {
         route: Route,
     ) -> io::Result<Arc<File>> {
         let files = &*self.files;
-        if files.guard.refuses(path) {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let file = files.handles.get(&files.root, queue, path, true)?;
         let len = data.iter().map(Chunk::len).sum();
+        let growth = || growth(&files.real(path), offset + len as u64);
+        let grant = files.guard.admit(path, false, growth)?;
+        let file = files.handles.get(&files.root, queue, path, true)?;
         if len == 0 && offset > 0 {
             if let Err(error) = super::preallocate::reserve(&file, offset) {
                 tracing::warn!(%path, %error, "no disk space was reserved");
@@ -235,7 +242,7 @@ impl Worker {
         if !is_direct || !self.direct.write(&file, offset, data)? {
             write_at(&file, offset, data)?;
         }
-        files.guard.note_written(len);
+        grant.note_written(len as u64);
         Ok(file)
     }
 
@@ -258,6 +265,13 @@ impl Worker {
         buffer.truncate(read);
         Ok(buffer.freeze())
     }
+}
+
+/// The disk space that a file takes in addition once it reaches `end`.
+fn growth(path: &Path, end: u64) -> u64 {
+    let len = fs::metadata(path).map_or(0, |metadata| metadata.len());
+    let space = |len: u64| len.next_multiple_of(BLOCK_BYTES);
+    space(end).saturating_sub(space(len))
 }
 
 /// Whether these are batches that `replica` took as the primary, which is where consumers poll.

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use biplane_journal::{DiskCompletion, DiskError, DiskOp, DiskReply, DiskRequest};
 
 use super::execute::{Files, Route, Worker, make_dirs, parent_of, sync_or_forget};
-use super::sync_meter::Synced;
 use super::{disk_error, race};
 use crate::driver::limits::descriptors::retrying;
 
@@ -147,7 +146,7 @@ fn sync_device(device: u64, requests: Vec<&mut Staged>, phase: Phase, files: &Fi
     let sync_all = move || systems.sync(device);
     let sync_one = |staged: &&mut Staged| staged.sync_alone(phase, files);
     let race = || race::run(sync_all, &requests, sync_one, files.syncs_max);
-    let Some(errors) = files.meter.time(Synced::Partition, race) else {
+    let Some(errors) = files.meter.time_shared(requests.len(), race) else {
         for staged in requests {
             staged.fate = Fate::Alone;
         }

@@ -4,18 +4,18 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use biplane_journal::DiskPath;
 use crossbeam::channel::{self, RecvTimeoutError};
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Resource, geteuid, getrlimit};
 use tracing::{debug, info};
 
-use crate::core::disk::holds_messages;
+use super::reserve_guard::ReserveGuard;
 use crate::driver::os::platform;
 
 /// Allocated blocks that are given back when a write fails, so that metadata and deletions go on.
@@ -27,6 +27,8 @@ const INODES_RESERVED: u64 = 16;
 /// With fewer free inodes the disk counts as full, unless that is a twentieth of all.
 const INODES_MIN: u64 = 1024;
 const MIN_FREE_DEFAULT_MAX: u64 = 256 << 20;
+/// Of the blocks that ext4 keeps from users, it keeps a fiftieth of all from root too, up to this.
+const EXT4_OWN_MAX: u64 = 16 << 20;
 /// Between two checks.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The disk counts as full for this long after a write failed for lack of space. Quotas and limits
@@ -37,6 +39,8 @@ const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Copy)]
 struct Usage {
     free: u64,
+    /// What this process can write, which for root includes the blocks that are kept from users.
+    writable: u64,
     total: u64,
     /// `None` where files need none.
     inodes: Option<Inodes>,
@@ -51,9 +55,17 @@ struct Inodes {
 impl Usage {
     fn of(folder: &Path) -> Option<Self> {
         let stats = rustix::fs::statvfs(folder).ok()?;
+        let [free, unused, total] = [stats.f_bavail, stats.f_bfree, stats.f_blocks]
+            .map(|blocks| blocks.saturating_mul(stats.f_frsize));
+        let for_root = unused.saturating_sub(EXT4_OWN_MAX.min(total / 50));
         Some(Self {
-            free: stats.f_bavail.saturating_mul(stats.f_frsize),
-            total: stats.f_blocks.saturating_mul(stats.f_frsize),
+            free,
+            writable: if for_root > free && is_root() {
+                for_root
+            } else {
+                free
+            },
+            total,
             inodes: (stats.f_files > 0).then_some(Inodes {
                 free: stats.f_favail,
                 total: stats.f_files,
@@ -92,6 +104,17 @@ impl Usage {
         self.free.saturating_sub(2 * self.reserve()) > self.min_free(configured)
             && !self.lacks_inodes()
     }
+}
+
+/// The root of a user namespace has no such privilege, and sees another owner of `/proc`.
+fn is_root() -> bool {
+    geteuid().is_root() && fs::metadata("/proc").is_ok_and(|proc| proc.uid() == 0)
+}
+
+/// Bytes of the reserve that a node keeps in this folder; no limit if the file system has no size.
+pub(crate) fn reserve_bytes(folder: &Path) -> u64 {
+    let usage = Usage::of(folder).filter(|usage| usage.total > 0);
+    usage.map_or(u64::MAX, Usage::reserve)
 }
 
 /// A file system as another writer than the node sees it, in bytes.
@@ -135,39 +158,6 @@ fn reserve_inodes(folder: &Path) -> io::Result<()> {
     (0..INODES_RESERVED).try_for_each(|number| fs::write(reserve.join(number.to_string()), ""))
 }
 
-/// Keeps messages out of a released reserve. Their writes are retried all the time, and would use
-/// it up before an operator could log in and delete a topic.
-#[derive(Debug, Default)]
-pub(crate) struct ReserveGuard {
-    is_on: AtomicBool,
-    is_waived: AtomicBool,
-    /// Bytes that the disk threads have written. They tell the free space between two checks.
-    written: AtomicU64,
-}
-
-impl ReserveGuard {
-    pub(super) fn note_written(&self, bytes: usize) {
-        self.written.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    #[cfg(test)]
-    pub(super) fn written(&self) -> u64 {
-        self.written.load(Ordering::Relaxed)
-    }
-
-    /// True when a write to `path` must fail as if the disk were still full.
-    pub(super) fn refuses(&self, path: &DiskPath) -> bool {
-        self.is_on.load(Ordering::Relaxed)
-            && !self.is_waived.load(Ordering::Relaxed)
-            && holds_messages(path)
-    }
-
-    /// A stopping node has no better use for the reserve than the messages in its memory.
-    pub(crate) fn waive(&self) {
-        self.is_waived.store(true, Ordering::Relaxed);
-    }
-}
-
 /// The node's end of the watching thread.
 #[derive(Debug)]
 pub(crate) struct SpaceWatch {
@@ -190,11 +180,11 @@ impl SpaceWatch {
         let guard = Arc::clone(&watcher.guard);
         let first = Usage::of(folder);
         let is_low = first.is_some_and(|usage| usage.is_low(min_free));
-        let is_on_reserve = first.is_some_and(|usage| usage.free < 2 * usage.reserve())
-            && !folder.join(RESERVE_FILE).exists();
-        guard
-            .is_on
-            .store(is_low && is_on_reserve, Ordering::Relaxed);
+        if let Some(usage) = first.filter(|_| !folder.join(RESERVE_FILE).exists()) {
+            watcher.is_on_reserve = is_low && usage.free < 2 * usage.reserve();
+            guard.set_full_at(usage.writable);
+            guard.set_released(if is_low { usage.reserve() } else { 0 });
+        }
         let is_full = Arc::new(AtomicBool::new(is_low));
         let room = move |usage: Option<Usage>| usage.and_then(|it| it.room(min_free));
         let written_max = Arc::new(AtomicU64::new(room(first).unwrap_or(u64::MAX)));
@@ -214,12 +204,15 @@ impl SpaceWatch {
                 shared.store(watcher.check(Instant::now(), found), Ordering::Relaxed);
                 // After the check, which may make the reserve. A write between these two readings
                 // counts twice, which is safe.
-                let written = watcher.guard.written.load(Ordering::Relaxed);
+                let written = watcher.guard.written();
                 let is_close = room(found).is_some_and(|room| written - shown > room / 4);
                 if !hides_unsynced || is_close && platform::sync_tree(&folder).is_ok() {
                     shown = written;
                 }
-                let room = room(usage()).unwrap_or(u64::MAX);
+                let latest = usage();
+                let writable = latest.map_or(u64::MAX, |usage| usage.writable);
+                watcher.guard.set_full_at(shown.saturating_add(writable));
+                let room = room(latest).unwrap_or(u64::MAX);
                 limit.store(shown.saturating_add(room), Ordering::Relaxed);
                 match failed.recv_timeout(PERIOD) {
                     Ok(()) => watcher.on_failure(Instant::now(), usage()),
@@ -251,7 +244,7 @@ impl SpaceWatch {
 
     /// Bytes that messages may still take on the disk.
     pub(crate) fn room(&self) -> u64 {
-        let written = self.guard.written.load(Ordering::Relaxed);
+        let written = self.guard.written();
         let written_max = self.written_max.load(Ordering::Relaxed);
         written_max.saturating_sub(written)
     }
@@ -261,8 +254,10 @@ impl SpaceWatch {
         &self.guard
     }
 
-    /// A write failed for lack of space.
+    /// A write failed for lack of space. Until the thread has measured again, none is left.
     pub(crate) fn note_failure(&self) {
+        self.is_full.store(true, Ordering::Relaxed);
+        self.written_max.store(0, Ordering::Relaxed);
         if let Some(failures) = &self.failures {
             // One that waits says the same.
             let _ = failures.try_send(());
@@ -280,6 +275,8 @@ struct Watcher {
     min_free: Option<u64>,
     guard: Arc<ReserveGuard>,
     last_failure: Option<Instant>,
+    /// No more is free than the released reserve gave.
+    is_on_reserve: bool,
     /// Making the reserve was tried since it was last released. Where it cannot be made, one
     /// attempt is enough.
     reserve_tried: bool,
@@ -292,13 +289,18 @@ impl Watcher {
             min_free,
             guard: Arc::default(),
             last_failure: None,
+            is_on_reserve: false,
             reserve_tried: false,
         }
     }
 
     fn on_failure(&mut self, now: Instant, usage: Option<Usage>) {
-        if usage.is_some_and(|usage| usage.free < usage.reserve()) {
-            self.guard.is_on.store(true, Ordering::Relaxed);
+        if let Some(usage) = usage.filter(|usage| usage.free < usage.reserve())
+            && !std::mem::replace(&mut self.is_on_reserve, true)
+        {
+            // The last check is from before the disk was filled.
+            self.guard.set_full_at(0);
+            self.guard.set_released(usage.reserve());
         }
         self.last_failure = Some(now);
         self.reserve_tried = false;
@@ -312,12 +314,16 @@ impl Watcher {
     fn check(&mut self, now: Instant, usage: Option<Usage>) -> bool {
         // More is free than the reserve gave: the operator has made space.
         if usage.is_none_or(|usage| usage.free >= 2 * usage.reserve()) {
-            self.guard.is_on.store(false, Ordering::Relaxed);
+            self.is_on_reserve = false;
+        }
+        // Until then, writes that have waited would take all that the operator has freed.
+        if usage.is_none_or(|usage| usage.fits_reserve(self.min_free)) {
+            self.guard.set_released(0);
         }
         let has_failed = self
             .last_failure
             .is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
-        if has_failed || self.guard.is_on.load(Ordering::Relaxed) {
+        if has_failed || self.is_on_reserve {
             return true;
         }
         let Some(usage) = usage else {
@@ -350,6 +356,8 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use biplane_journal::DiskPath;
+
     use super::*;
 
     const MIB: u64 = 1 << 20;
@@ -358,6 +366,7 @@ mod tests {
     fn the_limits_scale_down_with_a_small_file_system() {
         let usage = |free, total| Usage {
             free: free * MIB,
+            writable: free * MIB,
             total: total * MIB,
             inodes: None,
         };
@@ -377,6 +386,7 @@ mod tests {
         let total = 100 * MIB;
         Some(Usage {
             free,
+            writable: free,
             total,
             inodes: None,
         })
@@ -400,23 +410,19 @@ mod tests {
     }
 
     #[test]
-    fn messages_stay_out_of_a_released_reserve_until_there_is_space_or_the_node_stops() {
+    fn a_released_reserve_is_guarded_until_there_is_space_to_make_it_again() {
         let folder = tempfile::tempdir().unwrap();
         let mut watcher = Watcher::new(folder.path(), Some(0));
         let guard = Arc::clone(&watcher.guard);
-        let refuses = |path: &str| guard.refuses(&DiskPath::new(path).unwrap());
-        let segment = "streams/0/topics/0/partitions/0/00000000000000000000.log";
+        let segment = DiskPath::new("streams/0/topics/0/partitions/0/0.log").unwrap();
+        let is_guarded = || guard.admit(&segment, false, || 100 * MIB).is_err();
         let start = Instant::now();
         watcher.on_failure(start, with_free(0));
-        assert!(watcher.check(start + FAILURE_COUNTS_FOR, with_free(MIB)));
-        assert!(refuses(segment));
-        assert!(!refuses("metadata/journal.wal"));
-        assert!(!refuses("streams/0/topics/0/partitions/0/superblock.a"));
-        assert!(!watcher.check(start + FAILURE_COUNTS_FOR, with_free(2 * MIB)));
-        assert!(!refuses(segment));
-        watcher.on_failure(start, with_free(0));
-        guard.waive();
-        assert!(!refuses(segment));
+        for (free, is_full, has_guard) in [(1, true, true), (2, false, true), (3, false, false)] {
+            let usage = with_free(free * MIB);
+            assert_eq!(watcher.check(start + FAILURE_COUNTS_FOR, usage), is_full);
+            assert_eq!(is_guarded(), has_guard);
+        }
     }
 
     #[test]

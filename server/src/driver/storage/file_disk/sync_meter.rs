@@ -1,4 +1,5 @@
-//! How long the disk takes to make things durable: a histogram for each kind of file.
+//! How long the disk takes to make things durable: a histogram for each kind of file, and the
+//! totals from which the core estimates the disk's rate.
 //!
 //! Measured is the call alone, not the time a request waited for its thread: a slow disk and a
 //! busy one are two things to look for.
@@ -8,7 +9,10 @@ use std::time::{Duration, Instant};
 
 use biplane_journal::{GroupCommit, QueueId};
 use biplane_metadata_plane::MetadataPlane;
+use parking_lot::Mutex;
 use serde::Serialize;
+
+use crate::core::disk::SyncTotals;
 
 /// Upper bounds of the buckets in microseconds; one more holds what took longer.
 pub(crate) const BOUNDS_MICROS: [u64; 16] = [
@@ -65,6 +69,39 @@ struct Histogram {
 #[derive(Debug, Default)]
 pub(crate) struct SyncMeter {
     kinds: [Histogram; Synced::ALL.len()],
+    load: Mutex<Load>,
+}
+
+#[derive(Debug, Default)]
+struct Load {
+    totals: SyncTotals,
+    /// Single syncs under way.
+    running: usize,
+    /// While there are any, the totals have their busy time up to this moment.
+    counted_until: Option<Instant>,
+}
+
+impl Load {
+    fn begin(&mut self) -> Instant {
+        let now = Instant::now();
+        self.running += 1;
+        self.counted_until.get_or_insert(now);
+        now
+    }
+
+    fn end(&mut self, began: Instant) -> Duration {
+        let now = Instant::now();
+        self.running -= 1;
+        self.totals.singles += 1;
+        self.totals.single_micros += micros(now - began);
+        self.totals.busy_micros += micros(now - self.counted_until.unwrap_or(began));
+        self.counted_until = (self.running > 0).then_some(now);
+        now - began
+    }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// A histogram at one moment.
@@ -81,14 +118,37 @@ pub(crate) struct SyncTimes {
 impl SyncMeter {
     /// Runs a sync and notes how long it took, also where it fails.
     pub(super) fn time<T>(&self, of: Synced, sync: impl FnOnce() -> T) -> T {
-        let started = Instant::now();
+        let began = self.load.lock().begin();
         let result = sync();
-        self.note(of, started.elapsed());
+        let took = self.load.lock().end(began);
+        self.note(of, took);
         result
     }
 
+    /// The same for a sync that so many `files` share. It returns `None` if it has synced none.
+    pub(super) fn time_shared<T>(
+        &self,
+        files: usize,
+        sync: impl FnOnce() -> Option<T>,
+    ) -> Option<T> {
+        let began = Instant::now();
+        let result = sync();
+        let took = began.elapsed();
+        self.note(Synced::Partition, took);
+        if result.is_some() {
+            let totals = &mut self.load.lock().totals;
+            totals.shared_files += files as u64;
+            totals.shared_micros += micros(took);
+        }
+        result
+    }
+
+    pub(super) fn totals(&self) -> SyncTotals {
+        self.load.lock().totals
+    }
+
     fn note(&self, of: Synced, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let micros = micros(took);
         let bucket = BOUNDS_MICROS.partition_point(|bound| *bound < micros);
         let histogram = &self.kinds[of as usize];
         histogram.buckets[bucket].fetch_add(1, Ordering::Relaxed);

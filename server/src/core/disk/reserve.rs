@@ -1,0 +1,65 @@
+//! How the files of a node share the reserve that it releases when its disk is full.
+//!
+//! Writes of messages are retried until they succeed, and would use up the reserve before an
+//! operator could log in and delete a topic. But some of them stand between the node and free
+//! space, so each kind may use the reserve down to a floor of its own.
+
+use biplane_journal::DiskPath;
+
+/// Whether a file is a segment, an index, a prepare log, the tail log or staged by a transfer.
+/// A driver lets these use only a part of the space that it has reserved for a full disk.
+#[must_use]
+pub fn holds_messages(path: &DiskPath) -> bool {
+    let path = path.as_str();
+    let marks = [".log", ".index", "/prepares-", ".staging", ".tail"];
+    path.starts_with("streams/") && marks.iter().any(|mark| path.contains(mark))
+}
+
+/// The bytes of a released `reserve` that must stay free when a request makes this file grow.
+/// `is_replaced` says that the request writes the whole file anew.
+#[doc(hidden)]
+#[must_use]
+pub fn reserve_floor(path: &DiskPath, is_replaced: bool, reserve: u64) -> u64 {
+    let name = path.as_str();
+    if name.starts_with("commits/redo.") {
+        reserve / 4
+    } else if is_replaced || !holds_messages(path) {
+        0
+    } else if name.contains("/prepares-") {
+        // Purges, deletions and the markers of retention wait for prepare logs.
+        reserve / 4
+    } else if name.contains(".staging") || name.contains(".tail") {
+        reserve
+    } else {
+        // A consumer offset is stored only behind the messages that were acknowledged before it.
+        reserve / 2
+    }
+}
+
+/// The bytes of a `reserve` that prepare logs can use and segments cannot. The redo files defer no
+/// more than these.
+pub(in crate::core) fn redo_share(reserve: u64) -> u64 {
+    reserve / 4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_leave_half_of_the_reserve_and_prepare_logs_a_quarter() {
+        let floor = |name: &str, is_replaced| {
+            let path = name.replace('@', "streams/0/topics/0/partitions/0");
+            reserve_floor(&DiskPath::new(&path).unwrap(), is_replaced, 100)
+        };
+        assert_eq!(floor("streams/1-2.tail", false), 100);
+        assert_eq!(floor("@/0.log.staging", false), 100);
+        assert_eq!(floor("@/0.log", false), 50);
+        assert_eq!(floor("@/0.index", false), 50);
+        assert_eq!(floor("@/prepares-1/prepares.wal", false), 25);
+        assert_eq!(floor("commits/redo.0", true), 25);
+        assert_eq!(floor("@/prepares-1/prepares.wal", true), 0);
+        assert_eq!(floor("@/checkpoints", false), 0);
+        assert_eq!(floor("metadata/journal.wal", false), 0);
+    }
+}

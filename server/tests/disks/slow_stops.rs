@@ -1,0 +1,91 @@
+//! A stop with thousands of written partitions, on disks that sync slowly and one file at a time.
+
+use std::time::Instant;
+
+use biplane_wire::Operation;
+use serde_json::json;
+
+use crate::backup::site::{STREAM, Site, program, succeeds};
+use crate::backup::tail::{create_topic, log_files};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::raw_client::{RawClient, send_body};
+use crate::support::shim::Shim;
+use crate::support::wait_until;
+
+const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
+
+/// Sends one message to each partition. Every topic has `count` of them.
+fn send_to_all(site: &mut Site, count: u32) {
+    let (primary, partitions) = (site.cluster.primary(), Vec::from_iter(0..count));
+    let address = site.cluster.address(primary);
+    let send = |topic, partitions: &[u32]| {
+        let mut client = RawClient::login(address).unwrap();
+        client.set_patience(LIMIT);
+        for partition in partitions {
+            let body = send_body(STREAM, topic, *partition, 0, b"quiet");
+            client.next_request();
+            wait_until("an acknowledgement", LIMIT, || {
+                let sent = client.write(Operation::SendMessages, &body);
+                sent.map_err(|error| error.to_string())
+            });
+        }
+    };
+    std::thread::scope(|scope| {
+        for topic in TOPICS {
+            for share in partitions.chunks(125) {
+                scope.spawn(move || send(topic, share));
+            }
+        }
+    });
+}
+
+/// With the default timeouts: a stop that takes over 30 s exits with status 1.
+fn stops_in_time(partitions: u32, syncs_per_second: u64) {
+    let count = partitions / TOPICS.len() as u32;
+    let (mut site, shim) = (Site::new(3), Shim::new());
+    let mut setup = Setup::new(3);
+    setup.timers = "";
+    site.cluster = Deployment::new(setup);
+    for (name, value) in shim.variables() {
+        site.cluster.set_all(name, &value);
+    }
+    site.cluster.set_all("SHIM_SYNCFS", "missing");
+    site.start();
+    site.call("POST", "/streams", json!({ "name": STREAM }));
+    for topic in TOPICS {
+        create_topic(&mut site, topic, count, 0);
+    }
+    // The first message makes the folders, which would take minutes on the slow disk.
+    send_to_all(&mut site, count);
+    site.cluster.stop_all();
+
+    shim.cap_syncs(syncs_per_second);
+    site.start();
+    let began = Instant::now();
+    send_to_all(&mut site, count);
+    println!("the sends took {:?}", began.elapsed());
+    assert!((0..3).all(|node| !log_files(&site, node).is_empty()));
+    let began = Instant::now();
+    site.cluster.stop_all();
+    println!("the stop took {:?}", began.elapsed());
+
+    shim.cap_syncs(0);
+    for node in 0..3 {
+        assert!(log_files(&site, node).is_empty());
+        succeeds(&mut program("verify", &site.cluster.data(node)));
+    }
+    site.start();
+    for node in 0..3 {
+        assert!(!site.cluster.log(node).contains("lost"), "node {node}");
+        for topic in TOPICS {
+            let found = site.get(node, &format!("/streams/{STREAM}/topics/{topic}"));
+            assert_eq!(found["messages_count"], 2 * count);
+        }
+    }
+}
+
+#[test]
+#[ignore = "takes minutes: scripts/test-long system"]
+fn a_stop_with_4000_written_partitions_ends_in_time_at_300_syncs_a_second() {
+    stops_in_time(4_000, 300);
+}
