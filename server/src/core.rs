@@ -26,6 +26,8 @@ pub mod disk;
 pub(crate) mod expected;
 pub(crate) mod export;
 pub(crate) mod fair_share;
+#[doc(hidden)]
+pub mod file_kinds;
 pub(crate) mod freeze;
 mod invariants;
 mod io;

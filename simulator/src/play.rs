@@ -4,11 +4,15 @@
 //! to nodes and links in between. It ends like any run: all is healed, the cluster must finish
 //! and converge, and every oracle watches from the beginning.
 
+mod folders;
+
 use biplane_journal::{DiskPath, DiskView};
 use biplane_server::core::boot::OrderKind;
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, View};
 
+#[doc(hidden)]
+pub use self::folders::Entries;
 use crate::disk::{CrashMode, FolderSlip, Stall};
 use crate::machine::{Answer, Call, Machine};
 use crate::options::{FaultOptions, MachineKind, Options, Profile};
@@ -317,6 +321,11 @@ impl Play {
     /// `biplane recover force-lead` on a node that is down.
     pub fn order_force_lead(&mut self, node: u8) {
         self.world.order(node, OrderKind::ForceLead);
+    }
+
+    /// `biplane recover accept-damage` on a node that is down.
+    pub fn order_accept_damage(&mut self, node: u8) {
+        self.world.order(node, OrderKind::AcceptDamage);
     }
 
     /// Takes a snapshot of a node's disk.

@@ -213,6 +213,8 @@ const FLOORS: &[(&str, u64)] = &[
     ("damaged: segments", 5),
     ("damaged: offset files", 1),
     ("damaged: indexes and summaries", 5),
+    ("damaged: state files", 1),
+    ("damaged: settings", 1),
     ("disk errors", 1),
     ("nodes that held ops", 10),
     ("tail files removed", 10),

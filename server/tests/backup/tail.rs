@@ -130,5 +130,5 @@ fn a_killed_node_goes_back_only_without_the_tail_log() {
     risen.cluster.install(2, &old_program());
     risen.cluster.start(2);
     assert!(!risen.cluster.wait_exit(2).success());
-    assert_says(&risen.cluster.log(2), "feature level 3");
+    assert_says(&risen.cluster.log(2), "the folder is at feature level");
 }

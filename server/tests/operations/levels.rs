@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use super::crashes::kill_together;
 use super::expiring::{CLEANER, Expiring};
@@ -13,7 +12,7 @@ use super::variation::{Variation, Varies};
 use crate::backup::site::{assert_says, ends_with, flip, program};
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::server::{old_program, program_under_test};
+use crate::support::server::{old_level, old_program, program_under_test};
 
 const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
 const BUILD_LEVEL: u8 = 4;
@@ -161,12 +160,7 @@ fn go_forth_back_and_forth(variation: Variation) {
     let mut scenario = Scenario::start_on(cluster, variation);
     let mut expiring = Expiring::create(&mut scenario.cluster);
 
-    let version = Command::new(&old).arg("--version").output().unwrap();
-    let old_level = if text(&version).contains(" 0.2.") {
-        1
-    } else {
-        2
-    };
+    let old_level = old_level();
     scenario.cluster.set(1, HOLD, &old_level.to_string());
     roll(&mut scenario, &mut expiring, &new);
     wait_level(&mut scenario.cluster, old_level);

@@ -155,6 +155,14 @@ pub(crate) fn a_cluster_of_022334e_opens(variation: Variation) {
     cluster_opens("cluster-022334e.tar.gz", &TOPICS, variation);
 }
 
+pub(crate) fn a_cluster_of_9fb1b317_opens(variation: Variation) {
+    cluster_opens("cluster-9fb1b317.tar.gz", &TOPICS, variation);
+}
+
+pub(crate) fn a_single_node_of_9fb1b317_opens(_: Variation) {
+    single_node_opens("single-9fb1b317.tar.gz");
+}
+
 pub(crate) fn a_single_node_of_022334e_opens(_: Variation) {
     single_node_opens("single-022334e.tar.gz");
 }
@@ -189,6 +197,7 @@ fn single_node_opens(archive: &str) {
 /// 4cede9d made no backups.
 pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
     for archive in [
+        "backup-9fb1b317.tar.gz",
         "backup-022334e.tar.gz",
         "backup-23503f6.tar.gz",
         "backup-19b5dbe.tar.gz",
@@ -250,6 +259,10 @@ pub(crate) fn standbys_of_23503f6_form_a_cluster_with_a_new_restore(_: Variation
 
 pub(crate) fn standbys_of_022334e_form_a_cluster_with_a_new_restore(_: Variation) {
     standbys_form_a_cluster("022334e");
+}
+
+pub(crate) fn standbys_of_9fb1b317_form_a_cluster_with_a_new_restore(_: Variation) {
+    standbys_form_a_cluster("9fb1b317");
 }
 
 fn standbys_form_a_cluster(release: &str) {

@@ -49,3 +49,15 @@ pub(crate) fn data(folder: &Path, node: usize) -> PathBuf {
 pub(crate) fn log(folder: &Path, node: usize) -> PathBuf {
     folder.join(format!("node-{node}.log"))
 }
+
+/// The highest feature level that [`old_program`] knows, from 0.2.0 on.
+#[allow(dead_code, reason = "benchmarks share this module")]
+pub(crate) fn old_level() -> u8 {
+    let version = Command::new(old_program()).arg("--version").output();
+    let version = version.expect("the old program runs").stdout;
+    match String::from_utf8_lossy(&version).split('.').nth(1) {
+        Some("2") => 1,
+        Some("3" | "4") => 2,
+        _ => 3,
+    }
+}

@@ -480,6 +480,7 @@ impl World {
             self.trace(digest_effect(node, &effect));
             if let Effect::Disk(request) = &effect {
                 self.log(|| format!("n{node} disk {}", crate::report::describe_disk(request)));
+                self.judge_file_kind(node, &request.op);
             }
             match effect {
                 Effect::Send { to, message } => {

@@ -1,11 +1,14 @@
 //! Sectors that go bad in the files of a node.
 //!
-//! Any byte may be hit, on any node, as long as another node keeps a good copy of what it says.
+//! Any byte of any [kind of file](FileKind) may be hit, on any node, as long as the node can rebuild
+//! it or another node keeps a good copy. The oracles can then demand that nothing is lost.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use biplane_journal::{DiskPath, DiskView as _, WITNESS_SUFFIX};
+use biplane_journal::{DiskOp, DiskPath, DiskView as _, WITNESS_SUFFIX};
 use biplane_partition_plane::CHECKPOINTS_FILE;
+use biplane_server::core::file_kinds::{FileKind, Role};
 use biplane_vsr::TransferStage;
 use biplane_wire::GroupId;
 
@@ -13,83 +16,44 @@ use super::World;
 use super::nodes::Node;
 use crate::disk::{CrashMode, Damage, SECTOR, VirtualDisk};
 use crate::machine::commit_min;
+use crate::options::MachineKind;
+use crate::oracle::Violation;
 use crate::oracle::promises::OpenRecord;
 
 /// Bytes of the header of a batch, and where its length stands.
 const BATCH_HEADER: u64 = 256;
 const BATCH_LENGTH: Range<usize> = 32..40;
 
-/// What a damaged file holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Log,
-    Witness,
-    Snapshot,
-    Segment,
-    Offsets,
-    /// An index or a summary of segments.
-    Derived,
-    /// What only a start reads, and then has to do without: see [`World::rot_state`].
-    State(State),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Checkpoints,
-    Superblock,
-    Shared,
-    Tail,
-}
-
-impl Kind {
-    fn of(path: &str) -> Option<Self> {
-        let ends = |endings: &[&str]| endings.iter().any(|ending| path.ends_with(ending));
-        Some(match () {
-            () if path.contains(".fenced") || ends(&[".tmp", ".staging"]) => return None,
-            () if ends(&[".wal"]) => Self::Log,
-            () if ends(&[WITNESS_SUFFIX]) => Self::Witness,
-            () if ends(&["snapshot.bin"]) => Self::Snapshot,
-            () if ends(&[".log"]) => Self::Segment,
-            () if path.contains("/offsets/") => Self::Offsets,
-            () if ends(&[".index", "segments.end", "segments.table", "receipts"]) => Self::Derived,
-            () if ends(&[CHECKPOINTS_FILE]) => Self::State(State::Checkpoints),
-            () if ends(&["superblock.a", "superblock.b"]) => Self::State(State::Superblock),
-            () if ends(&[".superblocks", "partitions.known"]) => Self::State(State::Shared),
-            () if ends(&[".tail"]) => Self::State(State::Tail),
-            () => return None,
-        })
-    }
-
-    fn counter(self) -> &'static str {
-        match self {
-            Self::Log => "damaged: logs",
-            Self::Witness => "damaged: witnesses",
-            Self::Snapshot => "damaged: snapshots",
-            Self::Segment => "damaged: segments",
-            Self::Offsets => "damaged: offset files",
-            Self::Derived => "damaged: indexes and summaries",
-            Self::State(State::Checkpoints) => "damaged: checkpoints",
-            Self::State(State::Superblock) => "damaged: superblocks",
-            Self::State(State::Shared) => "damaged: shared files",
-            Self::State(State::Tail) => "damaged: tail logs",
-        }
+fn counter(role: Role) -> &'static str {
+    match role {
+        Role::Log => "damaged: logs",
+        Role::Witness => "damaged: witnesses",
+        Role::Snapshot => "damaged: snapshots",
+        Role::Segment => "damaged: segments",
+        Role::Offset => "damaged: offset files",
+        Role::Derived => "damaged: indexes and summaries",
+        Role::State => "damaged: state files",
+        Role::Setting => "damaged: settings",
+        Role::Scratch => "damaged: scratch files",
     }
 }
 
 impl World {
-    /// Picks a kind of file first, so that the few snapshots are hit as often as the many segments.
+    /// Picks a role and a kind of file first, so that the few snapshots are hit as often as the
+    /// many segments.
     pub(super) fn fault_rot(&mut self) -> bool {
         let node = self.fault_prng.below(u64::from(self.options.replicas)) as u8;
         let files = self.nodes[usize::from(node)].disk.inventory().into_iter();
-        let files = files.filter(|(_, len, _)| *len > 0 && self.options.replicas >= 3);
-        let files = files.filter_map(|(path, len, _)| Some((Kind::of(&path)?, path, len)));
+        let files = files.filter(|(_, len, _)| *len > 0);
+        let files = files.filter_map(|(path, len, _)| Some((self.kind_on_disk(&path)?, path, len)));
         let mut files: Vec<_> = files.collect();
-        let mut kinds: Vec<Kind> = files.iter().map(|file| file.0).collect();
-        kinds.sort_by_key(|kind| kind.counter());
-        kinds.dedup();
+        let roles = Vec::from_iter(BTreeSet::from_iter(files.iter().map(|file| file.0.0)));
+        let role = self.fault_prng.pick(&roles).copied();
+        files.retain(|file| Some(file.0.0) == role);
+        let kinds = Vec::from_iter(BTreeSet::from_iter(files.iter().map(|file| file.0)));
         let kind = self.fault_prng.pick(&kinds).copied();
         files.retain(|file| Some(file.0) == kind);
-        let Some((kind, path, len)) = self.fault_prng.pick(&files).cloned() else {
+        let Some(((role, _), path, len)) = self.fault_prng.pick(&files).cloned() else {
             return true;
         };
         let path = DiskPath::new(&path).expect("it is on a disk");
@@ -109,18 +73,42 @@ impl World {
                 position..position + 1,
             ),
         };
-        if self.claim(kind, node, &path, &bytes) {
+        if self.claim(role, node, &path, &bytes) {
             self.log(|| format!("n{node} {path} goes bad at {bytes:?}"));
-            self.counters.add(kind.counter(), 1);
+            self.counters.add(counter(role), 1);
             self.healed.harm(node);
-            if let Kind::State(_) = kind {
+            if matches!(role, Role::State | Role::Setting) {
                 self.rot_state(node);
             }
             let this = &mut self.nodes[usize::from(node)];
             this.disk.damage(&path, position, damage);
-            (this.damaged_partitions).extend(path.parent().filter(|_| kind == Kind::Segment));
+            (this.damaged_partitions).extend(path.parent().filter(|_| role == Role::Segment));
         }
         true
+    }
+
+    /// The role and the pattern of a file whose damage a node can notice.
+    fn kind_on_disk(&self, path: &str) -> Option<(Role, &'static str)> {
+        // A bare group keeps the files of the metadata group in a folder of its own.
+        let kind = match self.options.machine {
+            MachineKind::Planes => FileKind::of(path),
+            MachineKind::Bare => FileKind::of(&format!("metadata/{}", path.rsplit('/').next()?)),
+        }?;
+        (kind.role != Role::Scratch).then_some((kind.role, kind.pattern))
+    }
+
+    /// A file that the table of kinds lacks would escape all damage, so it fails the run.
+    pub(super) fn judge_file_kind(&mut self, node: u8, op: &DiskOp) {
+        if let DiskOp::Write {
+            path, offset: 0, ..
+        }
+        | DiskOp::Replace { path, .. } = op
+            && self.options.machine == MachineKind::Planes
+            && FileKind::of(path.as_str()).is_none()
+        {
+            let text = format!("n{node} writes {path}, which the table of file kinds lacks");
+            self.judge(Err(Violation::new("O16 files", GroupId::METADATA, text)));
+        }
     }
 
     /// The damage shows at the next start, from which on the node may have forgotten anything. It
@@ -143,7 +131,7 @@ impl World {
 
     /// A byte of a segment goes bad, if the cluster can do without it; says whether.
     pub(crate) fn rot_segment(&mut self, node: u8, path: &DiskPath, position: u64) -> bool {
-        if !self.claim(Kind::Segment, node, path, &(position..position + 1)) {
+        if !self.claim(Role::Segment, node, path, &(position..position + 1)) {
             return false;
         }
         self.healed.harm(node);
@@ -154,7 +142,7 @@ impl World {
     }
 
     /// Whether the cluster can do without these bytes of a node.
-    fn claim(&mut self, kind: Kind, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
+    fn claim(&mut self, role: Role, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
         let disk = &self.nodes[usize::from(node)].disk;
         let Some((content, _)) = disk
             .durable(path)
@@ -162,17 +150,19 @@ impl World {
         else {
             return false;
         };
-        match kind {
-            Kind::Log => self.claim_records(node, path, bytes),
+        match role {
+            // With fewer nodes no other has a spare copy. The tests in `damage` cover those files.
+            _ if self.nodes.len() < 3 && role != Role::Derived => false,
+            Role::Log => self.claim_records(node, path, bytes),
             _ if self.nodes.iter().any(Node::is_refilling) => false,
-            Kind::Witness => !is_damaged(disk, &twin(path)),
-            Kind::Snapshot => self.others(node).all(|other| {
+            Role::Witness => !is_damaged(disk, &twin(path)),
+            Role::Snapshot => self.others(node).all(|other| {
                 !is_damaged(&other.disk, path) && self.has_applied_all_of(other, node)
             }),
-            Kind::Segment => self.has_copy(node, path, &batches_around(content, bytes)),
-            Kind::Offsets => self.has_copy(node, path, &(0..content.len() as u64)),
-            Kind::Derived => true,
-            Kind::State(_) => self.machine(node).is_some() && self.may_wipe(node),
+            Role::Segment => self.has_copy(node, path, &batches_around(content, bytes)),
+            Role::Offset => self.has_copy(node, path, &(0..content.len() as u64)),
+            Role::Derived | Role::Scratch => true,
+            Role::State | Role::Setting => self.machine(node).is_some() && self.may_wipe(node),
         }
     }
 
@@ -216,15 +206,18 @@ impl World {
 
     /// Whether a file other than a log is damaged on a node other than this one.
     pub(super) fn has_rot_beside(&self, node: u8) -> bool {
-        let is_copy = |path: &str| Kind::of(path).is_some_and(|kind| kind != Kind::Log);
+        let is_copy = |path: &str| {
+            self.kind_on_disk(path)
+                .is_some_and(|kind| kind.0 != Role::Log)
+        };
         self.others(node)
             .any(|other| other.disk.damaged_files().iter().any(|path| is_copy(path)))
     }
 
     /// Whether a poll may meet damage in this run.
     pub(super) fn has_damaged_partitions(&self) -> bool {
-        let is_hit = |kind: Kind| self.counters.get(kind.counter()) > 0;
-        is_hit(Kind::Segment) || is_hit(Kind::Derived)
+        let is_hit = |role: Role| self.counters.get(counter(role)) > 0;
+        is_hit(Role::Segment) || is_hit(Role::Derived)
     }
 
     fn others(&self, node: u8) -> impl Iterator<Item = &Node> {

@@ -6,10 +6,11 @@ use biplane_vsr::{Status, TransferStage};
 use biplane_wire::{GroupId, Op};
 
 use super::memory::is_memory_only;
-use super::{Verdict, World};
+use super::{Event, Verdict, World};
 use crate::disk::CrashMode;
 use crate::machine::{Answer, Call, Machine, commit_min};
 use crate::partitions::Cuts;
+use crate::time::Nanos;
 
 /// A crash that waits for an exact request of a node's disk.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +27,8 @@ pub(crate) struct Trap {
 #[derive(Debug, Default)]
 pub(crate) struct Script {
     pub(crate) is_running: bool,
+    /// The world began on folders whose history the oracles have not seen.
+    pub(super) lacks_history: bool,
     /// The first violation. It waits for the end of the script, whose assertions say more.
     pub(super) violation: Option<Verdict>,
     /// By token.
@@ -33,6 +36,21 @@ pub(crate) struct Script {
 }
 
 impl World {
+    /// A world of the same machines at the time `now`, with empty disks and no process.
+    pub(crate) fn successor(&self, now: Nanos) -> Self {
+        let mut world = Self::new(self.options.clone(), self.log.is_some());
+        world.script.is_running = true;
+        world.script.lacks_history = true;
+        for (node, before) in world.nodes.iter_mut().zip(&self.nodes) {
+            node.boot = before.boot;
+            node.power_cuts = before.power_cuts;
+        }
+        // Only an event moves the clock, and this one does nothing.
+        world.queue.schedule(now, Event::Resume { node: 0 });
+        world.run_until(now);
+        world
+    }
+
     /// See [`crate::play::Play::memory_only_group`].
     pub(crate) fn memory_only_group(&self) -> Option<GroupId> {
         let machine = self.nodes.first()?.machine.as_ref()?;

@@ -74,6 +74,9 @@ impl World {
     /// Looks at a node after a step, before its effects reach anyone. `of` is the group of the
     /// frame that caused it.
     pub(crate) fn watch_step(&mut self, node: u8, of: Option<GroupId>, effects: &[Effect]) {
+        if self.script.lacks_history {
+            return;
+        }
         self.watch_groups(node, of);
         let removals = effects.iter().filter(|effect| is_segment_removal(effect));
         self.counters

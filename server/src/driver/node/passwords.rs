@@ -8,8 +8,8 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use argon2::Argon2;
 use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
+use argon2::{Argon2, Params};
 use crossbeam::channel;
 
 use crate::core::{Input, Job, JobResult};
@@ -65,6 +65,12 @@ impl Passwords {
     pub(crate) fn submit(&self, token: u64, job: Job, is_wanted: IsWanted) -> bool {
         self.jobs.try_send((token, job, is_wanted)).is_ok()
     }
+}
+
+/// Whether a stored hash has all its parts, unlike one from a file that was cut.
+pub(super) fn is_whole_hash(text: &str) -> bool {
+    let output = PasswordHash::new(text).ok().and_then(|hash| hash.hash);
+    text.starts_with("$argon2") && output.is_some_and(|it| it.len() >= Params::DEFAULT_OUTPUT_LEN)
 }
 
 /// Computes one hash at a time.

@@ -184,10 +184,12 @@ fn read(path: &Path) -> Result<Option<RootUser>, RootError> {
     };
     let mut lines = text.lines();
     match (lines.next(), lines.next(), lines.next()) {
-        (Some(username), Some(hash), None) if hash.starts_with("$argon2") => Ok(Some(RootUser {
-            username: username.to_owned(),
-            password_hash: hash.to_owned(),
-        })),
+        (Some(username), Some(hash), None) if passwords::is_whole_hash(hash) => {
+            Ok(Some(RootUser {
+                username: username.to_owned(),
+                password_hash: hash.to_owned(),
+            }))
+        }
         _ => Err(RootError::Damaged {
             path: path.to_owned(),
         }),

@@ -1,0 +1,184 @@
+//! The table of all kinds of files in a data folder, with what protects each one.
+//!
+//! Tests fail when a real or simulated folder has a file that this table lacks, and when
+//! docs/protocol/storage.md differs from it. The simulator chooses its damage by [`Role`].
+
+/// Stands for the folder of any partition in a [`FileKind::pattern`].
+const PARTITION: &str = "P/";
+
+/// What a node loses with a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// Prepares that the node may have acknowledged.
+    Log,
+    /// The record of what a log must have.
+    Witness,
+    /// The metadata below the log.
+    Snapshot,
+    /// Messages.
+    Segment,
+    /// A consumer offset.
+    Offset,
+    /// Nothing: the node rebuilds the file from others, or does without it.
+    Derived,
+    /// What a start needs to know of the last run, such as views or the newest ops.
+    State,
+    /// What the nodes have agreed on outside the logs, or an operator has ordered.
+    Setting,
+    /// Nothing: no start relies on its content.
+    Scratch,
+}
+
+/// One row of the table.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct FileKind {
+    /// Paths below the data folder, separated by spaces. `*` stands for any part of a name, `**`
+    /// for any part of a path, and `P/` for the folder of a partition.
+    pub pattern: &'static str,
+    /// What a node loses with it.
+    pub role: Role,
+    /// What detects a flipped bit, or a file that is cut or empty.
+    pub damage: &'static str,
+    /// What detects that the file is missing.
+    pub absence: &'static str,
+    /// What brings its content back.
+    pub recovery: &'static str,
+}
+
+impl FileKind {
+    /// The kind of the file at this path below a data folder.
+    pub fn of(path: &str) -> Option<&'static Self> {
+        FILE_KINDS.iter().find(|kind| kind.matches(path))
+    }
+
+    fn matches(&self, path: &str) -> bool {
+        // The parts of `streams/S/topics/T/partitions/P/NAME` behind the partition's folder.
+        let in_partition = path.splitn(7, '/').nth(6);
+        self.pattern
+            .split(' ')
+            .any(|pattern| match pattern.strip_prefix(PARTITION) {
+                Some(name) => in_partition.is_some_and(|rest| matches(name, rest)),
+                None => matches(pattern, path),
+            })
+    }
+}
+
+fn matches(pattern: &str, path: &str) -> bool {
+    let Some((prefix, rest)) = pattern.split_once('*') else {
+        return pattern == path;
+    };
+    let Some(path) = path.strip_prefix(prefix) else {
+        return false;
+    };
+    let (rest, reach) = match rest.strip_prefix('*') {
+        Some(rest) => (rest, path.len()),
+        None => (rest, path.find('/').unwrap_or(path.len())),
+    };
+    (0..=reach).any(|skipped| path.get(skipped..).is_some_and(|left| matches(rest, left)))
+}
+
+const fn kind(
+    pattern: &'static str,
+    role: Role,
+    [damage, absence, recovery]: [&'static str; 3],
+) -> FileKind {
+    FileKind {
+        pattern,
+        role,
+        damage,
+        absence,
+        recovery,
+    }
+}
+
+const CHECKSUM: &str = "checksum";
+const UNREAD: [&str; 3] = ["nothing reads it", "not needed", "not needed"];
+const EMPTY: &str = "it has no content";
+const NORMAL: &str = "nothing: absence is normal";
+const ANY_START: &str = "each start";
+const PEERS: &str = "the peers";
+
+/// The first row that matches a path counts.
+#[rustfmt::skip]
+pub static FILE_KINDS: &[FileKind] = &[
+    kind("**.fenced **.fenced.*/**", Role::Scratch, UNREAD),
+    kind("**.tmp", Role::Scratch, UNREAD),
+    kind("biplane.lock disk.probe logs/* reserve.space reserve.inodes/* standby.prom \
+          runtime/current_config.toml", Role::Scratch,
+        ["nothing relies on its content", "not needed", "created again"]),
+    kind("runtime/format.* runtime/levels", Role::Derived,
+        [EMPTY, ANY_START, "written again; see [older builds](#older-builds)"]),
+    kind("stopped.cleanly", Role::State,
+        [EMPTY, NORMAL, "the node starts as after a crash"]),
+    kind("roster.level roster.jumps roster.history roster.progress partitions.view", Role::Setting,
+        [CHECKSUM, NORMAL, "the reports of the peers"]),
+    kind("roster.freeze", Role::Setting,
+        ["checksum; the node then counts as frozen", NORMAL, "the peers, or `biplane freeze`"]),
+    kind("*.order", Role::Setting,
+        ["its syntax, or a checksum", NORMAL, "the operator gives the order again"]),
+    kind("restore.id restore.origin restore.unfinished restore.unused", Role::Setting,
+        ["comparison with the peers or the backup", NORMAL, "a copy from a peer, or a new restore"]),
+    kind("encryption.fingerprint encryption.keys", Role::Setting,
+        ["comparison with the keys", "a start with a key", "written again from the keys"]),
+    kind("quic-reset.key", Role::Derived,
+        ["its length", ANY_START, "a new random key"]),
+    kind("partitions.known", Role::State,
+        [CHECKSUM, "the metadata", PEERS]),
+    kind("commits/redo.*", Role::State,
+        [CHECKSUM, "the other redo file", PEERS]),
+    kind("kept-writes/*", Role::State,
+        [CHECKSUM, "the commit point of the prepare log", PEERS]),
+    kind("metadata/root.user", Role::Setting,
+        ["only its form", ANY_START, "the snapshot, a copy from a peer, or the environment"]),
+    kind("metadata/recovering metadata/restored metadata/refilled", Role::State,
+        ["its content", NORMAL, PEERS]),
+    kind("metadata/journal.wal", Role::Log,
+        ["checksums and the witness", "the witness and `partitions.known`", PEERS]),
+    kind("metadata/journal.witness P/prepares-*/prepares.witness", Role::Witness,
+        [CHECKSUM, "its log", "written again from its log"]),
+    kind("metadata/snapshot.bin", Role::Snapshot,
+        [CHECKSUM, "the superblock", PEERS]),
+    kind("metadata/superblock.* P/superblock.*", Role::State,
+        [CHECKSUM, "the other copy", PEERS]),
+    kind("streams/dormant.superblocks streams/views.superblocks", Role::State,
+        [CHECKSUM, "`partitions.known`", PEERS]),
+    kind("streams/*.tail", Role::State,
+        [CHECKSUM, "the record of the tail log", PEERS]),
+    kind("P/*.log", Role::Segment,
+        ["checksums and `segments.end`", "`segments.table` and `segments.end`", PEERS]),
+    kind("P/*.index", Role::Derived,
+        ["comparison with its segment", "its segment", "rebuilt from its segment"]),
+    kind("P/segments.end P/segments.table", Role::Derived,
+        [CHECKSUM, ANY_START, "rebuilt from the segments"]),
+    kind("P/offsets/consumers/* P/offsets/groups/*", Role::Offset,
+        [CHECKSUM, "`segments.table` or `checkpoints`", "`checkpoints`, or the peers"]),
+    kind("P/checkpoints", Role::State,
+        [CHECKSUM, "the segments", PEERS]),
+    kind("P/prepares-*/prepares.wal", Role::Log,
+        ["checksums and the witness", "`segments.end`", PEERS]),
+    kind("P/purge.gen P/purge.floor", Role::State,
+        [CHECKSUM, "the other file", "the other file"]),
+    kind("P/owner P/receipts", Role::Derived,
+        [CHECKSUM, NORMAL, "written again"]),
+    kind("P/refills P/install.begun", Role::State,
+        ["`partitions.known`", "`partitions.known`", PEERS]),
+    kind("P/*.staging", Role::Scratch,
+        ["the manifest of the transfer", "not needed", "fetched again"]),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_stays_within_a_name_and_two_stars_do_not() {
+        let role = |path: &str| FileKind::of(path).map(|kind| kind.role);
+        let partition = "streams/1/topics/20/partitions/3";
+        assert_eq!(role(&format!("{partition}/07.log")), Some(Role::Segment));
+        assert_eq!(role(&format!("{partition}/other/07.log")), None);
+        let quarantined = format!("{partition}.fenced.1/offsets/groups/7");
+        assert_eq!(role(&quarantined), Some(Role::Scratch));
+        assert_eq!(role("roster.unknown"), None);
+    }
+}

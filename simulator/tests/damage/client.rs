@@ -1,0 +1,208 @@
+//! A client of the topics of one stream, which follows their primaries.
+
+use std::collections::BTreeMap;
+
+use biplane_partition_plane::ConsumerKey;
+use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
+use biplane_simulator::play::Play;
+use biplane_wire::request::TopicRequest;
+use biplane_wire::response::{PolledMessages, SendConfirmations};
+use biplane_wire::{
+    BatchBuilder, ClientId, Codec as _, GroupId, Identifier, Operation, Partitioning, SendMessages,
+    SendMetadata, Verify,
+};
+
+use super::contents::{Contents, payload, topics_of};
+
+pub(super) const STREAM: Identifier<'static> = Identifier::Numeric(0);
+/// Refused attempts after which a request counts as failed.
+const ATTEMPTS: u32 = 100;
+
+pub(super) fn partition(topic: u32) -> GroupId {
+    GroupId::partition(0, topic, 0).expect("small ids")
+}
+
+pub(super) struct Client {
+    pub(super) play: Play,
+    pub(super) nodes: u8,
+    /// Client id and session, by node.
+    logins: BTreeMap<u8, (ClientId, u64)>,
+    /// The last client id, request number or message id.
+    serial: u64,
+}
+
+impl Client {
+    /// Its numbers begin above `serial`.
+    pub(super) fn new(play: Play, nodes: u8, serial: u64) -> Self {
+        let logins = BTreeMap::new();
+        Self {
+            play,
+            nodes,
+            logins,
+            serial,
+        }
+    }
+
+    fn next(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    fn ask(&mut self, node: u8, call: Call) -> Option<Answer> {
+        let token = self.play.call(node, call);
+        (self.play).run_while_not(4_000, |play| play.answer(token).is_some());
+        self.play.answer(token).cloned()
+    }
+
+    fn leader(&self, group: GroupId) -> Option<u8> {
+        let replicas = (0..self.nodes).filter_map(|it| Some((it, self.play.replica(it, group)?)));
+        let leading = replicas.filter(|(_, replica)| replica.is_primary());
+        Some(leading.max_by_key(|(_, replica)| replica.view())?.0)
+    }
+
+    fn login(&mut self, node: u8) -> Option<(ClientId, u64)> {
+        if !self.logins.contains_key(&node) {
+            let client = ClientId(self.next().into());
+            let answer = self.ask(node, Call::Register { client, user_id: 0 })?;
+            if let Answer::Registered { session, .. } = answer {
+                self.logins.insert(node, (client, session));
+            }
+        }
+        self.logins.get(&node).copied()
+    }
+
+    /// Adds an op to the metadata log that changes no user's data.
+    pub(super) fn login_again(&mut self) {
+        self.play.run(5);
+        self.logins.clear();
+        self.login(0);
+    }
+
+    /// The body of the reply; `None` if the request fails, or gets no answer.
+    pub(super) fn request(
+        &mut self,
+        group: GroupId,
+        operation: Operation,
+        body: &[u8],
+    ) -> Option<Vec<u8>> {
+        // Every attempt has this number, so that the node recognises a retry.
+        let request = self.next();
+        for _ in 0..ATTEMPTS {
+            if let Some(node) = self.leader(group)
+                && let Some((client, session)) = self.login(node)
+            {
+                let call = Call::Request {
+                    group,
+                    client,
+                    user_id: 0,
+                    session,
+                    request,
+                    operation,
+                    body: body.to_vec(),
+                };
+                match self.ask(node, call)? {
+                    Answer::Replied { code: 0, message } => return Some(message.body().to_vec()),
+                    Answer::Transient { .. } => {}
+                    Answer::Evicted(_) => _ = self.logins.remove(&node),
+                    other => {
+                        println!("{operation:?} fails: {other:?}");
+                        return None;
+                    }
+                }
+            }
+            self.play.run(20);
+        }
+        None
+    }
+
+    /// Purges or deletes a topic.
+    pub(super) fn change_topic(&mut self, operation: Operation, topic: u32) -> Option<()> {
+        let (stream, topic) = (STREAM, Identifier::Numeric(topic));
+        let body = TopicRequest { stream, topic }.encode();
+        self.request(GroupId::METADATA, operation, &body).map(drop)
+    }
+
+    /// Sends one message, and returns its topic, offset and id.
+    pub(super) fn send(&mut self, topic: u32) -> Option<(u32, u64, u128)> {
+        let id = self.next().into();
+        let mut batch = BatchBuilder::new();
+        batch.push(id, 1, &payload(id), &[]).expect("a small batch");
+        let metadata = SendMetadata {
+            stream: STREAM,
+            topic: Identifier::Numeric(topic),
+            partitioning: Partitioning::PartitionId(0),
+            messages_count: 1,
+        };
+        let body = SendMessages::encode(&metadata, &batch.finish().expect("a small batch"));
+        let reply = self.request(partition(topic), Operation::SendMessages, &body)?;
+        let confirmed = SendConfirmations::decode(&reply).expect("a confirmation");
+        Some((topic, confirmed.0[0].base_offset, id))
+    }
+
+    /// What a node serves, up to the first poll of each topic that it refuses.
+    pub(super) fn read(&mut self, node: u8) -> Contents {
+        let mut contents = Contents::default();
+        let Some(machine) = self.play.machine(node) else {
+            return contents;
+        };
+        contents.topics = machine.metadata().map(topics_of).unwrap_or_default();
+        for &topic in contents.topics.keys() {
+            for (key, offset) in machine.consumer_offsets(partition(topic)) {
+                if let ConsumerKey::Consumer(consumer) = key {
+                    contents.offsets.insert((topic, consumer), offset);
+                }
+            }
+        }
+        for &topic in contents.topics.keys() {
+            let mut from = PollFrom::First;
+            while let Some(messages) = (0..3).find_map(|_| self.poll(node, topic, from))
+                && let Some((_, last, _)) = messages.last()
+            {
+                from = PollFrom::Offset(last + 1);
+                contents.messages.extend(messages);
+            }
+        }
+        contents
+    }
+
+    fn poll(&mut self, node: u8, topic: u32, from: PollFrom) -> Option<Vec<(u32, u64, u128)>> {
+        let query = PollCall {
+            consumer: 0,
+            as_group: false,
+            from,
+            count: 1_000,
+            auto_commit: false,
+            primary_only: false,
+        };
+        let call = Call::Poll {
+            group: partition(topic),
+            reader: Reader::ROOT,
+            query,
+        };
+        let Answer::Polled { status: 0, body } = self.ask(node, call)? else {
+            return None;
+        };
+        let mut messages = Vec::new();
+        let polled = PolledMessages::decode(&body).expect("messages");
+        for batch in polled.batches(Verify::Checksums) {
+            let batch = batch.expect("damaged messages are never served");
+            let frames = batch.frames();
+            messages.extend(frames.map(|it| (topic, batch.offset_of(&it), it.header.id())));
+        }
+        Some(messages)
+    }
+
+    /// Waits until all running nodes are ready and have applied the same ops; says whether they do.
+    pub(super) fn settle(&mut self, milliseconds: u64) -> bool {
+        let nodes = self.nodes;
+        let is_settled = |play: &Play| {
+            let is_ready = |node| play.machine(node).is_some_and(|it| it.is_ready());
+            let mut running = (0..nodes).filter(|node| play.is_running(*node));
+            running.all(|node| is_ready(node) && play.is_caught_up(node))
+        };
+        (0..milliseconds / 100).any(|_| {
+            self.play.run(100);
+            is_settled(&self.play)
+        })
+    }
+}

@@ -1,0 +1,121 @@
+//! Runs the real `biplane verify` and `biplane restore` on a copy of a simulated folder.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use biplane_journal::{ReadBytes, open_snapshot};
+use biplane_metadata_plane::snapshot::decode_snapshot;
+use biplane_partition_plane::consumer_offsets::{FileValue, decode_file};
+use biplane_simulator::play::Entries;
+use biplane_wire::{Batch, Verify};
+
+use super::contents::{Contents, topics_of};
+use super::harm::{Case, Harm};
+use super::scene::Scene;
+
+const ROOT_USER: &str =
+    "iggy\n$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n";
+/// The files that the driver of a real node adds to those of the core.
+const DRIVER_FILES: [(&str, &str); 3] = [
+    ("biplane.lock", ""),
+    ("metadata/root.user", ROOT_USER),
+    ("runtime/current_config.toml", ""),
+];
+
+/// `cargo test --workspace` builds the server beside this test.
+fn program() -> PathBuf {
+    let test = std::env::current_exe().expect("the path of this test");
+    let built = test.ancestors().nth(2).expect("a profile").join("biplane");
+    std::env::var_os("BIPLANE_TEST_PROGRAM").map_or(built, PathBuf::from)
+}
+
+/// The exit code and all output.
+fn run(directory: &Path, arguments: &[&str]) -> (Option<i32>, String) {
+    let mut command = Command::new(program());
+    let output = command.args(arguments).current_dir(directory).output();
+    let output = output.expect("the server is built: use --workspace, or scripts/test-thorough");
+    let text = [output.stdout, output.stderr].concat();
+    let text = String::from_utf8_lossy(&text).replace('\n', " ");
+    (output.status.code(), text)
+}
+
+/// What is wrong with the answers of the two commands.
+pub(super) fn judge(scene: &Scene, case: &Case, folder: &Entries) -> Option<String> {
+    // A restore syncs each of its files, which takes no time in memory.
+    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let directory = directory.expect("a temporary directory");
+    let directory = directory.path();
+    write(&directory.join("copy"), folder, case);
+    let (verified, report) = run(directory, &["verify", "copy"]);
+    let (restored, refusal) = run(directory, &["restore", "copy", "--data", "restored"]);
+    if !matches!((verified, restored), (Some(0 | 1 | 3), Some(0 | 1))) {
+        return Some(format!("a command crashes: {report} {refusal}"));
+    }
+    if case.harm == Harm::Nothing && (verified, restored) != (Some(0), Some(0)) {
+        return Some(format!("a false alarm: {report} {refusal}"));
+    }
+    if restored != Some(0) {
+        return (verified == Some(0)).then(|| format!("verify finds nothing, but {refusal}"));
+    }
+    let found = read_restored(&directory.join("restored"));
+    let problem = (scene.expected.surplus_in(&found)).or(scene.expected.missing_in(&found));
+    problem.map(|problem| format!("verify exits {verified:?} and restore 0, but {problem}"))
+}
+
+fn write(root: &Path, folder: &Entries, case: &Case) {
+    fs::create_dir(root).expect("a new directory");
+    for (path, bytes) in folder {
+        let written = match bytes {
+            Some(bytes) => fs::write(root.join(path), bytes),
+            None => fs::create_dir(root.join(path)),
+        };
+        written.expect("free space");
+    }
+    for (path, text) in DRIVER_FILES {
+        if case.harm != Harm::EmptyDirectory || !path.starts_with(&case.path) {
+            fs::write(root.join(path), text).expect("free space");
+        }
+    }
+}
+
+/// The names and bytes of the files in a directory that may not exist.
+fn files(directory: &Path) -> impl Iterator<Item = (String, Vec<u8>)> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|it| {
+        Some((
+            it.file_name().into_string().ok()?,
+            fs::read(it.path()).ok()?,
+        ))
+    })
+}
+
+/// Reads the files themselves, so that no recovery can hide what they lack.
+fn read_restored(root: &Path) -> Contents {
+    let snapshot = fs::read(root.join("metadata/snapshot.bin")).expect("restored metadata");
+    let snapshot = open_snapshot(&ReadBytes::copy_of(&snapshot));
+    let snapshot = decode_snapshot(snapshot.expect("a checksum").payload.as_bytes());
+    let mut contents = Contents {
+        topics: topics_of(&snapshot.expect("a snapshot").state),
+        ..Contents::default()
+    };
+    for &topic in contents.topics.keys() {
+        let partition = root.join(format!("streams/0/topics/{topic}/partitions/0"));
+        for (_, segment) in files(&partition).filter(|(name, _)| name.ends_with(".log")) {
+            let mut rest = &segment[..];
+            while !rest.is_empty() {
+                let batch;
+                (batch, rest) = Batch::decode_prefix(rest, Verify::Checksums).expect("a batch");
+                let frames = batch.frames();
+                let messages = frames.map(|it| (topic, batch.offset_of(&it), it.header.id()));
+                contents.messages.extend(messages);
+            }
+        }
+        for (name, bytes) in files(&partition.join("offsets/consumers")) {
+            if let (Ok(consumer), FileValue::Offset(offset)) = (name.parse(), decode_file(&bytes)) {
+                contents.offsets.insert((topic, consumer), offset);
+            }
+        }
+    }
+    contents
+}

@@ -1,0 +1,223 @@
+//! A cluster that has stored data of every kind, and the folders that its end leaves.
+
+use biplane_simulator::disk::CrashMode;
+use biplane_simulator::options::MachineKind;
+use biplane_simulator::overrides;
+use biplane_simulator::play::{Entries, Play};
+use biplane_wire::request::{CreateStream, CreateTopic, DeleteConsumerOffset, StoreConsumerOffset};
+use biplane_wire::{
+    AckLevel, Codec as _, Consumer, ConsumerKind, GroupId, Identifier, Name, Operation,
+    OptionalPartition, Options, TlvBuilder, TlvKind,
+};
+
+use super::client::{Client, STREAM, partition};
+use super::contents::Expected;
+
+/// The topics with messages: a `replicated` and a `persisted` one.
+pub(super) const WRITTEN: [u32; 2] = [0, 1];
+/// Its predecessor 2 is never written to.
+const DELETED: u32 = 3;
+/// Milliseconds after which every write is synced, and recorded as such.
+const SYNCED: u64 = 15_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    Kill,
+    PowerCut,
+    Stop,
+}
+
+impl Ending {
+    pub(super) const ALL: [Self; 3] = [Self::Kill, Self::PowerCut, Self::Stop];
+}
+
+pub(super) struct Scene {
+    /// All its nodes are down.
+    pub(super) play: Play,
+    pub(super) ending: Ending,
+    pub(super) folders: Vec<Entries>,
+    pub(super) expected: Expected,
+}
+
+struct Writer {
+    client: Client,
+    expected: Expected,
+}
+
+impl Scene {
+    /// An odd seed adds purges and a snapshot of the metadata. An even seed ends under load.
+    pub(super) fn play(seed: u64, nodes: u8, ending: Ending) -> Self {
+        let mut play = Play::with(seed, nodes, MachineKind::Planes, |options| {
+            (options.clients, options.tiny_limits) = (0, true);
+            overrides::apply(options, "heldfor=12000").expect("a setting");
+        });
+        play.run(500);
+        let mut writer = Writer {
+            client: Client::new(play, nodes, 0),
+            expected: Expected::default(),
+        };
+        let is_odd = seed % 2 == 1;
+        writer.create_topics();
+        if is_odd {
+            writer.purge_and_snapshot();
+        }
+        writer.write();
+        let Writer {
+            mut client,
+            mut expected,
+        } = writer;
+        client.play.run(SYNCED);
+        if !is_odd {
+            let sent = WRITTEN.map(|topic| client.send(topic).expect("a send"));
+            expected.recent.extend(sent);
+            client.play.run(60);
+        }
+        let mut play = client.play;
+        for node in 0..nodes {
+            match ending {
+                Ending::Kill => play.crash(node, CrashMode::KeepAll),
+                Ending::PowerCut => play.crash(node, CrashMode::Torn),
+                Ending::Stop => play.stop(node),
+            }
+        }
+        let is_down = |play: &Play| (0..nodes).all(|node| !play.is_running(node));
+        assert!(play.run_while_not(20_000, is_down), "the nodes stop");
+        Self {
+            folders: (0..nodes).map(|node| play.folder(node)).collect(),
+            play,
+            ending,
+            expected,
+        }
+    }
+}
+
+impl Writer {
+    fn create_topics(&mut self) {
+        let (name, options) = (Name::new("s").expect("a name"), Options::EMPTY);
+        let stream = CreateStream { name, options }.encode();
+        self.request(GroupId::METADATA, Operation::CreateStream, &stream);
+        for (topic, durability) in (0..).zip(["replicated", "persisted", "replicated"]) {
+            let name = format!("topic-{topic}");
+            self.create_topic(&name, durability);
+            self.expected.synced.topics.insert(topic, name);
+        }
+        self.create_and_delete_topic();
+    }
+
+    fn create_topic(&mut self, name: &str, durability: &str) {
+        let mut options = TlvBuilder::default();
+        for (key, value) in [
+            ("durability", durability),
+            ("consumer_offset_durability", durability),
+            // The tiny limits make six messages of that.
+            ("segment_size", "1MiB"),
+        ] {
+            options.option(key, TlvKind::STRING, value.as_bytes());
+        }
+        let options = options.into_bytes();
+        let topic = CreateTopic {
+            stream: STREAM,
+            partitions: 1,
+            name: Name::new(name).expect("a name"),
+            options: Options::parse(&options).expect("options"),
+        };
+        self.request(GroupId::METADATA, Operation::CreateTopic, &topic.encode());
+    }
+
+    fn create_and_delete_topic(&mut self) {
+        self.create_topic("deleted", "replicated");
+        self.client.send(DELETED).expect("a send");
+        let deleted = self.client.change_topic(Operation::DeleteTopic, DELETED);
+        deleted.expect("a deletion");
+    }
+
+    fn purge_and_snapshot(&mut self) {
+        let has_snapshot =
+            |files: Vec<(String, u64)>| files.iter().any(|it| it.0.ends_with(".bin"));
+        while !has_snapshot(self.client.play.files(0)) {
+            self.client.login_again();
+        }
+        for topic in WRITTEN {
+            self.send(topic, 8);
+            self.store(topic, 4, 7);
+            let purged = self.client.change_topic(Operation::PurgeTopic, topic);
+            purged.expect("a purge");
+        }
+        self.expected.synced.messages.clear();
+        self.expected.synced.offsets.clear();
+    }
+
+    /// Fills segments and offset files, and then writes what a cluster keeps only in its logs.
+    fn write(&mut self) {
+        for topic in WRITTEN {
+            self.send(topic, 15);
+            self.store(topic, 1, 2);
+            self.store(topic, 2, 3);
+            self.store(topic, 3, 4);
+            self.delete_offset(topic, 2);
+        }
+        self.client.play.run(SYNCED);
+        for round in 0..4 {
+            for topic in WRITTEN {
+                self.send(topic, 1);
+                self.store(topic, 1, 10 + round);
+            }
+            self.client.play.run(300);
+        }
+    }
+
+    fn request(&mut self, group: GroupId, operation: Operation, body: &[u8]) {
+        let reply = self.client.request(group, operation, body);
+        assert!(reply.is_some(), "{operation:?} fails");
+    }
+
+    fn send(&mut self, topic: u32, count: u32) {
+        for _ in 0..count {
+            let sent = self.client.send(topic).expect("a send");
+            self.expected.synced.messages.insert(sent);
+        }
+    }
+
+    fn store(&mut self, topic: u32, consumer: u32, offset: u64) {
+        let store = StoreConsumerOffset {
+            consumer: plain_consumer(consumer),
+            stream: STREAM,
+            topic: Identifier::Numeric(topic),
+            partition: OptionalPartition(Some(0)),
+            offset,
+            ack: AckLevel::Quorum,
+        };
+        self.request(
+            partition(topic),
+            Operation::StoreConsumerOffset,
+            &store.encode(),
+        );
+        self.expected
+            .synced
+            .offsets
+            .insert((topic, consumer), offset);
+    }
+
+    fn delete_offset(&mut self, topic: u32, consumer: u32) {
+        let delete = DeleteConsumerOffset {
+            consumer: plain_consumer(consumer),
+            stream: STREAM,
+            topic: Identifier::Numeric(topic),
+            partition: OptionalPartition(Some(0)),
+            ack: AckLevel::Quorum,
+        };
+        self.request(
+            partition(topic),
+            Operation::DeleteConsumerOffset,
+            &delete.encode(),
+        );
+        self.expected.synced.offsets.remove(&(topic, consumer));
+    }
+}
+
+fn plain_consumer(id: u32) -> Consumer<'static> {
+    Consumer {
+        kind: ConsumerKind::Consumer,
+        id: Identifier::Numeric(id),
+    }
+}

@@ -1,0 +1,248 @@
+//! Starts a cluster on damaged folders, and judges what it serves, logs and keeps.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use biplane_simulator::Verdict;
+use biplane_simulator::disk::CrashMode;
+use biplane_simulator::play::Entries;
+use biplane_wire::Operation;
+
+use super::client::Client;
+use super::contents::{Contents, payload};
+use super::harm::{Case, Harm};
+use super::scene::{Ending, Scene, WRITTEN};
+
+/// Milliseconds in which every repair and election of the tiny timers ends.
+const READY_TIMEOUT: u64 = 12_000;
+
+/// The warnings and errors of all nodes.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().expect("no panic").write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Log {
+    fn text(&self) -> String {
+        String::from_utf8_lossy(&self.0.lock().expect("no panic")).into_owned()
+    }
+}
+
+struct Trial<'a> {
+    scene: &'a Scene,
+    case: &'a Case,
+    folders: &'a [Entries],
+    client: Client,
+    log: Log,
+    /// The reasons of the nodes that have refused to start.
+    refusals: Vec<String>,
+}
+
+/// What is wrong with a start on `folders`. Without `may_lose`, peers have a copy of everything.
+pub(super) fn judge(
+    scene: &Scene,
+    case: &Case,
+    folders: &[Entries],
+    may_lose: bool,
+    prints_log: bool,
+) -> Vec<String> {
+    let log = Log::default();
+    let writer = log.clone();
+    let subscriber = tracing_subscriber::fmt()
+        .with_max_level(tracing::Level::WARN)
+        .with_ansi(false)
+        .without_time()
+        .with_writer(move || writer.clone());
+    let _subscribed = tracing::subscriber::set_default(subscriber.finish());
+    let play = scene.play.with_folders(folders);
+    let mut trial = Trial {
+        scene,
+        case,
+        folders,
+        client: Client::new(play, folders.len() as u8, 100_000),
+        log,
+        refusals: Vec::new(),
+    };
+    let mut problems = Vec::from_iter(trial.run(may_lose).err());
+    if let Some(panic) = trial.client.play.take_failure() {
+        problems = vec![format!("{panic:?}")];
+    }
+    if prints_log {
+        let state = (!problems.is_empty()).then(|| trial.client.play.describe());
+        println!("== {case}\n{}{:?}", trial.log.text(), trial.refusals);
+        println!("{}", state.unwrap_or_default());
+    }
+    problems
+}
+
+impl Trial<'_> {
+    fn run(&mut self, may_lose: bool) -> Result<(), String> {
+        self.start_all()?;
+        if !self.refusals.is_empty() {
+            return self.judge_refusals(may_lose);
+        }
+        let (is_ready, served) = self.settle_and_read()?;
+        let missing = served
+            .iter()
+            .find_map(|it| self.scene.expected.missing_in(it));
+        if self.case.harm == Harm::Nothing || !may_lose {
+            missing.map_or(Ok(()), |missing| Err(format!("after a start {missing}")))?;
+            if !is_ready {
+                return Err(format!("the nodes stay unready: {}", self.unready()));
+            }
+            self.judge_control()?;
+        } else if !is_ready {
+            if !self.is_named(&self.log.text()) {
+                let unready = self.unready();
+                return Err(format!("no log line names the file; unready: {unready}"));
+            }
+            self.judge_kept(&served)?;
+            self.recover()?;
+        } else if let Some(missing) = missing {
+            if self.client.play.counted("losses reported") == 0 {
+                return Err(format!("no loss is counted, but {missing}"));
+            }
+            if !self.is_named(&self.log.text()) {
+                return Err(format!("no log line names the file, but {missing}"));
+            }
+            self.judge_kept(&served)?;
+        }
+        self.judge_next_purge()
+    }
+
+    fn start_all(&mut self) -> Result<(), String> {
+        for node in 0..self.client.nodes {
+            self.client.play.start(node);
+            match self.client.play.take_failure() {
+                Some(Verdict::Panic(text)) if text.contains("refuses to start") => {
+                    self.refusals.push(text);
+                }
+                Some(panic) => return Err(format!("{panic:?}")),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether all nodes become ready, and what each serves then.
+    fn settle_and_read(&mut self) -> Result<(bool, Vec<Contents>), String> {
+        let nodes = 0..self.client.nodes;
+        let mut is_ready = self.client.settle(READY_TIMEOUT);
+        let mut served = Vec::from_iter(nodes.clone().map(|node| self.client.read(node)));
+        // Only a poll finds the damage in a sealed segment.
+        let expected = &self.scene.expected;
+        if is_ready && served.iter().any(|it| expected.missing_in(it).is_some()) {
+            self.client.play.run(1_000);
+            is_ready = self.client.settle(READY_TIMEOUT);
+            served = nodes.clone().map(|node| self.client.read(node)).collect();
+        }
+        is_ready &= nodes.clone().all(|node| self.client.play.is_running(node));
+        match served.iter().find_map(|it| expected.surplus_in(it)) {
+            Some(surplus) => Err(format!("after a start {surplus}")),
+            None => Ok((is_ready, served)),
+        }
+    }
+
+    fn is_named(&self, text: &str) -> bool {
+        (self.case).is_named_in(text, &self.scene.folders, self.folders)
+    }
+
+    fn unready(&self) -> String {
+        let nodes = 0..self.client.nodes;
+        let reasons = nodes.map(|node| self.client.play.machine(node).map(|it| it.unready()));
+        format!("{:?}", Vec::from_iter(reasons))
+    }
+
+    /// A node may refuse its folder only if no peer has a good copy, and must name the file.
+    fn judge_refusals(&self, may_lose: bool) -> Result<(), String> {
+        let is_wrong = |text: &&String| !may_lose || !self.is_named(text);
+        self.refusals
+            .iter()
+            .find(is_wrong)
+            .cloned()
+            .map_or(Ok(()), Err)
+    }
+
+    /// Without damage, no node may report any.
+    fn judge_control(&self) -> Result<(), String> {
+        let log = self.log.text();
+        let is_alarm = |line: &&str| {
+            line.contains("damaged") || self.scene.ending == Ending::Stop && line.contains("lost")
+        };
+        match log.lines().find(is_alarm) {
+            Some(line) if self.case.harm == Harm::Nothing => Err(format!("a false alarm: {line}")),
+            _ => Ok(()),
+        }
+    }
+
+    /// A message that survived the damage in some file must be served, or still be in a file.
+    fn judge_kept(&mut self, served: &[Contents]) -> Result<(), String> {
+        // A start removes most files only after its first sync round.
+        self.client.play.run(6_000);
+        let nodes = 0..self.client.nodes;
+        let after = Vec::from_iter(nodes.map(|node| self.client.play.folder(node)));
+        let has = |folders: &[Entries], id: u128| {
+            let payload = payload(id);
+            let mut files = folders.iter().flat_map(|it| it.values().flatten());
+            files.any(|bytes| bytes.windows(payload.len()).any(|it| it == payload))
+        };
+        for message @ &(topic, offset, id) in &self.scene.expected.synced.messages {
+            let is_served = served.iter().any(|it| it.messages.contains(message));
+            if !is_served && has(self.folders, id) && !has(&after, id) {
+                return Err(format!(
+                    "the start deletes offset {offset} of topic {topic}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The commands of the manual must end the state of a cluster that stays unready.
+    fn recover(&mut self) -> Result<(), String> {
+        let before = self.unready();
+        for node in 0..self.client.nodes {
+            self.client.play.crash(node, CrashMode::KeepAll);
+        }
+        self.client.play.order_force_lead(0);
+        self.client.play.order_accept_damage(0);
+        self.start_all()?;
+        if self.refusals.is_empty() && self.settle_and_read()?.0 {
+            return Ok(());
+        }
+        let (after, refusals) = (self.unready(), &self.refusals);
+        Err(format!(
+            "`recover` turns {before} into {after} {refusals:?}"
+        ))
+    }
+
+    /// The damage must not make a later purge or send go wrong.
+    fn judge_next_purge(&mut self) -> Result<(), String> {
+        let topics = self.client.read(0).topics;
+        let mut sent = Vec::new();
+        for topic in WRITTEN.into_iter().filter(|it| topics.contains_key(it)) {
+            let purged = self.client.change_topic(Operation::PurgeTopic, topic);
+            purged.ok_or(format!("a later purge of topic {topic} fails"))?;
+            let message = self.client.send(topic);
+            sent.push(message.ok_or(format!("a later send to topic {topic} fails"))?);
+        }
+        self.client.settle(READY_TIMEOUT);
+        for node in 0..self.client.nodes {
+            let served = Vec::from_iter(self.client.read(node).messages);
+            if served != sent {
+                let count = served.len();
+                return Err(format!(
+                    "after later purges, node {node} serves {count} messages"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
