@@ -74,6 +74,7 @@ pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
 use self::network::{LinkFigures, Network, RoundTrips};
 pub use self::open::OpenFailure;
+pub(crate) use self::open::damaged_files;
 use self::orphans::Orphans;
 pub(crate) use self::setup::message_size_max;
 pub use self::setup::{Host, Policy, SERVER_VERSION, Setup};

@@ -5,7 +5,7 @@ use biplane_journal::{DiskError, DiskErrorKind, DiskView};
 use biplane_wire::{Op, View};
 
 use super::PartitionPlane;
-use crate::config::options::{Loss, LossCause};
+use crate::config::options::{ForceLead, Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::node::context::Context;
 use crate::node::files::SharedFiles;
@@ -63,11 +63,12 @@ impl Amnesia {
                 self.owes_marks = true;
             }
         }
-        if cx.is_replicated()
+        // A single node has no peer that knows those views, so it waits for an operator's order.
+        if (cx.is_replicated() || !matches!(cx.options.force_lead, ForceLead::None))
             && let Some(reason) = cx.files.dormant.discard_damage()
         {
             // The registry tells which partitions lack their state now.
-            tracing::error!(%reason, "partitions without files recover from the peers");
+            tracing::error!(%reason, "partitions without files have lost their state");
         }
     }
 

@@ -226,7 +226,10 @@ impl PartitionPlane {
             }
             Memory::DirectoryMissing => {
                 let reason = match recovered.fate {
-                    Fate::Remove => Unready::DirectoryMissing.to_string(),
+                    Fate::Remove => format!(
+                        "{}, or its entry in streams/dormant.superblocks if it was never written",
+                        Unready::DirectoryMissing
+                    ),
                     Fate::SetAside(_) => {
                         "the directory is of another history or partition".to_owned()
                     }

@@ -188,7 +188,8 @@ impl Faults {
             .filter(|hole| self.is_new(hole))
             .inspect(|hole| {
                 let (first, last) = (hole.offsets.start, hole.offsets.end - 1);
-                tracing::warn!(%group, segment, first, last, "messages are damaged");
+                let file = segments::log_name(segment);
+                tracing::warn!(%group, segment, first, last, file, "messages are damaged");
             });
         let found = found.count() as u64;
         self.suspects.remove(&segment);

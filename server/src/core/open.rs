@@ -24,7 +24,7 @@ use super::{Core, Input, Output, SHARDS_MAX, Setup, boot, room, topology};
 #[non_exhaustive]
 pub enum OpenFailure {
     /// The metadata.
-    #[error(transparent)]
+    #[error("{}: {}", damaged_files(.0), .0)]
     Metadata(#[from] OpenError),
     /// The redo files.
     #[error(transparent)]
@@ -33,6 +33,21 @@ pub enum OpenFailure {
     #[doc(hidden)]
     #[error(transparent)]
     File(#[from] boot::FileError),
+}
+
+/// The files that an operator should look at when the metadata cannot be opened.
+pub(crate) fn damaged_files(error: &OpenError) -> &'static str {
+    match error {
+        OpenError::Superblock(_) => "metadata/superblock.a and superblock.b",
+        OpenError::SnapshotRead(_) | OpenError::SnapshotFile(_) | OpenError::Snapshot(_) => {
+            "metadata/snapshot.bin"
+        }
+        OpenError::Pairing(_) => "metadata/snapshot.bin, superblock.a and superblock.b",
+        OpenError::Journal(_) | OpenError::Replica(_) | OpenError::Undecodable { .. } => {
+            "metadata/journal.wal"
+        }
+        OpenError::Limit(_) | OpenError::Path(_) => "metadata",
+    }
 }
 
 impl Core {

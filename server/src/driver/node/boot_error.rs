@@ -26,7 +26,11 @@ pub enum BootError {
     #[error(transparent)]
     Root(#[from] RootError),
     /// Metadata on disk.
-    #[error("the metadata in {} cannot be opened: {reason}", folder.display())]
+    #[error(
+        "the metadata in {} cannot be opened: {reason} (in {})",
+        folder.display(),
+        crate::core::damaged_files(reason)
+    )]
     Metadata {
         /// Data folder.
         folder: PathBuf,
