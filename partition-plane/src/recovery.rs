@@ -290,7 +290,7 @@ impl Folder<'_> {
             }
             Err(error) => error.to_string(),
         };
-        found.note(format!("prepare log: {reason}"));
+        found.note(format!("prepare log {}: {reason}", config.path));
         found.damaged_files.push(name);
         found.has_forgotten = true;
         Ok(())

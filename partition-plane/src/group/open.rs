@@ -173,6 +173,13 @@ fn report_damage(found: &Recovered, part: &Partition, cx: &mut Context) {
         tracing::warn!(%group, file, "a damaged or missing file is rebuilt");
         cx.findings.scrub.found += 1;
     }
+    if found.has_damaged_prepares() {
+        let file = format!(
+            "{}/prepares.wal",
+            crate::recovery::prepare_log::directory(&part.spec)
+        );
+        tracing::warn!(%group, file, "damaged or missing prepares are fetched from the peers");
+    }
     for name in &found.lost_files {
         cx.findings.note_loss(Loss {
             group,

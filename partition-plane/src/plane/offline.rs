@@ -24,7 +24,7 @@ use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::paths::{INSTALL_MARK, Paths};
 use crate::format::purge_record::{self, Floor};
-use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, log_name};
+use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, index_name, log_name};
 use crate::format::tail::Record;
 use crate::log::lease::Lease;
 use crate::node::files::SharedFiles;
@@ -176,6 +176,11 @@ impl<'a> StoppedNode<'a> {
         self.shared.disown_leftovers(spec, &mut found);
         let records = self.tail_of(spec, &mut found);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
+        if let Some(active) = found.segments.last().filter(|_| !stopped_cleanly) {
+            // The index of the active segment is not synced, so a power cut can garble it.
+            let index = index_name(active.start);
+            damage.retain(|it| it.file != index);
+        }
         let tail = self.damaged_tail(spec, &found);
         damage.extend(tail.map_err(|error| error.to_string())?);
         let log = Damage::of_file(spec.group, recovery::prepare_log::directory(spec));

@@ -225,6 +225,12 @@ impl Recovered {
         recorded.max(purged).unwrap_or_default()
     }
 
+    /// Whether the prepare log has lost a record whose effect the other files lack.
+    pub(crate) fn has_damaged_prepares(&self) -> bool {
+        let mut entries = self.log.entries().into_iter();
+        entries.any(|entry| matches!(entry, vsr::LogEntry::Damaged(op) if op > self.applied()))
+    }
+
     /// The prepares above the applied op, from the prepare log or from the last stop.
     pub(crate) fn unapplied(&self, applied: Op) -> impl Iterator<Item = &Message> {
         let saved = self.checkpoint.iter().flat_map(|it| &it.prepares);

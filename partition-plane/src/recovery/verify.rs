@@ -1,7 +1,6 @@
 //! Reading every byte of a stopped partition, to list what is damaged.
 
 use biplane_journal::{DiskError, DiskOp, DiskView};
-use biplane_vsr::LogEntry;
 
 use super::ledger::Damage;
 use super::{NodeIdentity, Recovered, Verdict, recover, scan};
@@ -53,9 +52,7 @@ pub(crate) fn verify_found(
         ..of_file((*name).to_owned())
     }));
     damage.extend(found.faults.damage(spec.group));
-    let is_damaged =
-        |entry: &LogEntry| matches!(entry, LogEntry::Damaged(op) if *op > found.applied());
-    if found.log.entries().iter().any(is_damaged) {
+    if found.has_damaged_prepares() {
         damage.push(of_file(super::prepare_log::directory(spec)));
     }
     for segment in &found.segments {

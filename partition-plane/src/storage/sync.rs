@@ -515,7 +515,9 @@ impl Round {
             ledger.synced_sum = self.end_sum;
         }
         // Where flushes sync one slot, an unsynced write in the other would leave no witness.
-        let write = part.write_end(part.witnesses_flushes(cx), cx);
+        // A single node otherwise never syncs the file, which must know of every sealed segment.
+        let is_new_table = self.table.is_some() && !cx.is_replicated();
+        let write = part.write_end(part.witnesses_flushes(cx) || is_new_table, cx);
         self.stage = Stage::Recording(Some(part.ledger.sequence));
         self.waiting.push(cx.submit(part.queues.files(), write));
     }

@@ -195,7 +195,7 @@ impl World {
             let has_diverged = matches!(loss.cause, LossCause::LogReplaced | LossCause::Diverged);
             let judged = match self.memory_only(node, group) {
                 None if self.key_on(node, group).is_none() => Ok(()),
-                None if self.explains_shared_file(&loss) => Ok(()),
+                None if self.explains_file(node, &loss) => Ok(()),
                 None if self.explains_lone(node, &loss) => Ok(()),
                 None if self.explains_offset(node, &loss) => Ok(()),
                 Some(key) if !has_diverged => self.losses.reported(node, key),
@@ -212,15 +212,14 @@ impl World {
         }
     }
 
-    /// Whether the run has damaged a file of the kind that a node reports. A crash alone must not
-    /// look like that.
-    fn explains_shared_file(&self, loss: &Loss) -> bool {
-        let counter = match &loss.file {
-            Some(file) if file.ends_with(".tail") => "damaged: tail logs",
-            Some(file) if file.starts_with("commits/") => "redo files salvaged",
-            _ => return false,
-        };
-        self.counters.get(counter) > 0
+    /// Whether the run has damaged the file that a node reports. A crash alone must not look like
+    /// that.
+    fn explains_file(&self, node: u8, loss: &Loss) -> bool {
+        let damaged = &self.nodes[usize::from(node)].damaged_state;
+        loss.file.as_ref().is_some_and(|file| {
+            damaged.iter().any(|path| path.as_str() == file)
+                || file.starts_with("commits/") && self.counters.get("redo files salvaged") > 0
+        })
     }
 
     /// Whether a consumer offset is lost because its file is damaged and no peer has come as far.

@@ -55,6 +55,8 @@ pub(crate) struct Node {
     pub(crate) slip: Option<Slip>,
     /// The folders in which a segment has gone bad.
     pub(super) damaged_partitions: BTreeSet<DiskPath>,
+    /// The files that have gone bad while it was down.
+    pub(super) damaged_state: BTreeSet<DiskPath>,
     /// An earlier state of its disk.
     pub(super) copy: Option<super::copies::Copy>,
     /// The peers that it knows to be connected.
@@ -99,6 +101,7 @@ impl Node {
             power_cuts: 0,
             slip: None,
             damaged_partitions: BTreeSet::new(),
+            damaged_state: BTreeSet::new(),
             copy: None,
             links: BTreeSet::new(),
         }

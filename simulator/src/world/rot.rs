@@ -79,6 +79,7 @@ impl World {
             self.healed.harm(node);
             if matches!(role, Role::State | Role::Setting) {
                 self.rot_state(node);
+                (self.nodes[usize::from(node)].damaged_state).insert(path.clone());
             }
             let this = &mut self.nodes[usize::from(node)];
             this.disk.damage(&path, position, damage);

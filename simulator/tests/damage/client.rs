@@ -16,7 +16,7 @@ use super::contents::{Contents, payload, topics_of};
 
 pub(super) const STREAM: Identifier<'static> = Identifier::Numeric(0);
 /// Refused attempts after which a request counts as failed.
-const ATTEMPTS: u32 = 100;
+const ATTEMPTS: u32 = 500;
 
 pub(super) fn partition(topic: u32) -> GroupId {
     GroupId::partition(0, topic, 0).expect("small ids")

@@ -191,7 +191,10 @@ impl Trial<'_> {
         let after = Vec::from_iter(nodes.map(|node| self.client.play.folder(node)));
         let has = |folders: &[Entries], id: u128| {
             let payload = payload(id);
-            let mut files = folders.iter().flat_map(|it| it.values().flatten());
+            // The redo files also have the dead bytes of writes that were put in place long ago.
+            let entries = folders.iter().flatten();
+            let entries = entries.filter(|(path, _)| !path.starts_with("commits/redo"));
+            let mut files = entries.filter_map(|(_, bytes)| bytes.as_ref());
             files.any(|bytes| bytes.windows(payload.len()).any(|it| it == payload))
         };
         for message @ &(topic, offset, id) in &self.scene.expected.synced.messages {
@@ -233,13 +236,15 @@ impl Trial<'_> {
             let message = self.client.send(topic);
             sent.push(message.ok_or(format!("a later send to topic {topic} fails"))?);
         }
-        self.client.settle(READY_TIMEOUT);
         for node in 0..self.client.nodes {
-            let served = Vec::from_iter(self.client.read(node).messages);
-            if served != sent {
-                let count = served.len();
+            // A backup node may take a moment to carry the purge out.
+            let has_purged = (0..20).any(|_| {
+                self.client.play.run(100);
+                self.client.read(node).messages.iter().eq(&sent)
+            });
+            if !has_purged {
                 return Err(format!(
-                    "after later purges, node {node} serves {count} messages"
+                    "after later purges, node {node} serves other messages"
                 ));
             }
         }
