@@ -325,8 +325,8 @@ impl Storage {
     }
 
     /// Whether held messages stay in their log because the disk has only its reserve left. That
-    /// goes to the partitions that have acknowledged an op which no log has: a checkpoint can record
-    /// a consumer offset only behind all earlier messages.
+    /// goes to the partitions that have acknowledged an op which no log has: a checkpoint can
+    /// record a consumer offset only behind all earlier messages.
     fn spares_reserve(&self, part: &Partition, cx: &Context) -> bool {
         if !cx.disk.is_exhausted || self.syncer.is_forced() || !self.held.has_messages(part) {
             return false;

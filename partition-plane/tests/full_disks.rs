@@ -113,7 +113,8 @@ fn a_deletion_frees_the_segments_while_a_write_of_the_prepare_log_waits() {
 #[test]
 fn a_purge_removes_the_segment_that_a_failed_flush_has_begun() {
     let mut world = start(DurabilityPolicy::Replicated, 1_000);
-    world.refused = |op| matches!(op, DiskOp::Write { path, offset, .. } if path.name() == SEGMENT && *offset > 0);
+    world.refused =
+        |op| matches!(op, DiskOp::Write { offset: 1.., .. }) && op.path().name() == SEGMENT;
     for number in 1..5 {
         world.send(&[text(number)]);
     }

@@ -1,9 +1,9 @@
-//! Every file of a data folder with every kind of damage, after a kill, a power cut and a clean stop.
+//! Every file of a data folder with every kind of damage, after a kill, a power cut and a stop.
 //!
 //! A start, `biplane verify` and `biplane restore` must each have all synced data, or say what is
 //! missing. No file is named here: the cases come from the folders that a [`Scene`] leaves.
 //!
-//! `BIPLANE_DAMAGE_CASE=TEXT` runs only the cases with that text in their name, and prints their logs.
+//! `BIPLANE_DAMAGE_CASE=TEXT` runs only the cases with that text in their name, and prints logs.
 
 mod client;
 mod commands;
@@ -31,6 +31,7 @@ enum Victims {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
     /// One file of each kind in each directory, and fewer positions of a cut or a flipped bit.
+    /// A cluster that stays unready must name the file, but is not recovered.
     Sample,
     Whole,
 }
@@ -69,7 +70,13 @@ fn check(seed: u64, victims: Victims, ending: Ending, extent: Extent) -> Vec<Str
             }
         }
         let may_lose = victims != Victims::OneOfThree;
-        let mut found = start::judge(&scene, &case, &folders, may_lose, filter.is_some());
+        let mut found = start::judge(
+            &scene,
+            &case,
+            &folders,
+            (may_lose, extent),
+            filter.is_some(),
+        );
         // The commands read one folder, so damage to the other two would only repeat their cases.
         if victims != Victims::AllThree {
             found.extend(commands::judge(&scene, &case, &folders[victim]));

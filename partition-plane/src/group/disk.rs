@@ -273,8 +273,9 @@ impl Group {
         }
     }
 
-    /// Removes the segments ahead of a committed purge or deletion, if the disk is full. The purge's
-    /// marker and the folder's removal both wait for the prepare log, which may wait for that space.
+    /// Removes the segments ahead of a committed purge or deletion, if the disk is full. The
+    /// purge's marker and the folder's removal both wait for the prepare log, which may wait for
+    /// that space.
     pub(crate) fn free_space(&mut self, reason: Reason, cx: &mut Context) {
         let part = &self.part;
         // An unfinished install may have left messages from after the purge.

@@ -173,6 +173,9 @@ fn report_damage(found: &Recovered, part: &Partition, cx: &mut Context) {
         tracing::warn!(%group, file, "a damaged or missing file is rebuilt");
         cx.findings.scrub.found += 1;
     }
+    for file in part.faults.lost_offsets.iter().map(|key| key.file()) {
+        tracing::warn!(%group, file, "the file of a consumer offset is damaged or missing");
+    }
     if found.has_damaged_prepares() {
         let file = format!(
             "{}/prepares.wal",

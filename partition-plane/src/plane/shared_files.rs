@@ -142,6 +142,9 @@ impl Amnesia {
                 _ => has_forgotten,
             };
             if needs_mark {
+                if known.is_some() && lacks_state && !is_missing && !found.has_lost_log() {
+                    tracing::warn!(%group, "superblock.a and superblock.b are missing");
+                }
                 let mut known = known.unwrap_or(Known::member(spec, None, &cx.options));
                 known.is_amnesic = true;
                 cx.files.registry.put(group, known);

@@ -118,7 +118,7 @@ pub static FILE_KINDS: &[FileKind] = &[
     kind("*.order", Role::Setting,
         ["its syntax, or a checksum", NORMAL, "the operator gives the order again"]),
     kind("restore.id restore.origin restore.unfinished restore.unused", Role::Setting,
-        ["comparison with the peers or the backup", NORMAL, "a copy from a peer, or a new restore"]),
+        ["comparison with the peers or the backup", NORMAL, "a copy from a peer, or a restore"]),
     kind("encryption.fingerprint encryption.keys", Role::Setting,
         ["comparison with the keys", "a start with a key", "written again from the keys"]),
     kind("quic-reset.key", Role::Derived,

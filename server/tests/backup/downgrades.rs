@@ -1,4 +1,4 @@
-//! This build and the last release by turns on the same folders, with purges and deletions in between.
+//! This build and the last release by turns on the same folders, with removals in between.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Data folders as plain values, so that a test can edit them and start a new cluster on the result.
+//! Data folders as plain values, so that a test can edit them and start a cluster on the result.
 
 use std::collections::BTreeMap;
 

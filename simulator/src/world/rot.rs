@@ -1,7 +1,7 @@
 //! Sectors that go bad in the files of a node.
 //!
-//! Any byte of any [kind of file](FileKind) may be hit, on any node, as long as the node can rebuild
-//! it or another node keeps a good copy. The oracles can then demand that nothing is lost.
+//! Any byte of any [kind of file](FileKind) may be hit, on any node, as long as the node can
+//! rebuild it or another node keeps a good copy. The oracles can then demand that nothing is lost.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -42,8 +42,8 @@ impl World {
         self.queue.after(time, Event::Room { node });
     }
 
-    /// Tells a node what its disk has synced and whether it lives on its reserve, and tells the disk
-    /// whether messages may use all of that.
+    /// Tells a node what its disk has synced and whether it lives on its reserve, and tells the
+    /// disk whether messages may use all of that.
     pub(super) fn watch_reserve(&mut self, node: u8) {
         let this = &mut self.nodes[usize::from(node)];
         let syncs = this.disk.sync_totals();

@@ -8,6 +8,7 @@ use biplane_simulator::disk::CrashMode;
 use biplane_simulator::play::Entries;
 use biplane_wire::Operation;
 
+use super::Extent;
 use super::client::Client;
 use super::contents::{Contents, payload};
 use super::harm::{Case, Harm};
@@ -40,6 +41,7 @@ struct Trial<'a> {
     scene: &'a Scene,
     case: &'a Case,
     folders: &'a [Entries],
+    extent: Extent,
     client: Client,
     log: Log,
     /// The reasons of the nodes that have refused to start.
@@ -51,7 +53,7 @@ pub(super) fn judge(
     scene: &Scene,
     case: &Case,
     folders: &[Entries],
-    may_lose: bool,
+    (may_lose, extent): (bool, Extent),
     prints_log: bool,
 ) -> Vec<String> {
     let log = Log::default();
@@ -67,6 +69,7 @@ pub(super) fn judge(
         scene,
         case,
         folders,
+        extent,
         client: Client::new(play, folders.len() as u8, 100_000),
         log,
         refusals: Vec::new(),
@@ -105,6 +108,9 @@ impl Trial<'_> {
                 return Err(format!("no log line names the file; unready: {unready}"));
             }
             self.judge_kept(&served)?;
+            if self.extent == Extent::Sample && self.client.nodes > 1 {
+                return Ok(());
+            }
             self.recover()?;
         } else if let Some(missing) = missing {
             if self.client.play.counted("losses reported") == 0 {

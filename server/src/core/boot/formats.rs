@@ -77,7 +77,7 @@ fn may_be_outdated(view: &dyn DiskView, runtime: &DiskPath) -> bool {
         return true;
     }
     // Without evidence, the feature level decides. Above the first level such releases are not
-    // supported, and the tail log needs the checkpoints. Up to it, the segments and the offset files
+    // supported, and the tail log needs the checkpoints. Up to it, the segments and offset files
     // have all data, so rebuilding loses nothing. A new or restored folder has no runtime folder.
     let level = Record::read(view).unwrap_or_default().level;
     level <= Level::FIRST && is_directory(view, runtime)

@@ -189,6 +189,11 @@ pub(crate) fn abstract_address(_name: &[u8]) -> io::Result<SocketAddr> {
     unsupported()
 }
 
+/// Other systems have no user namespaces.
+pub(crate) fn is_host_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;

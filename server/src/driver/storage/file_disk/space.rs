@@ -4,7 +4,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{self, RecvTimeoutError};
-use rustix::process::{Resource, geteuid, getrlimit};
+use rustix::process::{Resource, getrlimit};
 use tracing::{debug, info};
 
 use super::reserve_guard::ReserveGuard;
@@ -60,7 +59,7 @@ impl Usage {
         let for_root = unused.saturating_sub(EXT4_OWN_MAX.min(total / 50));
         Some(Self {
             free,
-            writable: if for_root > free && is_root() {
+            writable: if for_root > free && platform::is_host_root() {
                 for_root
             } else {
                 free
@@ -104,11 +103,6 @@ impl Usage {
         self.free.saturating_sub(2 * self.reserve()) > self.min_free(configured)
             && !self.lacks_inodes()
     }
-}
-
-/// The root of a user namespace has no such privilege, and sees another owner of `/proc`.
-fn is_root() -> bool {
-    geteuid().is_root() && fs::metadata("/proc").is_ok_and(|proc| proc.uid() == 0)
 }
 
 /// Bytes of the reserve that a node keeps in this folder; no limit if the file system has no size.

@@ -136,6 +136,15 @@ pub(crate) fn lower_thread_priority(niceness: i32) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether this process may use the blocks that a file system keeps for root. The root of a user
+/// namespace may not, and sees another owner of `/proc`.
+pub(crate) fn is_host_root() -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let is_owner = std::fs::metadata("/proc").is_ok_and(|proc| proc.uid() == 0);
+    rustix::process::geteuid().is_root() && is_owner
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
