@@ -71,7 +71,8 @@ fn a_cut_is_reported_unless_it_lies_behind_the_last_batch() {
             for len in (0..bytes.len()).step_by(2048).chain([30, 4096 + 20]) {
                 disk.put(&file, &bytes[..len]);
                 if !is_reported(&disk, &file, count) {
-                    assert_eq!(Replay::read(&disk).unwrap().shortened(), [file.clone()]);
+                    let replay = Replay::read(&disk).unwrap();
+                    assert_eq!(replay.shortened(), std::slice::from_ref(&file));
                 } else if count == 1 {
                     assert!(
                         len < 4 * 4096,

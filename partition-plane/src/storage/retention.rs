@@ -190,11 +190,16 @@ impl Retention {
         0
     }
 
-    fn propose(&mut self, below: u64, is_pass: bool, part: &mut Partition, cx: &mut Context) {
+    fn propose(&mut self, mut below: u64, is_pass: bool, part: &mut Partition, cx: &mut Context) {
         if part.has_applied_log() {
             part.state.drops.proposed = 0;
         }
         let drops = part.state.drops;
+        // A restart forgets the last marker, and a backup may have crashed before its removal.
+        if is_pass && cx.is_replicated() && part.spec.deleted_up_to > 0 {
+            let requested = part.spec.deleted_up_to.saturating_add(1);
+            below = below.max(requested.min(part.segments.start()));
+        }
         let repeats = is_pass && self.owes_repetition && drops.applied > 0;
         if below <= drops.highest() && !repeats {
             return;

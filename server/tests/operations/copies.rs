@@ -19,16 +19,21 @@ fn copy_of(site: &Site, node: usize) -> PathBuf {
 
 /// Copies the folder of a node, and lets the cluster move on until all remember that.
 fn back_up(site: &mut Site, node: usize) {
-    site.cluster.stop(&[node]);
-    copy_directory(&site.cluster.data(node), &copy_of(site, node));
-    site.cluster.start(node);
-    site.cluster.wait_status(node);
-    site.send_to_all(2, 10);
     let counter = |folder: PathBuf, pointer: &str| {
         let text = fs::read_to_string(folder.join(COUNTERS)).ok()?;
         let record: Value = serde_json::from_str(text.lines().last()?).ok()?;
         Some(record.pointer(pointer).and_then(Value::as_u64))
     };
+    // A new folder gets its counter a moment after it works, and no peer recognises a copy without.
+    site.cluster.wait("a counter", |cluster| {
+        let has_one = counter(cluster.data(node), "/own") != Some(None);
+        has_one.then_some(()).ok_or("none".to_owned())
+    });
+    site.cluster.stop(&[node]);
+    copy_directory(&site.cluster.data(node), &copy_of(site, node));
+    site.cluster.start(node);
+    site.cluster.wait_status(node);
+    site.send_to_all(2, 10);
     let Some(copied) = counter(copy_of(site, node), "/own") else {
         return;
     };

@@ -180,7 +180,8 @@ fn all_groups_follow_a_drain_and_an_order_to_lead_also_with_two_of_three() {
 fn free_space_that_comes_and_goes_moves_the_groups_once() {
     perform(3, &[], |stage| {
         with_messages(stage);
-        let once = stage.play.view(GroupId::METADATA).0 + 2;
+        let groups = [GroupId::METADATA, partition()];
+        let once = groups.map(|it| stage.play.view(it).0 + 2);
         for _ in 0..5 {
             stage.play.fill_disk(0, true);
             stage.begin_login(0);
@@ -189,9 +190,9 @@ fn free_space_that_comes_and_goes_moves_the_groups_once() {
             stage.play.run(1_500);
         }
         one_leader_but(stage, &[0]);
-        let views = [GroupId::METADATA, partition()].map(|it| stage.play.view(it).0);
+        let views = groups.map(|it| stage.play.view(it).0);
         stage.expect(
-            views.iter().all(|it| *it <= once),
+            views.iter().zip(once).all(|(view, once)| *view <= once),
             &format!("few views, not {views:?}"),
         );
         stage.expect_ledger();
