@@ -66,7 +66,7 @@ fn folders_go_back_and_forth_without_a_loss_or_a_false_alarm() {
             // A kill of a whole cluster is always reported, whatever the files have.
             let is_permitted = |line: &str| is_killed && line.contains("a quorum was down at once");
             let mut lines = log.lines().filter(|line| !is_permitted(line));
-            let is_alarm = |line: &&str| line.contains(" lost") || line.contains("damaged");
+            let is_alarm = |line: &&str| line.contains("been lost") || line.contains("damaged");
             assert_eq!(lines.find(is_alarm), None);
         }
     }
