@@ -85,7 +85,7 @@ fn stops_in_time(partitions: u32, syncs_per_second: u64) {
 }
 
 #[test]
-#[ignore = "takes minutes: scripts/test-long system"]
+#[ignore = "takes minutes: scripts/test-long disks"]
 fn a_stop_with_4000_written_partitions_ends_in_time_at_300_syncs_a_second() {
     stops_in_time(4_000, 300);
 }
