@@ -8,24 +8,35 @@ use serde_json::json;
 use crate::backup::site::{STREAM, Site, program, succeeds};
 use crate::backup::tail::{create_topic, log_files};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::raw_client::{RawClient, send_body};
+use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::shim::Shim;
 use crate::support::wait_until;
 
 const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
+const NOT_ACCEPTED: u32 = 58;
 
 /// Sends one message to each partition. Every topic has `count` of them.
 fn send_to_all(site: &mut Site, count: u32) {
     let (primary, partitions) = (site.cluster.primary(), Vec::from_iter(0..count));
-    let address = site.cluster.address(primary);
-    let send = |topic, partitions: &[u32]| {
-        let mut client = RawClient::login(address).unwrap();
+    let addresses = site.cluster.addresses();
+    let login = |node: usize| {
+        let client = RawClient::login(addresses[node])?;
         client.set_patience(LIMIT);
+        Ok::<_, RawError>(client)
+    };
+    let send = |topic, partitions: &[u32]| {
+        let (mut node, mut client) = (primary, login(primary).unwrap());
         for partition in partitions {
             let body = send_body(STREAM, topic, *partition, 0, b"quiet");
             client.next_request();
             wait_until("an acknowledgement", LIMIT, || {
                 let sent = client.write(Operation::SendMessages, &body);
+                // The send was not admitted, perhaps because another node leads now.
+                if matches!(sent, Err(RawError::Status(NOT_ACCEPTED))) {
+                    node = (node + 1) % addresses.len();
+                    client = login(node).map_err(|error| error.to_string())?;
+                    client.next_request();
+                }
                 sent.map_err(|error| error.to_string())
             });
         }
