@@ -30,6 +30,25 @@ pub const TICK_MILLIS: u64 = 10;
 /// Length of one tick in microseconds.
 pub const TICK_MICROS: u64 = TICK_MILLIS * 1_000;
 
+/// Converts milliseconds to ticks, for durations that are written in the source.
+///
+/// # Panics
+///
+/// If `millis` is not a whole number of ticks. In a constant, that is a compile error.
+#[doc(hidden)]
+#[must_use]
+pub const fn ticks_from_millis(millis: u64) -> u64 {
+    assert!(millis.is_multiple_of(TICK_MILLIS));
+    millis / TICK_MILLIS
+}
+
+/// Converts seconds to ticks.
+#[doc(hidden)]
+#[must_use]
+pub const fn ticks_from_secs(secs: u64) -> u64 {
+    ticks_from_millis(secs * 1_000)
+}
+
 /// "Not accepted here": the request had no effect, another node may take it.
 pub const CODE_NOT_ACCEPTED: u32 = 58;
 /// "Not committed": the request may have an effect; ask again with the same number.
