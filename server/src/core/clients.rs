@@ -1,4 +1,6 @@
-//! Client connections: their sessions, and what the node makes of each request (chapter 07).
+//! Serves client connections: it keeps their sessions, and answers or forwards each request (spec
+//! chapter 07). Clients speak version 0.11 or 0.12 of Apache Iggy's protocol, or use the HTTP
+//! listener.
 //!
 //! ```text
 //!   request ─► dispatch ─► handler ─┬─ replies at once
@@ -6,8 +8,28 @@
 //!                 └─────────────────┴─ parks it for a job, an answer of the shard, or metadata
 //! ```
 //!
-//! A parked request is dispatched again from the start, with the result attached. So every check
-//! is made against the metadata of the moment in which the request takes effect.
+//! A parked request is dispatched again from the start, with the result attached. Every check
+//! therefore sees the metadata of the moment in which the request takes effect.
+//!
+//! Only `dispatch.rs` sees all parts. Every handler gets a `Step`, which has the planes and the
+//! agreement to read, the connections, the pending tokens, and the queues of work and outputs. Any
+//! other part that a handler touches is a parameter. The files import each other in one order, with
+//! data below `Step` and handlers above it; `server/tests/tidy/folders.rs` checks that order.
+//!
+//! | Part | State that it owns |
+//! |---|---|
+//! | `Sessions` | each connection with its login and requests; leases and tokens of 0.12 sessions |
+//! | `Pending` | the request behind each token that a plane or a job will answer |
+//! | `Logins` | logins that wait for a read index, and the `Register`s submitted ahead of them |
+//! | `Sends` | the round robin of balanced sends |
+//! | `Reads` | reads that wait for messages, with their timers and memory |
+//! | `Groups` | consumer group members: their nodes, in-flight messages and moving partitions |
+//! | `Frozen` | the refusals that a freeze delays |
+//! | `SessionEviction` | the evictions from a full session table |
+//! | `RouteViews` | the time that routes add to their views |
+//!
+//! Each part has a `check_invariants`. Exactly one part keeps each unanswered request, so a new
+//! place in which requests wait must report them to `session/invariants.rs`.
 
 mod admission;
 mod attempts;

@@ -1,15 +1,16 @@
-//! How far a freeze has closed the node to applications.
+//! Which requests of applications the node accepts, depending on the phase of a freeze. A freeze
+//! (`biplane freeze`) stops applications so that a final backup has every acknowledged write.
 
-/// What the node does for applications.
+/// How far the node restricts applications. The variants are ordered from least to most strict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::core) enum Admission {
     Open,
-    /// The node may have missed a freeze, and serves no messages or offsets. It takes writes,
-    /// because their quorum would reveal the freeze.
+    /// The node may have missed a freeze, so it serves no messages or offsets. It accepts writes,
+    /// because the quorum that they need would reveal the freeze.
     Uninformed,
-    /// The node answers what it has admitted, and refuses all else.
+    /// The node answers the requests that it has admitted, and refuses new ones.
     Closed,
-    /// The node confirms no write either, since the final backup may lack that write.
+    /// The node also stops confirming admitted writes, since the final backup may lack them.
     Sealed,
 }
 

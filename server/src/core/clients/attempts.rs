@@ -1,7 +1,9 @@
-//! What a connection knows of the earlier attempts of its login's writes.
+//! Tracks the earlier attempts of each write on a connection, so that a retry of a refused write is
+//! executed and not dropped as a duplicate.
 //!
-//! The replicated tables take a number far enough behind a client's highest for executed. A login
-//! of 0.11 has one connection, so that connection can tell which numbers were never admitted.
+//! The replicated deduplication tables assume that a request number far enough below a client's
+//! highest has been executed. A 0.11 login has only one connection, so that connection knows
+//! better: it can tell which numbers were never admitted.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +11,16 @@ use biplane_wire::{Command, ErrorCode, Op, ReplyHeader, ResultSection};
 
 use crate::core::io::ClientFrame;
 
-/// Refused writes that a connection remembers. The replicated tables judge the lower numbers.
+/// The most refused writes that a connection remembers. It forgets the lowest numbers first, and
+/// leaves those to the replicated tables.
 pub(super) const REFUSED_MAX: usize = 4096;
 
 /// What became of the earlier attempts of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Past {
-    /// There was none, or none was accepted.
+    /// There was no earlier attempt, or none was accepted.
     Unadmitted,
-    /// One may have been admitted, after the node had applied this metadata op.
+    /// An attempt may have been admitted. If so, it is in the metadata log after this op.
     UncertainAfter(Op),
     Unknown,
 }
@@ -27,7 +30,7 @@ pub(super) enum Past {
 pub(super) enum Ending {
     NotAccepted,
     NotCommitted,
-    /// The client will not repeat it.
+    /// The reply is a success or a permanent error, so the client will not retry.
     Final,
 }
 
@@ -51,20 +54,22 @@ impl Ending {
     }
 }
 
-/// One transmission of a write, until its answer.
+/// One transmission of a write, from its arrival until its reply.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Attempt {
     pub(super) past: Past,
-    /// The metadata op that the node had applied at its arrival.
+    /// The last metadata op that the node had applied when the write arrived.
     applied: Op,
 }
 
+/// The request numbers that have arrived under one login, and the history of the refused ones.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
-    /// The highest number that earlier logins of the client have committed to the metadata.
+    /// The highest request number that earlier logins of the client committed to the metadata.
     inherited: u64,
     highest: u64,
-    /// Bit `k` says that `highest - k` has arrived. A client's threads may swap a few numbers.
+    /// Bit `k` is set if number `highest - k` has arrived. A window is needed because a client's
+    /// threads may send a few numbers out of order.
     arrived: u128,
     refused: BTreeMap<u64, Past>,
 }
@@ -82,7 +87,8 @@ impl Attempts {
             true => Past::Unadmitted,
             false => self.refused.remove(&number).unwrap_or(Past::Unknown),
         };
-        // Another attempt may be under way, whose refusal then says nothing of this one.
+        // Another attempt may still be in flight. If that one is refused later, its refusal must
+        // not mark the number as unadmitted.
         if past == Past::Unknown {
             self.remember(number, past);
         }
@@ -99,7 +105,8 @@ impl Attempts {
         }
     }
 
-    /// For a metadata write behind a higher number: an op up to which it is not in the log.
+    /// Returns an op up to which the metadata log is known not to contain this write, if a write
+    /// with a higher number has overtaken it.
     pub(super) fn absent_through(&self, number: u64, attempt: Attempt) -> Option<Op> {
         match attempt.past {
             _ if number <= self.inherited || number >= self.highest => None,
@@ -109,7 +116,7 @@ impl Attempts {
         }
     }
 
-    /// Whether the number is known to arrive for the first time.
+    /// Records the number, and returns whether it is known to arrive for the first time.
     fn note_arrival(&mut self, number: u64) -> bool {
         let shifted = |bits: u128, by: u64| {
             if by < u128::BITS.into() {

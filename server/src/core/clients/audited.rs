@@ -1,4 +1,6 @@
-//! Which requests of clients get an audit line, and who made them.
+//! Decides which client requests get a line in the audit log, and collects who made the request and
+//! what it asked for. Administrative changes, refused logins and missing permissions are logged;
+//! routine traffic and transient errors are not.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::Outcome;
@@ -32,7 +34,7 @@ fn actor(step: &Step<'_>, origin: &Origin) -> Actor {
     actor
 }
 
-/// What a request asks for, and the right that it needs.
+/// Returns what a request asks for, and the name of the permission that it needs.
 fn deed(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (Deed, &'static str) {
     let state = step.metadata.state();
     let header = &origin.header;
@@ -60,14 +62,14 @@ fn deed(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (Deed, &'static str) {
     )
 }
 
-/// A request that is no metadata write has succeeded.
+/// Logs a successful request that is not a metadata write.
 pub(super) fn note(step: &mut Step<'_>, origin: &Origin, action: &str, verdict: Verdict) {
     let actor = actor(step, origin);
     step.audit
         .note(&actor, &Deed::new(action, ""), verdict, step.tick);
 }
 
-/// Returns whether the refusal has got a line.
+/// Reports a refused login, and returns whether the audit log wrote a line for it.
 pub(super) fn login_refused(
     step: &mut Step<'_>,
     origin: &Origin,
@@ -83,7 +85,8 @@ pub(super) fn login_refused(
         .note(&actor, &Deed::new("login", object), verdict, step.tick)
 }
 
-/// Joins and leaves are the daily work of consumers.
+/// Whether an operation is an administrative change. Joining and leaving a consumer group are
+/// routine for consumers, and do not count.
 fn is_change(operation: Operation) -> bool {
     use Operation::{JoinConsumerGroup, LeaveConsumerGroup, NonReplicated};
     let is_routine = matches!(
@@ -93,7 +96,7 @@ fn is_change(operation: Operation) -> bool {
     !is_routine && !operation.is_partition()
 }
 
-/// `None` for a status that gets no line.
+/// Returns the result to log for a status, or `None` if the status gets no line.
 fn verdict_of(status: u32, operation: Operation, right: &'static str) -> Option<Verdict> {
     match ErrorCode::from_u32(status) {
         Some(ErrorCode::Unauthorized) => Some(Verdict::Forbidden(right)),
@@ -111,7 +114,7 @@ fn verdict_of(status: u32, operation: Operation, right: &'static str) -> Option<
     }
 }
 
-/// Notes a handler's refusal, and returns it.
+/// Logs a handler's refusal if it needs a line, and returns the refusal unchanged.
 #[cold]
 pub(super) fn refused(
     step: &mut Step<'_>,
@@ -120,7 +123,8 @@ pub(super) fn refused(
     refusal: Refusal,
 ) -> Refusal {
     let operation = origin.header.operation();
-    // Callers share a connection for these, so only the HTTP listener knows the address.
+    // HTTP callers share a connection for partition writes, so only the listener knows the caller's
+    // address.
     let is_shared = origin.protocol == Protocol::Http && operation.is_partition();
     if let Refusal::Status(status) = refusal
         && !is_shared
@@ -134,11 +138,13 @@ pub(super) fn refused(
     refusal
 }
 
+/// Returns the current view if this node is a metadata primary that can admit writes.
 fn led_view(metadata: &MetadataPlane) -> Option<View> {
     (metadata.replica().is_caught_up_primary() && !metadata.is_cut_off()).then(|| metadata.view())
 }
 
-/// A metadata write is about to be submitted. `body` has the form of protocol 0.11.
+/// Captures the audit data of a metadata write just before it is submitted. `body` has the form of
+/// protocol 0.11.
 pub(super) fn change(
     step: &Step<'_>,
     mut origin: Origin,
@@ -157,6 +163,7 @@ pub(super) fn change(
     })
 }
 
+/// Logs the outcome of a metadata write. A retry that gets a cached reply is not logged again.
 pub(super) fn on_outcome(
     step: &mut Step<'_>,
     change: Option<Box<Change>>,
@@ -170,13 +177,14 @@ pub(super) fn on_outcome(
             judge(code)
         }
         Outcome::Committed { .. } => None,
-        // The next primary may commit it, and does not know who asked.
+        // The next primary may still commit the write, but does not know who sent it. So this node
+        // logs it with an unknown result.
         Outcome::Refused(ErrorCode::TransientNotCommitted) => {
             let has_lost_lead =
                 change.led_view.is_some() && change.led_view != led_view(step.metadata);
             (has_lost_lead && is_change(change.operation)).then_some(Verdict::Unknown)
         }
-        // Only the reply can hold a code of protocol 0.12.
+        // The code is read from the reply, because `Outcome` cannot express a 0.12 status.
         Outcome::Refused(_) => judge(codec::refusal_of(reply)),
     };
     if let Some(verdict) = verdict {

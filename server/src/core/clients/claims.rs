@@ -1,14 +1,16 @@
-//! Numbers that a client names and the metadata here has not reached.
+//! Checks ops and partition incarnations that a client claims to have seen, but that this node's
+//! metadata has not reached.
 //!
-//! Either this node is behind, or the client has them from another history: the official clients
-//! keep them across logins, also after a restore or `--fresh`. A read index tells which.
+//! Either this node lags, or the client saw them in another cluster history: the official clients
+//! keep these numbers across logins, even after a restore or `--fresh`. A read index tells the two
+//! cases apart. Without it, the client's requests would wait for an op that does not exist.
 
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::{FRESHNESS_TICKS, Freshness, MetadataPlane};
 use biplane_wire::GroupId;
 
-/// Claims that a connection remembers; a further one makes it forget them.
+/// The most claims that a connection remembers. One more makes it forget them all.
 const CLAIMS_MAX: usize = 1_024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,19 +19,19 @@ pub(super) enum Claim {
     Incarnation(GroupId, u64),
 }
 
-/// The claims of one connection. Each has the first round of the read index that began after it
-/// was made, and the tick at which the node asks for that round again.
+/// The claims of one connection. Each maps to the first read index round that began after the claim
+/// arrived, and to the tick at which the node requests that round again.
 #[derive(Debug, Default)]
 pub(super) struct Claims(BTreeMap<Claim, (u64, u64)>);
 
-/// What is known of a claim that lies beyond the metadata.
+/// What is known about a claim that is ahead of this node's metadata.
 #[derive(PartialEq, Eq)]
 pub(super) enum Finding {
-    /// The claim is of another history.
+    /// The metadata is current, so the claim comes from another cluster history.
     Foreign,
-    /// The caller asks the peers for a round.
+    /// The caller must start a read index round.
     NeedsRound,
-    /// The round that will decide the claim is under way.
+    /// The round that will decide the claim is in progress.
     Pending,
 }
 

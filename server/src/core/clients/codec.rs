@@ -1,5 +1,6 @@
-//! The edge at which protocol 0.12 differs from 0.11 (chapter 12 section 9): what is checked before
-//! dispatch, and what every reply gains.
+//! Adapts client protocol 0.12 to handlers that are written for 0.11 (spec chapter 12 section 9).
+//! It names the 0.12 requests that are refused before dispatch, and converts each reply to the 0.12
+//! format.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_wire::v12::{self, Context, code, status};
@@ -13,7 +14,7 @@ use super::request::{Origin, Protocol};
 use crate::core::io::ClientFrame;
 use crate::core::setup::Policy;
 
-/// The command code of a request that is not replicated.
+/// Returns the command code of a request that is not replicated.
 pub(super) fn command(header: &RequestHeader) -> Option<u32> {
     (header.operation() == Operation::NonReplicated).then(|| header.code())
 }
@@ -34,7 +35,8 @@ pub(crate) fn is_cancel(header: &RequestHeader) -> bool {
     command(header) == Some(code::CANCEL)
 }
 
-/// The refusal of what 0.12 has retired, or has and a node does not serve.
+/// Returns the error for a request that 0.12 has retired, or that it defines and Biplane does not
+/// serve.
 pub(super) fn unserved(header: &RequestHeader, body: &[u8]) -> Option<ErrorCode> {
     use {ClientCode as C, Operation as O};
     let known = command(header).and_then(C::from_u32);
@@ -60,7 +62,8 @@ pub(super) fn unserved(header: &RequestHeader, body: &[u8]) -> Option<ErrorCode>
 }
 
 impl Origin {
-    /// What the request assumes of its partition. Over HTTP it need not say.
+    /// Returns the partition state that the request assumes, such as the incarnation. Protocol 0.11
+    /// has no such context, and over HTTP it is optional.
     pub(super) fn context(&self) -> Option<Context> {
         match self.protocol {
             Protocol::V11 => None,
@@ -72,7 +75,7 @@ impl Origin {
     }
 }
 
-/// Converts the reply that a 0.11 client would get.
+/// Converts the reply that a 0.11 client would get into its 0.12 form.
 pub(super) fn to_v12(
     metadata: &MetadataPlane,
     policy: &Policy,
@@ -124,7 +127,7 @@ fn convert_write(
     reply
 }
 
-/// The code of a reply to a write that has not committed.
+/// Returns the error code in the reply to a write that has not committed.
 pub(super) fn refusal_of(reply: &Message) -> u32 {
     match ResultSection::decode(reply.body()) {
         Ok(ResultSection::Rejection(code)) => code,

@@ -1,9 +1,9 @@
-//! Who leaves when the table of sessions is full.
+//! Chooses which sessions to evict when the replicated session table is full.
 //!
-//! The table itself would evict the session whose last commit is oldest, which is typically an
-//! application that has run for months. So the primary refuses a login that finds it full, and
-//! makes room by logouts of its own choice: first of clients that are gone, and then of the user
-//! with the most sessions.
+//! The table itself would evict the session with the oldest last commit, which is typically an
+//! application that has run for months. So the metadata primary refuses a login that finds the
+//! table full, and frees slots by logging out sessions of its own choice: first those whose client
+//! is gone, and then those of the user with the most sessions.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,14 +15,15 @@ use super::moves::Connected;
 use super::step::Step;
 use crate::core::monitor::Notice;
 
-/// Ticks without a link to the primary after which a 0.12 client counts as gone, if room is needed.
+/// How long a 0.12 client can be without a connection to the primary before a full table treats it
+/// as gone.
 const GONE_TICKS: u64 = 100;
-/// One in so many sessions may go at once if their clients are gone.
+/// Sessions whose clients are gone are evicted in bulk, up to one in this many sessions at once.
 const SWEEP_SHARE: usize = 16;
-/// Ticks for which an eviction is warned of.
+/// How long the warning stays after an eviction.
 const WARNING_TICKS: u64 = 6_000;
 
-/// A session that may be ended. The lowest candidate goes first.
+/// A session that may be evicted. The field order is the sort key, and the lowest goes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     may_live: bool,
@@ -34,10 +35,10 @@ struct Candidate {
     epoch: u64,
 }
 
-/// What a node remembers of a full table of sessions, for its warning and its metric.
+/// The evictions from a full session table, kept for the warning and the metric.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Crowding {
-    /// Refusals of the metadata plane that room was made for.
+    /// The number of logins refused by the metadata plane that were already handled here.
     refusals: u64,
     evicted: u64,
     /// The tick of the last eviction, and the user who had the most sessions then.
@@ -59,7 +60,7 @@ impl Crowding {
         ))
     }
 
-    /// Ends sessions for the logins that were refused since the last tick.
+    /// Evicts sessions to free a slot for each login that was refused since the last tick.
     pub(super) fn make_room(&mut self, step: &mut Step<'_>) {
         let refusals = step.metadata.logins_refused();
         let wanted = refusals - std::mem::replace(&mut self.refusals, refusals);
@@ -68,6 +69,7 @@ impl Crowding {
         }
         let (candidates, leaving) = candidates(step);
         let gone = candidates.partition_point(|candidate| !candidate.may_live);
+        // Logouts that are already in progress will free their slots anyway.
         let needed = (wanted as usize).saturating_sub(leaving);
         let count = needed.max(gone.min(candidates.len().div_ceil(SWEEP_SHARE)));
         if let Some(most) = candidates
@@ -95,7 +97,7 @@ impl Crowding {
     }
 }
 
-/// The sessions that stay unless they are chosen, and how many others are being ended.
+/// Returns the candidates in eviction order, and the number of sessions that are already ending.
 fn candidates(step: &Step<'_>) -> (Vec<Candidate>, usize) {
     let all = || step.metadata.sessions(ClientId(0)..=ClientId(u128::MAX));
     let staying =

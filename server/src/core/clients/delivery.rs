@@ -1,10 +1,12 @@
-//! What this node has served one 0.11 member of a consumer group in one partition, by which it
-//! recognises the member's stale stores (chapter 06 section 11.5).
+//! Remembers which messages this node has served to one 0.11 consumer group member from one
+//! partition, in order to recognise the member's stale offset stores (spec chapter 06 section
+//! 11.5).
 //!
 //! Official clients store their last offset of each partition on a timer and when they stop,
-//! however long ago they read it. The request does not say to which poll it belongs.
+//! however long ago they read it. The request does not say which poll it belongs to. A stale store
+//! could rewind the group after a rebalance, or skip new messages after a purge.
 
-/// The revision that created a partition, and its purge generation.
+/// The metadata revision that created a partition, and its purge generation.
 pub(super) type Incarnation = (u64, u64);
 
 /// The messages of one reply to a poll.
@@ -16,22 +18,23 @@ pub(super) struct Batch {
     pub(super) is_by_next: bool,
 }
 
+/// What one member has been served from one partition.
 #[derive(Default)]
 pub(super) struct Delivery {
     /// The latest batch, unless it was purged.
     latest: Option<Batch>,
     /// The highest offset served since the last purge.
     highest: Option<u64>,
-    /// The tick at which this node found that a batch of the member was purged.
+    /// The tick at which this node found that a batch served to the member had been purged.
     purged_at: Option<u64>,
     /// The highest offset served before any purge.
     highest_purged: Option<u64>,
-    /// The member has lost the partition, and has not gone on there since.
+    /// The member has lost the partition, and has not resumed reading it as its owner.
     is_interrupted: bool,
-    /// Where the member stood before others went on. A store of that offset can cross the first
-    /// batch after the partition's return.
+    /// The last offset that the member read before other members continued from there. A late store
+    /// of that offset can arrive after the first batch since it regained the partition.
     left_at: Option<u64>,
-    /// The member was served here, or was told where to poll.
+    /// This node has served the member, or has told it which node to poll.
     may_have_read: bool,
 }
 
@@ -48,7 +51,7 @@ impl Delivery {
         self.may_have_read
     }
 
-    /// Forgets the offsets of an earlier incarnation.
+    /// Treats the offsets served so far as purged if the incarnation has changed.
     pub(super) fn follow(&mut self, incarnation: Incarnation, now: u64) {
         if self
             .latest
@@ -61,7 +64,7 @@ impl Delivery {
         }
     }
 
-    /// Whether two polls in a row by `next` bring the same message, if `batch` is the second.
+    /// Whether `batch` overlaps the batch before it, and both were polled with strategy `Next`.
     pub(super) fn is_repeated_by(&self, batch: Batch) -> bool {
         self.latest.is_some_and(|latest| {
             let overlaps = batch.first <= latest.last && latest.first <= batch.last;
@@ -69,7 +72,8 @@ impl Delivery {
         })
     }
 
-    /// A poll that was under way at a move brings its batch to a member that is no owner.
+    /// Records a served batch. `is_owner` is false if the partition was reassigned while the poll
+    /// was in flight.
     pub(super) fn note_batch(&mut self, batch: Batch, is_owner: bool) {
         if is_owner && std::mem::take(&mut self.is_interrupted) {
             let last = self.latest.map(|latest| latest.last);
@@ -80,16 +84,16 @@ impl Delivery {
         self.may_have_read = true;
     }
 
-    /// If `offset` counts as one of a purged batch: the tick since which the purge is known.
-    /// Beyond all that the member can have read, it skips ahead on purpose.
+    /// Returns the tick at which the purge was found, if `offset` belongs to a purged batch. An
+    /// offset beyond everything that the member can have read is a deliberate skip, and not stale.
     pub(super) fn purged_at(&self, offset: u64, may_poll_elsewhere: bool) -> Option<u64> {
         let may_be_purged = may_poll_elsewhere || Some(offset) <= self.highest_purged;
         self.purged_at
             .filter(|_| may_be_purged && Some(offset) > self.highest)
     }
 
-    /// The owner stores `offset`. If only another node serves it, its first store after the
-    /// partition's return is taken for the end of its last batch.
+    /// Records that the owner stores `offset`. If only another node serves the member, its first
+    /// store after it regains the partition counts as the end of its last batch.
     pub(super) fn note_store(&mut self, offset: u64, may_poll_elsewhere: bool) {
         if may_poll_elsewhere && self.latest.is_none() && std::mem::take(&mut self.is_interrupted) {
             self.left_at = Some(offset);
@@ -97,8 +101,8 @@ impl Delivery {
         self.left_at.take_if(|left_at| *left_at != offset);
     }
 
-    /// Whether a store of `offset` says how far the member has read, and so is no rewind.
-    /// An owner that has chosen where to read rewinds on purpose.
+    /// Whether a store of `offset` only reports how far the member has read, and so must not rewind
+    /// the group. An owner that chose its own read position rewinds on purpose.
     pub(super) fn ends_at(&self, offset: u64) -> bool {
         let latest = self
             .latest

@@ -1,4 +1,6 @@
-//! Finds the handler of a request (chapter 07 section 3.2), and the request of a plane's reply.
+//! Routes each client request to its handler (spec chapter 07 section 3.2), and each reply of a
+//! plane or a job back to the request that waits for it. The checks that all requests share are
+//! made here: protocol version, checksum, login and freeze.
 
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
 use biplane_metadata_plane::{Freshness, MetadataPlane};
@@ -33,12 +35,12 @@ use crate::core::monitor::ClientCounts;
 use crate::core::shard::{Answer, Output as Shard};
 use crate::core::spans;
 
-/// Ticks between two checks of the deadlines of held requests.
+/// The interval at which the deadlines of queued requests are checked.
 const HELD_TICKS: u64 = 5;
 const TRY_AGAIN: Served = Err(Refusal::Status(ErrorCode::TransientNotAccepted.as_u32()));
 const INVALID_COMMAND: Served = Err(Refusal::Status(ErrorCode::InvalidCommand.as_u32()));
 
-/// The parts that serve clients. Each owns its state; this file lends a handler those it needs.
+/// The parts that serve clients. Each owns its state, and a handler gets those that it needs.
 #[derive(Default)]
 pub(in crate::core) struct Clients {
     logins: Logins,
@@ -52,7 +54,7 @@ pub(in crate::core) struct Clients {
 }
 
 impl Clients {
-    /// The limits are the bytes of all waiting reads, and of one reply to a read.
+    /// Takes the memory limit of all waiting reads, and the size limit of one read's reply.
     pub(in crate::core) fn new(waiting_bytes_max: usize, reply_bytes_max: usize) -> Self {
         Self {
             reads: Reads::new(waiting_bytes_max, reply_bytes_max),
@@ -84,6 +86,7 @@ impl Clients {
                 step.sessions.open(id, (address, kind), step.tick)
             }
             ClientInput::Request(frame) => {
+                // The frame comes back if the connection's queue is full or the node is draining.
                 if let Some(frame) = step.sessions.enqueue(id, frame, step.tick) {
                     let mut origin = Request::new(id, frame).origin;
                     origin.is_ordered = false;
@@ -139,7 +142,7 @@ impl Clients {
         self.frozen.send_delayed(step);
     }
 
-    /// Dispatches one request; false when none is due.
+    /// Dispatches one request. Returns false if none is due.
     pub(in crate::core) fn serve_next(&mut self, step: &mut Step<'_>) -> bool {
         match self.logins.next_caught_up(step) {
             Some((CatchingUp::Login(mut request), freshness)) => {
@@ -184,7 +187,7 @@ impl Clients {
                 (Protocol::V11 | Protocol::Http, true) => {
                     session.note_write(&mut request, step.metadata.commit_min(), step.tick);
                 }
-                // Another login has numbered the write, so this login's numbers would look old.
+                // Another login has numbered the write, so this login's would look like duplicates.
                 (Protocol::V11, false) if session.bound.is_some() => {
                     return step.refuse(&request.origin, ErrorCode::Unauthenticated);
                 }
@@ -193,7 +196,7 @@ impl Clients {
         }
         let (origin, mut bound) = (request.origin, session.bound);
         let is_login = origin.header.operation() == Operation::Register;
-        // The version is checked before the checksum, which is no hash in other versions.
+        // The version is checked first, because the checksum is no hash in other versions.
         if (is_login || is_bind(&origin.header))
             && let Ok(version) = ClientVersion::decode(request.frame.body())
         {
@@ -214,7 +217,7 @@ impl Clients {
             self.counts.bad_requests += 1;
             return step.refuse(&origin, ErrorCode::InvalidFormat);
         }
-        // A session ends with its user: the id may be another user's by now.
+        // A session ends when its user is deleted, since the id may be another user's by now.
         let is_gone = |bound: &mut Bound| user_of(step.metadata, bound.user).is_err();
         if !mutated!(SessionOutlivesUser)
             && let Some(ended) = bound.take_if(is_gone)
@@ -250,7 +253,8 @@ impl Clients {
         let (origin, header) = (request.origin, &request.origin.header);
         let is_known =
             step.metadata.commit_min().0 >= bound.epoch && !step.metadata.is_recovering();
-        // A node that lags must keep its links, and lead clients to the other nodes.
+        // A node that lags must still answer pings and return the roster, so that clients keep
+        // their connections and find the other nodes.
         let reads_state = !matches!(
             codec::command(header).and_then(ClientCode::from_u32),
             Some(ClientCode::Ping | ClientCode::GetClusterMetadata)
@@ -273,7 +277,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Finds the handler, which is the same for both protocols.
+    /// Calls the handler of the request's operation. Both protocols use the same handlers.
     fn serve(&mut self, step: &mut Step<'_>, request: Request, bound: Option<Bound>) -> Served {
         use Operation::{DeleteConsumerOffset, SendMessages, StoreConsumerOffset};
         let origin = request.origin;
@@ -304,7 +308,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Checks a command that is not replicated for its login and against a freeze.
+    /// Checks the login and the freeze for a command that is not replicated, and then serves it.
     fn admit(&mut self, step: &mut Step<'_>, request: Request, bound: Option<Bound>) -> Served {
         let origin = request.origin;
         match (ClientCode::from_u32(origin.header.code()), bound) {
@@ -352,7 +356,7 @@ impl Clients {
                 _ => INVALID_COMMAND,
             };
         };
-        // The roster comes from the configuration, and leads clients to the other nodes.
+        // The roster comes from the configuration, so it is served while the metadata recovers.
         if code != C::GetClusterMetadata {
             has_metadata(step.metadata)?;
         } else if let Some(session) = step.sessions.get_mut(origin.connection) {
@@ -381,7 +385,7 @@ impl Clients {
         }
     }
 
-    /// An input of the core that concerns clients, and does not come from a connection.
+    /// Handles an input of the core that concerns clients but does not come from a connection.
     pub(in crate::core) fn on_driver(&mut self, step: &mut Step<'_>, input: Input) {
         match input {
             Input::JobDone(token, result) => match step.pending.take(token) {
@@ -394,8 +398,8 @@ impl Clients {
                 }
                 _ => {}
             },
-            // A credential with a session here is like a connection that has logged in: it needs no
-            // read index on the node where changes are made.
+            // A credential that already has a session here is treated like a connection that has
+            // logged in: on an up-to-date metadata primary it needs no read index.
             Input::Recognize(number, credential) if identity::has_all_changes(step.metadata) => {
                 identity::check_credential(step, number, credential, Freshness::Current);
             }
@@ -408,7 +412,7 @@ impl Clients {
         }
     }
 
-    /// An output of the metadata plane that concerns a client.
+    /// Handles an output of the metadata plane that concerns a client.
     pub(in crate::core) fn on_metadata(&mut self, step: &mut Step<'_>, output: Metadata) {
         let token = match output {
             Metadata::Session(SessionChange::Registered {
@@ -461,7 +465,7 @@ impl Clients {
         }
     }
 
-    /// An output of the shard that concerns a client.
+    /// Handles an output of a shard that concerns a client.
     pub(in crate::core) fn on_shard(&mut self, step: &mut Step<'_>, output: Shard) {
         let token = match output {
             Shard::Plane(Partition::Reply { token, status, .. }) => {
@@ -491,10 +495,12 @@ impl Clients {
                     status: BEFORE_HORIZON,
                     ..
                 } => {
+                    // The replica may have forgotten this send, so the client must reconnect.
                     links::renew_link(step, &mut self.reads, origin.connection);
                     step.refuse(&origin, ErrorCode::TransientNotAccepted);
                 }
                 Partition::Reply { status: 0, .. } if step.admission() == Admission::Sealed => {
+                    // The final backup of a freeze may lack this write, so it is not confirmed.
                     step.refuse(&origin, ErrorCode::TransientNotCommitted);
                 }
                 Partition::Reply {
@@ -531,7 +537,7 @@ impl Clients {
         revoked::end_sessions(step, &mut self.reads);
     }
 
-    /// The node is about to disconnect: it answers what it has read, and refuses all else.
+    /// Prepares to disconnect: the node answers the requests that it has read, and refuses others.
     pub(in crate::core) fn begin_drain(&mut self, step: &mut Step<'_>) {
         step.sessions.begin_drain();
         self.reads.give_all_up(step);

@@ -1,7 +1,8 @@
-//! Sends that came before the repeat of a refused one, and wait for it.
+//! Buffers early sends: sends that arrived before the retry of an earlier, refused send to the same
+//! partition. They wait for that retry, so that the messages are stored in order.
 //!
-//! They give back what they took of their connection's limits, or the node could not read the
-//! repeat. Until their answers they count against a share of their own.
+//! An early send releases what it took of its connection's limits, or the node could not read the
+//! retry. Until it is answered, it counts against a separate memory share.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +10,12 @@ use super::request::{Origin, Request};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{ConnectionId, Output};
 
-/// Early sends of one connection that have no answer yet.
+/// The most unanswered early sends of one connection.
 pub(crate) const EARLY_SENDS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct EarlySends {
-    /// By connection and request number.
+    /// The waiting sends, by connection and request number.
     sends: BTreeMap<(ConnectionId, u64), Request>,
     unanswered: BTreeMap<ConnectionId, usize>,
     free_bytes: usize,
@@ -30,7 +31,7 @@ impl EarlySends {
         }
     }
 
-    /// Keeps a send; false if there is no room for it.
+    /// Buffers a send. Returns false if a limit is reached, or if its number is already buffered.
     pub(super) fn keep(&mut self, mut request: Request, out: &mut Vec<Output>) -> bool {
         let origin = &mut request.origin;
         let id = origin.connection;
@@ -38,6 +39,7 @@ impl EarlySends {
         if self.sends.contains_key(&key) {
             return false;
         }
+        // A send that is buffered again after a recheck has already been counted.
         if origin.early_bytes == 0 {
             let bytes = origin.size + size_of::<Request>();
             let own = self.unanswered.get(&id).copied().unwrap_or(0);
@@ -57,7 +59,7 @@ impl EarlySends {
         self.sends.remove(&(id, number))
     }
 
-    /// The sends of each connection come in their order.
+    /// Removes all sends, and returns those of each connection in request order.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Request> {
         std::mem::take(&mut self.sends).into_values()
     }
@@ -76,12 +78,12 @@ impl EarlySends {
         self.sends.contains_key(&(id, number))
     }
 
-    /// The requests that are kept here.
+    /// Returns the requests that are kept here.
     pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
         self.sends.values().map(|request| &request.origin)
     }
 
-    /// `served` are all requests that any part keeps.
+    /// `served` lists the requests that all parts keep.
     pub(super) fn check_invariants(&self, served: &[&Origin]) {
         let mut unanswered = BTreeMap::new();
         let mut bytes = 0;

@@ -1,7 +1,8 @@
-//! How a node refuses applications under `biplane freeze`.
+//! Refuses the requests of applications during `biplane freeze`. Early in a freeze it delays the
+//! refusals of 0.11 retries, so that these clients keep trying for their full 30 s.
 //!
-//! Logins, pings and reads of metadata go on: a 0.11 client whose login is refused for 30 s never
-//! logs in again by itself.
+//! Logins, pings and metadata reads are still served: a 0.11 client whose login is refused for 30 s
+//! never logs in again by itself.
 
 use biplane_wire::v12::code;
 use biplane_wire::{ClientCode, ErrorCode};
@@ -11,21 +12,23 @@ use super::step::Step;
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::Output;
 
-/// A 0.11 client gives a request 30 s, but tries each node for only so long and then gives up.
+/// How long a 0.11 client tries each node. It allows a request 30 s, but gives up earlier once it
+/// has tried every node.
 const ATTEMPT_TICKS: u64 = 200;
-/// The client's first node delays it, so that it gives up this many ticks after the freeze began.
+/// The client's first node delays its refusal, so that the client gives up only this long after the
+/// freeze began.
 const PATIENCE_TICKS: u64 = 2_800;
 
 #[derive(Default)]
 pub(super) struct Frozen {
-    /// The tick since which a freeze refuses applications.
+    /// The tick at which the freeze began to refuse applications.
     closed_at: Option<u64>,
     /// The requests whose refusal is delayed.
     delayed: Vec<Origin>,
 }
 
 impl Frozen {
-    /// Refuses a request with the status that says "try again".
+    /// Refuses a request with `TransientNotAccepted`, at once or after a delay.
     pub(super) fn turn_away(&mut self, step: &mut Step<'_>, mut origin: Origin) {
         let session = step.sessions.get_mut(origin.connection);
         let is_repeated =
@@ -38,7 +41,8 @@ impl Frozen {
         self.delayed.push(origin);
     }
 
-    /// A client that knows one address only stays there for its 30 s.
+    /// Whether refusals are delayed now. That is not needed for a single node or behind a shared
+    /// address: a client that knows only one address retries there for its full 30 s.
     fn delays_refusals(&self, step: &Step<'_>) -> bool {
         let nodes = u64::from(step.policy.identity.replica_count());
         let round = (nodes + 1) * ATTEMPT_TICKS;
@@ -49,7 +53,7 @@ impl Frozen {
             && self.closed_at.is_some_and(is_early)
     }
 
-    /// Sends the delayed refusals once their time is over. The clients then try here once more.
+    /// Sends the delayed refusals once the delay is over. The clients then try this node once more.
     pub(super) fn send_delayed(&mut self, step: &mut Step<'_>) {
         let closed_at = self.closed_at.unwrap_or(step.tick);
         self.closed_at = step.admission().is_closed().then_some(closed_at);
@@ -60,7 +64,7 @@ impl Frozen {
         }
     }
 
-    /// The requests that are kept here.
+    /// Returns the requests that are kept here.
     pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
         self.delayed.iter()
     }

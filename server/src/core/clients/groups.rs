@@ -1,6 +1,8 @@
-//! Consumer groups: partitions change hands once their owner has stored what it was served
-//! (chapter 05 section 6.3), uneven shares are evened out, and members whose client is gone are
-//! logged out.
+//! Rebalances consumer groups cooperatively, so that two members do not process the same messages.
+//!
+//! A partition moves to its new owner once the old owner has stored the offset of what it was
+//! served (spec chapter 05 section 6.3). The metadata primary also rebalances groups with uneven
+//! assignments, and members whose client is gone are logged out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +31,8 @@ use crate::core::invariants::{Leftover, first_left};
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Cursor, Question};
 
-/// Ticks between two checks of holds and pending revocations, and of members.
+/// The intervals at which the node checks in-flight messages and pending revocations, and whether
+/// members are alive.
 const REVOCATION_TICKS: u64 = 10;
 const MEMBER_TICKS: u64 = 20;
 
@@ -38,17 +41,19 @@ fn cursor_of((stream, topic, group): GroupAddress, partition: u32) -> Option<Cur
     Some((GroupId::partition(stream, topic, partition)?, key))
 }
 
-/// What this node knows of consumer groups beyond the committed metadata.
+/// What this node knows about consumer groups beyond the committed metadata.
 #[derive(Default)]
 pub(in crate::core) struct Groups {
     holds: Holds,
     moves: Moves,
-    /// The metadata op that `holds` and `moves` have followed.
+    /// The metadata op up to which `in_flight` and `assignments` have been updated.
     followed: Op,
-    /// The partitions that an uneven group will move. 0.11 polls by `next` find nothing there.
+    /// The partitions that the rebalance of an uneven group will move. They are paused: 0.11 polls
+    /// with strategy `Next` find nothing there.
     moving: BTreeSet<Cursor>,
     unplaced: Unplaced,
-    /// The tick of each peer's last metadata frame. A link can outlive its peer.
+    /// The tick of each peer's last metadata frame. An open link alone does not prove that the peer
+    /// is alive.
     heard: BTreeMap<ReplicaId, u64>,
 }
 
@@ -79,7 +84,8 @@ impl Groups {
         self.holds.note_stored(cursor, stored);
     }
 
-    /// Brings holds and moves up to the committed metadata, before a request is judged by them.
+    /// Updates the in-flight messages and the assignment history to the committed metadata. Call it
+    /// before deciding a request by them.
     pub(super) fn follow_assignments(&mut self, step: &Step<'_>) {
         let applied = step.metadata.commit_min();
         if std::mem::replace(&mut self.followed, applied) != applied {
@@ -89,7 +95,8 @@ impl Groups {
         }
     }
 
-    /// The partitions that a join leaves with their owners for now, ascending.
+    /// Returns, in ascending order, the partitions whose owners have messages in flight. A join
+    /// leaves them with their owners for now.
     pub(super) fn partitions_in_work(
         &mut self,
         step: &Step<'_>,
@@ -109,7 +116,7 @@ impl Groups {
         in_work
     }
 
-    /// The body of the reply to SyncConsumerGroup; empty for a client that is no member.
+    /// Returns the body of the reply to `SyncConsumerGroup`, which is empty for a non-member.
     pub(super) fn sync_group(
         &mut self,
         step: &Step<'_>,
@@ -127,6 +134,8 @@ impl Groups {
             self.moves.note_sync(client, address);
             return body;
         }
+        // A 0.12 member keeps seeing a partition that it has just lost, so that it can still store
+        // its offset there.
         let is_kept = |cursor| self.holds.delays_notice(cursor, client, step.tick);
         for &partition in group.members().values().flat_map(|owner| &owner.partitions) {
             if cursor_of(address, partition).is_some_and(is_kept)
@@ -138,8 +147,8 @@ impl Groups {
         reply.encode()
     }
 
-    /// If a 0.11 poll must get no messages, the partition id of its empty reply. `RESYNC` has the
-    /// member ask for its partitions.
+    /// Returns the partition id for an empty reply if a 0.11 poll must get no messages. The special
+    /// id `RESYNC` makes the member ask for its assignment again.
     pub(super) fn withholds(
         &mut self,
         step: &Step<'_>,
@@ -162,7 +171,7 @@ impl Groups {
             .then(|| target.group.unpack().map_or(0, |key| key.partition))
     }
 
-    /// Passes a poll to its partition. The messages that it finds count as the work of `member`.
+    /// Forwards a poll to its partition. The messages that it finds are in flight for `member`.
     pub(super) fn forward_poll(
         &mut self,
         step: &mut Step<'_>,
@@ -181,8 +190,9 @@ impl Groups {
         self.holds.note_poll(token, group, member, &query, state);
     }
 
-    /// What a caller's store of `offset` may change; `None` if it is refused here. A former owner
-    /// must not undo the progress of another member, and a client repeats a refused store for ever.
+    /// Decides what a store of `offset` may change, or returns `None` to refuse it here. A former
+    /// owner must not undo another member's progress. But a client retries a refused store for
+    /// ever, so a stale store is accepted without effect where possible.
     pub(super) fn judge_store(
         &mut self,
         step: &Step<'_>,
@@ -192,7 +202,7 @@ impl Groups {
     ) -> Option<StoreMode> {
         let cursor = target.cursor();
         let is_owner = target.ownership != Ownership::None;
-        // A 0.11 client polls at its own node, which knows the work and holds the partition.
+        // A 0.11 client polls at its own node, so only that node knows its in-flight messages.
         let may_poll_elsewhere = step.sessions.connected(member) == Connected::Elsewhere;
         let may_finish = self.holds.covers(cursor, member, offset)
             || may_poll_elsewhere && self.has_just_lost(step, cursor, member);
@@ -202,7 +212,8 @@ impl Groups {
             return (is_owner || may_finish).then_some(StoreMode::Overwrite);
         };
         delivery.follow(incarnation, step.tick);
-        // Without an end, a member that has gone on to poll at its own node could never store.
+        // The rule for purges must expire for a member of another node. It may have read new
+        // messages there, and could otherwise never store their offsets.
         let still_counts = |tick| !may_poll_elsewhere || is_recent(step, tick);
         if delivery
             .purged_at(offset, may_poll_elsewhere)
@@ -226,15 +237,15 @@ impl Groups {
         lost_at.is_some_and(|tick| is_recent(step, tick))
     }
 
-    /// A member learns where to poll with auto-commit.
+    /// Records that a member was told which node to poll with auto-commit.
     pub(super) fn note_poll_route(&mut self, cursor: Cursor, member: ClientId) {
         if let Some(delivery) = self.moves.delivery(cursor, member) {
             delivery.note_poll_route();
         }
     }
 
-    /// Whether another node would take a former owner's store for finished work, although the
-    /// member has read nothing of the partition.
+    /// Whether the member has just lost a partition from which it has read nothing. Another node
+    /// would mistake its store for the completion of in-flight messages.
     pub(super) fn has_just_lost_unread(
         &mut self,
         step: &Step<'_>,
@@ -263,7 +274,8 @@ impl Groups {
         }
     }
 
-    /// Ends the holds at their limit, and looks for stores that went through another node.
+    /// Expires in-flight messages that have delayed a move for too long, and reads the stored
+    /// offsets of the others, since their member may have stored through another node.
     fn check_holds(&mut self, step: &mut Step<'_>) {
         let timeout = rebalance_ticks(step.policy);
         self.holds.expire(timeout, &self.moves, step.tick);
@@ -275,7 +287,7 @@ impl Groups {
         }
     }
 
-    /// A revocation completes when its owner's hold has ended.
+    /// Completes each pending revocation whose owner has no messages in flight.
     fn check_revocations(&mut self, step: &mut Step<'_>) {
         for pending in step.metadata.state().pending_revocations() {
             let key = pending.key;
@@ -286,8 +298,9 @@ impl Groups {
         }
     }
 
-    /// Partitions of an uneven group move all at once. 0.11 members finish their work first,
-    /// because they may store at a node of an older release, which refuses a former owner.
+    /// Rebalances uneven groups, moving all of a group's partitions at once. It first waits for the
+    /// in-flight messages of 0.11 members, because they may store at a node of an older release,
+    /// which refuses a former owner.
     fn check_shares(&mut self, step: &mut Step<'_>) {
         self.moving.clear();
         for (address, partitions) in step.metadata.uneven_groups() {
@@ -302,29 +315,34 @@ impl Groups {
         }
     }
 
-    /// Logs out the 0.11 members that are silent here (chapter 07 section 10.1), or not connected.
+    /// Logs out 0.11 members that have sent nothing for 1.2 heartbeat intervals (spec chapter 07
+    /// section 10.1), or that are no longer connected.
     ///
-    /// A mistaken logout costs a rebalance; the epoch protects a later login.
+    /// A mistaken logout only costs a rebalance. It names the epoch, so it cannot end a later
+    /// login.
     fn end_lost_members(&mut self, step: &mut Step<'_>) {
         let (metadata, now) = (step.metadata, step.tick);
         let heartbeat = step.policy.heartbeat_ticks;
-        // The next check would come too late for 1.2 heartbeat intervals.
+        // The check interval is subtracted, or the logout could come later than 1.2 intervals.
         let timeout = (heartbeat + heartbeat / 5)
             .saturating_sub(MEMBER_TICKS)
             .max(heartbeat);
         let is_primary = metadata.replica().is_primary();
-        // Idle peers are heard only a few times within the heartbeat timeout.
+        // Idle peers send only a few frames within the replica heartbeat timeout, so a shorter
+        // timeout would take them for dead.
         let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
         let gone = metadata.gone_peers();
         let mut unplaced = Unplaced::default();
         for client in metadata.state().members() {
             let Some(epoch) = metadata.session(client).map(|session| session.epoch) else {
-                // An older primary has evicted the session. Any epoch ends its memberships.
+                // A primary of an older release has evicted the session but left its memberships. A
+                // logout with any epoch ends them.
                 if is_primary {
                     step.end_session(client, 1);
                 }
                 continue;
             };
+            // Sessions of protocol 0.12 end with their leases instead.
             if v12::is_key(client) {
                 continue;
             }
@@ -355,7 +373,8 @@ impl Groups {
                 Some(node) => (Some(node), self.heard.get(&node).copied().unwrap_or(0)),
                 None => unplaced.add_elsewhere(epoch, &self.unplaced, now),
             };
-            // A node whose links have closed has lost its clients too; a silent one may have them.
+            // If a node's links have closed, it has lost its clients too. A node that is only
+            // silent may still have them, so the primary waits for the timeout.
             let is_gone = node.is_some_and(|node| gone.contains(node));
             if is_primary && (is_gone || now - absent_since > timeout.max(peer_timeout)) {
                 step.end_session(client, epoch);

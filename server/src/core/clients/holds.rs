@@ -1,9 +1,12 @@
-//! What members of consumer groups have in work: the messages that this node has served them beyond
-//! the stored offset (chapter 06 section 11.5).
+//! Tracks the in-flight messages of consumer group members: those that this node has served to a
+//! member beyond the group's stored offset.
 //!
-//! When a partition moves, its former owner's work holds it: the new owner's reads by `next` find
-//! nothing, and the former owner may still store. The hold ends with that store, with the
-//! membership, or at a limit. None of this is replicated, so assignments equal those of any peer.
+//! When a partition is reassigned, the former owner's in-flight messages delay the handover, so
+//! that they are not processed twice. The new owner's polls with strategy `Next` find nothing, and
+//! the former owner may still store its offset. The delay ends with that store, with the
+//! membership, or after a timeout. Spec chapter 06 section 11.5 calls it a hold.
+//!
+//! None of this is replicated, so the assignments in the metadata equal those of any peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,35 +19,38 @@ use super::moves::{Moves, Polling};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::Cursor;
 
-/// The longest hold of a 0.12 member. Its reader drops what it has read ahead when it learns of
-/// the move, so it may never store all that it was served.
+/// The longest that a 0.12 member delays a handover. Its client drops what it has prefetched when
+/// it learns of the move, so it may never store all that it was served.
 const READER_HOLD_TICKS: u64 = 300;
-/// For so long a 0.12 member with work is not told of the move, since its reader then discards the
-/// commits of that partition. It asks every second, which leaves it one more second to store.
+/// How long a move is hidden from a 0.12 member with messages in flight. Once its client knows, it
+/// discards its commits for that partition. The client asks for its assignment every second, which
+/// leaves it one more second to store.
 const READER_NOTICE_TICKS: u64 = 100;
-/// The hold of a member that rereads, from its first poll after the move. That poll shows that the
-/// member is through with its batch, and a commit on a timer has this long to follow.
+/// How long a member that rereads messages delays a handover, counted from its first poll after the
+/// move. That poll shows that it has processed its batch, and a periodic commit has this long to
+/// follow.
 const REREADER_HOLD_TICKS: u64 = 300;
 
-/// The work of one member in one partition.
+/// The in-flight messages of one member in one partition.
 struct Hold {
     incarnation: Incarnation,
-    /// The last offset that the member was served, until that is stored.
+    /// The last offset that the member was served, until that offset is stored.
     last: Option<u64>,
-    /// The tokens of its polls under way, which may bring it more.
+    /// The tokens of the member's unanswered polls, which may serve it more messages.
     polls: BTreeSet<u64>,
-    /// Its last poll was one by `next` of protocol 0.11.
+    /// Whether the member's last poll was a 0.11 poll with strategy `Next`. Only those can be
+    /// paused before a rebalance.
     can_pause: bool,
-    /// The first move since its last poll of this partition.
+    /// The first reassignment since the member last polled this partition.
     moved: Option<Move>,
 }
 
 #[derive(Clone, Copy)]
 struct Move {
     tick: u64,
-    /// The member's count of polls at that tick.
+    /// The number of polls that the member had made by that tick.
     polls: u64,
-    /// The tick at which that count was first seen to have grown.
+    /// The tick at which the node first saw that the member had polled again.
     polled_at: Option<u64>,
 }
 
@@ -79,7 +85,7 @@ impl Poll {
     }
 }
 
-/// A request whose reply changes what is in work.
+/// A request whose reply changes which messages are in flight.
 enum Awaited {
     Poll(Poll),
     Store(u64),
@@ -88,11 +94,12 @@ enum Awaited {
 #[derive(Default)]
 pub(super) struct Holds {
     all: BTreeMap<Cursor, BTreeMap<ClientId, Hold>>,
-    /// By token.
+    /// The unanswered polls and stores, by token.
     awaited: BTreeMap<u64, (Cursor, Awaited)>,
 }
 
-/// The partition's incarnation, and whether `client` may poll it; `None` unless it is a member.
+/// Returns the partition's incarnation and whether `client` may poll it, or `None` if `client` is
+/// not a member of the consumer group.
 pub(super) fn standing(
     state: &MetadataState,
     cursor: Cursor,
@@ -123,25 +130,26 @@ impl Holds {
         self.get(cursor, member).is_some()
     }
 
-    /// Whether a read must find nothing, because another member has the next messages in work.
+    /// Whether a read must find nothing, because the next messages are in flight at another member.
     pub(super) fn blocks(&self, cursor: Cursor, reader: ClientId, strategy: Strategy) -> bool {
         let mut workers = self.all.get(&cursor).into_iter().flat_map(BTreeMap::keys);
         strategy == Strategy::Next && workers.any(|worker| *worker != reader)
     }
 
-    /// Whether a former owner may store `offset`. One beyond its work would skip messages.
+    /// Whether a former owner may store `offset`. An offset beyond its in-flight messages would
+    /// skip messages.
     pub(super) fn covers(&self, cursor: Cursor, member: ClientId, offset: u64) -> bool {
         self.get(cursor, member)
             .is_some_and(|hold| hold.last >= Some(offset))
     }
 
-    /// Whether a 0.12 member is not to learn yet that it has lost the partition.
+    /// Whether a 0.12 member must not learn yet that it has lost the partition.
     pub(super) fn delays_notice(&self, cursor: Cursor, member: ClientId, now: u64) -> bool {
         let moved = self.get(cursor, member).and_then(|hold| hold.moved);
         moved.is_some_and(|moved| now < moved.tick + READER_NOTICE_TICKS)
     }
 
-    /// A poll goes to its partition. That of a plain consumer is ignored.
+    /// Records a poll that is forwarded to its partition. Ignores the poll of a plain consumer.
     pub(super) fn note_poll(
         &mut self,
         token: u64,
@@ -175,15 +183,15 @@ impl Holds {
         self.awaited.insert(token, (cursor, Awaited::Poll(poll)));
     }
 
-    /// A store goes to its partition.
+    /// Records an offset store that is forwarded to its partition.
     pub(super) fn note_store(&mut self, token: u64, cursor: Cursor, offset: u64) {
         if matches!(cursor.1, ConsumerKey::Group(_)) {
             self.awaited.insert(token, (cursor, Awaited::Store(offset)));
         }
     }
 
-    /// A request has ended, with the partition's reply if it got there. Returns what the reply
-    /// serves to a member.
+    /// Records the end of a request. `reply` is `None` if the request did not reach its partition.
+    /// Returns the batch that the reply serves to a member, if any.
     #[inline]
     pub(super) fn note_reply(
         &mut self,
@@ -212,7 +220,7 @@ impl Holds {
         }
     }
 
-    /// Ends the holds that have no work beyond `stored`.
+    /// Removes the entries that have no message beyond `stored` and no unanswered poll.
     pub(super) fn note_stored(&mut self, cursor: Cursor, stored: Option<u64>) {
         let Some(holds) = self.all.get_mut(&cursor) else {
             return;
@@ -226,7 +234,8 @@ impl Holds {
         }
     }
 
-    /// Notes the moves in new metadata, and forgets work whose member or messages are gone.
+    /// Records the reassignments in new metadata, and drops entries whose member has left or whose
+    /// messages are gone.
     pub(super) fn follow(&mut self, state: &MetadataState, moves: &Moves, now: u64) {
         self.retain(|cursor, member, hold| {
             let Some((incarnation, may_poll)) = standing(state, cursor, member) else {
@@ -239,8 +248,8 @@ impl Holds {
         });
     }
 
-    /// Begins a move ahead of the metadata, for the members whose polls can pause. Returns whether
-    /// any of them has work that it can be expected to store.
+    /// Starts a move before the metadata has it, for the members whose polls can be paused. Returns
+    /// whether any of them has in-flight messages whose offset it can be expected to store.
     pub(super) fn pause(&mut self, cursor: Cursor, moves: &Moves, now: u64) -> bool {
         let holds = self.all.get_mut(&cursor).into_iter().flatten();
         let mut has_work = false;
@@ -252,7 +261,7 @@ impl Holds {
         has_work
     }
 
-    /// Ends the holds that have reached their limit.
+    /// Drops the entries that have delayed a handover for too long.
     pub(super) fn expire(&mut self, timeout_ticks: u64, moves: &Moves, now: u64) {
         self.retain(|cursor, member, hold| {
             let Some(moved) = &mut hold.moved else {
@@ -273,7 +282,7 @@ impl Holds {
         });
     }
 
-    /// Where work holds up a move.
+    /// Returns the partitions and groups in which in-flight messages delay a handover.
     pub(super) fn moved(&self) -> Vec<Cursor> {
         let has_moved = |hold: &Hold| hold.moved.is_some();
         let moved = self
@@ -314,7 +323,7 @@ impl Holds {
         }
     }
 
-    /// `state` is the one that was followed last.
+    /// `state` must be the state of the last `refresh`.
     pub(super) fn check_members(&self, state: &MetadataState) {
         for (cursor, holds) in &self.all {
             for (member, hold) in holds {

@@ -1,10 +1,10 @@
-//! Whose a credential is: passwords, personal access tokens, and tokens of the HTTP API.
+//! Finds the user that a credential belongs to: a password, a personal access token, or a token of
+//! the HTTP API.
 //!
-//! A check waits until the metadata here holds all that was acknowledged before it, so a changed
-//! password or a new user counts on every node at once. A node that cannot find that out refuses a
-//! binary login. Over HTTP an operator must still be able to ask it what is wrong, so it says how
-//! sure it is, and gives a [proof](Identified::proof) that a later check can hold against current
-//! metadata.
+//! A check waits for a read index, so a changed password or a new user takes effect on every node
+//! at once. A node that cannot get a read index refuses a binary login. Over HTTP an operator must
+//! still be able to ask such a node what is wrong. So the result says how fresh the metadata was,
+//! and carries a [proof](Identified::proof) that a later check can compare with current metadata.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -28,15 +28,16 @@ pub(super) fn account_of(user: &User) -> Account {
     }
 }
 
-/// The user of an account, unless it is inactive, or deleted: its id may be another user's by now.
+/// Returns the user of an account, unless the user is inactive or deleted. The creation time is
+/// compared too, because ids are reused.
 pub(crate) fn user_of(metadata: &MetadataPlane, account: Account) -> Result<&User, ErrorCode> {
     let user = metadata.state().users().by_id().get(&account.id);
     let user = user.filter(|user| account_of(user) == account && user.status == UserStatus::Active);
     user.ok_or(ErrorCode::Unauthenticated)
 }
 
-/// Whether a connection has logged in with a token that was deleted since. A deleted user's
-/// connection ends at its next request.
+/// Whether a connection logged in with a token that has since been deleted. A deleted user does not
+/// count: that connection ends at its next request.
 pub(super) fn has_revoked_token(metadata: &MetadataPlane, session: &Session) -> bool {
     session
         .bound
@@ -47,7 +48,8 @@ pub(super) fn has_revoked_token(metadata: &MetadataPlane, session: &Session) -> 
         })
 }
 
-/// Whether the client table still has this session, and its user is the same and active.
+/// Whether the client table still has this session, and its user is the same and active. Ends a
+/// session that has outlived its user.
 pub(super) fn is_alive(step: &mut Step<'_>, bound: Bound) -> bool {
     let exists = (step.metadata.session(bound.client)).is_some_and(|it| it.epoch == bound.epoch);
     let has_user = user_of(step.metadata, bound.user).is_ok();
@@ -57,14 +59,16 @@ pub(super) fn is_alive(step: &mut Step<'_>, bound: Bound) -> bool {
     exists && has_user
 }
 
-/// Whether this node is the metadata primary of a cluster as far as it knows, is in contact
-/// with a quorum, and has applied every change in its log.
+/// Whether this node believes that it is the metadata primary of a cluster, is in contact with a
+/// quorum, and has applied every change in its log.
 pub(super) fn has_all_changes(metadata: &MetadataPlane) -> bool {
     metadata.replica().is_caught_up_primary()
         && metadata.freshness(metadata.next_round()).is_none()
         && metadata.doubt() != Freshness::Behind
 }
 
+/// Answers a credential check of the driver. A password first needs a hashing job, and is answered
+/// in `on_verified`.
 pub(super) fn check_credential(
     step: &mut Step<'_>,
     number: u64,
@@ -101,7 +105,7 @@ pub(super) fn on_verified(
     step.out.push(verifier.answer(number, owner));
 }
 
-/// Judges credentials by the metadata here, and says in each result how current that is.
+/// Checks credentials against this node's metadata, and states its freshness in each result.
 pub(super) struct Verifier<'a> {
     metadata: &'a MetadataPlane,
     freshness: Freshness,
@@ -115,7 +119,8 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    /// Names the stored hash of a password or token, equally on all nodes, without giving it away.
+    /// Returns a fingerprint of the stored hash of a password or token. It is equal on all nodes
+    /// and does not reveal the hash.
     fn proof_of(&self, hash: &str) -> u64 {
         if self.metadata.is_first_root_hash(hash) {
             return 0;
@@ -134,7 +139,7 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    /// The user has shown the password or token with this hash.
+    /// Returns the result for a user who has presented the password or token with this hash.
     fn proven(&self, user: &User, hash: &str) -> Identified {
         let proof = (self.freshness != Freshness::Current).then(|| self.proof_of(hash));
         self.identified(user, proof)
@@ -153,7 +158,7 @@ impl<'a> Verifier<'a> {
         Job::VerifyPassword(password.to_owned(), hash)
     }
 
-    /// The user of this name, if the hash that matched is still that user's.
+    /// Returns the user with this name, if the hash that matched is still that user's.
     pub(super) fn verified_user(&self, name: &str, result: &JobResult) -> Option<Identified> {
         let user = self.active_user(name)?;
         matches!(result, JobResult::Verified(Some(hash)) if **hash == *user.password_hash)
@@ -178,8 +183,8 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    /// The token is a login, so its user must be active. User ids are reused, so the user must be
-    /// older than the token.
+    /// Returns the user that a token of an identity provider maps to. The token is a login, so the
+    /// user must be active. User ids are reused, so the user must be older than the token.
     fn mapped_user(&self, token: &Mapped) -> Result<Identified, ErrorCode> {
         let is_meant = |user: &&User| {
             user.id != ROOT_USER_ID
@@ -194,12 +199,12 @@ impl<'a> Verifier<'a> {
         Ok(self.identified(user, None))
     }
 
-    /// The user that a token of the HTTP API was issued to.
+    /// Returns the user that a token of the HTTP API was issued to.
     fn bearer_of(&self, token: &Issued) -> Result<Identified, ErrorCode> {
         let users = self.metadata.state().users();
         let is_same = |user: &&User| match token.created_at {
             Some(created_at) => account_of(user) == Account::new(user.id, created_at),
-            // An older server issued it, and says only when.
+            // An older release issued the token, which therefore has only its issue time.
             None => self.metadata.created_by(user) / 1_000_000 <= token.issued_at,
         };
         let user = users.by_id().get(&token.user_id).filter(is_same);
@@ -210,7 +215,9 @@ impl<'a> Verifier<'a> {
             .proof
             .is_none_or(|proof| hashes.any(|it| self.proof_of(it) == proof));
         let is_own = |client: ClientId| client.0 as u64 == token.session_tag;
-        // Unlike an ended connection, a refused bearer can try again after its source has expired.
+        // An access token that is gone may have expired or may have been deleted. An ended
+        // connection stays ended, but a refused bearer could try again after the expiry, so a
+        // missing token counts as revoked here.
         let is_in_doubt = |mark: TokenMark| {
             mark.expiry
                 .is_some_and(|end| token.issued_at <= end / 1_000_000)
@@ -227,9 +234,10 @@ impl<'a> Verifier<'a> {
         })
     }
 
-    /// The answer to `Input::Identify`.
+    /// Builds the answer to `Input::Identify`.
     fn answer(&self, number: u64, owner: Result<Identified, ErrorCode>) -> Output {
-        // The ops that this node lacks may make the credential valid.
+        // A refusal is only transient, since the ops that this node lacks may make the credential
+        // valid.
         match self.freshness == Freshness::Behind || self.metadata.is_recovering() {
             true => Output::Identified(number, owner.or(Err(ErrorCode::TransientNotAccepted))),
             false => Output::Identified(number, owner),

@@ -1,14 +1,15 @@
-//! With what each 0.12 session has logged in at this node.
+//! Remembers which access token each 0.12 session used to log in at this node.
 //!
-//! Such a session outlives its connections, and the replicated table does not name its token. So
-//! only the node of its login can end it when that token is deleted.
+//! A 0.12 session outlives its connections, and the replicated client table does not record its
+//! token. So only the node of the login can end the session when that token is deleted.
 
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::{MetadataPlane, TokenMark};
 use biplane_wire::{ClientId, v12};
 
-/// Ticks for which a Register without an outcome may still commit, while a primary is in reach.
+/// How long a `Register` without an outcome may still commit. The time counts only while a primary
+/// is reachable.
 const DOUBT_TICKS: u64 = 6_000;
 
 struct Login {
@@ -22,8 +23,8 @@ struct Login {
 pub(super) struct KeyedLogins(BTreeMap<ClientId, Login>);
 
 impl KeyedLogins {
-    /// Call it before the Register is submitted: a client can bind to a session whose login was
-    /// never answered.
+    /// Records a login. Call it before the `Register` is submitted, because a client can bind to a
+    /// session whose login was never answered.
     pub(super) fn begin(&mut self, key: ClientId, token: Option<TokenMark>, now: u64) {
         self.0.insert(
             key,
@@ -49,7 +50,8 @@ impl KeyedLogins {
         self.0.get(&key)?.token
     }
 
-    /// Forgets the sessions that have ended. Returns key and epoch of those whose token is revoked.
+    /// Returns the key and epoch of each session whose token is revoked, and forgets the sessions
+    /// that have ended.
     pub(super) fn review(&mut self, metadata: &MetadataPlane, now: u64) -> Vec<(ClientId, u64)> {
         let is_current = metadata.unready().is_none();
         let mut revoked = Vec::new();
@@ -61,6 +63,7 @@ impl KeyedLogins {
                 .session(key)
                 .filter(|session| login.epoch.is_none_or(|epoch| epoch == session.epoch));
             let Some(session) = session else {
+                // The session is absent. Keep the login if its `Register` may yet be applied here.
                 return match login.epoch {
                     Some(epoch) => metadata.commit_min().0 < epoch,
                     None => now < login.doubt_ends,

@@ -1,8 +1,10 @@
-//! Sessions of protocol 0.12 (chapter 12 section 10). Such a session has a connection, a link, to
-//! every node, and outlives each of them: it ends with its lease at the metadata primary.
+//! Binds connections to sessions of protocol 0.12, closes connections, and expires sessions (spec
+//! chapter 12 section 10). A 0.12 session has a connection, called a link, to every node. It
+//! outlives each link, and ends when its lease expires at the metadata primary.
 //!
-//! It is registered under a key that is derived from the client's secret, so every node can verify
-//! a bind with the client table of 0.11. Operators see keys, and a key alone grants nothing.
+//! The session is registered under a key that is derived from the client's secret, so every node
+//! can verify a bind with the unchanged client table of 0.11. Operators see keys, but a key alone
+//! grants nothing.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,7 @@ use super::waiting::Reads;
 use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 use crate::core::shard;
 
-/// Ticks between two checks of the leases.
+/// The interval at which leases are checked.
 const LEASE_TICKS: u64 = 20;
 /// The bits of a key that depend on the user.
 const USER_BITS: u128 = u32::MAX as u128;
@@ -30,7 +32,8 @@ fn digest(context: &str, secret: Secret<'_>, subject: u128) -> u128 {
     u128::from_le_bytes(bytes)
 }
 
-/// The tag, 72 bits of client id and secret, and 32 bits of secret and user.
+/// Derives the key of a session. It consists of the tag that marks keys, a 72-bit hash of the
+/// secret and the client id, and a 32-bit hash of the secret and the user.
 pub(super) fn key(client: ClientId, secret: Secret<'_>, user: Account) -> ClientId {
     let account = u128::from(user.id) << 64 | u128::from(user.created_at);
     let of_client = digest("biplane 2026 session key, client", secret, client.0) >> 24;
@@ -38,7 +41,8 @@ pub(super) fn key(client: ClientId, secret: Secret<'_>, user: Account) -> Client
     ClientId(v12::KEYS.start().0 | of_client & !USER_BITS | of_user & USER_BITS)
 }
 
-/// The session whose secret a bind has shown.
+/// Finds the session whose secret a bind presents. The bind does not name the user, so this scans
+/// the keys that differ only in the user's bits.
 pub(super) fn find_session(step: &Step<'_>, wanted: &BindSession<'_>) -> Option<Bound> {
     let key_of = |user| key(wanted.client, wanted.secret, user);
     let any = key_of(Account::ROOT).0;
@@ -51,7 +55,8 @@ pub(super) fn find_session(step: &Step<'_>, wanted: &BindSession<'_>) -> Option<
     })
 }
 
-/// Makes the connection of a login or bind a link of its session.
+/// Makes the connection of a login or bind a link of its session. Closes the oldest link if the
+/// session has too many.
 pub(super) fn link(step: &mut Step<'_>, reads: &mut Reads, origin: &Origin, bound: Bound) {
     unlink(step, reads, origin.connection);
     let links = step.sessions.connections_of(bound.client);
@@ -62,7 +67,7 @@ pub(super) fn link(step: &mut Step<'_>, reads: &mut Reads, origin: &Origin, boun
     step.sessions.bind(origin, bound);
 }
 
-/// Takes the session and the waiting reads from a connection, which stays open.
+/// Removes the session from a connection and ends its waiting reads. The connection stays open.
 pub(super) fn unlink(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
     reads.end_waiting_reads(step, id, None);
     step.sessions.unbind(id);
@@ -76,8 +81,10 @@ pub(super) fn disconnect(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionI
     }
 }
 
+/// Cleans up after a closed connection. A 0.11 session ends with its connection.
 pub(super) fn on_closed(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
-    // The memory budget no longer counts the writes of a closed connection.
+    // The memory budget no longer counts the writes of a closed connection, so they are withdrawn
+    // from their partitions.
     if step.sessions.has_unanswered(id) {
         for (group, tokens) in step.pending.forwarded_writes(id) {
             step.tell_shard(shard::Input::Withdraw(group, tokens));
@@ -90,7 +97,8 @@ pub(super) fn on_closed(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId
     }
 }
 
-/// Closes a link once its admitted writes are answered, so that none becomes uncertain.
+/// Closes a link so that the client reconnects. It first answers the admitted writes, so that none
+/// has an unknown outcome.
 pub(super) fn renew_link(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
     if let Some(session) = step.sessions.get_mut(id) {
         session.is_closing = true;
@@ -98,7 +106,8 @@ pub(super) fn renew_link(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionI
     }
 }
 
-/// The primary ends the sessions that it has not heard for 1.2 heartbeat intervals.
+/// On the metadata primary, ends the sessions that it has not heard from for 1.2 heartbeat
+/// intervals. An open link renews the lease, unless silent group members are to be evicted.
 pub(super) fn check_leases(step: &mut Step<'_>) {
     let (metadata, now) = (step.metadata, step.tick);
     if !metadata.replica().is_primary() || metadata.is_cut_off() || metadata.is_recovering() {
@@ -146,7 +155,7 @@ pub(super) fn evict_client(
     send_eviction(step, reads, origin, frame);
 }
 
-/// An eviction also closes a 0.12 connection, and so ends the reads that wait on it.
+/// Sends an eviction. It also closes a 0.12 connection, which ends the reads that wait on it.
 pub(super) fn send_eviction(
     step: &mut Step<'_>,
     reads: &mut Reads,

@@ -1,6 +1,9 @@
-//! Login and logout (chapter 07 section 4).
+//! Handles login, logout and the binding of a further connection to a session (spec chapter 07
+//! section 4). A login waits for a read index, has its credentials checked, and then commits a
+//! `Register` to the metadata group.
 //!
-//! Both logins are one operation; the body's shape tells them apart, the password shape first.
+//! Logins by password and by access token are the same operation. The layout of the body tells them
+//! apart, and the password layout is tried first.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,18 +32,19 @@ use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{Account, ConnectionId, Credential, Identified, Job, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
-/// The oldest version that is told to use 0.12.2, and not 0.11.0.
+/// The oldest client version that a refusal directs to 0.12.2 rather than 0.11.0.
 const FIRST_V12: ProtocolVersion = ProtocolVersion(12 << 10);
 const TRY_AGAIN: ErrorCode = ErrorCode::TransientNotAccepted;
 
-/// What the metadata here says of the credentials of a login.
+/// The result of checking a login's credentials against this node's metadata.
 enum Verdict {
     Unverified(Job),
     Granted(Identified),
     Refused(EvictionReason),
 }
 
-/// The id of the session that a login asks for, unless its protocol forbids it.
+/// Returns the id of the session that a login asks for. Returns `None` if a 0.11 client has chosen
+/// an id from the range of 0.12 session keys.
 fn session_id(origin: &Origin, user: Account, secret: Option<Secret<'_>>) -> Option<ClientId> {
     let client = origin.header.client();
     match secret {
@@ -49,14 +53,14 @@ fn session_id(origin: &Origin, user: Account, secret: Option<Secret<'_>>) -> Opt
     }
 }
 
-/// What waits until the metadata is known to be current.
+/// A login, bind or credential check that waits until the metadata is known to be current.
 pub(super) enum CatchingUp {
     Login(Box<Request>),
     Identify(u64, Credential),
 }
 
-/// A Register that the metadata primary submits while its login still waits for a read index, so
-/// that both take the same round trip. If the login then fails, the node ends the new session.
+/// A `Register` that the metadata primary submits while the login still waits for a read index, so
+/// that both share one round trip. If the login then fails, the node ends the new session.
 struct HeadStart {
     token: u64,
     client: ClientId,
@@ -64,10 +68,10 @@ struct HeadStart {
     outcome: Option<RegisterOutcome>,
 }
 
-/// The logins and checks of credentials that are under way.
+/// The logins and credential checks in progress.
 #[derive(Default)]
 pub(super) struct Logins {
-    /// Each wait with its round of the read index and its deadline, oldest first.
+    /// Each wait with its read index round and its deadline, oldest first.
     catching_up: VecDeque<(u64, u64, CatchingUp)>,
     /// A connection has one login at a time.
     head_starts: BTreeMap<ConnectionId, HeadStart>,
@@ -78,6 +82,8 @@ impl Logins {
         self.catching_up.is_empty()
     }
 
+    /// Advances a login by one stage. It is called again after the read index and after the
+    /// password job, with their results attached to the request.
     pub(super) fn log_in(&mut self, step: &mut Step<'_>, reads: &mut Reads, request: Request) {
         let origin = request.origin;
         let decoded =
@@ -104,7 +110,8 @@ impl Logins {
                 }
                 Some(Verdict::Refused(_)) | None => None,
             };
-            // The read index goes first, or it would wait for the disk that the Register needs.
+            // The read index is queued first, or it would wait for the disk write of the
+            // `Register`.
             self.catch_up(step, CatchingUp::Login(Box::new(request)));
             if let Some(register) = register {
                 step.tell_metadata(register);
@@ -127,7 +134,7 @@ impl Logins {
         }
     }
 
-    /// The Register to submit, if the login needs one.
+    /// Returns the `Register` to submit early, if the login needs a new session.
     fn begin_head_start(
         &mut self,
         step: &mut Step<'_>,
@@ -167,7 +174,8 @@ impl Logins {
         }
     }
 
-    /// The login of `connection` has been judged: ends the session that it has not taken.
+    /// Ends the session that was registered early, if the login of `connection` has been decided
+    /// and has not used it.
     pub(super) fn end_head_start(&mut self, step: &mut Step<'_>, connection: ConnectionId) {
         if let Some(start) = self.head_starts.remove(&connection)
             && let Some(outcome) = start.outcome
@@ -176,7 +184,8 @@ impl Logins {
         }
     }
 
-    /// The credentials are good. A bound 0.11 connection keeps its session, whoever logged in.
+    /// Registers a session for valid credentials. A 0.11 connection that already has a session
+    /// keeps it, even if another user logs in.
     pub(super) fn register(
         &mut self,
         step: &mut Step<'_>,
@@ -200,6 +209,8 @@ impl Logins {
         }
         let wait = Wait::Register(origin, user, client);
         let epoch = step.metadata.session(client).map(|session| session.epoch);
+        // Use the early `Register` if it is for the same client and user, and is either unanswered
+        // or has created the session that still exists.
         let start = self.head_starts.get(&origin.connection);
         let fits = start.is_some_and(|start| start.client == client && start.user == user);
         let start = fits.then(|| self.head_starts.remove(&origin.connection));
@@ -220,14 +231,14 @@ impl Logins {
         });
     }
 
-    /// Takes `wait` up again once the metadata is current, or will not be in time.
+    /// Starts a read index round. `wait` resumes once the metadata is current, or at a timeout.
     pub(super) fn catch_up(&mut self, step: &mut Step<'_>, wait: CatchingUp) {
         let (round, deadline) = (step.metadata.next_round(), step.tick + FRESHNESS_TICKS);
         self.catching_up.push_back((round, deadline, wait));
         step.work.push_back(Work::AskPeers);
     }
 
-    /// The oldest wait that has ended.
+    /// Removes and returns the oldest wait, if it has ended.
     pub(super) fn next_caught_up(&mut self, step: &Step<'_>) -> Option<(CatchingUp, Freshness)> {
         let (round, deadline, _) = self.catching_up.front()?;
         let is_late = step.tick >= *deadline;
@@ -236,7 +247,7 @@ impl Logins {
         Some((self.catching_up.pop_front()?.2, freshness))
     }
 
-    /// The requests that are kept here.
+    /// Returns the requests that are kept here.
     pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
         self.catching_up.iter().filter_map(|(.., wait)| match wait {
             CatchingUp::Login(request) => Some(&request.origin),
@@ -269,8 +280,8 @@ impl Logins {
     }
 }
 
-/// Handles BindSession. In doubt it answers `TransientNotAccepted`, because the client gives
-/// its session up after `Unauthenticated` or `TransientNotCommitted`.
+/// Handles `BindSession`. If the node is unsure, it replies `TransientNotAccepted`, because the
+/// client gives up its session after `Unauthenticated` or `TransientNotCommitted`.
 pub(super) fn bind_session(
     step: &mut Step<'_>,
     reads: &mut Reads,
@@ -292,8 +303,8 @@ pub(super) fn bind_session(
     Ok(())
 }
 
-/// Passes the version of a login or bind that is served; else ends the request. The patch
-/// counts: 0.11.1 has another login than 0.11.0.
+/// Returns whether the protocol version of a login or bind is served, and evicts the client if it
+/// is not. The patch number counts, because the login of 0.11.1 differs from that of 0.11.0.
 pub(super) fn check_version(
     step: &mut Step<'_>,
     reads: &mut Reads,
@@ -350,7 +361,7 @@ fn judge(metadata: &MetadataPlane, login: &Login<'_>, job: Option<&JobResult>) -
         };
         match verifier.verified_user(name, result) {
             Some(user) => return Verdict::Granted(user),
-            // A body may read as both shapes: what the password refused, a token may grant.
+            // A body may decode in both layouts, so it may still be a valid token login.
             None => refusal = Some(EvictionReason::InvalidCredentials),
         }
     }
@@ -375,20 +386,21 @@ fn shown(login: &Login<'_>, reason: EvictionReason) -> Shown {
     }
 }
 
-/// Remembers which token a session depends on.
+/// Remembers which access token a session depends on, so that deleting the token ends it.
 fn note_token(step: &mut Step<'_>, origin: &Origin, user: Identified, secret: Option<Secret<'_>>) {
     if let Some(secret) = secret {
         let key = links::key(origin.header.client(), secret, user.account);
         step.sessions.keyed_logins.begin(key, user.token, step.tick);
     } else if let Some(session) = step.sessions.get_mut(origin.connection)
-// Another user's login leaves the session as it is, and must not free it of its token.
+// Another user's login leaves the session as it is, and must not clear its token.
 && session.bound.is_none_or(|bound| bound.user == user.account)
     {
         session.token = user.token;
     }
 }
 
-/// Ends a session that no login takes. A 0.12 session may have other connections, and lapses.
+/// Ends a session that no login uses. A 0.12 session may have other connections, so it is left to
+/// its lease.
 fn end_unused(step: &mut Step<'_>, client: ClientId, outcome: RegisterOutcome) {
     if let RegisterOutcome::Registered { session, .. } = outcome
         && !v12::is_key(client)

@@ -1,8 +1,9 @@
-//! What a manager of users does for another user: lists or deletes tokens, or sets the password.
+//! Authorizes what a user with `manage_users` does on behalf of another user: list or delete that
+//! user's tokens, or set the password.
 //!
 //! The client protocols have no such requests. The HTTP listener sends the ordinary ones, with the
-//! user's identifier behind the body. Apply checks no right for a token, and no old password, so
-//! the rules here are the only ones.
+//! other user's identifier appended to the body. The metadata state machine checks neither a
+//! permission for tokens nor the old password, so the checks here are the only ones.
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::permissions::Action;
@@ -12,7 +13,7 @@ use biplane_wire::{ClientCode, Codec as _, Cursor, ErrorCode, Identifier, Operat
 
 use super::request::{Origin, Protocol};
 
-/// The user for whom a request is made, if it names one.
+/// Returns the user on whose behalf a request is made, if it names one.
 pub(super) fn subject<'a>(origin: &Origin, body: &'a [u8]) -> Option<Identifier<'a>> {
     if origin.protocol != Protocol::Http {
         return None;
@@ -31,7 +32,7 @@ pub(super) fn subject<'a>(origin: &Origin, body: &'a [u8]) -> Option<Identifier<
     Identifier::decode(cursor.rest()).ok()
 }
 
-/// The id of `subject`, if `caller` may act for that user.
+/// Returns the id of `subject`, if `caller` may act for that user.
 pub(super) fn authorize(
     state: &MetadataState,
     caller: u32,
@@ -44,13 +45,14 @@ pub(super) fn authorize(
     }
     state.authorize(caller, Action::ManageUsers)?;
     match found.ok_or(ErrorCode::ResourceNotFound)? {
-        // A stolen token must not yield its owner's password, and no manager may become root.
+        // A stolen token must not be enough to set its owner's password, and no manager may become
+        // root.
         id if id == caller || id == ROOT_USER_ID => Err(ErrorCode::Unauthorized),
         id => Ok(id),
     }
 }
 
-/// What a caller whom [`authorize`] has refused would need.
+/// Names, for the audit log, what a caller lacks whom [`authorize`] has refused.
 pub(super) fn missing_right(
     state: &MetadataState,
     caller: u32,

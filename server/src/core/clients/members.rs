@@ -1,4 +1,6 @@
-//! What an operator does with clients: lists the members of consumer groups, and ends a session.
+//! Serves two operator commands: listing the members of consumer groups, and evicting a client. An
+//! eviction ends the client's session and with it its memberships, which frees the partitions of a
+//! stuck consumer.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::{DISCONNECT_REQUEST, Input, LogoutOutcome};
@@ -17,9 +19,9 @@ pub(crate) struct MemberRow {
     /// `0x` and 32 hexadecimal digits.
     client: String,
     user: Option<String>,
-    /// Of its latest connection to this node, if it has one.
+    /// The address of the client's latest connection to this node, if it has one.
     address: Option<String>,
-    /// The replica that the client is connected to, where the log tells. `None` for 0.12.
+    /// The replica that the client is connected to, if the log shows it. `None` for protocol 0.12.
     replica: Option<u8>,
     stream: String,
     topic: String,
@@ -28,8 +30,9 @@ pub(crate) struct MemberRow {
     partitions: Vec<u32>,
 }
 
-/// The node of a client. Only the primary accepts a write, from its own connections, so the
-/// `replica` of the latest reply names it, unless that replies to a login, which any node takes.
+/// Returns the node that a client is connected to. Only the primary accepts a write, and only from
+/// its own connections, so the `replica` of the latest reply names that node. A reply to a login
+/// proves nothing, since any node accepts logins.
 pub(super) fn node_of(metadata: &MetadataPlane, client: ClientId) -> Option<ReplicaId> {
     let reply = metadata
         .session(client)?
@@ -38,7 +41,7 @@ pub(super) fn node_of(metadata: &MetadataPlane, client: ClientId) -> Option<Repl
     (reply.operation_byte() != Operation::Register.as_u8()).then(|| reply.frame.replica())
 }
 
-/// Every member of every consumer group.
+/// Returns a row for every member of every consumer group.
 pub(in crate::core) fn members(metadata: &MetadataPlane, sessions: &Sessions) -> Vec<MemberRow> {
     let state = metadata.state();
     let row = |client: ClientId, (stream, topic, group)| {
@@ -75,6 +78,7 @@ pub(in crate::core) fn members(metadata: &MetadataPlane, sessions: &Sessions) ->
     state.members().flat_map(of_client).collect()
 }
 
+/// Handles `Input::Evict` with this number, by logging the client out.
 pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evictee: Evictee) {
     let client = match find_evictee(step, operator, evictee) {
         Ok(client) => client,
@@ -114,7 +118,8 @@ fn find_evictee(
     client.ok_or(ErrorCode::ResourceNotFound)
 }
 
-/// Unbinds the connection of `client`, if it is here, and tells it so. Returns its epoch.
+/// Unbinds the connection of a 0.11 `client`, if it is at this node, and sends it a `StaleClient`
+/// eviction. Returns the epoch of its session.
 pub(super) fn tell_evicted(step: &mut Step<'_>, client: ClientId) -> Option<u64> {
     let id = step.sessions.bound_on(client)?;
     Some(step.expel(id, EvictionReason::StaleClient)?.epoch)
@@ -123,7 +128,7 @@ pub(super) fn tell_evicted(step: &mut Step<'_>, client: ClientId) -> Option<u64>
 pub(super) fn on_evicted(step: &mut Step<'_>, number: u64, outcome: LogoutOutcome) {
     let result = match outcome {
         LogoutOutcome::LoggedOut { .. } => Ok(()),
-        // The metadata plane goes on trying.
+        // The metadata plane keeps retrying, so the logout may still commit.
         LogoutOutcome::Transient(_) => Err(ErrorCode::TransientNotCommitted),
     };
     step.out.push(Output::Evicted(number, result));

@@ -1,6 +1,7 @@
-//! The past of each 0.11 member of a consumer group: which partitions it has gained and lost, and
-//! how it has read them. Metadata has only the present assignment, so the node compares it with the
-//! one that it saw last.
+//! Keeps the history of each 0.11 consumer group member: which partitions it has gained and lost,
+//! and how it has polled them. The node needs this to tell a member about new partitions and to
+//! recognise stale offset stores. The metadata has only the current assignment, so the node
+//! compares each assignment with the one before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use super::delivery::{Batch, Delivery};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::Cursor;
 
-/// One membership.
+/// The history of one client in one consumer group.
 #[derive(Default)]
 struct Share {
     /// The creation time of the topic, and the generation of the group.
@@ -20,11 +21,11 @@ struct Share {
     pollable: BTreeSet<u32>,
     /// The tick at which the member lost each of these partitions.
     lost: BTreeMap<u32, u64>,
-    /// The member has a partition of which this node has not told it.
+    /// The member has gained a partition that this node has not told it about.
     has_gained: bool,
     /// The member has asked this node for its partitions.
     has_synced: bool,
-    /// By partition.
+    /// What the member was served, by partition.
     deliveries: BTreeMap<u32, Delivery>,
     polling: Polling,
 }
@@ -33,7 +34,8 @@ struct Share {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Polling {
     pub(super) count: u64,
-    /// It has asked for the same messages twice by `next`, so it may never store its last ones.
+    /// The member has polled the same messages twice with strategy `Next`, so it may never store
+    /// the offset of its last ones.
     pub(super) rereads: bool,
 }
 
@@ -47,7 +49,7 @@ pub(super) enum Connected {
 #[derive(Default)]
 pub(super) struct Moves(BTreeMap<(ClientId, GroupAddress), Share>);
 
-/// The consumer group and the number of the partition.
+/// Returns the consumer group and the partition id of a cursor.
 fn locate(cursor: Cursor) -> Option<(GroupAddress, u32)> {
     let (group, ConsumerKey::Group(id)) = cursor else {
         return None;
@@ -57,6 +59,7 @@ fn locate(cursor: Cursor) -> Option<(GroupAddress, u32)> {
 }
 
 impl Moves {
+    /// Compares the assignments in `state` with the previous ones, and records gains and losses.
     pub(super) fn follow(&mut self, state: &MetadataState, now: u64) {
         let mut before = std::mem::take(&mut self.0);
         let mut update = |client, address: GroupAddress| {
@@ -65,6 +68,7 @@ impl Moves {
             let (_, member) = group.member_of(client)?;
             let version = (topic.created_at, group.generation);
             let known = before.remove(&(client, address));
+            // A topic that was created again under the same id starts without a history.
             let Some(mut share) = known.filter(|share| share.version.0 == version.0) else {
                 let pollable = member.pollable().collect();
                 return Some(Share {
@@ -92,13 +96,14 @@ impl Moves {
         }
     }
 
-    /// The membership, and the number of the partition.
+    /// Returns the membership and the partition id.
     fn share_mut(&mut self, cursor: Cursor, member: ClientId) -> Option<(&mut Share, u32)> {
         let (address, partition) = locate(cursor)?;
         Some((self.0.get_mut(&(member, address))?, partition))
     }
 
-    /// `None` unless the client is a 0.11 member. The partition must exist.
+    /// Returns what a 0.11 member was served, or `None` for any other client. The partition must
+    /// exist.
     pub(super) fn delivery(&mut self, cursor: Cursor, member: ClientId) -> Option<&mut Delivery> {
         let (share, partition) = self.share_mut(cursor, member)?;
         Some(share.deliveries.entry(partition).or_default())
@@ -109,14 +114,15 @@ impl Moves {
         share.map(|share| share.polling).unwrap_or_default()
     }
 
-    /// A poll arrives, whether or not it will be served.
+    /// Counts a poll, whether or not it will be served.
     pub(super) fn note_poll(&mut self, cursor: Cursor, member: ClientId) {
         if let Some((share, _)) = self.share_mut(cursor, member) {
             share.polling.count += 1;
         }
     }
 
-    /// Only a pause keeps a poll from bringing the member its work again.
+    /// Records a poll that would have returned the member's in-flight messages again, had the
+    /// partition not been paused.
     pub(super) fn note_reread(&mut self, cursor: Cursor, member: ClientId) {
         if let Some((share, _)) = self.share_mut(cursor, member) {
             share.polling.rereads = true;
@@ -132,7 +138,7 @@ impl Moves {
         }
     }
 
-    /// A member is told its partitions.
+    /// Records that a member was told its partitions.
     pub(super) fn note_sync(&mut self, member: ClientId, address: GroupAddress) {
         if let Some(share) = self.0.get_mut(&(member, address)) {
             share.has_synced = true;
@@ -140,9 +146,9 @@ impl Moves {
         }
     }
 
-    /// Whether a poll must send its member to learn of a new partition. True once, because each
-    /// resync restarts the client's round robin. A member that never syncs picks its partitions
-    /// itself, and would only lose a poll.
+    /// Whether a poll must make its member resync, to learn of a new partition. It is true only
+    /// once, because each resync restarts the client's round robin. A member that never syncs picks
+    /// its partitions itself, and would only lose a poll.
     pub(super) fn take_gain(&mut self, cursor: Cursor, member: ClientId, at: Connected) -> bool {
         self.share_mut(cursor, member).is_some_and(|(share, _)| {
             std::mem::take(&mut share.has_gained)
@@ -150,7 +156,7 @@ impl Moves {
         })
     }
 
-    /// The tick at which a member last lost this partition.
+    /// Returns the tick at which a member last lost this partition.
     pub(super) fn lost_at(&self, cursor: Cursor, member: ClientId) -> Option<u64> {
         let (address, partition) = locate(cursor)?;
         self.0
@@ -168,7 +174,7 @@ impl Moves {
         }
     }
 
-    /// `state` is the one that was followed last.
+    /// `state` must be the state of the last `refresh`.
     pub(super) fn check_members(&self, state: &MetadataState) {
         for (client, address) in self.0.keys() {
             assert!(

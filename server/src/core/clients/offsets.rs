@@ -1,5 +1,6 @@
-//! Stored consumer offsets (chapter 06 section 10): writes through the partition's log, reads from
-//! local memory behind a read barrier.
+//! Handles requests that store, delete or read a consumer offset (spec chapter 06 section 10).
+//! Writes go through the partition's log. Reads come from the local replica, after a read barrier
+//! has made sure that it is up to date.
 
 use std::borrow::Cow;
 
@@ -21,12 +22,14 @@ use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Refusal, Served, Step, routed};
 use crate::core::agreement::Feature;
 
-/// The owner generation with which the HTTP listener marks a seek. No session has this epoch.
+/// The owner generation with which the HTTP listener marks a seek, which is an operator's move of a
+/// consumer group. No session has this epoch.
 pub(crate) const AS_MANAGER: u64 = u64::MAX;
 /// The offset that a seek stores for a group that is to read offset 0 next.
 pub(crate) const BEFORE_START: u64 = u64::MAX;
 
-/// The body as protocol 0.11 can say it, in which an external group is a group.
+/// Returns the body in the form of protocol 0.11, and the meaning of its offset. An external group,
+/// whose members are managed outside Biplane, becomes an ordinary group.
 fn plain_body(request: &Request) -> (Cow<'_, [u8]>, Meaning) {
     match request.frame.body() {
         [v12::EXTERNAL_GROUP, rest @ ..] if request.origin.protocol != Protocol::V11 => {
@@ -46,21 +49,22 @@ fn key_of(target: Target, meaning: Meaning) -> Result<ConsumerKey, ErrorCode> {
     }
 }
 
-/// The part common to the bodies of all offset requests, and what follows it.
+/// Splits a body into the prefix that all offset requests share, and the rest.
 fn read_named(body: &[u8]) -> Result<(GetConsumerOffset<'_>, &[u8]), DecodeError> {
     let mut cursor = Cursor::new(body);
     let named = GetConsumerOffset::read(&mut cursor, "offset request")?;
     Ok((named, cursor.rest()))
 }
 
-/// A seek moves a consumer group from outside, by one write of an offset in each partition.
+/// Whether the request is part of a seek, which moves a consumer group from outside by writing an
+/// offset to each partition.
 fn is_seek(origin: &Origin, named: &GetConsumerOffset<'_>) -> bool {
     origin.protocol == Protocol::Http
         && named.consumer.kind == ConsumerKind::Group
         && (origin.context()).is_some_and(|context| context.owner_generation == AS_MANAGER)
 }
 
-/// StoreConsumerOffset and DeleteConsumerOffset.
+/// Handles `StoreConsumerOffset` and `DeleteConsumerOffset`.
 pub(super) fn write_offset(
     step: &mut Step<'_>,
     groups: &mut Groups,
@@ -71,7 +75,7 @@ pub(super) fn write_offset(
     let (body, mut meaning) = plain_body(request);
     let (mut named, rest) = read_named(&body)?;
     let mut rest = Cow::from(rest);
-    // Whoever manages an external group knows its members.
+    // Membership in an external group is checked by the system that manages it, and not here.
     let member = (meaning != Meaning::External).then_some(member);
     let target = resolve(step.metadata, &named, bound.user.id, member, None)?;
     groups.follow_assignments(step);
@@ -99,7 +103,7 @@ pub(super) fn write_offset(
     let key = key_of(target, meaning)?;
     let frame = match key {
         ConsumerKey::Consumer(_) => Message::from_parts(header, &body),
-        // Replicas know a consumer group by its number only.
+        // Replicas know a consumer group only by its numeric id, so a name is replaced.
         ConsumerKey::Group(id) => {
             named.consumer.id = Identifier::Numeric(id);
             let mut body = named.encode();
@@ -127,7 +131,8 @@ fn may_store(step: &Step<'_>, meaning: Meaning) -> Result<(), ErrorCode> {
     }
 }
 
-/// GetConsumerOffset: any node, any authorised client; an absent partition is 0.
+/// Handles `GetConsumerOffset`, on any node and for any authorised client. A request without a
+/// partition means partition 0.
 pub(super) fn get_offset(step: &mut Step<'_>, request: &Request, bound: Bound) -> Served {
     let (body, meaning) = plain_body(request);
     let named = GetConsumerOffset::decode(&body)?;
@@ -157,8 +162,8 @@ pub(super) fn on_offset(step: &mut Step<'_>, origin: &Origin, answer: &OffsetRep
     }
 }
 
-/// A manager of the topic may seek while the group has no members.
-/// A member keeps its position in memory, and would overwrite the seek with its next store.
+/// Allows a seek by a manager of the topic while the group has no members. A member keeps its
+/// position in memory, and would overwrite the seek with its next store.
 fn may_seek(
     metadata: &MetadataPlane,
     named: &GetConsumerOffset<'_>,

@@ -1,6 +1,8 @@
-//! The options of protocol 0.12 as requests of 0.11 (chapter 11 section 8, chapter 12 section 15).
+//! Validates the stream, topic and user options of protocol 0.12, and translates their creations
+//! and updates into 0.11 requests, which is what the metadata log stores (spec chapter 11 section
+//! 8, chapter 12 section 15).
 //!
-//! What promises more than a node gives is refused. The errors are statuses.
+//! An option that promises more than Biplane provides is refused. Errors are status codes.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +18,7 @@ use biplane_wire::{
     Codec as _, ErrorCode, Name, Operation, Options, TlvBuilder, TlvField, TlvKind,
 };
 
+// The flags of an option in the reply to `DescribeOptions`.
 pub(crate) const UPDATABLE: u8 = 1;
 pub(crate) const RESETTABLE: u8 = 2;
 pub(crate) const READ_ONLY: u8 = 8;
@@ -27,7 +30,7 @@ pub(super) const KEY_SOURCE: &str = "encryption_key_source";
 const MALFORMED: u32 = ErrorCode::InvalidCommand.as_u32();
 const BAD_VALUE: u32 = ErrorCode::InvalidOptionValue.as_u32();
 
-/// The keys of a scope in a cluster of so many nodes.
+/// Returns the options that exist for a scope, in a cluster of `nodes` nodes.
 pub(crate) fn catalog(scope: OptionScope, nodes: u8) -> Vec<OptionDescription> {
     let text = |key, default: &str, description| OptionDescription {
         key,
@@ -106,8 +109,8 @@ fn check_keys(scope: OptionScope, keys: &[&str]) -> Result<(), u32> {
     )
 }
 
-/// The body of a creation without the options that are checked and not stored; `None` for another
-/// operation.
+/// Returns the body of a creation without the options that are only checked and not stored. Returns
+/// `None` for any other operation.
 pub(super) fn creation(
     operation: Operation,
     body: &[u8],
@@ -149,7 +152,7 @@ pub(super) fn creation(
             _ => _ = stored.option(key, value.kind, value.data),
         }
     }
-    // The options end each of these bodies.
+    // The options are the last field of each of these bodies.
     Ok(Some(
         [&body[..body.len() - options.bytes().len()], stored.bytes()].concat(),
     ))
@@ -161,11 +164,11 @@ pub(super) fn has_resize_policy(operation: Operation, body: &[u8]) -> bool {
         && CreateTopic::decode(body).is_ok_and(|topic| topic.options.get(RESIZE).is_some())
 }
 
-/// An UpdateResource as an update of 0.11.
+/// An `UpdateResource` request, translated into an update of protocol 0.11.
 pub(super) struct Update {
     pub(super) operation: Operation,
     pub(super) body: Vec<u8>,
-    /// It repeats the current name, and would undo a change of that.
+    /// The update repeats the topic's current name, so it would undo a concurrent rename.
     pub(super) keeps_name: bool,
 }
 
@@ -196,7 +199,8 @@ pub(super) fn update(state: &MetadataState, body: &[u8]) -> Result<Update, u32> 
         .get(name_key)
         .map(|it| Name::new(it.as_str()?).ok());
     let new_name = name.map(|it| it.ok_or(bad_name.as_u32())).transpose()?;
-    // A missing target is left to the log, so that a replay finds its reply.
+    // A missing target is not refused here. The request goes to the metadata plane, so that a retry
+    // finds its cached reply.
     let name_or = |current| new_name.map_or(Name::new(current).or(Err(MALFORMED)), Ok);
     let stored = stored_options(&patch)?;
     let options = Options::parse(&stored).or(Err(MALFORMED))?;
@@ -251,7 +255,8 @@ pub(super) fn update(state: &MetadataState, body: &[u8]) -> Result<Update, u32> 
     })
 }
 
-/// A zero keeps the stored value, and a reset stores the default.
+/// Encodes the topic options to store. A value of zero keeps the stored value, and a reset stores
+/// the default.
 fn stored_options(patch: &UpdateResource<'_>) -> Result<Vec<u8>, u32> {
     let mut stored = TlvBuilder::new();
     for it in describe_topic_options() {

@@ -1,4 +1,6 @@
-//! What the node has asked of a plane or a job on behalf of clients, by the token of the answer.
+//! The table of outstanding work that the node has passed to a plane or a job on behalf of clients.
+//! Each entry has a token, a number that the answer carries back, by which the node finds the
+//! request to reply to.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use crate::core::audit::{Actor, Deed};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{Account, ConnectionId, JobOwner};
 
-/// The partition that a request was passed to, and when.
+/// The partition that a request was forwarded to, and the wall time of that in microseconds.
 pub(super) type Forwarded = (GroupId, u64);
 
 /// What follows when a metadata write has succeeded.
@@ -19,20 +21,21 @@ pub(super) enum Sequel {
     Reply,
     /// This raw access token goes into the reply.
     AddToken(String),
-    /// The reply to this purge waits for the partitions.
+    /// The reply to this purge waits until the partitions have committed their purge markers.
     AwaitMarkers(Typed<RequestHeader>),
 }
 
-/// What the audit line of a metadata write will say. By then its names may be gone.
+/// What the audit line of a metadata write will say. It is captured at submission, because the
+/// names may be gone once the write has committed.
 #[derive(Debug)]
 pub(super) struct Change {
     pub(super) actor: Actor,
     pub(super) deed: Deed,
     pub(super) operation: Operation,
     pub(super) right: &'static str,
-    /// The op that was applied at its submission. A reply of no later op answers a retry.
+    /// The last applied op at submission. A reply with no later op is the cached reply to a retry.
     pub(super) applied: Op,
-    /// The view in which the node could admit it.
+    /// The view in which this node was primary at submission, if it could admit the write.
     pub(super) led_view: Option<View>,
 }
 
@@ -42,7 +45,7 @@ pub(super) enum Wait {
     /// A request that is dispatched again with the result of a job or the answer of the shard.
     Parked(Request),
     Register(Origin, Account, ClientId),
-    /// A Register ahead of the login of this connection.
+    /// A `Register` that was submitted while this connection's login waits for a read index.
     HeadStart(ConnectionId, ClientId),
     /// A logout of the session with this epoch.
     Logout(Origin, u64),
@@ -51,11 +54,12 @@ pub(super) enum Wait {
     Partition(Origin, GroupId),
     /// A poll for the read with this number.
     Read(u64),
-    /// A password of `Input::Identify`: its number, the name, and how current the metadata was.
+    /// A password check for `Input::Identify`: its number, the user name, and how current the
+    /// metadata was.
     Identify(u64, String, Freshness),
     /// The logout of `Input::Evict` with this number.
     Eviction(u64),
-    /// The stored offsets of partitions that are held.
+    /// A read of the stored offsets of partitions whose handover waits for in-flight messages.
     StoredOffsets,
 }
 
@@ -77,7 +81,7 @@ impl Pending {
         self.next_token
     }
 
-    /// From now on `token` stands for `wait`.
+    /// Makes `token` stand for `wait` from now on.
     pub(super) fn redirect(&mut self, token: u64, wait: Wait) {
         self.waiting.insert(token, Box::new((wait, None)));
     }
@@ -109,7 +113,7 @@ impl Pending {
         })
     }
 
-    /// The tokens of a connection's writes that partitions have yet to answer.
+    /// Returns, by partition, the tokens of a connection's unanswered partition writes.
     pub(super) fn forwarded_writes(&self, id: ConnectionId) -> BTreeMap<GroupId, Vec<u64>> {
         let mut tokens = BTreeMap::<_, Vec<_>>::new();
 
@@ -136,7 +140,7 @@ impl Pending {
         self.waiting.values().map(|wait| &wait.0)
     }
 
-    /// The requests that are kept here.
+    /// Returns the requests that are kept here.
     pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
         self.waits().filter_map(|wait| match wait {
             Wait::Parked(request) => Some(&request.origin),

@@ -1,5 +1,7 @@
-//! Polling and the routing that goes with it (chapter 06 sections 11 and 12, chapter 07 section
-//! 9.5).
+//! Handles the polls of protocol 0.11 and HTTP, and the requests by which a client finds the
+//! primary of a partition (spec chapter 06 sections 11 and 12, chapter 07 section 9.5). Only the
+//! primary can store an offset, so a consumer connects there and attaches that connection to its
+//! session.
 
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_partition_plane::{PollQuery, PollReply, Recency, Strategy};
@@ -23,11 +25,11 @@ use crate::core::monitor::metadata_leader;
 use crate::core::setup::Policy;
 use crate::core::shard::{Answer, Question};
 
-/// Ticks for which a read waits for its partition to open. "No messages" would be a wrong answer.
+/// How long a read waits for its partition to open. Replying "no messages" would be wrong.
 pub(super) const OPEN_TICKS: u64 = 100;
 
-/// Bytes of records in an HTTP poll with auto-commit. As JSON they must fit into the answer that
-/// another node relays, or the offset would pass messages that the caller never gets.
+/// The most bytes of records in an HTTP poll with auto-commit. As JSON they must fit into a
+/// response that another node relays, or the offset would pass messages that the caller never gets.
 const RELAYED_BYTES_MAX: usize = 8 << 20;
 
 pub(super) fn strategy(strategy: PollingStrategy) -> Strategy {
@@ -40,7 +42,7 @@ pub(super) fn strategy(strategy: PollingStrategy) -> Strategy {
     }
 }
 
-/// Whose offset, and where: what a poll has in common with an offset request.
+/// Returns the consumer and the partition of a poll, in the form of an offset request.
 pub(super) fn named<'a>(poll: &PollMessages<'a>) -> GetConsumerOffset<'a> {
     GetConsumerOffset {
         consumer: poll.consumer,
@@ -50,13 +52,13 @@ pub(super) fn named<'a>(poll: &PollMessages<'a>) -> GetConsumerOffset<'a> {
     }
 }
 
-/// A plain consumer that names no partition means the first; a group member must name one.
+/// Returns partition 0 for a plain consumer. A group member has no default, and must name one.
 pub(super) fn default_partition(consumer: &Consumer<'_>) -> Option<u32> {
     (consumer.kind == ConsumerKind::Consumer).then_some(0)
 }
 
-/// Whose membership this connection's requests are judged by: its own session, or the one it
-/// is attached to, as long as that still lives.
+/// Returns the client whose group membership applies to this connection: its own session, or the
+/// session that it is attached to, as long as that exists.
 pub(super) fn member_of(
     step: &Step<'_>,
     origin: &Origin,
@@ -71,7 +73,7 @@ pub(super) fn member_of(
     }
 }
 
-/// PollMessages and PollMessagesOnPrimary.
+/// Handles `PollMessages` and `PollMessagesOnPrimary`.
 pub(super) fn poll(
     step: &mut Step<'_>,
     groups: &mut Groups,
@@ -88,7 +90,7 @@ pub(super) fn poll(
     let named = named(&wanted);
     let default = default_partition(&named.consumer);
     let target = resolve(step.metadata, &named, bound.user.id, Some(member), default)?;
-    // A node that lags may not have heard of the join.
+    // A node that lags may not have applied the join, so only one that has caught up refuses.
     if target.ownership == Ownership::None
         && !target.has_joined
         && step.metadata.commit_min() >= step.sessions.watermark(origin.connection)
@@ -127,7 +129,7 @@ pub(super) fn poll(
     Ok(())
 }
 
-/// The most bytes of a poll whose answer may pass through another node's HTTP listener.
+/// Returns the byte limit of a poll whose response may pass through another node's HTTP listener.
 pub(super) fn relay_limit(policy: &Policy, origin: &Origin, auto_commit: bool) -> Option<usize> {
     let has_peers = policy.identity.replica_count() > 1;
     (auto_commit && origin.protocol == Protocol::Http && has_peers).then_some(RELAYED_BYTES_MAX)
@@ -146,7 +148,8 @@ pub(super) fn on_polled(step: &mut Step<'_>, origin: &Origin, group: GroupId, an
     }
 }
 
-/// Names the primary of a partition, with the identity that the caller presents there.
+/// Handles `GetPollRouting` and `GetConsumerOffsetRouting`. The reply names the primary of a
+/// partition, and the session that the caller attaches to there.
 pub(super) fn route(
     step: &mut Step<'_>,
     groups: &mut Groups,
@@ -167,7 +170,8 @@ pub(super) fn route(
     let has_claim = target.ownership != Ownership::None || has_work;
     let is_for_poll =
         ClientCode::from_u32(origin.header.code()) == Some(ClientCode::GetPollRouting);
-    // The primary judges any member's store, by an offset that this request does not name.
+    // Any member gets the route for a store. The primary decides the store by its offset, which
+    // this request does not name.
     let is_member = standing(step.metadata.state(), target.cursor(), bound.client).is_some();
     if !has_claim && (is_for_poll || !is_member) {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
@@ -202,7 +206,7 @@ pub(super) fn route(
     Ok(())
 }
 
-/// Handles GetPartitionRoute: tells a 0.12 client the primary of a partition.
+/// Handles `GetPartitionRoute`, which asks for the primary of a partition in protocol 0.12.
 pub(super) fn route_partition(
     step: &mut Step<'_>,
     route_views: &RouteViews,
@@ -226,7 +230,8 @@ pub(super) fn route_partition(
             if primary != own && must_read_roster(step, &request.origin) {
                 return Err(ErrorCode::TopicIdNotFound.into());
             }
-            // The client keeps no route below an op that it has seen, also in another history.
+            // The client discards a route whose op is below one that it has seen, even if it saw
+            // that op in another cluster history.
             let context = request.origin.context();
             let seen = context.map_or(0, |context| context.metadata_op);
             let applied = step.metadata.commit_min().0.max(seen);
@@ -243,9 +248,10 @@ pub(super) fn route_partition(
     Ok(())
 }
 
-/// A client that has outlived a resize would wait for ever for a link to a node that its roster
-/// lacks. Only "not found" makes it read the roster, to see whether this node is the metadata
-/// primary. From any other node it does not believe that answer, and asks on.
+/// Whether the client must be made to read the roster again. A client that has outlived a cluster
+/// resize would wait for ever for a connection to a node that its roster lacks. Only a "not found"
+/// reply makes it read the roster, to see whether this node is the metadata primary. From any other
+/// node it distrusts that reply and keeps asking.
 fn must_read_roster(step: &Step<'_>, origin: &Origin) -> bool {
     let session = step.sessions.get(origin.connection);
     step.agreement.is_restored()
@@ -253,7 +259,8 @@ fn must_read_roster(step: &Step<'_>, origin: &Origin) -> bool {
         && session.is_some_and(|session| !session.has_read_roster)
 }
 
-/// AttachConsumerSession: this connection acts for a session that is bound elsewhere.
+/// Handles `AttachConsumerSession`, after which this connection acts for a session that is bound to
+/// another connection.
 pub(super) fn attach(step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
     let origin = request.origin;
     let wanted = AttachConsumerSession::decode(request.frame.body())?;

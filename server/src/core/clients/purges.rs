@@ -1,7 +1,8 @@
-//! The reply to a purge waits until each partition has committed its marker.
+//! Delays the reply to a purge until each partition has committed its purge marker.
 //!
-//! Metadata commits the purge, and a partition's primary may learn of it later. A send that it
-//! takes before then stands below the marker, and is purged.
+//! The metadata group commits the purge, and a partition's primary may learn of it later. A send
+//! that the primary accepts before then precedes the marker and is purged. With an early reply, a
+//! client could lose messages that it sent after the purge had succeeded.
 
 use biplane_metadata_plane::state::streams::Streams;
 use biplane_wire::request::{StreamRequest, TopicRequest};
@@ -13,7 +14,7 @@ use super::step::{Gate, Step};
 use crate::core::agreement::Feature;
 use crate::core::shard::{Answer, Question};
 
-/// The partitions that a purge names; `None` once their stream or topic is gone.
+/// Returns the partitions that a purge names, or `None` once their stream or topic is gone.
 fn partitions_of(purge: &Typed<RequestHeader>, streams: &Streams) -> Option<Vec<GroupId>> {
     if purge.header().operation() == Operation::PurgeTopic {
         let named = TopicRequest::decode(purge.body()).ok()?;
@@ -31,14 +32,15 @@ pub(super) fn on_purge_committed(
     reply: Message,
 ) {
     let markers = step.agreement.gate(Feature::PurgeMarkers);
-    // A single node has applied the purge by now, and an older primary may write no marker.
+    // A single node has applied the purge by now, and a primary of an older release may write no
+    // marker. In both cases there is nothing to wait for.
     if step.policy.identity.replica_count() == 1
         || biplane_vsr::mutated!(PurgeAnsweredEarly)
         || matches!(markers, Gate::ClosedBy(_))
     {
         return step.pass_on(origin, reply, true);
     }
-    // Held, so that the shards get the purge before the question.
+    // The request is queued, so that the shards get the purge before they are asked about it.
     step.sessions.hold(Request {
         origin: *origin,
         deadline: Some(step.tick + step.policy.catch_up_ticks),
@@ -47,6 +49,7 @@ pub(super) fn on_purge_committed(
     });
 }
 
+/// Asks the shards whether all markers have committed, and replies or waits for the next check.
 pub(super) fn await_markers(step: &mut Step<'_>, mut request: Request) {
     let origin = request.origin;
 
@@ -59,7 +62,7 @@ pub(super) fn await_markers(step: &mut Step<'_>, mut request: Request) {
             let reply = request.withheld.expect("only such a request comes here");
             step.pass_on(&origin, *reply, true);
         }
-        // The client table answers a replay, which then waits here again.
+        // The client will retry. The client table answers the retry, which then waits here again.
         Some(_) if request.is_late(step.tick) => step.reject(
             &origin,
             origin.header.operation(),

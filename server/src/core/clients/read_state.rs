@@ -1,5 +1,8 @@
-//! The reads of protocol 0.12: what each waits for, and its reply so far. A poll is a fetch with
-//! one target.
+//! The state of one read of protocol 0.12, which may wait for messages (a long poll): its decoded
+//! request, what its partitions have reported, and its reply so far.
+//!
+//! A fetch reads several partitions, called its targets, and a poll is a fetch with one target. A
+//! watch on each partition reports how many messages are available there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,23 +22,24 @@ pub(super) enum Phase {
     Polling,
 }
 
-/// How a read counts against the budget.
+/// How a read counts against the memory budget.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Seat {
     /// The read does not want to wait, and counts as any request.
     Unneeded,
     /// The read may wait, and has taken this many bytes of the share for waiting reads.
     Taken(usize),
-    /// The read counts as any request, and is refused if it finds no message at once.
+    /// The read found no capacity to wait. It counts as any request, and is refused unless it finds
+    /// a message at once.
     Lacking,
 }
 
 pub(super) struct Read {
-    /// Names the read in its watches, timers and polls.
+    /// Identifies the read in its watches, timers and polls.
     pub(super) number: u64,
     pub(super) origin: Origin,
     pub(super) bound: Bound,
-    /// The consumer and its topic by their ids, without a partition.
+    /// The consumer and its topic by their numeric ids, without a partition.
     pub(super) named: GetConsumerOffset<'static>,
     pub(super) demand: Demand,
     pub(super) targets: Targets,
@@ -53,9 +57,9 @@ pub(super) struct Target {
     pub(super) strategy: Strategy,
     pub(super) bytes_max: usize,
     pub(super) context: Option<Context>,
-    /// What its watch reported last, or why it has none.
+    /// The last report of its watch, or the status that says why it has no watch.
     pub(super) found: Option<Result<Prospect, u32>>,
-    /// The messages of that report, until a poll has looked for them.
+    /// The number of messages in that report. It is reset when the partition is polled.
     pub(super) ready: u32,
 }
 
@@ -77,13 +81,14 @@ impl Target {
     }
 }
 
-/// The targets of a read, and what their watches have reported in all.
+/// The targets of a read, and the totals of what their watches have reported.
 #[derive(Default)]
 pub(super) struct Targets {
     pub(super) all: Vec<Target>,
     /// The index of each target that has a watch.
     pub(super) watched: BTreeMap<GroupId, usize>,
-    /// The indexes of the targets that a hold hid from the last polls.
+    /// The indexes of the targets that the last polls skipped, because their partition is being
+    /// handed over between members.
     pub(super) hidden: BTreeSet<usize>,
     reported: usize,
     ready: u64,
@@ -108,7 +113,7 @@ impl Targets {
         self.has_error |= found.is_err();
     }
 
-    /// The messages of a hidden target count again.
+    /// Makes the messages of a hidden target count again.
     pub(super) fn reveal(&mut self, index: usize) {
         self.hidden.remove(&index);
         if let Some(found) = self.all[index].found {
@@ -116,13 +121,14 @@ impl Targets {
         }
     }
 
-    /// Whether a target may have messages. They count no more until its next report.
+    /// Returns whether a target may have messages, and stops counting them until its next report.
     pub(super) fn take_ready(&mut self, index: usize) -> bool {
         let ready = std::mem::take(&mut self.all[index].ready);
         self.ready -= u64::from(ready);
         ready > 0
     }
 
+    /// Whether every target has reported, and there is an error or at least `min_count` messages.
     pub(super) fn is_due(&self, min_count: u32) -> bool {
         self.reported == self.all.len() && (self.has_error || self.ready >= u64::from(min_count))
     }
@@ -155,7 +161,7 @@ impl Demand {
     }
 }
 
-/// A reply that is being put together.
+/// A reply that is being assembled from the polls of the targets.
 #[derive(Default)]
 pub(super) struct Gathered {
     /// One entry for each target so far, in order.
@@ -198,15 +204,15 @@ impl Gathered {
         self.count == 0 && self.entries.iter().all(|it| it.status == 0)
     }
 
-    /// Drops these entries. An empty entry would name a `next_offset`, from which the
-    /// reader would go on by offset, into the messages that another member has in work.
+    /// Drops these entries. An empty entry would name a `next_offset`, and the client would
+    /// continue from that offset, into messages that are in flight at another member.
     pub(super) fn leave_out(&mut self, indexes: &BTreeSet<usize>) {
         for index in indexes.iter().rev() {
             self.entries.remove(*index);
         }
     }
 
-    /// The body and its length, or the status of a poll that failed.
+    /// Returns the body and its length, or the status of a poll that failed.
     pub(super) fn into_body(mut self, is_fetch: bool) -> Result<(Vec<BodyPart>, usize), u32> {
         let head = match self.entries[..] {
             [only] if !is_fetch && only.status != 0 => return Err(only.status),
@@ -225,7 +231,7 @@ impl Gathered {
     }
 }
 
-/// A request in the form that all three commands share.
+/// A decoded `PollMessages`, `PollMessagesDeferred` or `FetchMessages`.
 pub(super) struct Asked<'a> {
     pub(super) named: GetConsumerOffset<'a>,
     pub(super) demand: Demand,

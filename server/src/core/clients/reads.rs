@@ -1,5 +1,6 @@
-//! Reads of replicated state (chapter 07 sections 7 and 8): any node answers from what it has
-//! applied, after it has caught up with what the client has already seen.
+//! Answers requests that read metadata or statistics, such as `GetTopic` (spec chapter 07 sections
+//! 7 and 8). Any node answers from the state that it has applied. It first catches up with what the
+//! connection has already seen, so that a client reads its own writes.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use super::{audited, managed, records, system};
 use crate::core::audit::Verdict;
 use crate::core::shard::{Answer, Question};
 
-/// Counters as this node's partitions have them.
+/// The counters of this node's own partition replicas.
 struct Local<'a>(&'a BTreeMap<GroupId, PartitionStats>);
 
 impl Statistics for Local<'_> {
@@ -33,7 +34,8 @@ impl Statistics for Local<'_> {
     }
 }
 
-/// Every non-replicated command but polls, offsets and routing.
+/// Handles every non-replicated command except polls, offsets and routing. A request that needs a
+/// job or partition counters is parked, and comes back here with the result.
 pub(super) fn read(
     step: &mut Step<'_>,
     groups: &mut Groups,
@@ -73,7 +75,7 @@ pub(super) fn read(
     Ok(())
 }
 
-/// The partitions whose counters the reply shows.
+/// Returns the partitions whose counters the reply shows.
 fn counted_groups(metadata: &MetadataPlane, code: ClientCode, body: &[u8]) -> Option<Vec<GroupId>> {
     let streams = metadata.state().streams();
     Some(match code {

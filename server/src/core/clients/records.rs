@@ -1,5 +1,6 @@
-//! The records of a 0.11 reply in the layout of 0.12 (chapter 11 section 6.10). Cached replies keep
-//! the old layout, so this is the last step before a reply leaves.
+//! Converts the records in a reply, such as streams, topics and users, from the layout of protocol
+//! 0.11 to that of 0.12 (spec chapter 11 section 6.10). Cached replies keep the 0.11 layout, so the
+//! conversion is the last step before a reply is sent.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Compression;
@@ -17,7 +18,8 @@ use biplane_wire::{
 use super::options::{self, FACTOR, KEY_SOURCE, RESIZE};
 use crate::core::setup::Policy;
 
-/// `payload` answers `request`, a read with this code or the creation of what that reads.
+/// Converts `payload`, which is the 0.11 reply to `request`. The request is a read with this code,
+/// or the creation of the resource that this code reads.
 pub(super) fn new_records(
     metadata: &MetadataPlane,
     policy: &Policy,
@@ -65,8 +67,8 @@ pub(super) fn new_records(
                 }
             }
             ClientCode::SyncConsumerGroup => {
-                // A reader takes new partitions only with a new generation, and a group that
-                // is created again counts the same numbers again.
+                // A client adopts new partitions only if the generation changes, and a group that
+                // is created again reuses its generation numbers. So a hash is sent.
                 let mut assignment = SyncReply::read(cursor, "assignment")?;
                 assignment.generation = xxh3(&payload);
                 assignment.write(out);
@@ -114,7 +116,8 @@ fn put_details(
     out: &mut Vec<u8>,
 ) {
     put_topic(policy, &details.topic, out);
-    // The record names no stream, and a cached one may have outlived its topic.
+    // The record names no stream, and a cached record may have outlived its topic. So the topic is
+    // searched by its id and creation time.
     let streams = metadata.state().streams().by_id().values();
     let mut topics = streams.filter_map(|it| it.topics().get(&details.topic.id));
     let topic = topics.find(|it| it.created_at == details.topic.created_at);
@@ -129,7 +132,8 @@ fn put_details(
     }
 }
 
-/// An update of 0.11 stores an option as it came; the record's own fields say what it means.
+/// Returns the options with the values in effect. A 0.11 update stores an option as it was sent,
+/// while the record's own fields have the resulting value.
 fn in_effect(topic: &TopicRecord<'_>, Options32(block): Options32<'_>) -> TlvBuilder {
     let compression = match topic.compression == Compression::Gzip.as_u8() {
         true => Compression::Gzip,

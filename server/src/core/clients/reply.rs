@@ -1,4 +1,5 @@
-//! Frames from the node to a client: replies by origin (chapter 07 section 5.4) and evictions.
+//! Builds the frames that the node itself sends to a client: replies that do not come from a plane
+//! (spec chapter 07 section 5.4), and evictions, which tell a client that it has no session.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::BodyPart;
@@ -10,16 +11,16 @@ use biplane_wire::{
 use crate::core::io::ClientFrame;
 use crate::core::setup::Policy;
 
-/// What a reply that is not a committed one says about positions.
+/// The `op` and `commit` fields of a reply that no log entry stands behind.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Position {
-    /// `op`: the session for reads, 0 or a commit point elsewhere.
+    /// The session's epoch for a read, and otherwise 0 or a commit point.
     pub(super) op: u64,
-    /// `commit`: the metadata commit point of this node.
+    /// The metadata commit point of this node.
     pub(super) commit: Op,
 }
 
-/// The header of a reply that echoes its request: everything but position, status and size.
+/// Builds a reply header that echoes the request. The caller sets status and size.
 fn echo(request: &RequestHeader, client: ClientId, position: Position) -> ReplyHeader {
     let mut reply = ReplyHeader::new(Command::Reply);
     reply.frame.set_cluster(request.frame.cluster());
@@ -36,7 +37,7 @@ fn echo(request: &RequestHeader, client: ClientId, position: Position) -> ReplyH
     reply
 }
 
-/// A refusal by status: the body is empty.
+/// Builds a refusal that has the status in its header, and an empty body.
 pub(super) fn status(
     request: &RequestHeader,
     client: ClientId,
@@ -48,7 +49,7 @@ pub(super) fn status(
     ClientFrame::Message(Message::from_parts(reply, &[]))
 }
 
-/// A success with `body` as it stands.
+/// Builds a success reply with `body` unchanged.
 pub(super) fn success(
     request: &RequestHeader,
     client: ClientId,
@@ -58,8 +59,8 @@ pub(super) fn success(
     ClientFrame::Message(Message::from_parts(echo(request, client, position), body))
 }
 
-/// A refusal in the result section, for operations whose replies are framed that way. `operation`
-/// may be the rewritten one.
+/// Builds a refusal that has its code in the body's result section, for operations whose replies
+/// have one. `operation` may be the one that the request was rewritten to.
 pub(super) fn rejection(
     request: &RequestHeader,
     operation: Operation,
@@ -73,7 +74,7 @@ pub(super) fn rejection(
     ClientFrame::Message(Message::from_parts(reply, &body))
 }
 
-/// A success whose body is in parts; `len` is their length.
+/// Builds a success reply without copying its body, whose parts have `len` bytes in all.
 pub(super) fn parts(
     request: &RequestHeader,
     position: Position,
@@ -89,7 +90,8 @@ pub(super) fn parts(
     }
 }
 
-/// An eviction. `client` must not be zero. Only a version mismatch names what is `served`.
+/// Builds an eviction. `client` must not be zero. `served` is the supported protocol version, and
+/// is given only for a version mismatch.
 pub(super) fn eviction(
     metadata: &MetadataPlane,
     policy: &Policy,

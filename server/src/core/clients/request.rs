@@ -1,4 +1,6 @@
-//! A client's request while the node serves it.
+//! The types that represent a client's request while the node serves it. `Request` has the frame
+//! and the results that it has waited for. `Origin` is the part that is still needed for the reply
+//! once the frame has been passed on.
 
 use std::time::Duration;
 
@@ -11,10 +13,11 @@ use super::sequence::WAIT_TICKS;
 use crate::core::io::{ConnectionId, JobResult};
 use crate::core::shard::Answer;
 
-/// The HTTP listener gives a write 10 s, and its caller needs the refusal before that.
+/// How long an HTTP write may wait for its turn. The listener allows a write 10 s, and its caller
+/// needs the refusal before that.
 pub(crate) const HTTP_WAIT: Duration = Duration::from_secs(8);
 
-/// What a connection speaks.
+/// The client protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     /// Protocol 0.11, which a connection also speaks before its login.
@@ -32,14 +35,14 @@ pub(super) struct Origin {
     pub(super) header: RequestHeader,
     /// Bytes of the request.
     pub(super) size: usize,
-    /// The connection serves nothing else until the reply.
+    /// The connection serves no other request until this one has its reply.
     pub(super) is_ordered: bool,
-    /// Messages of a send.
+    /// The number of messages, if the request is a send.
     pub(super) messages: u32,
     pub(super) protocol: Protocol,
     /// Set for a write, except in protocol 0.12, whose sessions have several connections.
     pub(super) attempt: Option<Attempt>,
-    /// The request is a send with a place in its connection's sequence.
+    /// The request is a send that has an entry in its connection's send order.
     pub(super) is_in_sequence: bool,
     /// The bytes that the request has taken of the share for early sends.
     pub(super) early_bytes: usize,
@@ -60,11 +63,12 @@ impl Origin {
         }
     }
 
-    /// For how long a write may wait for its turn.
+    /// Returns how long a write may wait for its turn.
     pub(super) fn wait_ticks(&self) -> u64 {
         match self.protocol {
             Protocol::Http => {
-                // The listener puts there for how long the write has waited already.
+                // The listener uses the timestamp field for the time that the write has already
+                // waited.
                 let waited = Duration::from_micros(self.header.timestamp());
                 HTTP_WAIT.saturating_sub(waited).as_micros() as u64 / TICK_MICROS
             }
@@ -84,13 +88,14 @@ impl Origin {
 pub(super) struct Request {
     pub(super) origin: Origin,
     pub(super) frame: Typed<RequestHeader>,
-    /// The tick at which a request that has been held is refused.
+    /// The tick at which the request is refused if it is still queued.
     pub(super) deadline: Option<u64>,
-    /// The result that the request was parked for: of a job, a shard or a read index.
+    /// The result of the job that the request was parked for. The next two fields have the results
+    /// of a question to a shard and of a read index.
     pub(super) job: Option<JobResult>,
     pub(super) answer: Option<Answer>,
     pub(super) freshness: Option<Freshness>,
-    /// The reply to a purge that metadata has committed.
+    /// The reply to a committed purge, withheld until the partitions have their purge markers.
     pub(super) withheld: Option<Box<Message>>,
 }
 

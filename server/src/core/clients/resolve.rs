@@ -1,5 +1,6 @@
-//! From the names in a request to the partition they mean, with permissions and group ownership
-//! judged on the way (chapter 06 section 4.1, chapter 07 sections 6.2 and 8.11).
+//! Resolves the stream, topic and consumer names in a request to a partition and an offset key. On
+//! the way it checks permissions, consumer group ownership and the partition's incarnation (spec
+//! chapter 06 section 4.1, chapter 07 sections 6.2 and 8.11).
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -19,7 +20,8 @@ use super::step::{Step, Work, has_topology};
 use crate::core::io::ConnectionId;
 use crate::core::shard::Cursor;
 
-/// The current contexts of a topic's partitions, or of `only` one.
+/// Returns the current context of each partition of a topic, or of `only` one. A request carries
+/// this context to name the incarnation that it expects.
 pub(crate) fn contexts(
     metadata: &MetadataPlane,
     stream: &Identifier<'_>,
@@ -43,7 +45,7 @@ pub(super) struct Target {
     pub(super) group: GroupId,
     /// The consumer or consumer group whose offset is meant.
     pub(super) key: ConsumerKey,
-    /// For a group: the caller owns the partition, and may poll it.
+    /// Whether the caller owns the partition in its consumer group, and may poll it.
     pub(super) ownership: Ownership,
     /// The caller is a member of the consumer group that it names.
     pub(super) has_joined: bool,
@@ -56,7 +58,7 @@ pub(super) enum Ownership {
     Full,
     /// A member that must give the partition up: it may commit offsets, not poll.
     Revoking,
-    /// Not this caller's partition.
+    /// The partition is not assigned to the caller.
     None,
 }
 
@@ -65,14 +67,16 @@ impl Target {
         (self.group, self.key)
     }
 
-    /// The owner generation of a member is the epoch of its session; 0 stands for the current one.
+    /// Whether the request names a valid owner generation. A member's generation is the epoch of
+    /// its session, and 0 stands for the current one.
     pub(super) fn has_generation(&self, context: Option<Context>, bound: Bound) -> bool {
         let named = context.map_or(0, |it| it.owner_generation);
         named == 0 || named == bound.epoch && matches!(self.key, ConsumerKey::Group(_))
     }
 }
 
-/// The terms on which a partition serves a request, or the status that refuses its `context`.
+/// Returns the preconditions under which a partition serves a request, or the status that refuses
+/// its `context`.
 pub(super) fn terms(
     step: &mut Step<'_>,
     origin: &Origin,
@@ -87,7 +91,8 @@ pub(super) fn terms(
     };
     let found = step.metadata.state().streams().partition(group);
     let (_, partition) = found.ok_or(ErrorCode::PartitionNotFound.as_u32())?;
-    // Compares revisions, then purge generations. This node may not know a newer incarnation.
+    // The rotation orders incarnations by revision, then by purge generation. A newer one than this
+    // node knows may mean that the node lags.
     let age = |it: u64| it.rotate_right(Partition::REVISION_BITS);
     match age(context.incarnation).cmp(&age(partition.incarnation())) {
         Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
@@ -107,7 +112,7 @@ pub(super) fn terms(
     Ok(terms)
 }
 
-/// The stream's id and the topic, if this user may poll it.
+/// Returns the stream's id and the topic, if this user may poll it.
 pub(super) fn polled_topic<'a>(
     metadata: &'a MetadataPlane,
     named: &GetConsumerOffset<'_>,
@@ -120,8 +125,7 @@ pub(super) fn polled_topic<'a>(
     Ok((stream.id, topic))
 }
 
-/// Resolves a consumer's request. `default_partition` answers an absent partition where that
-/// is legal.
+/// Resolves a consumer's request. `default_partition` is used if the request names none.
 ///
 /// # Errors
 /// The status to answer with.
@@ -139,7 +143,8 @@ pub(super) fn resolve(
         .or(default_partition)
         .ok_or(ErrorCode::InvalidIdentifier)?;
     let found = consumer_key(topic, &named.consumer, partition, member);
-    // A member may not have heard yet that the partition was deleted. It owns it no longer.
+    // A member may not have heard yet that the partition was deleted. It is treated as a former
+    // owner, and does not get `PartitionNotFound`.
     let is_member = |client| {
         let group = topic.group(&named.consumer.id);
         group.is_some_and(|group| group.member_of(client).is_some())
@@ -157,8 +162,8 @@ pub(super) fn resolve(
     })
 }
 
-/// Whether a claim that lies beyond the metadata is known to be of another history. If not, the
-/// caller holds or refuses its request, and asks again when that returns.
+/// Whether a claim that is ahead of the metadata is known to come from another cluster history. If
+/// not, the caller queues or refuses the request, and asks again when it comes back.
 pub(super) fn is_foreign(step: &mut Step<'_>, connection: ConnectionId, claim: Claim) -> bool {
     let Some(session) = step.sessions.get_mut(connection) else {
         return false;
@@ -170,15 +175,15 @@ pub(super) fn is_foreign(step: &mut Step<'_>, connection: ConnectionId, claim: C
     finding == Finding::Foreign
 }
 
-/// Whether the metadata may yet reach this op, which a client has seen.
+/// Whether this node has yet to apply an op that a client has seen in this cluster history.
 pub(super) fn is_behind(step: &mut Step<'_>, connection: ConnectionId, op: u64) -> bool {
     step.metadata.commit_min().0 < op && !is_foreign(step, connection, Claim::Op(op))
 }
 
-/// The number under which a consumer or group stores its offsets.
+/// Returns the number under which a consumer or group stores its offsets.
 pub(super) fn consumer_id(topic: &Topic, consumer: &Consumer<'_>) -> Result<u32, ErrorCode> {
     if consumer.kind == ConsumerKind::Consumer {
-        // Numeric ids as they are, names by their hash: always known.
+        // A plain consumer needs no lookup: a numeric id is used as it is, and a name is hashed.
         return consumer.numeric_id().ok_or(ErrorCode::InvalidIdentifier);
     }
     let group = topic.group(&consumer.id).ok_or(match consumer.id {
@@ -208,13 +213,13 @@ fn consumer_key(
     Ok((key.ok_or(ErrorCode::ConsumerGroupIdNotFound)?, ownership))
 }
 
-/// The replica groups of a topic's partitions.
+/// Returns the replica groups of a topic's partitions.
 pub(super) fn groups_of(stream: u32, topic: &Topic) -> impl Iterator<Item = GroupId> {
     let ids = topic.partitions.iter().map(|partition| partition.id);
     ids.filter_map(move |id| GroupId::partition(stream, topic.id, id))
 }
 
-/// The replica groups of all partitions of a stream.
+/// Returns the replica groups of all partitions of a stream.
 pub(super) fn groups_in(stream: &Stream) -> impl Iterator<Item = GroupId> {
     let topics = stream.topics().values();
     topics.flat_map(|topic| groups_of(stream.id, topic))

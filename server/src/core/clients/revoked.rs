@@ -1,7 +1,7 @@
-//! Ends the sessions of users who are inactive, and of access tokens that were deleted.
+//! Ends the sessions of inactive users, and those that logged in with a deleted access token.
 //!
-//! It goes by the state and not by ops, so it also holds after a state transfer, and for a login
-//! that a deletion has overtaken.
+//! It checks the metadata state and does not react to single ops. So it also works after a state
+//! transfer, and for a login that completes after the deletion.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::users::UserStatus;
@@ -13,7 +13,7 @@ use super::session::{Protocol, Session};
 use super::step::Step;
 use super::waiting::Reads;
 
-/// Ticks between two checks. A change of a user or a token causes one at once.
+/// The interval between checks. A change of a user or a token also causes a check at once.
 pub(super) const CHECK_TICKS: u64 = 100;
 
 fn reason_to_end(metadata: &MetadataPlane, session: &Session) -> Option<EvictionReason> {
@@ -32,7 +32,8 @@ fn reason_to_end(metadata: &MetadataPlane, session: &Session) -> Option<Eviction
 
 pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut Reads) {
     let metadata = step.metadata;
-    // Metadata that is being refilled lacks tokens that exist. The node serves nothing meanwhile.
+    // Metadata that is being recovered lacks tokens that still exist. Skipping the check is safe,
+    // since the node serves nothing meanwhile.
     if metadata.is_recovering() {
         return;
     }
@@ -40,7 +41,8 @@ pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut Reads) {
         Some((id, session.protocol(), reason_to_end(metadata, session)?))
     });
     for (id, protocol, reason) in Vec::from_iter(ended) {
-        // The listener checks the credential of each further request.
+        // The HTTP listener checks the credential of each further request, so only reads that
+        // already wait must end.
         if protocol == Protocol::Http {
             if reason == EvictionReason::InvalidToken {
                 reads.end_waiting_reads(step, id, None);

@@ -1,15 +1,17 @@
-//! The views that routes name.
+//! Keeps the view numbers that 0.12 clients see in partition routes from going backwards.
 //!
-//! A client of protocol 0.12 takes no route with a lower view than it has seen, for as long as it
-//! runs. But a restore or a forced lead takes the views of a partition back. So a route adds the
-//! time of the last metadata op, which is the same on all nodes and passes what was taken back.
+//! For as long as it runs, such a client ignores a route with a lower view than it has seen. But a
+//! restore or a forced change of primary lowers the views of a partition. So a route adds the time
+//! of the last metadata op, in seconds, to its view. That time is the same on all nodes, and soon
+//! grows by more than the view has dropped.
 
 use biplane_wire::View;
 
 const SECOND_MICROS: u64 = 1_000_000;
-/// The age of the last op from which a lookup asks for a newer one.
+/// A route lookup requests a new metadata op if the last one is this old.
 const RENEWAL_MICROS: u64 = 10 * SECOND_MICROS;
-/// The year 2089. A wrong clock must leave room for elections.
+/// The cap on the added time, in the year 2089. Even with a wrong clock, the `u32` must have space
+/// left for elections to raise the view.
 const SECONDS_MAX: u32 = 7 << 29;
 
 #[derive(Debug, Default)]

@@ -1,5 +1,6 @@
-//! SendMessages (chapter 06 section 4): finds the partition and forwards the frame as it came,
-//! without reading a byte of the messages.
+//! Handles `SendMessages` (spec chapter 06 section 4). It checks the permission, chooses the
+//! partition, keeps the connection's sends in order, reserves disk space, and forwards the frame
+//! without reading or copying its messages.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +17,10 @@ use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Refusal, Served, Step, has_topology, routed};
 use super::{audited, resolve};
 
-/// Ticks for which a send waits for its partition to open on this node.
+/// How long a send waits for its partition to open on this node.
 const OPEN_TICKS: u64 = 300;
 
-/// The stream's id and the topic, if this user may send to it.
+/// Returns the stream's id and the topic, if this user may send to it.
 pub(crate) fn send_target<'a>(
     metadata: &'a MetadataPlane,
     user_id: u32,
@@ -34,7 +35,8 @@ pub(crate) fn send_target<'a>(
     Ok((stream.id, topic))
 }
 
-/// Leaves a batch that 0.11 consumers and replicas can read.
+/// Removes the producer identity from a 0.12 batch and returns it, which leaves a batch that 0.11
+/// consumers and replicas can read.
 fn take_producer(body: &mut [u8]) -> Result<Option<Producer>, u32> {
     let (wanted, start) = SendMessages::decode_metadata(body).map_err(|it| it.code().as_u32())?;
     let names_partition = matches!(wanted.partitioning, Partitioning::PartitionId(_));
@@ -85,6 +87,7 @@ impl Sends {
         if origin.protocol == Protocol::V12
             && let Some(producer) = take_producer(frame.body_mut()).map_err(Refusal::Status)?
         {
+            // The producer identity reaches the partition in the checksum field.
             header.set_request_checksum(producer.pack());
         }
         frame.set_header(&header);
@@ -106,7 +109,7 @@ impl Sends {
         request: &mut Request,
         bound: Bound,
     ) -> Result<GroupId, ErrorCode> {
-        // 0.11 has one code for all that it cannot find.
+        // Protocol 0.11 has one error code for everything that is not found.
         let is_v12 = request.origin.protocol == Protocol::V12;
         let told = |code| match is_v12 {
             true => code,
@@ -129,7 +132,8 @@ impl Sends {
         let partition = match wanted.partitioning {
             Partitioning::PartitionId(id) => topic.partition(id),
             Partitioning::MessagesKey(key) => nth(Partitioning::key_index(key, count)),
-            // A replay must find the partition of its first attempt.
+            // A retry must reach the partition of its first attempt, so the request number chooses
+            // it.
             Partitioning::Balanced if is_v12 => {
                 nth((request.origin.header.request().0 as u32).checked_rem(count))
             }
@@ -167,7 +171,7 @@ impl Sends {
     }
 }
 
-/// Keeps a send until the one before it has reached the partition.
+/// Buffers a send until the one before it has reached the partition, or refuses it.
 fn keep_early(step: &mut Step<'_>, mut request: Request, group: GroupId) {
     let_connection_proceed(step, &mut request.origin);
     let origin = request.origin;
@@ -193,7 +197,8 @@ fn let_connection_proceed(step: &mut Step<'_>, origin: &mut Origin) {
     }
 }
 
-/// Forwards a partition write; its connection goes on meanwhile. Returns its token, if it went.
+/// Forwards a partition write, and lets its connection continue meanwhile. Returns the write's
+/// token, or `None` if it was refused.
 pub(super) fn submit_partition(
     step: &mut Step<'_>,
     mut origin: Origin,
@@ -216,7 +221,8 @@ pub(super) fn submit_partition(
     Some(step.tell_partition(Wait::Partition(origin, group), group, terms, input))
 }
 
-/// The partition that a balanced send keeps: its copy may be there, or later sends wait.
+/// Returns the partition that the retry of a balanced send must keep, because an earlier attempt
+/// may be stored there or later sends wait behind it.
 fn earlier_partition(step: &Step<'_>, origin: &Origin) -> Option<u32> {
     let sequence = &step.sessions.get(origin.connection)?.sequence;
     let group = sequence.group_of(origin.header.request().0)?;

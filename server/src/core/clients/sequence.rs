@@ -1,8 +1,8 @@
-//! The order of a 0.11 connection's sends that have no final answer yet.
+//! Keeps the sends of a 0.11 connection in order across refusals and retries.
 //!
-//! A client with many sends in flight repeats a refused one, and sends newer ones meanwhile. Those
-//! for the same partition must stay behind it. A client may also give a refused send up, so the
-//! node waits only so long for the repeat.
+//! A client with many sends in flight retries a refused one, and sends newer ones meanwhile. Those
+//! for the same partition must stay behind the retry. A client may also give up a refused send, so
+//! the node waits for the retry only for a limited time.
 
 use std::collections::VecDeque;
 
@@ -11,13 +11,14 @@ use biplane_wire::{GroupId, xxh3};
 
 use super::attempts::{Ending, REFUSED_MAX};
 
-/// Ticks for which a write may wait for its turn.
+/// How long a write may wait for its turn.
 pub(super) const WAIT_TICKS: u64 = 2_000;
-/// Ticks for which a repeat is awaited. Clients repeat after 5.
+/// How long the node waits for a retry. Clients retry after 50 ms.
 const REPEAT_TICKS: u64 = 100;
-/// Ticks from its first attempt for which the official clients repeat a send that is not accepted.
+/// How long after its first attempt the official clients retry a send that is not accepted.
 const INSISTING_TICKS: u64 = 200;
-/// A send that takes longer may keep the node from reading its connection, and so the repeat.
+/// A send that takes longer than this may keep the node from reading the connection, and so from
+/// reading the retry.
 const SLOW_TICKS: u64 = 25;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +30,7 @@ enum Stage {
     Refused,
 }
 
+/// A send that has no final answer yet.
 #[derive(Debug)]
 struct Place {
     number: u64,
@@ -41,7 +43,7 @@ struct Place {
     since: u64,
     /// The tick of its first attempt.
     began: u64,
-    /// The send was last refused too late for its client to repeat it.
+    /// The last refusal came too late for the client to retry under the same number.
     is_overdue: bool,
 }
 
@@ -56,7 +58,7 @@ impl Place {
     }
 }
 
-/// What stands before a send.
+/// The state of the previous send to the same partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ahead {
     Nothing,
@@ -66,11 +68,12 @@ pub(super) enum Ahead {
     Missing,
 }
 
+/// The sends of one connection that have no final answer yet.
 #[derive(Debug, Default)]
 pub(super) struct Sequence {
-    /// By ascending number.
+    /// The sends, by ascending request number.
     places: VecDeque<Place>,
-    /// The last tick at which a repeat may have been unable to arrive.
+    /// The last tick at which a retry may have been unable to arrive.
     clogged_at: u64,
 }
 
@@ -86,7 +89,7 @@ impl Sequence {
         }
     }
 
-    /// Gives a send its place; false if another attempt of it has that place.
+    /// Adds an entry for a send. Returns false if another attempt of it is still in progress.
     pub(super) fn enter(&mut self, number: u64, content: Option<u64>, tick: u64) -> bool {
         if self.is_renumbered(number, content, tick) {
             self.places.clear();
@@ -113,7 +116,7 @@ impl Sequence {
         true
     }
 
-    /// The partition that an earlier attempt went to.
+    /// Returns the partition that an earlier attempt went to.
     pub(super) fn group_of(&self, number: u64) -> Option<GroupId> {
         self.places[self.find(number).ok()?].group
     }
@@ -122,7 +125,7 @@ impl Sequence {
         self.clogged_at = tick;
     }
 
-    /// Notes the partition of a send, and says what precedes the send there.
+    /// Records the partition of a send, and returns what precedes the send there.
     pub(super) fn aim(&mut self, number: u64, group: GroupId, tick: u64) -> Ahead {
         if let Ok(at) = self.find(number) {
             self.places[at].group = Some(group);
@@ -148,8 +151,8 @@ impl Sequence {
             .retain(|place| !place.is_given_up(tick, self.clogged_at));
     }
 
-    /// Whether a client with one send in flight repeats its refused send under a new number, now or
-    /// after the send of another task.
+    /// Whether a client with one send in flight retries its refused send under a new number, either
+    /// now or after the send of another task. The old number will then never come again.
     fn is_renumbered(&self, number: u64, content: Option<u64>, tick: u64) -> bool {
         let mut places = self.places.iter().rev();
         let is_replaced = |last: &Place| {
@@ -161,7 +164,8 @@ impl Sequence {
             && places.all(|place| place.is_given_up(tick, self.clogged_at))
     }
 
-    /// The partition has a send now. Returns the number of the next send for that partition.
+    /// Records that a send has reached its partition. Returns the number of the next send for that
+    /// partition.
     pub(super) fn note_forwarded(&mut self, number: u64, token: u64, tick: u64) -> Option<u64> {
         let at = self.find(number).ok()?;
         let place = &mut self.places[at];

@@ -1,8 +1,9 @@
-//! What the node knows of each client connection, and which requests wait.
+//! The state of each client connection, and the scheduling of its requests.
 //!
-//! A connection is served in order: one request to its reply, then the next. Partition writes
-//! (chapter 07 section 3.3) and waiting reads are the exceptions: the connection goes on. Pings
-//! pass the queue.
+//! A connection is served in order: one request up to its reply, then the next. Partition writes
+//! (spec chapter 07 section 3.3) and waiting reads are the exceptions, after which the connection
+//! continues at once. Pings skip the queue. A connection pauses while its client does not read its
+//! replies.
 
 mod invariants;
 
@@ -22,13 +23,13 @@ pub(super) use super::request::{Origin, Protocol, Request};
 use super::sequence::{Sequence, content_of};
 use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 
-/// Requests queued behind the one being served; further ones get `TransientNotAccepted`.
+/// The most requests queued behind the one being served. Further ones get `TransientNotAccepted`.
 const QUEUE_MAX: usize = 1024;
 /// Bytes of replies after which the driver must confirm that the client reads them.
 const PAUSE_BYTES: usize = 1 << 20;
-/// Links of one session to one node; a further one closes the oldest.
+/// The most connections of one 0.12 session to one node. A further one closes the oldest.
 pub(super) const LINKS_MAX: usize = 8;
-/// Refused writes that a 0.12 connection remembers.
+/// The most refused writes that a 0.12 connection remembers.
 const REFUSALS_MAX: usize = 256;
 
 /// The identity that a login gave a connection.
@@ -36,7 +37,7 @@ const REFUSALS_MAX: usize = 256;
 pub(super) struct Bound {
     pub(super) user: Account,
     pub(super) client: ClientId,
-    /// The op of the Register; 0 for a single read, which needs no replicated session.
+    /// The op of the `Register`, or 0 for a single read, which needs no replicated session.
     pub(super) epoch: u64,
 }
 
@@ -60,15 +61,16 @@ pub(super) struct Session {
     pub(super) token: Option<TokenMark>,
     /// Reads wait until the node has applied this metadata op.
     pub(super) watermark: Op,
-    /// The consumer's session that this connection acts for (AttachConsumerSession).
+    /// The consumer's session that this connection acts for, after `AttachConsumerSession`.
     pub(super) attached: Option<Bound>,
     /// Tick of the last request.
     pub(super) last_active: u64,
     /// The tick at which the node accepted the connection.
     opened_at: u64,
-    /// The number of the 0.12 bind. The client made all higher requests after `opened_at`.
+    /// The request number of the 0.12 bind. The client created all requests with higher numbers
+    /// after `opened_at`.
     bind_number: u64,
-    /// The numbers of the latest writes that were refused for good.
+    /// The numbers of the latest writes that were refused with a permanent error.
     refused: VecDeque<u64>,
     /// The last request that a freeze has refused.
     turned_away: Option<(RequestNumber, Operation)>,
@@ -79,7 +81,7 @@ pub(super) struct Session {
     /// The connection ends once all its requests are answered.
     pub(super) is_closing: bool,
     unanswered: usize,
-    /// Waiting reads that want a turn; they go before the queue.
+    /// The waiting reads that are ready to poll. They are served before `queue`.
     woken: VecDeque<u64>,
     queue: VecDeque<Typed<RequestHeader>>,
     /// An ordered request is under way.
@@ -89,7 +91,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// A 0.11 client may drop a connection whose ping waits behind a slow request.
+    /// Whether the request is a ping that may skip the queue. A 0.11 client may drop a connection
+    /// whose ping waits behind a slow request.
     fn lets_pass(&self, header: &RequestHeader) -> bool {
         header.operation() == Operation::NonReplicated
             && header.code() == ClientCode::Ping.as_u32()
@@ -105,7 +108,7 @@ impl Session {
             .is_some_and(|bound| bound.epoch == header.session())
     }
 
-    /// A write of the present login is dispatched, perhaps not for the first time.
+    /// Records that a write of the current login is dispatched, possibly not for the first time.
     pub(super) fn note_write(&mut self, request: &mut Request, applied: Op, tick: u64) {
         let origin = &mut request.origin;
         let number = origin.header.request().0;
@@ -136,7 +139,8 @@ impl Session {
         }
     }
 
-    /// Notes that a write is refused for good; true if it was refused before.
+    /// Records a write that is refused with a permanent error. Returns whether it was refused
+    /// before.
     pub(super) fn repeats_refused(&mut self, number: u64) -> bool {
         let is_repeated = self.refused.contains(&number);
         if !is_repeated {
@@ -146,14 +150,15 @@ impl Session {
         is_repeated
     }
 
-    /// Notes that a freeze refuses a request; true if that is the request that it refused last.
+    /// Records a request that a freeze refuses. Returns whether it is a retry of the last such
+    /// request.
     pub(super) fn repeats_turned_away(&mut self, header: &RequestHeader) -> bool {
         let request = (header.request(), header.operation());
-        // On a connection that is attached to a session, the client goes on for 30 s anyway.
+        // On an attached connection the client retries for 30 s anyway, and needs no delay.
         self.attached.is_none() && self.turned_away.replace(request) == Some(request)
     }
 
-    /// A tick after which the client is known to have made this request.
+    /// Returns a tick after which the client is known to have created this request.
     pub(super) fn created_after(&self, request: RequestNumber) -> Option<u64> {
         (request.0 > self.bind_number).then_some(self.opened_at)
     }
@@ -185,7 +190,8 @@ pub(super) enum Turn {
     Read(u64),
 }
 
-/// The transport id (chapter 07 section 2.1); shard 0, so the connection number itself.
+/// Returns the client id that stands for a connection itself. Apache Iggy combines a shard number
+/// with the connection number (spec chapter 07 section 2.1), and here the shard is always 0.
 pub(super) fn transport_id(id: ConnectionId) -> ClientId {
     ClientId(u128::from(id))
 }
@@ -195,7 +201,7 @@ pub(super) fn transport_id(id: ConnectionId) -> ClientId {
 pub(in crate::core) struct Sessions {
     sessions: BTreeMap<ConnectionId, Session>,
     by_client: BTreeSet<(ClientId, ConnectionId)>,
-    /// The tick since which the primary has not heard each of these 0.12 sessions.
+    /// For each 0.12 session whose lease runs, the tick at which this primary last heard from it.
     leases: BTreeMap<ClientId, u64>,
     /// Connections that may have a request to serve.
     ready: VecDeque<ConnectionId>,
@@ -203,9 +209,9 @@ pub(in crate::core) struct Sessions {
     held: (Vec<Request>, Op),
     early: EarlySends,
     pub(super) keyed_logins: KeyedLogins,
-    /// Held requests that are due again.
+    /// The requests that are dispatched next, whatever their connection is doing.
     due: VecDeque<Request>,
-    /// The node is about to disconnect, and takes no further request.
+    /// The node is about to disconnect, and accepts no further request.
     is_draining: bool,
 }
 
@@ -257,7 +263,7 @@ impl Sessions {
         }
     }
 
-    /// Forgets a connection; returns what it was bound to.
+    /// Forgets a connection, and returns the session that it was bound to.
     pub(super) fn close(&mut self, id: ConnectionId) -> Option<Bound> {
         self.held.0.retain(|held| held.origin.connection != id);
         let bound = self.unbind(id);
@@ -281,7 +287,7 @@ impl Sessions {
         self.get(id)?.attached
     }
 
-    /// The metadata op that a connection's client has seen.
+    /// Returns the metadata op that a connection's client has seen.
     pub(super) fn watermark(&self, id: ConnectionId) -> Op {
         self.get(id).map_or(Op::ZERO, |session| session.watermark)
     }
@@ -314,7 +320,7 @@ impl Sessions {
         self.sessions.iter().map(|(id, session)| (*id, session))
     }
 
-    /// Connections that have a socket of their own, oldest first.
+    /// Returns the connections that have a socket of their own, oldest first.
     pub(super) fn sockets(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
         self.all()
             .filter(|(_, session)| session.transport != TransportKind::Http)
@@ -327,7 +333,7 @@ impl Sessions {
             .all(|session| session.unanswered == 0)
     }
 
-    /// The user as whom a connection has logged in.
+    /// Returns the user that a connection has logged in as.
     pub(in crate::core) fn user_of(&self, id: ConnectionId) -> Option<u32> {
         Some(self.bound(id)?.user.id)
     }
@@ -360,7 +366,8 @@ impl Sessions {
         Some(bound)
     }
 
-    /// The committed log has ended the sessions of `client` before `epoch`.
+    /// Unbinds the connection of `client` if its session is older than `epoch`, because the
+    /// committed log has ended that session.
     pub(super) fn unbind_before(&mut self, client: ClientId, epoch: u64) {
         if let Some(connection) = self.bound_on(client)
             && self
@@ -371,7 +378,7 @@ impl Sessions {
         }
     }
 
-    /// The connections of a session, oldest first.
+    /// Returns the connections of a session, oldest first.
     pub(super) fn connections_of(
         &self,
         client: ClientId,
@@ -379,7 +386,7 @@ impl Sessions {
         (self.by_client.range((client, 0)..=(client, u64::MAX))).map(|it| it.1)
     }
 
-    /// The one connection of a 0.11 client.
+    /// Returns the only connection of a 0.11 client.
     pub(super) fn bound_on(&self, client: ClientId) -> Option<ConnectionId> {
         let oldest = self.connections_of(client).next();
         oldest.filter(|_| !v12::is_key(client))
@@ -410,8 +417,8 @@ impl Sessions {
         }
     }
 
-    /// Queues a request behind what its connection is doing; gives it back when too many wait,
-    /// or the node drains.
+    /// Queues a request behind the connection's earlier ones. Returns it to the caller if the queue
+    /// is full or the node is draining.
     pub(super) fn enqueue(
         &mut self,
         id: ConnectionId,
@@ -452,13 +459,13 @@ impl Sessions {
         })
     }
 
-    /// Whether no request can be due, so that none needs to be looked for.
+    /// Whether no request can be due, which lets the caller skip the search.
     #[inline]
     pub(in crate::core) fn is_idle(&self, applied: Op) -> bool {
         self.ready.is_empty() && self.due.is_empty() && self.held.1 == applied
     }
 
-    /// What is served next. Its connection is busy until [`Sessions::proceed`].
+    /// Returns what is served next. Its connection is busy until [`Sessions::proceed`].
     pub(super) fn next_turn(&mut self, applied: Op) -> Option<Turn> {
         if std::mem::replace(&mut self.held.1, applied) != applied {
             self.due.extend(self.held.0.drain(..));
@@ -491,7 +498,7 @@ impl Sessions {
         }
     }
 
-    /// The client has read its replies.
+    /// Resumes a paused connection, whose client has read its replies.
     pub(super) fn resume(&mut self, id: ConnectionId) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.unconfirmed = 0;
@@ -499,18 +506,19 @@ impl Sessions {
         }
     }
 
-    /// Keeps a request until metadata moves, or until [`Sessions::retry_held`].
+    /// Keeps a request until a metadata op is applied, or until `retry_queued`.
     pub(super) fn hold(&mut self, request: Request) {
         self.held.0.push(request);
     }
 
-    /// Makes all held requests and early sends due, so that their deadlines are checked.
+    /// Makes all requests that wait for metadata, and all early sends, due. Their dispatch checks
+    /// their deadlines.
     pub(super) fn retry_held(&mut self) {
         self.due.extend(self.held.0.drain(..));
         self.due.extend(self.early.take_all());
     }
 
-    /// A send of a sequence has gone to its partition, so the next one may follow.
+    /// Records that a send has reached its partition, and releases the early send behind it.
     pub(super) fn note_forwarded(&mut self, id: ConnectionId, number: u64, token: u64, tick: u64) {
         if let Some(session) = self.sessions.get_mut(&id)
             && let Some(next) = session.sequence.note_forwarded(number, token, tick)

@@ -1,4 +1,6 @@
-//! What a request handler works with, and the ways in which it can end.
+//! `Step`, the context that every request handler gets, with its methods to reply to, refuse, park
+//! or forward a request. Handlers only read the planes, and queue `Work` to change them, so no part
+//! of the core calls another.
 
 use std::collections::VecDeque;
 
@@ -27,7 +29,7 @@ use crate::core::setup::Policy;
 use crate::core::shard::{self, Answer, Question};
 use crate::core::shards::Shards;
 
-/// For so long after its start a node may not have learnt the cluster's level.
+/// How long after its start a node may not yet know the cluster's feature level.
 const LEVEL_LEARNT_MICROS: u64 = 5_000_000;
 
 /// An input that waits for its plane.
@@ -35,14 +37,15 @@ pub(in crate::core) enum Work {
     Metadata(metadata::Input),
     /// A metadata write with conditions, and its token.
     SubmitIf(biplane_metadata_plane::Expected, u64, FrameBuffer),
-    /// A metadata write that is in no op up to this one, and its token.
+    /// A metadata write that a later one has overtaken, and its token. It is known not to be in the
+    /// log up to this op.
     SubmitOvertaken(Op, u64, FrameBuffer),
     TickMetadata(biplane_metadata_plane::Tick),
-    /// Starts a round that shows whether the metadata is current.
+    /// Starts a read index round, which shows whether the metadata is current.
     AskPeers,
-    /// Deals the partitions of a consumer group out again.
+    /// Reassigns the partitions of a consumer group evenly.
     EvenOut(GroupAddress),
-    /// Commits a metadata op for its timestamp.
+    /// Commits a metadata op only to advance the log's timestamp.
     RenewTimestamp,
     Shard(shard::Input),
 }
@@ -51,12 +54,13 @@ pub(in crate::core) enum Work {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::core) enum Gate {
     Open,
-    /// Reports are missing, or the level has not risen.
+    /// Node reports are missing, or the feature level has not risen yet.
     Undecided,
     ClosedBy(ReplicaId),
 }
 
-/// A handler has answered, forwarded or parked its request, or leaves the refusal to the router.
+/// The result of a handler. `Ok` means that it has answered, forwarded or parked its request. With
+/// `Err` the dispatcher sends the refusal.
 pub(super) type Served = Result<(), Refusal>;
 
 pub(super) enum Refusal {
@@ -97,8 +101,8 @@ pub(in crate::core) struct Step<'a> {
     pub(in crate::core) out: &'a mut Vec<Output>,
 }
 
-/// "Try again" while the metadata is being refilled. It is incomplete then, and would yield "not
-/// found", "invalid credentials" or a login with root's first password.
+/// Fails with `TransientNotAccepted` while the metadata is being recovered. It is incomplete then,
+/// and would yield "not found", "invalid credentials" or a login with root's initial password.
 pub(super) fn has_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
     match metadata.is_recovering() {
         true => Err(ErrorCode::TransientNotAccepted),
@@ -106,7 +110,7 @@ pub(super) fn has_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
     }
 }
 
-/// "Try again" until it is known which partitions exist.
+/// Fails with `TransientNotAccepted` until it is known which partitions exist.
 pub(super) fn has_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
     match metadata.is_topology_settled() {
         true => Ok(()),
@@ -114,11 +118,11 @@ pub(super) fn has_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
     }
 }
 
-/// The header for a plane, with the connection's identity in place of what the client wrote.
+/// Builds the header for a plane, with the connection's identity in place of what the client wrote.
 pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedRequestHeader {
     let mut header = origin.header;
     Context::default().put(&mut header);
-    // A partition would take the client's checksum for a producer's identity.
+    // A partition would mistake the client's checksum for a producer's identity.
     if origin.protocol == Protocol::V12 && !group.is_metadata() {
         header.set_request_checksum(Checksum::ZERO);
     }
@@ -134,7 +138,8 @@ impl Step<'_> {
         self.agreement.freezing.admission()
     }
 
-    /// Fails with `refusal` unless the cluster has the level of a feature.
+    /// Fails with `refusal` unless the cluster's feature level includes `feature`. Just after the
+    /// node's start, an undecided level gives a transient error instead.
     pub(super) fn require(&self, feature: Feature, refusal: ErrorCode) -> Result<(), ErrorCode> {
         let uptime = self.wall_micros.abs_diff(self.started_micros);
         match self.agreement.gate(feature) {
@@ -144,7 +149,8 @@ impl Step<'_> {
         }
     }
 
-    /// The `op` of a reply to a read is the session.
+    /// Returns `op` and `commit` for a reply. The reply to a read has the session's epoch as its
+    /// op.
     pub(super) fn position(&self, origin: &Origin) -> Position {
         let is_read = origin.header.operation() == Operation::NonReplicated;
         Position {
@@ -178,8 +184,9 @@ impl Step<'_> {
         self.finish(origin, Some(frame));
     }
 
-    /// A client replays an uncertain write until it commits, and sends nothing behind it. If it is
-    /// refused for good, only a new session frees the client (chapter 12 section 12.3).
+    /// Ends a 0.12 session that retries a write which was refused with a permanent error. A client
+    /// retries a write with an unknown outcome until it commits, and sends nothing behind it. Only
+    /// a new session unblocks it (spec chapter 12 section 12.3).
     fn note_refusal(&mut self, origin: &Origin, code: u32) {
         use ErrorCode as E;
         let blocks_nothing = code == status::HISTORY_UNAVAILABLE
@@ -259,7 +266,8 @@ impl Step<'_> {
         });
     }
 
-    /// Dispatches the request again when metadata has moved; refuses it once that takes too long.
+    /// Dispatches the request again when a metadata op has been applied. Refuses it with
+    /// `TransientNotAccepted` once it has waited too long.
     pub(super) fn hold(&mut self, mut request: Request) {
         let limit = self.tick + self.policy.catch_up_ticks;
         match self.tick < *request.deadline.get_or_insert(limit) {
@@ -280,8 +288,8 @@ impl Step<'_> {
         self.tell_shard(shard::Input::Ask(token, question));
     }
 
-    /// Whether this node may answer a read now. If not, the read is dispatched again once the
-    /// replica has caught up, or has given that up.
+    /// Returns whether this node may answer a read now. If not, the read is parked, and dispatched
+    /// again once the replica has caught up or the read barrier has timed out.
     pub(super) fn pass_barrier(
         &mut self,
         request: &Request,

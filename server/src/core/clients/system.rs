@@ -1,4 +1,6 @@
-//! What a node says about itself and its cluster (chapter 07 sections 8.2 to 8.4).
+//! Builds the replies that describe the node and its cluster: the roster, the connected clients,
+//! statistics and the diagnostic archive (spec chapter 07 sections 8.2 to 8.4). These come from the
+//! node's own state and not from the replicated log.
 
 use std::net::Ipv4Addr;
 
@@ -33,7 +35,7 @@ pub(super) fn may_manage_servers(metadata: &MetadataPlane, user: Account) -> Res
     granted.map(drop).ok_or(ErrorCode::Unauthorized)
 }
 
-/// The reply to GetSnapshot.
+/// Returns the body of the reply to `GetSnapshot`, which is an archive of diagnostics.
 pub(super) fn archive(result: Option<JobResult>) -> Result<Vec<u8>, ErrorCode> {
     match result {
         Some(JobResult::Archive(bytes)) if bytes.len() <= ARCHIVE_SIZE_MAX => Ok(bytes),
@@ -41,13 +43,13 @@ pub(super) fn archive(result: Option<JobResult>) -> Result<Vec<u8>, ErrorCode> {
     }
 }
 
-/// The 32 bits of a connection's number that users see.
+/// Returns the low 32 bits of a connection's number, which users see as its id.
 pub(super) fn shown_id(id: ConnectionId) -> u32 {
     (id & u64::from(u32::MAX)) as u32
 }
 
-/// A node with the address meant for this client. The status is always healthy: clients ignore
-/// a primary that is anything else.
+/// Describes a node, with the address at which this client reaches it. The status is always
+/// healthy, because clients ignore a primary with any other status.
 pub(super) fn node_record<'a>(
     step: &Step<'a>,
     member: &'a Member,
@@ -74,7 +76,8 @@ pub(super) fn node_record<'a>(
     }
 }
 
-/// Every node, with the address meant for this client. The leader is the metadata primary.
+/// Returns the body of the reply to `GetClusterMetadata`. It lists every node, and names the
+/// metadata primary as the leader.
 pub(super) fn cluster_metadata(step: &Step<'_>, origin: &Origin) -> Vec<u8> {
     let leader = metadata_leader(step.metadata);
     let role = |member: &Member| match leader == Some(member.replica) {
@@ -102,7 +105,7 @@ fn memberships(metadata: &MetadataPlane, session: &Session) -> Vec<ConsumerGroup
         .collect()
 }
 
-/// Client details of one connection; empty when it is gone.
+/// Encodes the details of one connection. The result is empty if the connection is gone.
 pub(super) fn client_details(step: &Step<'_>, connection: ConnectionId) -> Vec<u8> {
     let Some(session) = step.sessions.get(connection) else {
         return Vec::new();
@@ -138,7 +141,7 @@ pub(super) fn read_clients(step: &Step<'_>, user: u32) -> Result<Vec<u8>, ErrorC
     Ok(body)
 }
 
-/// What the driver must do for GetStats or GetSnapshot.
+/// Returns the job that the driver must run for `GetStats` or `GetSnapshot`.
 pub(super) fn host_job(
     metadata: &MetadataPlane,
     code: ClientCode,
@@ -157,7 +160,7 @@ pub(super) fn host_job(
     Ok(Job::Archive(wanted.compression, reports))
 }
 
-/// The reply to GetStats.
+/// Returns the body of the reply to `GetStats`.
 pub(super) fn stats(
     step: &Step<'_>,
     result: Option<JobResult>,

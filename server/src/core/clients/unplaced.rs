@@ -1,19 +1,21 @@
-//! Members of consumer groups whose node the log does not tell, because they have logged in again
-//! and written nothing since. Their nodes name them in their reports, by the epoch of the session.
+//! Locates consumer group members whose node the metadata log does not show, because they have
+//! logged in again and written nothing since. The primary needs to know the node, to log a member
+//! out when it is gone. So each node lists such members in its node reports, by the epoch of their
+//! session.
 
 use std::collections::BTreeMap;
 
 use biplane_wire::ReplicaId;
 
-/// Epochs in one report. More take turns.
+/// The most epochs in one node report. If there are more, they are listed in turns.
 const NAMED_MAX: usize = 512;
-/// Beats that a turn lasts, so that every peer gets a report within it.
+/// The number of report intervals that a turn lasts, so that every peer gets a report within it.
 const TURN_BEATS: u64 = 2;
 
 #[derive(Debug, Default)]
 pub(in crate::core) struct Unplaced {
     here: Vec<u64>,
-    /// For the epoch of each member elsewhere: the node that named it, and the last such tick.
+    /// For the epoch of each member at another node: the node that last listed it, and when.
     elsewhere: BTreeMap<u64, (Option<ReplicaId>, u64)>,
 }
 
@@ -22,7 +24,8 @@ impl Unplaced {
         self.here.push(epoch);
     }
 
-    /// Returns this member's node, and the tick since which nothing is known of the member.
+    /// Carries a member of another node over from `before`. Returns its node, if known, and the
+    /// tick at which it was last listed or first noticed.
     pub(super) fn add_elsewhere(
         &mut self,
         epoch: u64,
@@ -34,14 +37,14 @@ impl Unplaced {
         seen
     }
 
-    /// The epochs that this node's reports name now.
+    /// Returns the epochs that this node's reports list now.
     pub(in crate::core) fn named(&self, beat: u64, now: u64) -> &[u64] {
         let mut turns = self.here.chunks(NAMED_MAX);
         let turn = now / (TURN_BEATS * beat) % turns.len().max(1) as u64;
         turns.nth(turn as usize).unwrap_or_default()
     }
 
-    /// A report of `from` that came at this tick has named these epochs.
+    /// Records that a report of `from`, received at `tick`, lists these epochs.
     pub(in crate::core) fn hear(&mut self, from: ReplicaId, epochs: &[u64], tick: u64) {
         for epoch in epochs {
             if let Some((node, since)) = self.elsewhere.get_mut(epoch) {

@@ -1,4 +1,6 @@
-//! Reads of protocol 0.12 (chapter 12 section 13).
+//! Serves the reads of protocol 0.12, which may wait for messages (long polls; spec chapter 12
+//! section 13). A read puts a watch on each of its partitions, called its targets, and polls them
+//! once they report enough messages or its wait ends.
 //!
 //! ```text
 //!   request ─► Waiting ─► Woken ─► Polling ─► reply
@@ -6,8 +8,8 @@
 //!                 └── nothing found ──┘
 //! ```
 //!
-//! A read that waits holds neither its connection nor memory for a reply. It polls in a turn of
-//! its connection, like any request, and its rights are checked again then.
+//! A waiting read neither blocks its connection nor reserves memory for a reply. When it wakes, it
+//! takes a turn on its connection like any request, and its permissions are checked again.
 
 mod invariants;
 
@@ -38,23 +40,24 @@ use crate::core::shard;
 
 /// The longest wait of a read; the node shortens a longer one.
 const WAIT_TICKS_MAX: u64 = 3_000;
-/// Reads that wait on one connection.
+/// The most reads that wait on one connection.
 const READS_MAX: usize = 128;
 /// What a waiting read counts against the budget, and each of its targets with its watch.
 const READ_BYTES: usize = 1536;
 const TARGET_BYTES: usize = 512;
-/// Ticks between two checks of the targets that a hold hides.
+/// The interval at which hidden targets are checked. A target is hidden while its partition is
+/// being handed over between consumer group members.
 const HELD_TICKS: u64 = 5;
 const TRY_AGAIN: u32 = ErrorCode::TransientNotAccepted.as_u32();
 
-/// All reads of a node that are not answered, by number.
+/// All unanswered reads of a node, by number.
 #[derive(Default)]
 pub(super) struct Reads {
     all: BTreeMap<u64, Box<Read>>,
     by_connection: BTreeSet<(ConnectionId, u64)>,
     /// Each read's `wake_at` and `deadline`, with its number.
     timers: BTreeSet<(u64, u64)>,
-    /// The reads that wait with a target that a hold hides.
+    /// The waiting reads that have a hidden target.
     held: BTreeSet<u64>,
     last: u64,
     /// The memory of the reads that may wait, by user.
@@ -75,7 +78,7 @@ impl Reads {
         (self.by_connection.range((id, 0)..=(id, u64::MAX))).map(|it| it.1)
     }
 
-    /// PollMessages, PollMessagesDeferred and FetchMessages.
+    /// Handles `PollMessages`, `PollMessagesDeferred` and `FetchMessages`.
     pub(super) fn begin(
         &mut self,
         step: &mut Step<'_>,
@@ -124,7 +127,7 @@ impl Reads {
             seat,
             targets: Targets::new(targets),
             phase: Phase::Polling,
-            // The present tick is partly over.
+            // One tick is added, because the current one is partly over.
             wake_at: step.tick + wait + u64::from(wait > 0),
             deadline: step.tick + limits.timeout_micros / TICK_MICROS + 1,
             reply: Gathered::default(),
@@ -144,7 +147,8 @@ impl Reads {
             match check_target(step, groups, &read, index) {
                 Err(status) => read.targets.note(index, Err(status)),
                 Ok((resolve::Target { group, key, .. }, terms, context)) => {
-                    // The ids may be another topic's by the time that the read wakes.
+                    // Pins the incarnation, because the ids may belong to another topic by the time
+                    // that the read wakes.
                     read.targets.all[index].context = Some(context);
                     read.targets.watched.insert(group, index);
                     let query = demand.query(key, read.targets.all[index].strategy, 0);
@@ -157,7 +161,8 @@ impl Reads {
         Ok(())
     }
 
-    /// No watch reports that a hold has ended by its limit, or with its member.
+    /// Checks whether a read's hidden targets can be polled again. This needs a timer, since no
+    /// watch reports a handover that ends by a timeout or because the member has left.
     fn review_hidden(&mut self, step: &mut Step<'_>, groups: &mut Groups, number: u64) {
         let Some(mut read) = self.all.remove(&number) else {
             return;
@@ -225,8 +230,8 @@ impl Reads {
         }
     }
 
-    /// A woken read has the turn of its connection. If its session has ended, the caller gets the
-    /// request back, and evicts the client.
+    /// Polls for a woken read, which now has its connection's turn. If its session has ended,
+    /// returns the request, and the caller evicts the client.
     #[must_use]
     pub(super) fn on_turn(
         &mut self,
@@ -246,7 +251,7 @@ impl Reads {
         None
     }
 
-    /// A partition has answered the poll of a read. `polled` is `None` when the poll got no memory.
+    /// Handles a partition's answer to a read's poll. `polled` is `None` if the poll got no memory.
     pub(super) fn on_polled(
         &mut self,
         step: &mut Step<'_>,
@@ -256,6 +261,7 @@ impl Reads {
     ) {
         let mut read = self.all.remove(&number).expect("a read outlives its poll");
         match polled {
+            // The reply ends with the messages that it already has.
             None if read.reply.count > 0 => read.demand.count = read.reply.count,
             None => read.reply.add(PollReply::refused(TRY_AGAIN)),
             Some(polled) => read.reply.add(polled),
@@ -282,7 +288,8 @@ impl Reads {
             let asked = &read.targets.all[index];
             let checked =
                 check_target(step, groups, &read, index).and_then(|it| match asked.found {
-                    // A poll learns its own status, which is never `NOT_PRIMARY`.
+                    // A poll gets its status from the partition itself, and that is never
+                    // `NOT_PRIMARY`.
                     _ if !demand.is_fetch => Ok(it),
                     Some(Err(status::NOT_PRIMARY)) if mutated!(FetchTargetKeepsRoute) => {
                         Err(TRY_AGAIN)
@@ -308,7 +315,8 @@ impl Reads {
             }
         }
         let mut reply = std::mem::take(&mut read.reply);
-        // Retention, a gap or another reader has taken what the watch saw.
+        // The reply can be empty, if retention, a gap or another reader has taken what the watch
+        // saw. The read then waits again.
         let is_renewed = read.origin.protocol == Protocol::V12 && step.sessions.is_closing(id);
         let is_ending = is_renewed || step.sessions.is_draining() || step.admission().is_closed();
         let may_wait = step.tick < read.wake_at && !is_ending;
@@ -332,7 +340,7 @@ impl Reads {
         }
     }
 
-    /// CancelDeferredRequest, which gets no reply.
+    /// Handles `CancelDeferredRequest`, which gets no reply.
     pub(super) fn cancel(&mut self, step: &mut Step<'_>, origin: &Origin) {
         self.end_waiting_reads(step, origin.connection, Some(origin.header.request()));
         step.finish(origin, None);
@@ -359,7 +367,8 @@ impl Reads {
         }
     }
 
-    /// Refuses a read, unless it polls: the refusal says that it has stored no offset.
+    /// Refuses a read, unless it is polling. A refusal promises that no offset was stored, and a
+    /// poll may store one.
     fn give_up(&mut self, step: &mut Step<'_>, number: u64) {
         let waits = (self.all.get(&number)).is_some_and(|it| it.phase != Phase::Polling);
         if waits && let Some(read) = self.all.remove(&number) {
@@ -401,7 +410,8 @@ fn by_ids(
     })
 }
 
-/// Rights, ownership and incarnation as of now, and the context that the reply names.
+/// Checks a target's permissions, ownership and incarnation as of now. Returns the partition, the
+/// preconditions of its poll, and the context for the reply.
 fn check_target(
     step: &mut Step<'_>,
     groups: &mut Groups,
@@ -410,7 +420,8 @@ fn check_target(
 ) -> Result<(resolve::Target, Terms, Context), u32> {
     let (bound, asked) = (read.bound, &read.targets.all[index]);
     if step.agreement.is_outvoted() || has_metadata(step.metadata).is_err() {
-        // After `TransientNotAccepted` for one target, the reader would stay on this node.
+        // After `TransientNotAccepted` for one target of a fetch, the client would stay on this
+        // node.
         return Err(if read.demand.is_fetch {
             status::NOT_PRIMARY
         } else {
@@ -434,8 +445,8 @@ fn check_target(
         .is_some_and(|context| context.owner_generation != 0);
     let mut terms =
         match resolve::terms(step, &read.origin, target.group, asked.context, OPEN_TICKS) {
-            // A member would stop reading the partition, and keep it from the others. This status
-            // has it drop its position.
+            // After `HISTORY_UNAVAILABLE` a member would stop reading the partition but still own
+            // it. The status below makes it drop its position instead.
             Err(status::HISTORY_UNAVAILABLE) if has_position => {
                 return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
             }
@@ -451,7 +462,8 @@ fn check_target(
     Ok((target, terms, context))
 }
 
-/// Whether a target that has passed its checks must look empty, because its partition moves.
+/// Whether a target that has passed its checks must look empty, because its partition is being
+/// handed over.
 fn is_hidden(groups: &Groups, read: &Read, index: usize, target: resolve::Target) -> bool {
     let strategy = read.targets.all[index].strategy;
     let holds = groups.holds();

@@ -1,5 +1,7 @@
-//! Metadata writes (chapter 07 section 6.1): checked and rewritten on this node, then submitted to
-//! its metadata group. A backup replies `TransientNotAccepted`; it never forwards.
+//! Checks and rewrites metadata writes, such as `CreateTopic`, and submits them to this node's
+//! metadata replica (spec chapter 07 section 6.1). What is not deterministic, such as hashing a
+//! password or generating a token, happens here, before the write enters the log. A backup replies
+//! `TransientNotAccepted`, and never forwards a write.
 
 use std::sync::Arc;
 
@@ -64,7 +66,7 @@ fn check_and_submit(
         _ if is_patch => Operation::UpdateStream,
         operation => operation,
     };
-    // The client table answers a replay, which the checks below might refuse by now.
+    // A retry skips the checks below, which might refuse it by now. The client table answers it.
     let is_replay = |it: &Session| origin.header.request() <= it.watermark;
     if origin.protocol == Protocol::V12
         && step.metadata.session(bound.client).is_some_and(is_replay)
@@ -79,7 +81,7 @@ fn check_and_submit(
         delete_segments(step, request, bound);
         return Ok(());
     }
-    // Checked first: hashing a password for a request that cannot be accepted is waste.
+    // This check comes first, to avoid hashing a password for a write that cannot be accepted.
     if !step.metadata.replica().is_primary() || matches!(request.job, Some(JobResult::Failed)) {
         step.reject(&origin, operation, ErrorCode::TransientNotAccepted);
         return Ok(());
@@ -181,13 +183,14 @@ fn check_and_submit(
     Ok(())
 }
 
-/// The count of segments becomes an offset here, where the partition is.
+/// Rewrites `DeleteSegments` to `TruncatePartition`. The number of segments becomes an offset here,
+/// because only a partition replica knows its segments.
 fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
     let (origin, operation) = (request.origin, Operation::TruncatePartition);
     let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
         return step.refuse(&origin, ErrorCode::InvalidCommand);
     };
-    // Behind a purge, the offset would name messages that are yet to be sent.
+    // If a purge committed first, the offset would name messages that are yet to be sent.
     if step.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
         return step.hold(request);
     }
@@ -197,7 +200,7 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
         .filter(|group| streams.partition(*group).is_some())
         .map(|group| (group, streams.revision()));
     let up_to_offset = match (group, &request.answer) {
-        // The unknown partition commits as a rejection, so offset 0 does no harm.
+        // For an unknown partition the write commits as a rejection, so offset 0 does no harm.
         (None, _) => 0,
         (Some(group), Some(Answer::SealedEnd(of, end))) if group == *of => match end {
             SealedEnd::UpTo(offset) => *offset,
@@ -253,7 +256,8 @@ fn submit_metadata(
     };
     let mut header = routed(&origin, bound, GroupId::METADATA);
     header.set_operation(operation);
-    // The client table tells a retry by its checksum. A quick hash of a password is not stored.
+    // The client table recognises a retry by its checksum. A body with a password gets none,
+    // because a fast hash of a password must not be stored.
     let has_password = matches!(operation, Operation::CreateUser | Operation::ChangePassword);
     if origin.protocol == Protocol::V11 && header.request_checksum().is_zero() && !has_password {
         header.set_request_checksum(body_seal(request.frame.body()));
@@ -276,7 +280,7 @@ fn submit_metadata(
     });
 }
 
-/// The metadata plane has replied to a write.
+/// Handles the metadata plane's reply to a write.
 pub(super) fn on_written(
     step: &mut Step<'_>,
     origin: &Origin,
@@ -284,6 +288,7 @@ pub(super) fn on_written(
     mut message: Message,
     outcome: Outcome,
 ) {
+    // The reply must not echo a checksum that this node added to the request.
     if origin.header.request_checksum().is_zero() {
         let mut echo = *message.header::<ReplyHeader>();
         echo.set_request_checksum(origin.header.request_checksum());
@@ -291,6 +296,7 @@ pub(super) fn on_written(
     }
     if let Outcome::Committed { op, code, .. } = outcome {
         if step.admission() == Admission::Sealed {
+            // The final backup of a freeze may lack this write, so it is not confirmed.
             return step.refuse(origin, ErrorCode::TransientNotCommitted);
         }
         if let Some(session) = step.sessions.get_mut(origin.connection) {
@@ -304,7 +310,7 @@ pub(super) fn on_written(
             _ => {}
         }
     }
-    // Only the replayed creation of a token is refused although it has committed.
+    // The retry of a token's creation is the only write that is refused although it has committed.
     let is_committed = matches!(
         outcome,
         Outcome::Committed { .. } | Outcome::Refused(ErrorCode::PersonalAccessTokenAlreadyExists)

@@ -1,5 +1,6 @@
-//! What must hold of the connections between any two steps: above all, that each unanswered request
-//! is kept by exactly one part.
+//! Checks the invariants of the client connections, which the simulator does between two steps of
+//! the core. The main one is that exactly one part keeps each unanswered request, so that none is
+//! lost or answered twice.
 
 use biplane_wire::{Operation, v12};
 
@@ -8,7 +9,8 @@ use crate::core::clients::pending::{Pending, Wait};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::ConnectionId;
 
-/// A login that the HTTP listener has checked comes without a request.
+/// Whether a client request stands behind `origin`. A login that the HTTP listener has checked has
+/// none.
 fn is_request(origin: &Origin) -> bool {
     origin.protocol != Protocol::Http || origin.header.operation() != Operation::Register
 }
@@ -84,7 +86,7 @@ impl Sessions {
         pending: &Pending,
     ) {
         let is_kept = |number| {
-            // A send whose refusal a freeze delays still has its connection's turn.
+            // A send whose refusal a freeze delays is still its connection's current request.
             let has_turn =
                 |origin: &&Origin| origin.is_ordered && origin.header.request().0 == number;
             self.early.contains(id, number) || served.iter().any(has_turn)

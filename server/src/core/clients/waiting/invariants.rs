@@ -1,4 +1,6 @@
-//! What must hold of the reads between any two steps.
+//! Checks the invariants of the waiting reads, which the simulator does between two steps of the
+//! core: every read can still make progress or time out, and the memory accounting matches the
+//! reads.
 
 use super::{READS_MAX, Reads, WAIT_TICKS_MAX};
 use crate::core::clients::pending::{Pending, Wait};
@@ -7,7 +9,7 @@ use crate::core::clients::session::{Origin, Sessions};
 use crate::core::invariants::{Leftover, first_left};
 
 impl Reads {
-    /// The requests that are kept here.
+    /// Returns the requests that are kept here.
     pub(in crate::core::clients) fn origins(&self) -> impl Iterator<Item = &Origin> {
         self.all.values().map(|read| &read.origin)
     }
