@@ -1,9 +1,10 @@
-//! What a partition's folder holds after a restart, and what to do about it (chapter 06
-//! section 16, chapter 04 section 5.3).
+//! Crash recovery of one partition: reads its folder at startup, and decides how to make the files
+//! consistent (spec chapter 06 section 16, chapter 04 section 5.3).
 //!
-//! [`recover`] only reads. It returns facts and a list of disk operations that bring the files
-//! in line with them; the plane submits those before the group takes part in anything. A damaged
-//! file costs only what it held, and whatever is taken out of the folder is quarantined.
+//! [`recover`] only reads. It returns the state that it found, and the *repairs*: disk ops that
+//! bring the files in line with that state. The plane runs them before the replica takes part in
+//! its group. A damaged file costs only the data in it, and damaged data that leaves the folder is
+//! quarantined.
 
 mod chain;
 mod checkpoint;
@@ -52,10 +53,11 @@ use crate::format::paths::{self, INSTALL_MARK, Paths, sync_dir};
 use crate::format::removal::{self, Reason};
 
 const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
-/// Bytes that are read of a file with one small record.
+/// The maximum number of bytes that are read from a file with one small record.
 const RECORD_BYTES_MAX: u64 = 4096;
 
-/// Reads the folder of the partition `spec` names. Blocks on the disk; may run anywhere.
+/// Reads the folder of the partition that `spec` names. It blocks on the disk, and may run on any
+/// thread.
 pub fn recover(
     node: NodeIdentity,
     limits: &Limits,
@@ -71,7 +73,8 @@ pub fn recover(
     )
 }
 
-/// The same, with what the host knows about the last stop and about the partition.
+/// Works like [`recover`], but also uses what the host knows about the last stop (`options`) and
+/// about the partition (`owner`).
 pub(crate) fn recover_with(
     node: NodeIdentity,
     (limits, options): (&Limits, &RecoveryOptions),
@@ -99,17 +102,19 @@ pub(crate) fn recover_with(
     found
 }
 
+/// The inputs for the recovery of one partition folder. The submodules add its steps as methods.
 struct Folder<'a> {
     node: NodeIdentity,
     limits: &'a Limits,
     spec: &'a GroupSpec,
-    /// What the folder must say of its partition, if the host knows that.
+    /// What the folder's `owner` file should say, if the host knows that.
     owner: Option<Owner>,
+    /// Read-only access to the disk.
     view: &'a dyn DiskView,
     paths: Paths,
     key: PartitionKey,
     options: &'a RecoveryOptions,
-    /// The quarantine directory, once it is needed.
+    /// The quarantine folder of this recovery, once it is needed.
     fenced: OnceCell<DiskPath>,
 }
 
@@ -145,6 +150,7 @@ impl Folder<'_> {
         if let Some(stale) = self.of_another(&found) {
             return stale;
         }
+        // A damaged copy may have had a later view, so a replica with peers becomes amnesic.
         found.has_forgotten = is_damaged && self.node.replica_count > 1;
         let read = self.read_all(&mut found);
         match read.and_then(|()| self.replace_superblock(is_damaged, &mut found)) {
@@ -156,7 +162,8 @@ impl Folder<'_> {
         }
     }
 
-    /// What is left of a damaged superblock: the newer copy that verifies.
+    /// Falls back to the newest intact copy of a damaged superblock. It passes on an error that is
+    /// not damage, such as the superblock of another replica.
     fn salvage(
         &self,
         error: SuperblockError,
@@ -186,8 +193,9 @@ impl Folder<'_> {
         })
     }
 
-    /// Starts over with a superblock that claims no log, where the old one or the log is damaged.
-    /// The plane marks the replica as amnesic before this is done.
+    /// If the superblock or the prepare log is damaged, quarantines both, and plans a new
+    /// superblock that claims no log. The plane marks the replica as amnesic before it runs these
+    /// repairs.
     fn replace_superblock(
         &self,
         is_damaged: bool,
@@ -205,7 +213,8 @@ impl Folder<'_> {
             self.keep_copy(name, 0..RECORD_BYTES_MAX, found)?;
         }
         self.quarantine(Reason::Damaged, [prepare_log::directory(self.spec)], found)?;
-        // Between the two writes the copies are no pair, which is salvaged again.
+        // After a crash between the two writes the copies do not match, and recovery salvages them
+        // again.
         for sequence in [1, 2] {
             let write = paths::superblock_write(self.paths.dir(), &record, sequence);
             found.repairs.push(write);
@@ -215,7 +224,8 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// The old folder was quarantined and its successor, which has the views, was not renamed.
+    /// Finishes a quarantine that a crash has interrupted: the old folder has moved, but its
+    /// successor, which has the views, was not renamed yet.
     fn finish_quarantine(&self, successor: DiskPath) -> Recovered {
         let identity = self.node.journal();
         let superblock = match load_superblock(self.view, &successor, &identity) {
@@ -237,6 +247,9 @@ impl Folder<'_> {
         found
     }
 
+    /// Reads everything but the superblock. The order matters: `purge.floor` says where the prepare
+    /// log begins to count, an unfinished purge decides whether the segments stay, and the
+    /// checkpoint may then truncate them.
     fn read_all(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         self.sweep_staging(found)?;
         let refills = scan::read(
@@ -265,15 +278,19 @@ impl Folder<'_> {
         self.find_gaps(gap_runs.as_deref(), found)
     }
 
+    /// Whether the partition has a prepare log on disk.
     fn has_log(&self) -> bool {
         self.node.replica_count > 1 && self.spec.options.needs_prepare_log()
     }
 
+    /// Reads the prepare log. If it is damaged beyond use, or missing although it must exist, the
+    /// replica becomes amnesic.
     fn read_log(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         let config = prepare_log::config(self.node, self.limits, self.spec, QueueId(0))?;
         let recorded = found.superblock.record;
         let committed = recorded.map_or(Op::ZERO, |record| record.commit_max);
-        // The log is created before the first flush, and that comes before the first end record.
+        // The log is created before the first flush, which precedes the first record in
+        // `segments.end`. So such a record proves that the log existed.
         let end = self.paths.file(crate::format::ledger::END_NAME);
         let has_run = found.applied() > Op::ZERO || self.view.len(&end)? > Some(0);
         let name = prepare_log::directory(self.spec);
@@ -296,9 +313,10 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// The offset from which on the prepare log has every message that was not known to be in
-    /// synced segments. What a loss of power left of those in the last segment is written again. A
-    /// damaged record counts: it is repaired before anything above it is applied.
+    /// Returns the offset from which on the prepare log has every message that was not known to be
+    /// in synced segments. Whatever a power cut left of those messages in the last segment is
+    /// written again. A damaged record counts as present, because it is repaired before any later
+    /// op is applied.
     fn written_again_from(&self, found: &Recovered) -> Option<u64> {
         let prepares = found.log.prepares_above(found.applied());
         let first = prepares
@@ -307,6 +325,8 @@ impl Folder<'_> {
         first.map(|batch| batch.base_offset)
     }
 
+    /// Returns the result for a folder that is too damaged to use. Only a replica with peers can
+    /// quarantine it and start empty.
     fn damaged(&self, damage: Unreadable, superblock: LoadedSuperblock) -> Recovered {
         let reason = damage.to_string();
         if self.node.replica_count == 1 {
@@ -331,8 +351,9 @@ impl Folder<'_> {
     }
 }
 
-/// The superblock of a folder whose log is given up. Its view stays; the log of the last one does
-/// not, or the next start would lead or vote with an empty one.
+/// Returns the superblock for a folder whose log is discarded. It keeps the view, but resets the
+/// log view. Otherwise the next start would lead or vote with an empty log as if that were the log
+/// of its last view.
 pub(crate) fn without_data(record: SuperblockRecord) -> SuperblockRecord {
     SuperblockRecord {
         log_view: match biplane_vsr::mutated!(EmptyFolderClaimsView) {
@@ -346,7 +367,8 @@ pub(crate) fn without_data(record: SuperblockRecord) -> SuperblockRecord {
     }
 }
 
-/// How a superblock names the incarnation it belongs to; never zero.
+/// Encodes the partition's incarnation for the superblock's `checkpoint_checksum` field. The result
+/// is never zero.
 pub(crate) fn incarnation_mark(created_revision: u64) -> Checksum {
     Checksum(u128::from(created_revision) | 1 << 127)
 }

@@ -1,10 +1,11 @@
-//! The message batch as the plane uses it (chapter 01 section 12, chapter 06 section 1.4): the
-//! views of the wire crate, with the fields the plane keeps of a batch and the reasons it tells
-//! apart.
+//! Verifies, stamps and slices message batches. This is a thin layer over the wire crate's batch
+//! format (spec chapter 01 section 12, chapter 06 section 1.4). It adds an owned header, and errors
+//! that map to client status codes.
 //!
-//! A batch is verified once where it enters a node: at admission on the primary, before
-//! journaling on a backup, when a segment is read. Stamping rewrites three header fields and
-//! hashes 44 bytes and 8 per message, never the messages.
+//! A node verifies a batch once, where the batch enters it: at admission on the primary, before
+//! journaling on a backup, and when it reads a segment. Stamping rewrites three header fields and
+//! hashes 44 bytes plus 8 per message, never the payloads. A *frame* here is one message of a
+//! batch.
 
 use biplane_wire::batch::BATCH_HEADER_SIZE;
 use biplane_wire::{
@@ -23,7 +24,7 @@ pub struct BatchHeader {
     pub partition_id: u64,
     /// Offset of the first message; 0 from a producer.
     pub base_offset: u64,
-    /// Broker append time in microseconds; 0 from a producer.
+    /// The time at which the primary appended the batch, in microseconds; 0 from a producer.
     pub base_timestamp: u64,
     /// Bytes of the batch, header included.
     pub length: u64,
@@ -39,7 +40,8 @@ pub enum BatchError {
     /// Fewer bytes than the header or the announced length.
     #[error("the batch is incomplete")]
     Incomplete,
-    /// Reserved bytes set, frames that do not tile the batch, a wrong count, surplus bytes.
+    /// Reserved bytes are set, the frames do not fill the batch exactly, the count is wrong, or
+    /// there are surplus bytes.
     #[error("the batch layout is broken")]
     Layout,
     /// A frame's checksum does not match its bytes.
@@ -51,7 +53,7 @@ pub enum BatchError {
 }
 
 impl BatchError {
-    /// The status code a client is refused with.
+    /// Returns the status code that the client receives for this error.
     pub fn status(self) -> u32 {
         match self {
             Self::Incomplete | Self::Layout => crate::format::status::INVALID_COMMAND,
@@ -72,13 +74,13 @@ impl From<WireError> for BatchError {
 }
 
 impl BatchHeader {
-    /// The header of the batch in a prepare; `None` for other operations.
+    /// Returns the header of the batch in a prepare, or `None` for other operations.
     pub(crate) fn of_prepare(prepare: &biplane_wire::Message) -> Option<Self> {
         let operation = prepare.header::<biplane_wire::PrepareHeader>().operation();
         (operation == biplane_wire::Operation::SendMessages).then(|| Self::read(prepare.body()))?
     }
 
-    /// Reads the header in front of `bytes`; nothing is verified.
+    /// Reads the header at the start of `bytes`, without verifying anything.
     pub fn read(bytes: &[u8]) -> Option<Self> {
         WireHeader::over(bytes).map(Self::of)
     }
@@ -94,7 +96,7 @@ impl BatchHeader {
         }
     }
 
-    /// What the segments need to know of the batch.
+    /// Returns the fields that the segment bookkeeping needs.
     pub fn meta(&self) -> BatchMeta {
         BatchMeta {
             base_offset: self.base_offset,
@@ -105,13 +107,15 @@ impl BatchHeader {
     }
 }
 
-/// Verifies the batch in front of `bytes` in full; more may follow it.
+/// Fully verifies the batch at the start of `bytes`. More bytes may follow it.
 ///
 /// # Errors
 ///
-/// The first rule of chapter 01 section 12.4 that is broken.
+/// Returns the first check that fails: length, layout, or a checksum (spec chapter 01 section
+/// 12.4).
 pub fn verify_first(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = WireHeader::over(bytes).ok_or(BatchError::Incomplete)?;
+    // A short input is reported separately: the caller may read more, or treat it as a torn write.
     let is_header = header.batch_length() >= BATCH_HEADER as u64 && header.reserved_is_zero();
     if is_header && header.batch_length() > bytes.len() as u64 {
         return Err(BatchError::Incomplete);
@@ -124,7 +128,7 @@ pub fn verify_first(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 ///
 /// # Errors
 ///
-/// The first rule that is broken.
+/// Returns the first check that fails.
 pub fn verify(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = verify_first(bytes)?;
     if header.length != bytes.len() as u64 || header.count == 0 {
@@ -133,12 +137,12 @@ pub fn verify(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     Ok(header)
 }
 
-/// Gives a verified batch its place: base offset and broker time are written and the batch
-/// checksum is computed over them. Frames are not touched.
+/// Writes the base offset and base timestamp into a verified batch, and recomputes the batch
+/// checksum, which covers them. The frames are not touched.
 ///
 /// # Panics
 ///
-/// When `batch` is not a batch; it was verified at admission.
+/// If `batch` is not a valid batch. Admission has already verified it.
 pub fn stamp(batch: &mut [u8], base_offset: u64, base_timestamp: u64) -> BatchMeta {
     let partition = BatchHeader::read(batch).and_then(|it| u32::try_from(it.partition_id).ok());
     let partition = partition.expect("a batch converted at admission");
@@ -148,7 +152,7 @@ pub fn stamp(batch: &mut [u8], base_offset: u64, base_timestamp: u64) -> BatchMe
     header.expect("a batch has a header").meta()
 }
 
-/// A part of a batch: a rewritten header and a range of frames that stay where they are.
+/// A part of a batch: a rewritten header, and a range of frames that are not copied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slice {
     /// The rewritten batch header.
@@ -159,8 +163,8 @@ pub struct Slice {
     pub count: u32,
 }
 
-/// Cuts frames `skip..skip + take` out of a batch. `take` is bounded by the batch; `None` when
-/// no frame is left or the layout is broken.
+/// Selects the frames `skip..skip + take` of a batch, or as many of them as it has. Returns `None`
+/// if that leaves no frame, or if the layout is broken.
 pub fn slice(batch: &[u8], skip: u32, take: u32) -> Option<Slice> {
     let (batch, _) = Batch::decode_prefix(batch, Verify::Layout).ok()?;
     let chosen = || batch.frame_ranges().skip(skip as usize).take(take as usize);

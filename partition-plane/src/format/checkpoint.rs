@@ -1,8 +1,9 @@
-//! The checkpoints of a partition whose log is in memory: which op its files are the result of.
+//! Encodes and decodes the `checkpoints` file. A partition without a prepare log keeps its log only
+//! in memory, so after a restart this file must say which op its segments are the result of.
 //!
-//! The file is a run of entries. Each one counts only if the segments have its messages, and has
-//! the consumer offsets that changed since the one before, or all of them if it is *full*. An empty
-//! file stands for op 0. Reading ends at the first entry that does not verify.
+//! The file is a sequence of entries. An entry is usable only if the segments contain its messages.
+//! It lists the consumer offsets that changed since the previous entry, or all of them if it is
+//! *full*. An empty file stands for op 0. Decoding stops at the first entry that does not verify.
 //!
 //! ```text
 //! length 8 | flags 4 | view 4 | log view 4 | offsets 4 | op 8 | identity 16 | purge generation 8 |
@@ -19,45 +20,50 @@ use super::consumer_offsets::ConsumerKey;
 /// Name of the file in the partition's directory.
 pub const CHECKPOINTS_FILE: &str = "checkpoints";
 
+// The flags of an entry.
 const FULL: u32 = 1;
 const HAS_HEADER: u32 = 1 << 1;
 const MEMBER: u32 = 1 << 2;
-/// Older builds ignore these three.
+// Older builds ignore the next three flags.
 const DROP: u32 = 1 << 3;
 const VOIDS_RECORDS: u32 = 1 << 4;
 const USES_TAIL_LOG: u32 = 1 << 5;
 
-/// Bits of a key above its id.
+// Flags in an encoded consumer key, above its 32-bit id.
 const GROUP: u64 = 1 << 32;
 const DELETED: u64 = 1 << 33;
 
 /// A partition's state after one op.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Checkpoint {
-    /// The view of the position.
+    /// The view of the replica's position, which elections compare.
     pub(crate) view: View,
     /// The last view that the replica had adopted.
     pub(crate) log_view: View,
     pub(crate) op: Op,
-    /// Zero when it is not known.
+    /// The identity of the op's prepare, or zero if it is not known.
     pub(crate) identity: Checksum,
     pub(crate) header: Option<Box<PrepareHeader>>,
-    /// The offset of the op, if it is a drop marker. Its removal may come after this checkpoint.
+    /// Set if the op is a drop marker: the offset below which it removes segments. The removal may
+    /// happen after this checkpoint is written.
     pub(crate) dropped_below: Option<u64>,
+    /// The purge generation.
     pub(crate) generation: u64,
     pub(crate) next_offset: u64,
     pub(crate) offsets: BTreeMap<ConsumerKey, u64>,
-    /// Of a stop: the prepares above the op.
+    /// The prepares above the op. Only the checkpoint of a clean stop has any.
     pub(crate) prepares: Vec<Message>,
-    /// Of a stop: the replica had acknowledged nothing else.
+    /// Set by a clean stop if the replica has acknowledged no op that this checkpoint lacks.
     pub(crate) is_member: bool,
-    /// Of an install over a diverged replica: no record of the tail log continues it.
+    /// Set by an install over a diverged replica: no record of the tail log may continue this
+    /// state.
     pub(crate) voids_records: bool,
-    /// The tail log may have later ops, so the folder is not complete by itself. A stop clears it.
+    /// Whether the tail log may have later ops, so that the folder is not complete by itself. A
+    /// clean stop clears it.
     pub(crate) uses_tail_log: bool,
 }
 
-/// The two views that a checkpoint at an op has.
+/// The view and the log view that a checkpoint records for an op.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct OpViews {
     pub(crate) view: View,
@@ -65,6 +71,7 @@ pub(crate) struct OpViews {
 }
 
 impl OpViews {
+    /// Returns the higher of each of the two views.
     pub(crate) fn at_least(self, other: Self) -> Self {
         Self {
             view: self.view.max(other.view),
@@ -73,23 +80,26 @@ impl OpViews {
     }
 }
 
-/// One entry of a file.
+/// One decoded entry of the file.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    /// Its offsets are those that were stored.
+    /// The checkpoint, with only the consumer offsets that this entry lists.
     pub(crate) checkpoint: Checkpoint,
+    /// The consumer offsets that were deleted since the previous entry.
     deleted: Vec<ConsumerKey>,
     pub(crate) is_full: bool,
-    /// Where it ends in the file.
+    /// The byte position at which the entry ends in the file.
     pub(crate) end: u64,
 }
 
 impl Checkpoint {
-    /// Op 0 is a position only for an empty partition.
+    /// Whether the checkpoint can serve as the replica's position. Op 0 can only if the partition
+    /// has never had a message or a purge.
     pub(crate) fn is_position(&self) -> bool {
         self.op > Op::ZERO || self.next_offset == 0 && self.generation == 0
     }
 
+    /// Advances the checkpoint to the op of this prepare.
     pub(crate) fn set_prepare(&mut self, header: &PrepareHeader) {
         (self.op, self.identity) = (header.op(), header.frame.checksum());
         self.header = Some(Box::new(*header));
@@ -104,17 +114,19 @@ impl Checkpoint {
         }
     }
 
-    /// The parent that a record of the tail log must name to continue this state, if any may.
+    /// Returns the parent that a tail log record must name to continue this state, or `None` if no
+    /// record may continue it.
     pub(crate) fn parent_of_records(&self) -> Option<Checksum> {
         (!self.voids_records && !self.identity.is_zero()).then_some(self.identity)
     }
 
-    /// An entry that voids all before it.
+    /// Encodes a full entry, which supersedes all earlier entries.
     pub(crate) fn encode_full(&self, revision: u64) -> Vec<u8> {
         self.encode(FULL, self.offsets.keys(), revision)
     }
 
-    /// An entry that follows one in which only these keys differ.
+    /// Encodes an entry that lists only `keys`, the consumer offsets that changed since the
+    /// previous entry.
     pub(crate) fn encode_changes<'a>(
         &self,
         keys: impl ExactSizeIterator<Item = &'a ConsumerKey>,
@@ -137,6 +149,7 @@ impl Checkpoint {
             | (u32::from(self.is_member) * MEMBER);
         let count = u32::try_from(keys.len()).expect("the keys of a partition are bounded");
         let mut out = Vec::with_capacity(2 * HEADER_SIZE);
+        // The length is filled in at the end.
         out.extend([0; 8]);
         for field in [flags, self.view.0, self.log_view.0, count] {
             out.extend(field.to_le_bytes());
@@ -163,12 +176,12 @@ impl Checkpoint {
         }
         let length = out.len() as u64;
         out[..8].copy_from_slice(&length.to_le_bytes());
-        // Seeded, so that a file of another incarnation does not verify.
+        // The revision is the seed, so that a file of another incarnation does not verify.
         out.extend(xxh3_64_with_seed(&out, revision).to_le_bytes());
         out
     }
 
-    /// The state after these entries.
+    /// Returns the state that results from applying these entries in order.
     pub(crate) fn after(entries: impl IntoIterator<Item = Entry>) -> Self {
         entries.into_iter().fold(Self::default(), |before, entry| {
             let mut now = entry.checkpoint;
@@ -184,7 +197,7 @@ impl Checkpoint {
     }
 }
 
-/// The entries of a file, up to the first bad one.
+/// Decodes the entries of a file, up to the first one that does not verify.
 pub(crate) fn decode(file: &[u8], revision: u64) -> Vec<Entry> {
     let (mut entries, mut at) = (Vec::new(), 0);
     while let Some(entry) = decode_entry(file, at, revision) {
@@ -194,8 +207,8 @@ pub(crate) fn decode(file: &[u8], revision: u64) -> Vec<Entry> {
     entries
 }
 
-/// Whether the write of the first entry in `bytes` has reached its end. A failed write leaves a
-/// short file, or zeros in front of the next entry.
+/// Whether the first entry in `bytes` was written to its end. A failed write leaves a short file,
+/// or zeros before the next entry.
 pub(crate) fn begins_with_whole_entry(mut bytes: &[u8]) -> bool {
     let length = take(&mut bytes).and_then(|word| usize::try_from(u64::from_le_bytes(word)).ok());
     // The length counts its own word and not the checksum, which has the same size.
@@ -203,6 +216,7 @@ pub(crate) fn begins_with_whole_entry(mut bytes: &[u8]) -> bool {
     last_byte.is_some_and(|byte| *byte != 0)
 }
 
+/// Splits `N` bytes off the start of `bytes`.
 pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (field, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
@@ -278,7 +292,8 @@ mod tests {
         prepare::build(FrameBuffer::from_parts(&header, b"abc"), header)
     }
 
-    /// A full entry, then one that deletes a key, changes another, and is of a stop.
+    /// Returns a file with two entries, and the length of the first. The first is full. The second
+    /// deletes a key, changes another, and is that of a clean stop.
     fn file() -> (Vec<u8>, usize) {
         let mut state = Checkpoint::default();
         state.set_prepare(prepare(4).header());

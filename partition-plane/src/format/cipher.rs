@@ -1,7 +1,7 @@
-//! Encryption at rest (chapter 10 section 2): batches whose payloads and user headers are
-//! `nonce ‖ ciphertext ‖ tag`.
+//! Encrypts and decrypts batches for encryption at rest. Each payload and each block of user
+//! headers is stored as `nonce ‖ ciphertext ‖ tag` (spec chapter 10 section 2).
 //!
-//! The plane knows the layout. The key, the algorithm and the nonces belong to the host's
+//! The plane knows only this layout. The key, the algorithm and the nonces belong to the host's
 //! [`Cipher`], so the plane stays deterministic if the cipher is.
 
 use biplane_wire::batch::FRAME_HEADER_SIZE;
@@ -13,12 +13,13 @@ use super::poll_reply::BodyPart;
 use crate::config::cipher::all_keys;
 pub use crate::config::cipher::{Cipher, NONCE_BYTES, SharedCipher, TAG_BYTES};
 
-/// Bytes by which encryption grows a payload, or a block of user headers.
+/// The number of bytes that encryption adds to a payload, or to a block of user headers.
 pub const GROWTH: usize = NONCE_BYTES + TAG_BYTES;
-/// Bytes of a batch that [`first_message_end`] needs.
+/// The number of bytes from the start of a batch that [`first_message_end`] needs.
 pub const HEAD_BYTES: usize = BATCH_HEADER + FRAME_HEADER_SIZE;
 
-/// The layout of a message header (chapter 01 section 12.2).
+// A message header begins with its checksum, and has these fields at fixed positions (spec chapter
+// 01 section 12.2).
 const CHECKSUM_BYTES: usize = 8;
 const OFFSET_DELTA_AT: usize = 24;
 const USER_HEADERS_LENGTH_AT: usize = 32;
@@ -32,7 +33,7 @@ struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// Takes the message in front of `frames`.
+    /// Splits the first message off `frames`.
     fn take(frames: &mut &'a [u8]) -> Option<Self> {
         let (header, rest) = frames.split_first_chunk()?;
         let (payload, rest) = rest.split_at_checked(length(header, PAYLOAD_LENGTH_AT))?;
@@ -45,7 +46,8 @@ impl<'a> Frame<'a> {
         })
     }
 
-    /// A payload is always encrypted, user headers only if there are any.
+    /// Returns the bytes that encryption adds. The payload is always encrypted, the user headers
+    /// only if there are any.
     fn growth(&self) -> usize {
         GROWTH * (1 + usize::from(!self.user_headers.is_empty()))
     }
@@ -59,13 +61,13 @@ fn frames(mut bytes: &[u8]) -> impl Iterator<Item = Frame<'_>> {
     std::iter::from_fn(move || Frame::take(&mut bytes))
 }
 
-/// Bytes by which encryption grows a verified batch.
+/// Returns the number of bytes that encryption adds to a verified batch.
 pub(crate) fn growth(batch: &[u8]) -> usize {
     frames(&batch[BATCH_HEADER..]).map(|it| it.growth()).sum()
 }
 
-/// The converted request with its batch encrypted in place, which makes it longer by `growth`. Its
-/// batch checksum is left to stamping.
+/// Encrypts the batch of an admitted request in place, which makes the request longer by `growth`.
+/// The batch checksum is left zero, because stamping computes it.
 pub(crate) fn encrypt_request(
     cipher: &dyn Cipher,
     mut request: FrameBuffer,
@@ -90,16 +92,18 @@ pub(crate) fn encrypt_request(
     Some(request)
 }
 
-/// A batch that is encrypted from its end, so that a message only grows over those that have moved.
+/// Encrypts a batch within its own buffer. It works from the last message to the first, so that a
+/// growing message overwrites only bytes that have already been moved.
 struct Spread<'a> {
     body: &'a mut [u8],
-    /// The end of the plain messages.
+    /// The end of the messages that are not yet encrypted.
     from: usize,
-    /// The start of the encrypted ones.
+    /// The start of the encrypted messages.
     to: usize,
 }
 
 impl Spread<'_> {
+    /// Encrypts the last plaintext message, given the lengths of its payload and user headers.
     fn message(&mut self, cipher: &dyn Cipher, (payload, headers): (usize, usize)) -> Option<()> {
         let end = self.to;
         let headers = match headers {
@@ -111,7 +115,7 @@ impl Spread<'_> {
         finish_frame(&mut self.body[self.to..end], payload, headers).map(drop)
     }
 
-    /// Encrypts the last `len` plain bytes; the length of the result.
+    /// Encrypts the last `len` plaintext bytes, and returns their encrypted length.
     fn field(&mut self, cipher: &dyn Cipher, len: usize) -> Option<usize> {
         self.to -= TAG_BYTES;
         self.carry(len);
@@ -122,27 +126,28 @@ impl Spread<'_> {
         Some(len + GROWTH)
     }
 
+    /// Moves the last `len` plaintext bytes to just before the encrypted part.
     fn carry(&mut self, len: usize) {
         (self.from, self.to) = (self.from - len, self.to - len);
         self.body.copy_within(self.from..self.from + len, self.to);
     }
 }
 
-/// The batches of a poll, decrypted into one buffer. The error is the offset of the first message
-/// that does not decrypt.
+/// Decrypts the batches of a poll reply into one buffer. The error is the offset of the first
+/// message that does not decrypt.
 pub(crate) fn decrypt_batches(cipher: &dyn Cipher, batches: &[BodyPart]) -> Result<BodyPart, u64> {
     let mut buffer = cipher.buffer(batches.iter().map(|part| part.as_bytes().len()).sum());
     let (mut parts, mut at) = (batches.iter().map(BodyPart::as_bytes), 0);
     let mut key = cipher;
     while let Some(part) = parts.next() {
         let mut header = *BatchHeader::over(part).ok_or(0_u64)?;
-        // The header of a batch that is sent in part is a part of its own.
+        // A sliced batch arrives as two parts: its rewritten header, then its messages.
         let stored = match &part[BATCH_HEADER..] {
             [] => parts.next().unwrap_or_default(),
             stored => stored,
         };
         let (head, out) = buffer.as_mut_bytes()[at..].split_at_mut(BATCH_HEADER);
-        // A batch has one key, which is nearly always that of the batch before it.
+        // A batch has one key. Try that of the previous batch first: it is nearly always the same.
         let decrypted = decrypt_frames(key, stored, out).or_else(|rest| {
             let written;
             (key, written) = all_keys(cipher)
@@ -169,8 +174,8 @@ fn checksum_of(header: &[u8; FRAME_HEADER_SIZE]) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|at| header[at]))
 }
 
-/// Writes `frames` to `out` decrypted; how many bytes that makes. The error is the input from the
-/// message on that failed.
+/// Decrypts `frames` into `out`, and returns the number of bytes written. The error is the rest of
+/// the input, starting at the message that failed.
 fn decrypt_frames<'a>(
     cipher: &dyn Cipher,
     mut frames: &'a [u8],
@@ -196,7 +201,8 @@ fn decrypt_frame(cipher: &dyn Cipher, frame: &Frame<'_>, out: &mut [u8]) -> Opti
     finish_frame(out, payload, user_headers)
 }
 
-/// Gives the message in front of `out` the new lengths of its fields, and its checksum; its size.
+/// Writes the new field lengths and the checksum into the message at the start of `out`. Returns
+/// the size of the message.
 fn finish_frame(out: &mut [u8], payload: usize, user_headers: usize) -> Option<usize> {
     for (at, length) in [
         (PAYLOAD_LENGTH_AT, payload),
@@ -218,7 +224,8 @@ fn decrypt_field(cipher: &dyn Cipher, stored: &[u8], out: &mut [u8]) -> Option<u
     cipher.decrypt(nonce, text, tag).then_some(text.len())
 }
 
-/// Where the first message ends in the batch that begins with `head`, if it has one.
+/// Returns the byte at which the first message of a batch ends, given the start of the batch.
+/// Returns `None` if the message would not fit into the batch.
 pub fn first_message_end(head: &[u8; HEAD_BYTES]) -> Option<usize> {
     let header = head.last_chunk()?;
     let end = HEAD_BYTES
@@ -227,8 +234,9 @@ pub fn first_message_end(head: &[u8; HEAD_BYTES]) -> Option<usize> {
     (end as u64 <= BatchHeader::over(head)?.batch_length()).then_some(end)
 }
 
-/// Whether `cipher` decrypts the first message of a stored batch. `None` for a gap batch and for a
-/// damaged message: they say nothing about a key. Its previous keys are not tried.
+/// Whether the current key of `cipher` decrypts the first message of a stored batch. Previous keys
+/// are not tried. Returns `None` for a gap batch or a damaged message, which say nothing about a
+/// key.
 pub fn decrypts_first(cipher: &dyn Cipher, batch: &[u8]) -> Option<bool> {
     let end = first_message_end(batch.first_chunk()?)?;
     let bytes = batch.get(BATCH_HEADER..end)?;

@@ -1,39 +1,41 @@
-//! Whose position is stored, and what the stored number means.
+//! The key under which a consumer offset is stored, and what the stored number means.
 //!
-//! Prepares, files and transfers know only consumers and groups. The other things that a group can
-//! have are stored under reserved ranges of group ids (docs/protocol/consumer-offsets.md).
+//! Prepares, files and state transfers know only two kinds of keys: consumers and consumer groups.
+//! A group can also store "nothing read yet" or an external offset. Those use reserved ranges of
+//! group ids, so that no format has to change (docs/protocol/consumer-offsets.md).
 
-/// A reserved range has room for the groups with ids below this.
+/// The size of a reserved range. Only groups with lower ids can use such a range.
 const RANGE_IDS: u32 = 1 << 28;
 const NOTHING_READ_BASE: u32 = 0xD000_0000;
 const EXTERNAL_BASE: u32 = 0xE000_0000;
 
-/// Whose position. Consumers and groups are separate key spaces.
+/// Identifies a stored consumer offset. Consumers and groups are separate key spaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConsumerKey {
     /// A plain consumer: its numeric id, or the hash of its name.
     Consumer(u32),
-    /// A consumer group: its numeric id, or one that [`ConsumerKey::of_group`] has made of it.
+    /// A consumer group: its numeric id, or a reserved id from [`ConsumerKey::of_group`].
     Group(u32),
 }
 
-/// What the number under a [`ConsumerKey`] says.
+/// What the number stored under a [`ConsumerKey`] means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Meaning {
-    /// The offset of the last message that was read. It holds the later ones.
+    /// The offset of the last message that was read. Retention keeps the later messages.
     LastRead,
-    /// The group is to read from the start, so it holds all messages. The number is 0.
+    /// The group will read from the start, so retention keeps all messages. The number is 0.
     NothingRead,
-    /// Any number, of a group that is managed elsewhere. It holds nothing.
+    /// An arbitrary number, for a group that is managed elsewhere. Retention ignores it.
     External,
 }
 
 impl ConsumerKey {
-    /// The key under which a group stores a number of this meaning, unless its id is too high.
+    /// Returns the key under which a group stores a number with this meaning, or `None` if the
+    /// group's id is too high.
     ///
-    /// Older replicas take every number for [`Meaning::LastRead`], so a host must store no other
-    /// beside them.
+    /// Older replicas treat every number as [`Meaning::LastRead`], so a host must store no other
+    /// meaning while the cluster has such replicas.
     pub fn of_group(id: u32, meaning: Meaning) -> Option<Self> {
         let (base, ids) = match meaning {
             Meaning::LastRead => (0, NOTHING_READ_BASE),
@@ -43,7 +45,7 @@ impl ConsumerKey {
         (id < ids).then(|| Self::Group(base + id))
     }
 
-    /// What the number under this key says.
+    /// Returns what the number stored under this key means.
     pub fn meaning(self) -> Meaning {
         let Self::Group(id) = self else {
             return Meaning::LastRead;
@@ -55,7 +57,7 @@ impl ConsumerKey {
         }
     }
 
-    /// The consumer or group that this key belongs to, by its own id.
+    /// Returns the consumer or group that this key belongs to, with its real id.
     #[must_use]
     pub fn owner(self) -> Self {
         match self {
@@ -64,7 +66,8 @@ impl ConsumerKey {
         }
     }
 
-    /// The first offset that `stored` keeps from being deleted, if it keeps any.
+    /// Returns the first offset that the number `stored` protects from retention, if it protects
+    /// any.
     pub fn holds_from(self, stored: u64) -> Option<u64> {
         match self.meaning() {
             Meaning::LastRead => Some(stored.saturating_add(1)),
@@ -73,7 +76,7 @@ impl ConsumerKey {
         }
     }
 
-    /// Path of the offset file below the partition folder.
+    /// Returns the path of the offset file, relative to the partition folder.
     pub fn file(self) -> String {
         match self {
             Self::Consumer(id) => format!("offsets/consumers/{id}"),
@@ -81,7 +84,8 @@ impl ConsumerKey {
         }
     }
 
-    /// What is left of `stored` in a partition whose messages lie below `end`.
+    /// Clamps `stored` to a partition whose messages lie below `end`. Returns `None` for a
+    /// last-read offset in a partition that has never had a message.
     pub(crate) fn within(self, stored: u64, end: u64) -> Option<u64> {
         match self.meaning() {
             Meaning::LastRead => end.checked_sub(1).map(|last| stored.min(last)),
@@ -89,7 +93,8 @@ impl ConsumerKey {
         }
     }
 
-    /// The other form of a group's position. Storing or deleting either form deletes the other.
+    /// Returns a group's "nothing read" key for its "last read" key, and the reverse. Storing or
+    /// deleting either of the two deletes the other.
     pub(crate) fn rival(self) -> Option<Self> {
         match (self, self.meaning()) {
             (Self::Group(id), Meaning::LastRead) => Self::of_group(id, Meaning::NothingRead),
@@ -98,7 +103,8 @@ impl ConsumerKey {
         }
     }
 
-    /// Consumers, groups and external groups each have their own limit.
+    /// Whether two keys count against the same limit. Consumers, groups and external groups each
+    /// have their own.
     pub(super) fn shares_limit_with(self, other: Self) -> bool {
         let is_group = |key| matches!(key, Self::Group(_));
         let is_external = |key: Self| key.meaning() == Meaning::External;

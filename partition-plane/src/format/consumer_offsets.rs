@@ -1,8 +1,10 @@
-//! Stored positions of consumers and consumer groups (chapter 06 section 10).
+//! The stored offsets of a partition's consumers and consumer groups, and the format of their files
+//! (spec chapter 06 section 10).
 //!
-//! Two layers: what was committed, equal on every replica, and what a primary has promised to a
-//! polling consumer with auto-commit but that has not committed yet. Files follow the committed
-//! layer; keys whose file is behind are dirty until a write of the newest value completes.
+//! There are two layers. *Committed* offsets are equal on every replica. *Eager* offsets exist only
+//! on the primary: a poll with auto-commit advances them before its store commits, so that the next
+//! poll does not return the same messages. The files follow the committed layer. A key whose file
+//! is out of date is *dirty* until a write of the newest value completes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +15,7 @@ pub use super::consumer_key::{ConsumerKey, Meaning};
 /// Size of an offset file: the offset and its checksum.
 pub const FILE_BYTES: usize = 16;
 
-/// The bytes of an offset file.
+/// Encodes the content of an offset file.
 pub fn encode_file(offset: u64) -> [u8; FILE_BYTES] {
     let mut out = [0; FILE_BYTES];
     let value = offset.to_le_bytes();
@@ -22,18 +24,19 @@ pub fn encode_file(offset: u64) -> [u8; FILE_BYTES] {
     out
 }
 
-/// What an offset file holds.
+/// The decoded content of an offset file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileValue {
     /// A usable offset.
     Offset(u64),
-    /// Whole but with a wrong checksum: the file is removed, the consumer starts over.
+    /// The file is complete, but its checksum is wrong.
     Damaged,
-    /// Too short to hold an offset.
+    /// The file is too short to contain an offset.
     Absent,
 }
 
-/// Reads an offset file (chapter 06 section 10.5). Eight to fifteen bytes are a bare offset.
+/// Decodes an offset file. A file of 8 to 15 bytes is an offset without a checksum (spec chapter 06
+/// section 10.5).
 pub fn decode_file(bytes: &[u8]) -> FileValue {
     let Some((value, rest)) = bytes.split_first_chunk::<8>() else {
         return FileValue::Absent;
@@ -44,7 +47,7 @@ pub fn decode_file(bytes: &[u8]) -> FileValue {
     }
 }
 
-/// A change of one file.
+/// A pending write or removal of one offset file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileChange {
     /// The file's key.
@@ -57,24 +60,24 @@ pub struct FileChange {
 #[derive(Debug, Clone, Copy, Default)]
 struct Promised {
     count: u32,
-    /// None of them has a higher offset.
+    /// The highest offset among them.
     ceiling: u64,
 }
 
-/// Stored positions of one partition.
+/// The consumer offsets of one partition.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumerOffsets {
     committed: BTreeMap<ConsumerKey, u64>,
     eager: BTreeMap<ConsumerKey, u64>,
     dirty: BTreeSet<ConsumerKey>,
-    /// Keys created by operations that are prepared or queued, to hold the limit at admission.
+    /// The keys with uncommitted stores, which admission counts against the limit.
     promised: BTreeMap<ConsumerKey, Promised>,
-    /// Keys per kind.
+    /// The maximum number of keys of each kind.
     limit: usize,
 }
 
 impl ConsumerOffsets {
-    /// Nothing stored; at most `limit` keys of each kind.
+    /// Creates an empty set that allows at most `limit` keys of each kind.
     pub fn new(limit: usize) -> Self {
         Self {
             limit,
@@ -82,7 +85,8 @@ impl ConsumerOffsets {
         }
     }
 
-    /// Position a poll or a read sees: committed, or further promised by auto-commit.
+    /// Returns the offset that a poll or a query sees: the committed or the eager one, whichever is
+    /// higher.
     pub fn visible(&self, key: ConsumerKey) -> Option<u64> {
         self.committed
             .get(&key)
@@ -90,7 +94,7 @@ impl ConsumerOffsets {
             .max(self.eager.get(&key).copied())
     }
 
-    /// The committed position.
+    /// Returns the committed offset.
     pub fn committed(&self, key: ConsumerKey) -> Option<u64> {
         self.committed.get(&key).copied()
     }
@@ -112,31 +116,34 @@ impl ConsumerOffsets {
         held + self.promised.keys().filter(new).count() < self.limit
     }
 
-    /// A store of `key` was admitted and has not committed yet.
+    /// Records that a store of `key` was admitted and has not committed yet. Until then the key
+    /// counts against the limit.
     pub fn promise(&mut self, key: ConsumerKey) {
         self.promise_offset(key, 0);
     }
 
-    /// Like [`Self::promise`], with the offset of the store.
+    /// Works like [`Self::promise`], and also records the offset of the store.
     pub(crate) fn promise_offset(&mut self, key: ConsumerKey, offset: u64) {
         let promised = self.promised.entry(key).or_default();
         promised.count += 1;
         promised.ceiling = promised.ceiling.max(offset);
     }
 
-    /// While stores of `key` are under way: a position that it does not pass through them.
+    /// Returns an upper bound on the offset of `key` after its pending stores, or `None` if it has
+    /// none.
     pub(crate) fn ceiling(&self, key: ConsumerKey) -> Option<u64> {
         let promised = self.promised.get(&key)?;
         self.visible(key).max(Some(promised.ceiling))
     }
 
-    /// The view changed: nothing admitted here is certain to commit, no promise is ours to keep.
+    /// Forgets all pending stores and eager offsets. After a view change, nothing that this replica
+    /// admitted is certain to commit.
     pub fn forget_promises(&mut self) {
         self.promised.clear();
         self.eager.clear();
     }
 
-    /// Raises the position a consumer sees before its auto-commit commits.
+    /// Raises the offset that a consumer sees before its auto-commit has committed.
     pub fn raise_eager(&mut self, key: ConsumerKey, offset: u64) {
         let known = self.visible(key);
         if known.is_none_or(|known| known < offset) {
@@ -144,7 +151,7 @@ impl ConsumerOffsets {
         }
     }
 
-    /// Applies a committed explicit store: it overwrites, backwards too.
+    /// Applies a committed explicit store, which may also move the offset backwards.
     pub fn store(&mut self, key: ConsumerKey, offset: u64) {
         self.release_promise(key);
         self.eager.remove(&key);
@@ -152,7 +159,7 @@ impl ConsumerOffsets {
         self.dirty.insert(key);
     }
 
-    /// Applies a committed auto-commit store: it never moves backwards.
+    /// Applies a committed auto-commit store, which never moves the offset backwards.
     pub fn fold(&mut self, key: ConsumerKey, offset: u64) {
         self.release_promise(key);
         let stored = self.committed.get(&key).copied();
@@ -165,7 +172,7 @@ impl ConsumerOffsets {
         }
     }
 
-    /// Applies a committed delete; deleting what is not there is no error.
+    /// Applies a committed delete. Deleting a missing key is not an error.
     pub fn delete(&mut self, key: ConsumerKey) {
         self.eager.remove(&key);
         if self.committed.remove(&key).is_some() {
@@ -173,7 +180,7 @@ impl ConsumerOffsets {
         }
     }
 
-    /// An admitted store of `key` committed, or will not.
+    /// Records that an admitted store of `key` has committed, or never will.
     pub fn release_promise(&mut self, key: ConsumerKey) {
         if let Some(promised) = self.promised.get_mut(&key) {
             promised.count -= 1;
@@ -183,37 +190,38 @@ impl ConsumerOffsets {
         }
     }
 
-    /// The lowest committed offset of a message that was read.
+    /// Returns the lowest committed last-read offset, which is that of the slowest consumer.
     pub fn barrier(&self) -> Option<u64> {
         let read = (self.committed.iter()).filter(|(key, _)| key.meaning() == Meaning::LastRead);
         read.map(|(_, offset)| *offset).min()
     }
 
-    /// The first offset that a committed position keeps from being deleted.
+    /// Returns the first offset that a committed consumer offset protects from retention.
     pub(crate) fn held_from(&self) -> Option<u64> {
         let held = (self.committed.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
         held.min()
     }
 
-    /// Whether the file of `key` is behind the committed layer.
+    /// Whether the file of `key` is out of date.
     pub fn is_behind(&self, key: ConsumerKey) -> bool {
         self.dirty.contains(&key)
     }
 
-    /// The keys whose file is behind, including deleted ones.
+    /// Returns the keys whose file is out of date, including deleted keys.
     pub(crate) fn dirty_keys(&self) -> impl Iterator<Item = ConsumerKey> {
         self.dirty.iter().copied()
     }
 
-    /// Whether any file is behind.
+    /// Whether any file is out of date.
     pub fn is_dirty(&self) -> bool {
         !self.dirty.is_empty()
     }
 
-    /// Takes the next file that is behind, if any.
+    /// Returns the next file to write or remove, if any, and marks its key as clean.
     pub fn take_dirty(&mut self) -> Option<FileChange> {
         let first = *self.dirty.first()?;
-        // A crash between the two files must not leave a group without a position.
+        // When a group's offset moves to its counterpart key, write the new file before removing
+        // the old one. Otherwise a crash in between would leave the group without an offset.
         let successor = (first.rival())
             .filter(|rival| self.dirty.contains(rival) && self.committed.contains_key(rival));
         let key = successor.unwrap_or(first);
@@ -224,12 +232,12 @@ impl ConsumerOffsets {
         })
     }
 
-    /// A write failed: its file is behind again.
+    /// Marks the file of `key` as out of date, for example after a failed write.
     pub fn mark_dirty(&mut self, key: ConsumerKey) {
         self.dirty.insert(key);
     }
 
-    /// Drops everything (purge), in memory; the caller removes the files.
+    /// Drops all offsets from memory, as in a purge. The caller removes the files.
     pub fn clear(&mut self) {
         self.committed.clear();
         self.eager.clear();
@@ -237,12 +245,12 @@ impl ConsumerOffsets {
         self.promised.clear();
     }
 
-    /// Puts a position read from its file or from a transfer; no file write follows.
+    /// Sets an offset that comes from its file or from a state transfer, without marking it dirty.
     pub fn restore(&mut self, key: ConsumerKey, offset: u64) {
         self.committed.insert(key, offset);
     }
 
-    /// Committed positions of plain consumers, ascending.
+    /// Returns the committed offsets of plain consumers, ascending by id.
     pub fn consumers(&self) -> Vec<(u32, u64)> {
         let pick = |(key, offset): (&ConsumerKey, &u64)| match key {
             ConsumerKey::Consumer(id) => Some((*id, *offset)),
@@ -251,7 +259,7 @@ impl ConsumerOffsets {
         self.committed.iter().filter_map(pick).collect()
     }
 
-    /// Committed positions of groups, ascending.
+    /// Returns the committed offsets of groups, ascending by id.
     pub fn groups(&self) -> Vec<(u32, u64)> {
         let pick = |(key, offset): (&ConsumerKey, &u64)| match key {
             ConsumerKey::Group(id) => Some((*id, *offset)),
@@ -260,7 +268,7 @@ impl ConsumerOffsets {
         self.committed.iter().filter_map(pick).collect()
     }
 
-    /// Every committed position, ascending by key.
+    /// Returns every committed offset, ascending by key.
     pub fn committed_all(&self) -> Vec<(ConsumerKey, u64)> {
         self.committed
             .iter()
@@ -268,7 +276,7 @@ impl ConsumerOffsets {
             .collect()
     }
 
-    /// Every key with a committed position.
+    /// Returns every key with a committed offset.
     pub fn keys(&self) -> Vec<ConsumerKey> {
         self.committed.keys().copied().collect()
     }

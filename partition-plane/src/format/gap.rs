@@ -1,9 +1,9 @@
-//! Gap batches: what stands in a segment in place of messages whose loss was accepted, or as a
-//! *filler* in place of skipped offsets.
+//! Builds and recognises gap batches: placeholder batches that stand for messages whose loss was
+//! accepted, or for offsets that were skipped.
 //!
-//! A gap batch is a valid batch with the bytes and offsets of what it replaces. So the segments
-//! stay contiguous, and every version can verify and transfer them. Polls skip it. Its mark is an
-//! origin timestamp that derives from the broker's, which a producer does not know.
+//! A gap batch is a valid batch with the size and the offsets of what it replaces. So the segments
+//! stay contiguous, and every version can verify and transfer them. Polls skip it. It is marked by
+//! an origin timestamp derived from the base timestamp, which a producer cannot know in advance.
 
 use std::ops::Range;
 
@@ -13,20 +13,22 @@ use biplane_wire::{BatchBuilder, BatchHeader, stamp_batch};
 use super::batch::BATCH_HEADER;
 use super::consumer_offsets::ConsumerKey;
 
-/// The consumer whose polls get gap batches too: a backup. No consumer group has this id.
+/// The key with which `biplane backup` polls. Only its polls return gap batches too. No consumer
+/// group has this id.
 pub(crate) const BACKUP: ConsumerKey = ConsumerKey::Group(u32::MAX);
+/// A gap batch has the origin timestamp `base_timestamp ^ MARK`.
 const MARK: u64 = u64::from_be_bytes(*b"\0\0\0gap!\0");
-/// Size that a gap batch aims at.
+/// The target size of one gap batch.
 const BYTES: u64 = 256 << 10;
 const HEADER: u64 = BATCH_HEADER as u64;
 const FRAME: u64 = FRAME_HEADER_SIZE as u64;
 
-/// Whether the batch in front of `bytes` is a gap batch.
+/// Whether the batch at the start of `bytes` is a gap batch.
 pub fn is_gap(bytes: &[u8]) -> bool {
     BatchHeader::over(bytes).is_some_and(|it| it.origin_timestamp() == it.base_timestamp() ^ MARK)
 }
 
-/// The smallest gap batches that cover `offsets`, with the broker time `timestamp`.
+/// Returns the smallest gap batches that cover `offsets`, with `timestamp` as their base timestamp.
 pub fn batches(
     partition: u32,
     offsets: Range<u64>,
@@ -36,13 +38,13 @@ pub fn batches(
     filling(partition, offsets, bytes, timestamp)
 }
 
-/// Bytes that [`batches`] needs for so many offsets.
+/// Returns the number of bytes that [`batches`] needs for `count` offsets.
 pub(crate) fn bytes_for(count: u64) -> u64 {
     let frames = count.saturating_mul(FRAME);
     frames.saturating_add(frames.div_ceil(BYTES) * HEADER)
 }
 
-/// Whether batches with so many messages can have so many bytes.
+/// Whether batches with `count` messages in total can have exactly `bytes` bytes.
 pub(crate) fn can_hold(bytes: u64, count: u64) -> bool {
     match count {
         0 => bytes == 0,
@@ -50,15 +52,15 @@ pub(crate) fn can_hold(bytes: u64, count: u64) -> bool {
     }
 }
 
-/// Whether so many bytes leave no room for messages at so many offsets: beside the frames they
-/// have at most the headers of half-full gap batches.
+/// Whether `bytes` is too small for `count` messages with payloads. Apart from the message headers,
+/// it then covers at most the batch headers of half-full gap batches.
 pub(crate) fn is_bare(bytes: u64, count: u64) -> bool {
     let spare = bytes.saturating_sub(count.saturating_mul(FRAME));
     spare <= count.div_ceil(Filler::COUNT / 2) * HEADER
 }
 
-/// Gap batches that cover `offsets` with exactly `bytes` bytes; none unless those
-/// [`can_hold`] them.
+/// Returns gap batches that cover `offsets` with exactly `bytes` bytes. Returns none if no batches
+/// of that size can contain so many messages.
 pub(crate) fn filling(
     partition: u32,
     mut offsets: Range<u64>,
@@ -75,6 +77,7 @@ pub(crate) fn filling(
         let padding = vec![0; usize::try_from(spare / pieces - HEADER).ok()?];
         let (mut builder, taken) = (BatchBuilder::new(), count / pieces);
         for at in 0..taken {
+            // The payload of the first message pads the batch to its size.
             let payload = if at == 0 { &padding[..] } else { &[] };
             builder.push(0, timestamp ^ MARK, payload, &[]).ok()?;
         }
@@ -86,7 +89,8 @@ pub(crate) fn filling(
     })
 }
 
-/// A segment of gap batches that no disk has: what an older peer gets in place of skipped offsets.
+/// A virtual segment of gap batches, generated as it is read. A state transfer sends it in place of
+/// skipped offsets to an older peer, which accepts only contiguous segments.
 #[derive(Debug, Clone)]
 pub(crate) struct Filler {
     pub(crate) partition: u32,
@@ -95,11 +99,14 @@ pub(crate) struct Filler {
 }
 
 impl Filler {
-    /// Messages of each batch but the last, so that the batch of any byte can be found.
+    /// The number of messages in each batch but the last. It is fixed, so that the batch at any
+    /// byte position can be computed.
     pub(crate) const COUNT: u64 = 5_000;
+    /// The size of such a batch.
     const STRIDE: u64 = HEADER + Self::COUNT * FRAME;
 
-    /// Offsets of one filler at most: a peer refuses a segment that is too large.
+    /// The maximum number of offsets in one such segment. A peer rejects a segment that is too
+    /// large.
     pub(crate) const OFFSETS_MAX: u64 = 400 * Self::COUNT;
 
     pub(crate) fn len(&self) -> u64 {
@@ -107,7 +114,7 @@ impl Filler {
         count * FRAME + count.div_ceil(Self::COUNT) * HEADER
     }
 
-    /// These bytes of it, as far as it has them.
+    /// Generates this range of the segment's bytes, up to the end of the segment.
     pub(crate) fn read(&self, bytes: Range<u64>) -> Vec<u8> {
         let batch = |number: u64| {
             let first = self.offsets.start + number * Self::COUNT;

@@ -1,4 +1,5 @@
-//! Where the segments of a partition hold [gap batches](super::gap), which count for nothing.
+//! Tracks where a partition's segments contain [gap batches](super::gap). Those are placeholders
+//! and not messages, so size limits, message counts and consumer lag must leave them out.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -7,7 +8,7 @@ use super::batch::{BATCH_HEADER, BatchHeader};
 use super::gap;
 use super::segment::Segment;
 
-/// Gap batches that follow each other in one segment.
+/// A run of consecutive gap batches in one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) bytes: Range<u64>,
@@ -23,7 +24,8 @@ impl Run {
         self.offsets.end - self.offsets.start
     }
 
-    /// Whether it stands for skipped offsets. Any other has the bytes of lost messages.
+    /// Whether the run stands for skipped offsets. Any other run replaces lost messages, and has
+    /// their size.
     pub(crate) fn is_filler(&self) -> bool {
         gap::is_bare(self.size(), self.count())
     }
@@ -35,7 +37,7 @@ impl Run {
     }
 }
 
-/// Adds the gap batch at `position` of a segment to its runs.
+/// Adds the gap batch at `position` of a segment to that segment's runs.
 pub(crate) fn push(runs: &mut Vec<Run>, position: u64, header: &BatchHeader) {
     let bytes = position..position.saturating_add(header.length);
     let offsets = header.base_offset..header.meta().next_offset();
@@ -48,12 +50,13 @@ pub(crate) fn push(runs: &mut Vec<Run>, position: u64, header: &BatchHeader) {
     }
 }
 
-/// The runs of one partition.
+/// The gap runs of one partition.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GapRuns {
-    /// Ascending.
+    /// The known runs, ascending by offset.
     runs: Vec<Run>,
-    /// Segments that may begin with a filler, and have not been read whole.
+    /// The starts of segments that may begin with gap batches for skipped offsets, and have not
+    /// been read completely.
     unmeasured: BTreeSet<u64>,
 }
 
@@ -62,11 +65,12 @@ impl GapRuns {
         self.runs.iter()
     }
 
-    /// All of them, unless some are yet to be measured.
+    /// Returns all runs, or `None` while some segment is unmeasured.
     pub(crate) fn complete(&self) -> Option<Vec<Run>> {
         self.unmeasured.is_empty().then(|| self.runs.clone())
     }
 
+    /// Returns the runs in one segment.
     pub(crate) fn of(&self, segment: &Segment) -> &[Run] {
         &self.runs[self.indexes(segment)]
     }
@@ -76,24 +80,27 @@ impl GapRuns {
         below(segment.start)..below(segment.next)
     }
 
+    /// Records that the segment at `start` may have runs that are not known yet.
     pub(crate) fn suspect(&mut self, start: u64) {
         self.unmeasured.insert(start);
     }
 
-    /// A segment has exactly those of `runs` that lie in it.
+    /// Replaces the runs of a segment with those of `runs` that lie in it.
     pub(crate) fn set(&mut self, segment: &Segment, runs: &[Run]) {
         self.unmeasured.remove(&segment.start);
         let within = runs.iter().filter(|run| run.lies_in(segment)).cloned();
         self.runs.splice(self.indexes(segment), within);
     }
 
-    /// Takes over what `other` knows of a segment that has at most grown by messages.
+    /// Copies what `other` knows about a segment. Since then the segment may have grown, but only
+    /// by real messages.
     pub(crate) fn adopt(&mut self, segment: &Segment, other: &Self) {
         self.set(segment, other.of(segment));
         self.unmeasured.extend(other.unmeasured.get(&segment.start));
     }
 
-    /// The bytes of a segment that count for a limit. In doubt none do, so that nothing goes early.
+    /// Returns the bytes of a segment that count towards a size limit. An unmeasured segment counts
+    /// as 0, so that retention removes nothing too early.
     pub(crate) fn weight(&self, segment: &Segment) -> u64 {
         if self.unmeasured.contains(&segment.start) {
             return 0;
@@ -102,13 +109,13 @@ impl GapRuns {
         segment.size.saturating_sub(gaps)
     }
 
-    /// An offset of each segment that weighs less than its size.
+    /// Returns an offset in each segment whose counted bytes are less than its size.
     pub(crate) fn lighter(&self) -> impl Iterator<Item = u64> {
         let runs = self.runs.iter().map(|run| run.offsets.start);
         runs.chain(self.unmeasured.iter().copied())
     }
 
-    /// The offset behind the last message that a segment is known to have.
+    /// Returns the offset after the last real message that a segment is known to have.
     pub(crate) fn messages_end(&self, segment: &Segment) -> Option<u64> {
         let last = self.of(segment).last();
         let last = last.filter(|run| run.offsets.end == segment.next);
@@ -116,19 +123,22 @@ impl GapRuns {
     }
 }
 
-/// Finds the runs in the bytes of a segment as they arrive. Somebody else verifies them.
+/// Finds the gap runs in the bytes of a segment as they arrive. It reads only batch headers; the
+/// caller verifies the bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Finder {
     runs: Vec<Run>,
-    /// Where the next batch begins, and what has arrived of its header.
+    /// The byte position at which the next batch begins.
     position: u64,
+    /// The part of that batch's header that has arrived.
     header: Vec<u8>,
-    /// Bytes that are yet to come before it.
+    /// The number of bytes still to come before that header.
     skip: u64,
 }
 
 impl Finder {
-    /// Continues a segment of `size` bytes that has `runs`.
+    /// Creates a finder that continues after the first `size` bytes of a segment, which contain
+    /// `runs`.
     pub(crate) fn behind(size: u64, runs: &[Run]) -> Self {
         Self {
             runs: runs.to_vec(),
@@ -137,7 +147,7 @@ impl Finder {
         }
     }
 
-    /// The runs without a batch that has only begun to arrive behind `segment`.
+    /// Returns the runs within `segment`. That leaves out a batch that has only partly arrived.
     pub(crate) fn runs_in(&self, segment: &Segment) -> Vec<Run> {
         let begun = self
             .runs
@@ -150,6 +160,7 @@ impl Finder {
         begun.map(cut).collect()
     }
 
+    /// Processes the next bytes of the segment, which need not end at a batch boundary.
     pub(crate) fn feed(&mut self, mut bytes: &[u8]) {
         while self.skip < bytes.len() as u64 {
             bytes = &bytes[std::mem::take(&mut self.skip) as usize..];

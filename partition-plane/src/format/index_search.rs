@@ -1,5 +1,8 @@
-//! Finding a message in an index file, page by page. The file has no checksum, so the result is a
-//! hint that a reader checks against the batch it finds.
+//! Searches a segment's index file for the entry nearest to a message, one page at a time, so that
+//! a reader need not load the whole index. It does no I/O: the caller performs each read.
+//!
+//! The file has no checksum, so the result is only a hint. The caller checks it against the batch
+//! that it finds there.
 
 use std::ops::Range;
 
@@ -10,30 +13,33 @@ use super::poll::Start;
 use super::segments::{INDEX_ENTRY_BYTES, INDEX_STRIDE, IndexEntry, Location, Segment};
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_BYTES as u64;
-/// Entries of one read.
+/// The number of entries in one read.
 const PAGE_ENTRIES: u64 = 4096 / ENTRY_BYTES;
-/// Reads that take the offsets for evenly spread. Later ones halve what is left.
+/// The number of reads that use interpolation search, which assumes evenly spread offsets. Later
+/// reads use binary search.
 const GUESSES: u32 = 2;
 
+/// A search in progress. The caller alternates `read` and `feed`.
 #[derive(Debug, Clone)]
 pub(crate) struct IndexSearch {
-    /// Start of the segment.
+    /// The start offset of the segment.
     pub(crate) segment: u64,
     /// The segment's next offset, its newest timestamp and its size.
     end: IndexEntry,
     wanted: Start,
-    /// The closest entries so far: one at or before the message, and one behind it.
+    /// The closest entry so far at or before the wanted message.
     pub(crate) before: IndexEntry,
+    /// The closest entry so far after the wanted message.
     pub(crate) behind: IndexEntry,
-    /// Numbers of the entries that may be closer.
+    /// The numbers of the entries that may be closer.
     left: Range<u64>,
     reads: u32,
-    /// The file ends too early, or has an entry that cannot be.
+    /// Whether the file ends too early, or has an impossible entry.
     pub(crate) is_bad: bool,
 }
 
 impl IndexSearch {
-    /// `None` if memory has the entries around `location`.
+    /// Starts a search. Returns `None` if the entries around `location` are already in memory.
     pub(crate) fn new(segment: &Segment, location: Location, wanted: Start) -> Option<Self> {
         let end = IndexEntry {
             offset: segment.next,
@@ -52,7 +58,7 @@ impl IndexSearch {
         })
     }
 
-    /// The next read; `None` when the search is over.
+    /// Returns the next read, or `None` when the search is over.
     pub(crate) fn read(&self, paths: &Paths) -> Option<DiskOp> {
         let is_near = self.behind.position - self.before.position <= INDEX_STRIDE;
         let is_first = matches!(self.wanted, Start::Offset(offset) if offset <= self.before.offset);
@@ -64,6 +70,7 @@ impl IndexSearch {
         })
     }
 
+    /// Returns the numbers of the entries to read next.
     fn page(&self) -> Range<u64> {
         let count = self.left.end - self.left.start;
         let middle = match self.wanted {
@@ -78,11 +85,12 @@ impl IndexSearch {
         first..first + len
     }
 
-    /// The bytes of that read.
+    /// Narrows the search with the bytes of the last read.
     pub(crate) fn feed(&mut self, bytes: &[u8]) {
         let page = self.page();
         let entries = IndexEntry::decode_all(bytes);
-        // An offset that is too high would end every search for a later one.
+        // Report unsorted entries: one whose offset is too high would end every search for a later
+        // offset.
         self.is_bad |= !entries.is_sorted_by(|entry, next| {
             entry.offset < next.offset && entry.position < next.position
         });
@@ -112,7 +120,7 @@ impl IndexSearch {
             match (is_between, is_behind) {
                 (true, true) => self.behind = entry,
                 (true, false) => self.before = entry,
-                // Memory has the last entries too, and the first is known.
+                // Neither case is an error: memory also has the last entries, and entry 0 is known.
                 (false, true) => {}
                 (false, false) => self.is_bad |= number > 0,
             }
@@ -131,7 +139,7 @@ mod tests {
     use super::*;
     use crate::format::segments::BatchMeta;
 
-    /// Of 1 GiB, with far more messages in its first batches, and its index file.
+    /// Returns a segment of 1 GiB, with far more messages in its first batches, and its index file.
     fn uneven() -> (Segment, Vec<u8>) {
         let mut segment = Segment::empty(1_000);
         for number in 1..=16_384 {

@@ -1,10 +1,12 @@
-//! The two files that spare a start from reading the segments, and that tell damage from a write
-//! that never reached the disk.
+//! Encodes and decodes the segment manifest: the files `segments.end` and `segments.table`. They
+//! record which bytes of the segments are synced. So startup need not read all segments, and can
+//! tell damage from a write that never reached the disk.
 //!
-//! Both state only what was synced before they were written. So neither has to be durable itself:
-//! an older or a missing one only makes the next start read more.
+//! Both files state only what was synced before they were written. So neither has to be durable
+//! itself: an outdated or missing file only makes the next startup read more.
 //!
-//! An earlier build passes over the sums in them, and voids those whenever it writes the file.
+//! Earlier builds ignore the segment sums in these files, and invalidate them whenever they write
+//! the file. A *word* here is a little-endian `u64`.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_wire::Op;
@@ -16,45 +18,49 @@ use super::paths::{self, Paths};
 use super::segments::{IndexEntry, Segment};
 use crate::format::removal;
 
-/// File of the [`End`]. It is created empty together with the first segment.
+/// The name of the *end file*. It is created empty, together with the first segment.
 pub(crate) const END_NAME: &str = "segments.end";
-/// File of the [`Table`].
+/// The name of the file that lists the sealed segments.
 pub(crate) const TABLE_NAME: &str = "segments.table";
 
-/// Distance between the two slots of an end file: a torn write of one spares the other.
+/// The distance between the two slots of the end file. They are written alternately, so that a torn
+/// write of one leaves the other intact.
 const SLOT_BYTES: usize = 4096;
-/// Longest end file.
+/// The maximum size of the end file.
 pub(crate) const END_BYTES_MAX: u64 = 2 * SLOT_BYTES as u64;
-/// Longest table: about ten million segments.
+/// The maximum size of the table, enough for about ten million segments.
 pub(crate) const TABLE_BYTES_MAX: u64 = 1 << 30;
 
 const END_MAGIC: u64 = u64::from_le_bytes(*b"biplend1");
 const TABLE_MAGIC: u64 = u64::from_le_bytes(*b"bipltab1");
-/// Marks the words of the gap runs, and stands alone in front of them. They follow the damaged
-/// segments, where an earlier build ignores what names no segment, and does not write it again.
+/// The tag bit of the words that encode gap runs. One word with only this bit precedes them. They
+/// extend the list of damaged segments, in which an earlier build ignores and drops every word that
+/// names no segment.
 const RUN_MARK: u64 = 1 << 63;
-/// Marks the two words for the sum of each sealed segment, which have half of it each. They stand
-/// between the damaged segments and the gap runs.
+/// The tag bit of the two words that each carry half of a sealed segment's sum. They come between
+/// the damaged segments and the gap runs.
 const SUM_MARK: u64 = 1 << 62;
-/// In such a word: the sum is not known.
+/// The bit in such a word that says that the sum is unknown.
 const NO_SUM: u64 = 1 << 32;
-/// Of what follows the record in a slot of the end file. The record seeds its checksum.
+/// The magic number of the extension that follows the record in a slot of the end file. It has the
+/// sum and the scrub position, and its checksum is seeded with a hash of the record.
 const ANNEX_MAGIC: u64 = u64::from_le_bytes(*b"biplsum1");
 const ANNEX_WORDS: usize = 6;
-/// Of the op of the synced checkpoint, which follows that annex and has the same seed.
+/// The magic number of a second extension, with the op of the synced checkpoint. It follows the
+/// first and has the same seed.
 const CHECKPOINT_MAGIC: u64 = u64::from_le_bytes(*b"biplchk1");
 const CHECKPOINT_WORDS: usize = 3;
-/// Stands behind the damaged segments of a table whose keys [are exact](Table::has_exact_keys).
+/// A word after the damaged segments that encodes `has_exact_keys`.
 const EXACT_KEYS_MARK: u64 = SUM_MARK - 1;
 pub(super) const SUMMARY_WORDS: usize = 9;
 const END_WORDS: usize = 5 + SUMMARY_WORDS + 1;
 
-/// How far the scrub has come in a partition. The default is that it has never been there.
+/// How far the scrub has come in a partition. The default means that it has never run there.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ScrubPlace {
-    /// When that pass began, in microseconds since the epoch.
+    /// The time at which the pass began, in microseconds since the Unix epoch.
     pub(crate) began: u64,
-    /// It has verified the segments that start below this offset.
+    /// The pass has verified the segments that start below this offset.
     pub(crate) below: u64,
 }
 
@@ -71,36 +77,36 @@ impl ScrubPlace {
     }
 }
 
-/// Where the segments begin and end.
+/// The content of `segments.end`: where the segments begin, and how far they are synced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct End {
-    /// Counts the writes of the file.
+    /// The number of this write of the file. It selects the slot.
     pub(crate) sequence: u64,
     /// See [`RecoveryOptions::page_cache_id`](crate::RecoveryOptions::page_cache_id).
     pub(crate) page_cache_id: u64,
-    /// Start of the oldest segment. Retention has taken what is below.
+    /// The start of the oldest segment. Retention has removed everything below it.
     pub(crate) first: u64,
-    /// Offset after the last message that was written, synced or not.
+    /// The offset after the last message that was written, synced or not.
     pub(crate) written: u64,
-    /// The synced part of a segment. All segments before it are synced whole.
+    /// The synced part of a segment. All earlier segments are completely synced.
     pub(crate) synced: Segment,
-    /// Of that part.
+    /// The sum of that synced part, if it is known.
     pub(crate) sum: Option<u64>,
     pub(crate) scrubbed: ScrubPlace,
-    /// The file `checkpoints` has a synced entry of this op or a later one. Zero if that is
+    /// The file `checkpoints` has a synced entry for this op or a later one. Zero if that is
     /// unknown.
     pub(crate) checkpoint_op: Op,
 }
 
 impl End {
-    /// The write into the slot of its sequence number.
+    /// Returns the write of this record into the slot that its sequence number selects.
     pub(crate) fn write(&self, paths: &Paths, revision: u64, sync: bool) -> DiskOp {
         let data = vec![Chunk::from(self.encode(revision))];
         let position = self.sequence % 2 * SLOT_BYTES as u64;
         paths::write(paths.end(), position, data, sync)
     }
 
-    /// The bytes of its slot.
+    /// Encodes the content of one slot.
     pub(crate) fn encode(&self, revision: u64) -> Vec<u8> {
         let head = [self.sequence, self.page_cache_id, self.first, self.written];
         let words = head.into_iter().chain(summary_words(&self.synced));
@@ -116,7 +122,7 @@ impl End {
         bytes
     }
 
-    /// The newer intact slot of a file.
+    /// Decodes the newest intact slot of the file.
     pub(crate) fn decode(bytes: &[u8], revision: u64) -> Option<Self> {
         let slot = |slot: &[u8]| {
             let (record, behind) = slot.split_at_checked(END_WORDS * 8)?;
@@ -149,20 +155,21 @@ impl End {
     }
 }
 
-/// What a partition's directory should hold.
+/// The content of `segments.table`: what a partition's folder should contain.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     /// The sealed segments, ascending.
     pub(crate) sealed: Vec<Segment>,
-    /// Of each of those. An earlier build has written none.
+    /// The sum of each sealed segment. A table from an earlier build has none.
     pub(crate) sums: Vec<Option<u64>>,
-    /// Starts of the segments in which damage was found.
+    /// The starts of the segments in which damage was found.
     pub(crate) damaged: Vec<u64>,
-    /// `None` unless all fillers are among them.
+    /// The gap runs, or `None` if some runs for skipped offsets may be missing from the list.
     pub(crate) gap_runs: Option<Vec<Run>>,
     /// The consumer offsets that have a file.
     pub(crate) keys: Vec<ConsumerKey>,
-    /// Each of them has its file or a tombstone, also after a crash.
+    /// Whether every listed key has its file or a tombstone, even after a crash. A missing file is
+    /// then damage.
     pub(crate) has_exact_keys: bool,
 }
 
@@ -220,15 +227,15 @@ impl Table {
         })
     }
 
-    /// Tells one encoded table from another; 0 for one that says nothing.
+    /// Returns a value that tells one encoded table from another, or 0 for an empty table.
     pub(crate) fn fingerprint(&self, encoded: &[u8]) -> u64 {
         let checksum = encoded.last_chunk().filter(|_| *self != Self::default());
         checksum.map_or(0, |bytes| u64::from_le_bytes(*bytes))
     }
 }
 
-/// Takes back, durably, all that the two files say. It precedes every change of the segments
-/// other than appending and retention.
+/// Returns the disk ops that durably clear both files. They must precede every change of the
+/// segments other than appending and retention.
 pub(crate) fn reset(paths: &Paths) -> [DiskOp; 2] {
     [
         removal::discard(paths.file(TABLE_NAME)),
@@ -236,7 +243,8 @@ pub(crate) fn reset(paths: &Paths) -> [DiskOp; 2] {
     ]
 }
 
-/// Creates the end file. Its name is durable with the next sync of the directory.
+/// Returns the disk op that creates the empty end file. The next sync of the directory makes its
+/// name durable.
 pub(crate) fn create(paths: &Paths) -> DiskOp {
     paths::write(paths.end(), 0, Vec::new(), false)
 }
@@ -251,6 +259,7 @@ fn sum_of(words: &[u64]) -> Option<u64> {
     (high & NO_SUM == 0).then_some(high << 32 | low & u64::from(u32::MAX))
 }
 
+/// Encodes the summary of a segment: its totals and its last index entry.
 pub(super) fn summary_words(segment: &Segment) -> [u64; SUMMARY_WORDS] {
     let last = segment.index.last();
     let last = last.map_or([0; 3], |it| [it.offset, it.timestamp, it.position]);
@@ -267,6 +276,7 @@ pub(super) fn summary_words(segment: &Segment) -> [u64; SUMMARY_WORDS] {
     ]
 }
 
+/// Decodes the result of `summary_words`.
 pub(super) fn summary_of(words: &[u64]) -> Option<Segment> {
     let (&[start, size, next, max_timestamp, index_size, digest], last) =
         words.split_first_chunk()?;
@@ -289,7 +299,8 @@ pub(super) fn summary_of(words: &[u64]) -> Option<Segment> {
     })
 }
 
-/// The checksum is seeded with the revision, so a file of another incarnation does not verify.
+/// Encodes a magic number, the words and a checksum. The checksum is seeded with the revision, so
+/// that a file of another incarnation does not verify.
 pub(super) fn seal(magic: u64, words: impl Iterator<Item = u64>, revision: u64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity((END_WORDS + ANNEX_WORDS) * 8);
     append_sealed(&mut bytes, magic, words, revision);
@@ -304,6 +315,7 @@ fn append_sealed(bytes: &mut Vec<u8>, magic: u64, words: impl Iterator<Item = u6
     bytes.extend_from_slice(&checksum.to_le_bytes());
 }
 
+/// Returns the words of such a record, if its checksum and magic number match.
 pub(super) fn unseal(magic: u64, bytes: &[u8], revision: u64) -> Option<Vec<u64>> {
     let (body, checksum) = bytes.split_last_chunk::<8>()?;
     if xxh3_64_with_seed(body, revision) != u64::from_le_bytes(*checksum) {

@@ -1,8 +1,10 @@
-//! The operations that a primary puts into a partition's log for the log's own sake.
+//! Markers: the control ops that a primary puts into a partition's log, so that all replicas purge,
+//! roll a segment or drop segments at the same op.
 //!
-//! The replica protocol has none for that. So each is the server's own delete of the offset of a
-//! consumer group that cannot exist, with its argument as the request number. On a replica that
-//! does not know it, Apache Iggy included, that changes nothing (chapter 06 section 10.3).
+//! The replica protocol has no operation for this. So a marker is encoded as a delete, by the
+//! server itself, of the offset of a consumer group that cannot exist. The marker's argument is the
+//! request number. A replica that does not know markers, Apache Iggy included, deletes a missing
+//! offset, which changes nothing (spec chapter 06 section 10.3).
 
 use biplane_wire::{
     ClientId, FrameBuffer, GroupId, Message, Operation, PrepareHeader, RequestNumber,
@@ -18,33 +20,36 @@ const PURGE: ConsumerKey = ConsumerKey::Group(u32::MAX);
 const NO_OP: ConsumerKey = ConsumerKey::Group(u32::MAX - 1);
 const RETENTION: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);
 const JUMP: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
-/// The request number of a roll.
+/// The request number that marks a roll.
 const ROLL: u64 = 1 << 63;
 
-/// Its place in the log says which purge generation its offsets are of.
+/// A control op. Offsets in it belong to the purge generation that is current at its op.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Marker {
-    /// What stands at or below it has no effect, and what stands above it starts at offset 0.
-    /// Replicas learn of a purge from metadata at different times, and must start over at one op.
+    /// Discards the effect of all earlier ops; later messages start at offset 0. Replicas learn of
+    /// a purge from metadata at different times, but must all start over at the same op.
     Purge { generation: u64 },
-    /// It only takes up an op.
+    /// Uses up an op number, and has no other effect.
     NoOp,
-    /// The segments that lie wholly below the offset go, unless a stored offset holds them.
+    /// Removes the segments that lie wholly below the offset, unless a consumer offset retains
+    /// them.
     Drop { below: u64 },
-    /// If the very next op is a batch, it begins a new segment. So a replica needs nothing but the
-    /// header of its applied op, which checkpoints and state transfers carry.
+    /// If the very next op is a batch, that batch begins a new segment. To know this, a replica
+    /// needs only the header of its applied op, which checkpoints and state transfers carry.
     Roll,
-    /// The messages go on at this offset, a lease behind those that a loss may have taken.
+    /// Continues the messages at this offset, one offset lease beyond the previous end. This avoids
+    /// reusing the offsets of messages that may have been lost.
     Jump { to: u64 },
 }
 
 impl Marker {
-    /// The marker that a prepare is.
+    /// Decodes the marker in a prepare, if it is one.
     pub(crate) fn of(header: &PrepareHeader, body: &[u8]) -> Option<Self> {
         is_own_delete(header.operation(), header.client())
             .then(|| Self::decode(header.request(), body))?
     }
 
+    /// Decodes the marker in a request, if it is one.
     pub(crate) fn of_request(header: &RoutedRequestHeader, body: &[u8]) -> Option<Self> {
         is_own_delete(header.operation(), header.client())
             .then(|| Self::decode(header.request(), body))?
@@ -62,7 +67,7 @@ impl Marker {
         }
     }
 
-    /// The request that proposes it.
+    /// Builds the request that proposes this marker.
     pub(crate) fn frame(self, group: GroupId) -> FrameBuffer {
         let (key, number) = match self {
             Self::Purge { generation } => (PURGE, generation),
@@ -74,7 +79,7 @@ impl Marker {
         own_request::frame(group, number, key, None)
     }
 
-    /// The generation that a prepare begins, if it is a purge.
+    /// Returns the new generation if `prepare` is a purge marker.
     pub(crate) fn purge_generation(prepare: &Message) -> Option<u64> {
         match Self::of(prepare.header(), prepare.body())? {
             Self::Purge { generation } => Some(generation),
@@ -82,12 +87,13 @@ impl Marker {
         }
     }
 
-    /// A roll is the one marker that shows without its body.
+    /// Whether a prepare is a roll. It is the only marker that can be recognised by its header
+    /// alone.
     pub(crate) fn is_roll(header: &PrepareHeader) -> bool {
         is_own_delete(header.operation(), header.client()) && header.request().0 == ROLL
     }
 
-    /// The prepare of a roll, of which a restart has left only the header.
+    /// Rebuilds the prepare of a roll from its header, which is all that remains after a restart.
     pub(crate) fn restore_roll(header: &PrepareHeader) -> Option<Message> {
         Self::is_roll(header)
             .then(|| Message::from_parts(*header, Self::Roll.frame(header.group()).body()))

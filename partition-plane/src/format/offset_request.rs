@@ -1,19 +1,21 @@
-//! The bodies of StoreConsumerOffset and DeleteConsumerOffset (chapter 06 section 10.1).
+//! Encodes and decodes the bodies of `StoreConsumerOffset` and `DeleteConsumerOffset` (spec chapter
+//! 06 section 10.1).
 //!
-//! A replicated body is the client's body unchanged, so every replica decodes the same bytes;
-//! stream, topic and partition in it are skipped, the group of the header says where it belongs.
+//! A prepare carries the client's body unchanged, so every replica decodes the same bytes. The
+//! decoder skips the stream, topic and partition in the body, because the group in the header
+//! already identifies the partition.
 
 use biplane_wire::{Operation, PartitionKey, xxh32};
 
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::status;
 
-/// What a store or delete asks for.
+/// A decoded store or delete of a consumer offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OffsetRequest {
-    /// Whose position.
+    /// The consumer or group.
     pub key: ConsumerKey,
-    /// The new position; `None` for a delete.
+    /// The new offset; `None` for a delete.
     pub offset: Option<u64>,
 }
 
@@ -28,7 +30,8 @@ const NUMERIC: u8 = 1;
 const STRING: u8 = 2;
 
 impl OffsetRequest {
-    /// The offset request a body holds, or `None` for SendMessages.
+    /// Decodes the body of a partition request. Returns `None` for `SendMessages`, and the status
+    /// `INVALID_COMMAND` for a bad body or any other operation.
     pub(crate) fn of(operation: Operation, body: &[u8]) -> Result<Option<Self>, u32> {
         match operation {
             Operation::SendMessages => Ok(None),
@@ -40,11 +43,11 @@ impl OffsetRequest {
         }
     }
 
-    /// Decodes the body of `operation`, which is one of the two.
+    /// Decodes the body of `operation`, which must be a store or a delete.
     ///
     /// # Errors
     ///
-    /// When a field is truncated, of an unknown kind, or the acknowledgement level is undefined.
+    /// If a field is truncated or of an unknown kind, or the acknowledgement level is undefined.
     pub fn decode(operation: Operation, body: &[u8]) -> Result<Self, OffsetRequestError> {
         Self::parse(operation, body).ok_or(OffsetRequestError)
     }
@@ -57,6 +60,7 @@ impl OffsetRequest {
             KIND_GROUP => ConsumerKey::Group(id),
             _ => return None,
         };
+        // Skip the stream, the topic and the optional partition id.
         let (_, rest) = identifier(rest)?;
         let (_, rest) = identifier(rest)?;
         let (_, rest) = rest.split_first_chunk::<5>()?;
@@ -67,6 +71,7 @@ impl OffsetRequest {
             }
             _ => (None, rest),
         };
+        // The last field is the acknowledgement level.
         match rest.first()? {
             0 | 1 => Some(Self { key, offset }),
             _ => None,
@@ -74,7 +79,7 @@ impl OffsetRequest {
     }
 }
 
-/// A numeric identifier, or the hash a named consumer is stored under.
+/// Decodes an identifier: a number, or a name, which is hashed. Also returns the remaining bytes.
 fn identifier(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let ([kind, len], rest) = bytes.split_first_chunk::<2>()?;
     let (value, rest) = rest.split_at_checked(usize::from(*len))?;
@@ -86,7 +91,7 @@ fn identifier(bytes: &[u8]) -> Option<(u32, &[u8])> {
     Some((id, rest))
 }
 
-/// The body of a store or, without an offset, of a delete that this server makes itself.
+/// Encodes the body of a store that the server submits itself or, without an offset, of a delete.
 pub fn encode(key: ConsumerKey, partition: PartitionKey, offset: Option<u64>) -> Vec<u8> {
     let mut out = Vec::with_capacity(33);
     let mut numeric = |prefix: Option<u8>, id: u32| {

@@ -1,4 +1,6 @@
-//! Requests that the server submits itself: auto-commits, deletes of offsets, and markers.
+//! Builds the requests that the server submits itself, without a client: auto-commits, deletes of
+//! consumer offsets, and markers. They go through the log like client requests, so that every
+//! replica applies them.
 
 use biplane_wire::{
     ClientId, Command, FrameBuffer, GroupId, HEADER_SIZE, Operation, RequestNumber,
@@ -8,12 +10,12 @@ use biplane_wire::{
 use super::consumer_offsets::ConsumerKey;
 use super::offset_request;
 
-/// The client id of stores that a poll with auto-commit submits.
+/// The client id of these requests, including the stores that a poll with auto-commit submits.
 pub const AUTO_COMMIT_CLIENT: u128 = u128::MAX;
-/// Token of these requests; drivers do not use it.
+/// The token of these requests. Hosts do not use this value.
 pub(crate) const OWN_TOKEN: u64 = u64::MAX;
 
-/// A store of `offset` under `key` or, without an offset, a delete.
+/// Builds a request that stores `offset` under `key` or, without an offset, deletes the key.
 pub(crate) fn frame(
     group: GroupId,
     number: u64,

@@ -1,12 +1,14 @@
-//! The file `owner`, which names the partition that has written a folder.
+//! The file `owner`, which names the partition that a folder belongs to. Partition ids are reused,
+//! so the folder's path alone does not identify the partition.
 //!
 //! ```text
 //!   created revision 8 | created at 8 | id of the history, or 0, 8 | XXH3 8
 //! ```
 //!
-//! A new folder syncs it before it gets messages, because only this file can prove after a crash
-//! that the folder's partition was deleted. The write may fail, so that it keeps no node from
-//! starting on a full disk. A missing or damaged file is written after the next opening.
+//! A new folder syncs this file before it receives messages, because after a crash only this file
+//! can prove that the folder's partition was deleted. The write is allowed to fail, so that a full
+//! disk does not keep a node from starting. A missing or damaged file is rewritten after the
+//! partition next opens.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_wire::xxh3;
@@ -17,15 +19,19 @@ use crate::config::history::{History, Kinship};
 pub(crate) const FILE_NAME: &str = "owner";
 pub(crate) const FILE_BYTES: u64 = 32;
 
+/// The content of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Owner {
+    /// The metadata revision that created the partition.
     pub(crate) revision: u64,
-    /// Tells the partitions of equal revision apart that forks of one history have created.
+    /// The creation time. It distinguishes partitions that two forks of one history have created at
+    /// the same revision.
     pub(crate) created_at: u64,
     pub(crate) history_id: Option<u64>,
 }
 
 impl Owner {
+    /// Compares the owner's cluster history with the one that has this id.
     pub(crate) fn kinship(self, history_id: Option<u64>) -> Kinship {
         History::with_id(self.history_id).compare(History::with_id(history_id))
     }
@@ -35,11 +41,13 @@ impl Owner {
             && self.kinship(other.history_id) != Kinship::Other
     }
 
+    /// Returns a synced write of the file.
     pub(crate) fn write(self, paths: &Paths) -> DiskOp {
         paths::write(paths.file(FILE_NAME), 0, self.encode(), true)
     }
 
-    /// For all folders of a node in turn, whose flushes must not wait for thousands of syncs.
+    /// Returns an unsynced write, for updating all folders of a node in turn. Their flushes must
+    /// not wait for thousands of syncs.
     pub(crate) fn write_unsynced(self, paths: &Paths) -> DiskOp {
         paths::write(paths.file(FILE_NAME), 0, self.encode(), false)
     }
@@ -62,6 +70,7 @@ impl Owner {
     }
 }
 
+/// Whether `op` writes an `owner` file.
 pub(crate) fn is_write(op: &DiskOp) -> bool {
     matches!(op, DiskOp::Write { path, .. } if path.name() == FILE_NAME)
 }

@@ -1,5 +1,5 @@
-//! Names of one partition's files below the data folder (chapter 06 section 14.1), and the disk
-//! operations on them that several machines need.
+//! Builds the paths of a partition's files, relative to the data folder (spec chapter 06 section
+//! 14.1), and the disk ops on them that several modules need. Nothing here performs I/O.
 
 use std::sync::OnceLock;
 
@@ -19,32 +19,35 @@ pub(crate) const OFFSETS: &str = "offsets";
 pub(crate) const CONSUMERS: &str = "offsets/consumers";
 /// Folder of the offsets of groups.
 pub(crate) const GROUPS: &str = "offsets/groups";
-/// Suffix of files of an unfinished transfer.
+/// Suffix of the files that an unfinished state transfer is filling.
 pub(crate) const STAGING: &str = ".staging";
 
 /// Suffix of a deleted offset file that `segments.table` may still list.
 pub(crate) const TOMBSTONE: &str = ".deleted";
 
-/// A file that is there while transferred state takes the place of what was, for a restart.
+/// A file that exists while transferred state is being installed. It tells a restart that the
+/// install did not finish.
 pub(crate) const INSTALL_MARK: &str = "install.begun";
 
-/// How often the node had replaced the partition's folder when it made this one.
+/// The file that says how often the node had replaced the partition's folder when it created this
+/// one.
 pub(crate) const REFILLS: &str = "refills";
-/// What the last stop knew of the sends of 0.12 sessions.
+/// The file in which a clean stop saves what it knew about the sends of protocol 0.12 sessions, to
+/// recognise their retries.
 pub(crate) const RECEIPTS: &str = "receipts";
 
 /// Paths of one partition.
 #[derive(Debug, Clone)]
 pub(crate) struct Paths {
     dir: DiskPath,
-    /// A single node writes it for every send.
+    /// The cached path of `segments.end`, which a single node writes for every send.
     end: OnceLock<DiskPath>,
-    /// A node of a cluster writes it for every flush.
+    /// The cached path of `checkpoints`, which a cluster node writes for every flush.
     checkpoints: OnceLock<DiskPath>,
 }
 
 impl Paths {
-    /// Paths of the partition `key`.
+    /// Returns the paths of the partition `key`.
     pub(crate) fn new(key: PartitionKey) -> Self {
         let PartitionKey {
             stream,
@@ -59,45 +62,46 @@ impl Paths {
         }
     }
 
-    /// The partition folder.
+    /// Returns the partition folder.
     pub(crate) fn dir(&self) -> &DiskPath {
         &self.dir
     }
 
-    /// The folder that holds it and its quarantined predecessors.
+    /// Returns the folder that contains the partition folder and its quarantine folders.
     pub(crate) fn parent(&self) -> DiskPath {
         self.dir
             .parent()
             .expect("a partition folder lies in another")
     }
 
-    /// Where damaged content goes: a sibling folder numbered `n`.
+    /// Returns quarantine folder number `n`: a sibling folder that receives damaged content.
     pub(crate) fn fenced(&self, n: u64) -> DiskPath {
         self.dir
             .with_suffix(&format!(".fenced.{n}"))
             .expect("a suffix of allowed characters")
     }
 
-    /// The folder that takes the place of a quarantined one. It is complete before the old one
-    /// moves, so the persisted views survive a crash in between.
+    /// Returns the folder that replaces a quarantined partition folder. It is complete before the
+    /// old one moves, so the persisted views survive a crash in between.
     pub(crate) fn successor(&self) -> DiskPath {
         self.dir
             .with_suffix(".next")
             .expect("a suffix of allowed characters")
     }
 
+    /// Returns the file that keeps redo writes while this partition's folder is missing.
     pub(crate) fn kept_writes(&self) -> DiskPath {
         kept_writes(&self.dir)
     }
 
-    /// A file or folder in the partition folder.
+    /// Returns the path of a file or folder in the partition folder.
     pub(crate) fn file(&self, name: &str) -> DiskPath {
         self.dir
             .join(name)
             .expect("names of this crate are allowed")
     }
 
-    /// The file that tells where the segments end.
+    /// Returns the path of `segments.end`.
     pub(crate) fn end(&self) -> DiskPath {
         self.end.get_or_init(|| self.file(ledger::END_NAME)).clone()
     }
@@ -107,32 +111,32 @@ impl Paths {
         self.checkpoints.get_or_init(spell).clone()
     }
 
-    /// Log file of the segment that starts at `start`.
+    /// Returns the log file of the segment that starts at `start`.
     pub(crate) fn log(&self, start: u64) -> DiskPath {
         self.file(&segments::log_name(start))
     }
 
-    /// Index file of the segment that starts at `start`.
+    /// Returns the index file of the segment that starts at `start`.
     pub(crate) fn index(&self, start: u64) -> DiskPath {
         self.file(&segments::index_name(start))
     }
 
-    /// Offset file of `key`.
+    /// Returns the offset file of `key`.
     pub(crate) fn offset(&self, key: ConsumerKey) -> DiskPath {
         self.file(&key.file())
     }
 
-    /// The name that this file has from its deletion until no table lists it.
+    /// Returns the name that a deleted offset file has until `segments.table` no longer lists it.
     pub(crate) fn tombstone(&self, key: ConsumerKey) -> DiskPath {
         self.file(&(key.file() + TOMBSTONE))
     }
 
-    /// Log and index file of the segment that starts at `start`.
+    /// Returns the log and index file of the segment that starts at `start`.
     pub(crate) fn segment(&self, start: u64) -> [DiskPath; 2] {
         [self.log(start), self.index(start)]
     }
 
-    /// The same while a state transfer fills them.
+    /// Returns the staging names that these two files have while a state transfer fills them.
     pub(crate) fn staged(&self, start: u64) -> [DiskPath; 2] {
         [segments::log_name(start), segments::index_name(start)]
             .map(|name| self.file(&(name + STAGING)))
@@ -146,7 +150,7 @@ impl Paths {
         sync_dir(self.dir.clone())
     }
 
-    /// Creates the empty segment at `start`, durably.
+    /// Returns the ops that durably create an empty segment at `start`.
     pub(crate) fn create_segment(&self, start: u64) -> [DiskOp; 3] {
         let [log, index] = self
             .segment(start)
@@ -154,13 +158,13 @@ impl Paths {
         [log, index, self.sync_dir()]
     }
 
-    /// Records that the purge of this generation begins at `op`.
+    /// Returns the op that records that the purge of this generation begins at `op`.
     pub(crate) fn begin_purge(&self, generation: u64, op: Op, revision: u64) -> DiskOp {
         let floor = Floor::at(generation, op).encode(revision);
         replace(self.file(purge_record::FLOOR_NAME), floor)
     }
 
-    /// Records that the files have seen the purge of this generation, which took place at `op`.
+    /// Returns the ops that record that the purge of this generation, at `op`, has finished.
     pub(crate) fn record_purge(&self, generation: u64, op: Op, revision: u64) -> [DiskOp; 2] {
         let bytes = purge_record::encode(generation, revision);
         let floor = Floor::at(generation, op).encode_finished(revision);
@@ -170,7 +174,8 @@ impl Paths {
         ]
     }
 
-    /// Writes the file of a consumer offset.
+    /// Returns the op that writes the file of a consumer offset: an atomic replacement with `sync`,
+    /// and otherwise an unsynced write in place.
     pub(crate) fn write_offset(&self, key: ConsumerKey, offset: u64, sync: bool) -> DiskOp {
         let bytes = consumer_offsets::encode_file(offset);
         let (path, data) = (self.offset(key), vec![Chunk::Bytes(bytes.into())]);
@@ -185,7 +190,8 @@ pub(crate) fn kept_folder() -> DiskPath {
     DiskPath::new("kept-writes").expect("letters and a dash")
 }
 
-/// Where writes of the redo files wait while the partition folder `dir` is missing.
+/// Returns the file that keeps writes from the redo files while the partition folder `dir` is
+/// missing.
 pub(crate) fn kept_writes(dir: &DiskPath) -> DiskPath {
     let name = dir.as_str().replace('/', "-");
     kept_folder().join(&name).expect("the parts of a path")
@@ -193,18 +199,20 @@ pub(crate) fn kept_writes(dir: &DiskPath) -> DiskPath {
 
 pub(crate) const KEPT_MARKER_SUFFIX: &str = ".kept";
 
-/// The file that says that these kept writes exist. It lies outside their folder.
+/// Returns the marker file that records that these kept writes exist. It lies outside their folder,
+/// so that the loss of that folder is noticed.
 pub(crate) fn kept_marker(kept_writes: &DiskPath) -> DiskPath {
     let name = format!("{}{KEPT_MARKER_SUFFIX}", kept_writes.name());
     DiskPath::new(&name).expect("a part of a path")
 }
 
-/// Whether `path` is the log of a segment in a quarantine directory.
+/// Whether `path` is the log of a segment in a quarantine folder.
 pub(crate) fn is_fenced_segment(path: &DiskPath) -> bool {
     path.as_str().contains(".fenced.") && path.name().ends_with(".log")
 }
 
-/// Where in the quarantine directory `fenced` the bytes of `file` from `position` on are kept.
+/// Returns the file in the quarantine folder `fenced` for a copy of the bytes of `file` from
+/// `position` on.
 pub(crate) fn excerpt(fenced: &DiskPath, file: &str, position: u64) -> DiskPath {
     let name = format!("{}.{position}", file.replace('/', "-"));
     fenced.join(&name).expect("names of this crate are allowed")
@@ -224,7 +232,8 @@ pub(crate) fn replace(path: DiskPath, bytes: impl Into<Vec<u8>>) -> DiskOp {
     DiskOp::Replace { path, data }
 }
 
-/// Replaces the copy of the superblock in `dir` that write number `sequence` goes to.
+/// Returns the op that replaces one of the two superblock copies in `dir`. `sequence` selects the
+/// copy.
 pub(crate) fn superblock_write(dir: &DiskPath, record: &SuperblockRecord, sequence: u64) -> DiskOp {
     let path = dir.join(SuperblockCopy::of(sequence).name());
     let path = path.expect("a name of allowed characters");

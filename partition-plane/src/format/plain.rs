@@ -1,4 +1,5 @@
-//! Sends and polls as plain payloads, for a host that does not speak the client protocol.
+//! Convenience functions for a host that does not speak the client protocol: they build a send
+//! request from raw payloads, and extract the payloads from a poll reply.
 
 use biplane_wire::batch::BatchOverflow;
 use biplane_wire::{
@@ -10,10 +11,10 @@ use biplane_wire::{
 use super::poll::PREFIX_BYTES;
 use super::poll_reply::{PollReply, concat_parts};
 
-/// The request of an [`Input::Submit`](crate::Input::Submit) that appends these payloads.
+/// Builds the request for an [`Input::Submit`](crate::Input::Submit) that appends these payloads.
 ///
-/// Each producer has a `client` id of its own, other than 0, and numbers its requests from 1. A
-/// retry repeats number and payloads, and is stored once.
+/// Each producer has its own `client` id, other than 0, and numbers its requests from 1. A retry
+/// repeats the number and the payloads, and is stored only once.
 ///
 /// # Errors
 /// The payloads do not fit into one batch.
@@ -28,7 +29,7 @@ pub fn send_request(
         let message_id = u128::from(request.0) << 32 | index;
         batch.push(message_id, 0, payload.as_ref(), &[])?;
     }
-    // The plane goes by the group of the header.
+    // The plane routes by the group in the header, so these identifiers are placeholders.
     let destination = SendMetadata {
         stream: Identifier::Numeric(0),
         topic: Identifier::Numeric(0),
@@ -46,8 +47,8 @@ pub fn send_request(
 }
 
 impl PollReply {
-    /// The offset and a copy of the payload of each message. Check `status` first: a refusal has
-    /// no messages.
+    /// Returns the offset and a copy of the payload of each message. Check `status` first: an error
+    /// reply has no messages.
     ///
     /// # Errors
     /// A batch does not verify.

@@ -1,6 +1,7 @@
-//! What a poll returns (chapter 06 section 11): where it starts, which frames of which batches
-//! it takes, and how a batch taken in part is rewritten. Pure: the caller brings the batches,
-//! from memory or from disk, in offset order.
+//! Selects the messages that a poll returns (spec chapter 06 section 11): where it starts, which
+//! messages of which batches it includes, and how a partly included batch is rewritten.
+//!
+//! It performs no I/O. The caller supplies the batches, from memory or from disk, in offset order.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::format::batch;
 use crate::format::poll_reply::{BodyPart, PollReply};
 use crate::format::segments::BatchMeta;
 
-/// Size of the prefix of a poll body.
+/// Size of the prefix of a poll body: partition id, current offset and message count.
 pub const PREFIX_BYTES: usize = 16;
 
 /// Where a poll starts.
@@ -26,7 +27,7 @@ pub enum Strategy {
     First,
     /// So that the newest message is the last one returned.
     Last,
-    /// After the stored position.
+    /// After the consumer's stored offset.
     Next,
 }
 
@@ -35,14 +36,14 @@ pub enum Strategy {
 pub enum Start {
     /// Nothing can be returned.
     Nothing,
-    /// From this offset on, or from the oldest retained message when it is gone.
+    /// From this offset on, or from the oldest retained message if retention has removed it.
     Offset(u64),
-    /// From the first batch with at least this broker time.
+    /// From the first batch with at least this base timestamp.
     Timestamp(u64),
 }
 
-/// Resolves a strategy. `committed` is the offset of the last committed message and `stored`
-/// the consumer's position.
+/// Resolves a strategy. `committed` is the offset of the last committed message, and `stored` is
+/// the consumer's stored offset.
 pub fn resolve(
     strategy: Strategy,
     count: u32,
@@ -73,27 +74,27 @@ pub fn resolve(
     }
 }
 
-/// The prefix of a poll body.
+/// Encodes the prefix of a poll body.
 pub fn prefix(partition: u32, current_offset: u64, count: u32) -> [u8; PREFIX_BYTES] {
     biplane_wire::response::PolledMessages::head(partition, current_offset, count)
 }
 
-/// What became of a batch that was offered.
+/// Whether a [`Selection`] wants more batches after the one that was just offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Taken {
-    /// Offer the batch after it.
+    /// Offer the next batch.
     More,
-    /// The selection is complete, or cannot go on without a hole.
+    /// The selection is complete, or cannot continue without leaving out messages.
     Done,
 }
 
-/// Where the bytes of a batch live, so that parts of them can be referred to.
+/// A batch whose bytes a reply can share without copying them.
 pub trait BatchSource {
-    /// The batch's bytes.
+    /// Returns the batch's bytes.
     fn bytes(&self) -> &[u8];
-    /// The whole batch as a part.
+    /// Returns the whole batch as a part of a reply.
     fn whole(&self) -> BodyPart;
-    /// A range of the batch's bytes as a part.
+    /// Returns a range of the batch's bytes as a part of a reply.
     fn range(&self, range: Range<usize>) -> Option<BodyPart>;
 }
 
@@ -114,27 +115,29 @@ impl BatchSource for ReadSource {
     }
 }
 
-/// The messages a poll has collected so far: a contiguous run, but for offsets that the caller
-/// says are a gap.
+/// The messages that a poll has collected so far. Their offsets are contiguous, except where the
+/// caller reports a gap.
 #[derive(Debug)]
 pub struct Selection {
     start: Start,
+    /// The highest offset that may be returned.
     ceiling: u64,
     wanted: u32,
     next: Option<u64>,
-    /// Offset of the last message collected.
+    /// The offset of the last message collected.
     last: Option<u64>,
     parts: Vec<BodyPart>,
     bytes: usize,
     bytes_max: usize,
-    /// Bytes at which even a batch is cut, and the messages that are taken regardless.
+    /// A strict size limit, which may split a batch, and the number of messages that are returned
+    /// regardless of it.
     cut_at: Option<(usize, u32)>,
     count: u32,
 }
 
 impl Selection {
-    /// Collects at most `count` messages up to offset `ceiling`, and no further batch once it
-    /// has `bytes_max` bytes.
+    /// Starts a selection of at most `count` messages up to offset `ceiling`. It adds no further
+    /// batch once it has `bytes_max` bytes.
     pub fn new(start: Start, count: u32, ceiling: u64, bytes_max: usize) -> Self {
         let wanted = if start == Start::Nothing { 0 } else { count };
         Self {
@@ -151,12 +154,13 @@ impl Selection {
         }
     }
 
-    /// Ends within `bytes`, but for the first `count_min` messages.
+    /// Limits the selection to `bytes`, except that it may always include `count_min` messages.
     pub(crate) fn cut_at(&mut self, bytes: usize, count_min: u32) {
         self.cut_at = Some((bytes, count_min));
     }
 
-    /// How many messages of `batch` fit from number `skip` on; `None` when all do.
+    /// Returns how many messages of `batch`, after the first `skip`, fit within the strict limit.
+    /// Returns `None` if all do.
     fn fitting(&self, batch: &[u8], skip: u64) -> Option<u32> {
         let (limit, count_min) = self.cut_at.filter(|it| self.bytes + batch.len() > it.0)?;
         let (batch, _) = Batch::decode_prefix(batch, Verify::Layout).ok()?;
@@ -168,34 +172,34 @@ impl Selection {
         Some((fit as u32).max(count_min.saturating_sub(self.count)))
     }
 
-    /// Whether nothing more can be taken.
+    /// Whether nothing more can be added.
     pub fn is_full(&self) -> bool {
         self.count >= self.wanted
             || self.bytes >= self.bytes_max
             || self.next.is_some_and(|next| next > self.ceiling)
     }
 
-    /// Messages collected.
+    /// Returns the number of messages collected.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Offset after the last message collected.
+    /// Returns the offset after the last message collected.
     pub fn next_offset(&self) -> Option<u64> {
         self.next
     }
 
-    /// Where the next batch is looked for.
+    /// Returns where the caller should search for the next batch.
     pub fn looking_for(&self) -> Start {
         self.next.map_or(self.start, Start::Offset)
     }
 
-    /// The offsets below `offset` have no messages left to collect.
+    /// Skips a gap: there are no more messages to collect below `offset`.
     pub(crate) fn skip_to(&mut self, offset: u64) {
         self.next = self.next.map(|next| next.max(offset));
     }
 
-    /// Considers the batch `meta`, which comes after every batch offered before.
+    /// Adds the wanted messages of a batch, which must come after every batch offered before.
     pub fn offer(&mut self, meta: &BatchMeta, source: &impl BatchSource) -> Taken {
         if self.is_full() || meta.base_offset > self.ceiling {
             return Taken::Done;
@@ -228,7 +232,7 @@ impl Selection {
             .cut(source, u32::try_from(skip).unwrap_or(u32::MAX), take)
             .is_none()
         {
-            // Not a batch after all: what stands before it is served, it is not skipped.
+            // The batch is malformed. Return what precedes it, and do not skip it silently.
             return Taken::Done;
         }
         self.count += take;
@@ -241,6 +245,7 @@ impl Selection {
         }
     }
 
+    /// Adds `take` messages of a batch, after the first `skip`, under a rewritten batch header.
     fn cut(&mut self, source: &impl BatchSource, skip: u32, take: u32) -> Option<()> {
         let slice = batch::slice(source.bytes(), skip, take)?;
         if slice.count != take {
@@ -253,12 +258,13 @@ impl Selection {
         Some(())
     }
 
-    /// Takes the batches collected so far. The caller must put them back into the reply.
+    /// Removes and returns the batches collected so far. The caller must put them back into the
+    /// reply.
     pub(crate) fn take_parts(&mut self) -> Vec<BodyPart> {
         std::mem::take(&mut self.parts)
     }
 
-    /// The reply body.
+    /// Builds the reply.
     pub fn finish(self, partition: u32, current_offset: u64) -> PollReply {
         let head = prefix(partition, current_offset, self.count);
         let mut body = Vec::with_capacity(1 + self.parts.len());
@@ -277,12 +283,12 @@ impl Selection {
 }
 
 impl PollReply {
-    /// No messages.
+    /// Returns a successful reply without messages.
     pub fn empty(partition: u32, current_offset: u64) -> Self {
         Selection::new(Start::Nothing, 0, 0, 0).finish(partition, current_offset)
     }
 
-    /// Refused with `status`.
+    /// Returns an error reply with `status`.
     pub fn refused(status: u32) -> Self {
         Self {
             status,

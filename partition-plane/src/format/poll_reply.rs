@@ -1,4 +1,5 @@
-//! The answer to a poll, in parts that share their bytes with the log or a disk read.
+//! The reply to a poll. Its body is a list of parts that share their bytes with the log or with a
+//! disk read, so that messages reach the socket without being copied.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -6,12 +7,12 @@ use std::sync::Arc;
 use biplane_journal::ReadBytes;
 use biplane_wire::Message;
 
-/// A run of bytes of a poll body, shared with the log, the disk read or standing alone.
+/// A piece of a poll body. Most pieces share their bytes with the log or a disk read.
 #[derive(Debug, Clone)]
 pub enum BodyPart {
     /// The whole body of a prepare: one batch.
     Body(Message),
-    /// Frames of a batch that is sent in part.
+    /// Some of the messages of a batch, as a byte range of a prepare's body.
     BodyRange(Message, Range<usize>),
     /// A rewritten batch header, or the prefix of the body.
     Bytes(Arc<[u8]>),
@@ -20,7 +21,7 @@ pub enum BodyPart {
 }
 
 impl BodyPart {
-    /// The bytes.
+    /// Returns the bytes.
     pub fn as_bytes(&self) -> &[u8] {
         match self {
             Self::Body(message) => message.body(),
@@ -37,17 +38,17 @@ pub fn concat_parts(parts: &[BodyPart]) -> Vec<u8> {
     slices.concat()
 }
 
-/// The answer to a poll.
+/// The reply to a poll.
 #[derive(Debug, Clone)]
 pub struct PollReply {
-    /// 0, or a status code and then the body is empty.
+    /// 0 on success. Otherwise a status code, and the body is empty.
     pub status: u32,
     /// The body: the 16-byte prefix, then batch records.
     pub body: Vec<BodyPart>,
     /// Length of the body.
     pub body_len: usize,
-    /// Messages in it.
+    /// The number of messages in the body.
     pub count: u32,
-    /// Offset of the last of them.
+    /// The offset of the last of them.
     pub last_offset: Option<u64>,
 }

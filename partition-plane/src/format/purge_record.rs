@@ -1,20 +1,23 @@
-//! What a partition's folder says of purges (chapter 06 section 14.1).
+//! Encodes and decodes the two files that record a partition's last purge (spec chapter 06 section
+//! 14.1). Startup uses them to finish an interrupted purge.
 //!
-//! `purge.gen` has the generation that the files have seen. It keeps Apache Iggy's format, which
-//! has no checksum, so it proves nothing by itself. `purge.floor` has a checksum. A purge writes it
-//! before it removes anything, and again with a flag when it has finished. Both files name the
-//! partition's incarnation, so that a record of an earlier one can neither hide a purge nor cause
-//! one.
+//! `purge.gen` has the purge generation of the folder's files. It keeps Apache Iggy's format, which
+//! has no checksum, so it proves nothing by itself. `purge.floor` also has the op of the purge, and
+//! a checksum. A purge writes it before removing anything, and again with a flag when it has
+//! finished.
+//!
+//! Both files name the partition's incarnation, so that a file from an earlier incarnation can
+//! neither hide a purge nor cause one.
 
 use biplane_journal::DiskOp;
 use biplane_wire::{Op, xxh3};
 
-/// Size of the record.
+/// Size of `purge.gen`.
 pub const FILE_BYTES: usize = 16;
-/// Name below the partition folder.
+/// Name of that file in the partition folder.
 pub const FILE_NAME: &str = "purge.gen";
 
-/// The record's bytes.
+/// Encodes the content of `purge.gen`.
 pub fn encode(generation: u64, created_revision: u64) -> [u8; FILE_BYTES] {
     let mut out = [0; FILE_BYTES];
     out[..8].copy_from_slice(&generation.to_le_bytes());
@@ -22,36 +25,38 @@ pub fn encode(generation: u64, created_revision: u64) -> [u8; FILE_BYTES] {
     out
 }
 
-/// The applied generation: 0 when the record is short or of another incarnation.
+/// Decodes the generation in `purge.gen`. Returns 0 if the file is short or of another incarnation.
 pub fn decode(bytes: &[u8], created_revision: u64) -> u64 {
     generation(bytes, created_revision).unwrap_or(0)
 }
 
-/// The same, with `None` for such a record.
+/// Works like [`decode`], but returns `None` for such a file.
 pub(crate) fn generation(bytes: &[u8], created_revision: u64) -> Option<u64> {
     let (generation, rest) = bytes.split_first_chunk()?;
     let revision = u64::from_le_bytes(*rest.first_chunk()?);
     (revision == created_revision).then(|| u64::from_le_bytes(*generation))
 }
 
-/// Name of the file that says where the last purge was.
+/// Name of the file that records the op of the last purge.
 pub const FLOOR_NAME: &str = "purge.floor";
 /// Size of that file.
 pub const FLOOR_BYTES: usize = 40;
 
-/// The fourth word of a finished purge. Releases up to 0.5.0 write 0 there and ignore the word.
+/// The fourth 8-byte field of a finished purge. Releases up to 0.5.0 write 0 there and ignore the
+/// field.
 const FINISHED: u64 = 4;
 
-/// Where the last purge was.
+/// The content of `purge.floor`: the generation and the op of the last purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Floor {
-    /// Its generation.
+    /// The purge generation.
     pub generation: u64,
-    /// Committed operations up to here have no effect.
+    /// Committed ops up to this one have no effect any more.
     pub op: Op,
-    /// Whether the log did not say where the purge is.
+    /// Whether the op was chosen without a purge marker in the log. The plane itself never sets
+    /// this.
     pub is_ahead: bool,
-    /// Whether no marker in the log has confirmed it since.
+    /// Whether no purge marker has confirmed the op since. The plane itself never sets this.
     pub is_unmarked: bool,
 }
 
@@ -65,7 +70,7 @@ impl Floor {
         }
     }
 
-    /// The file's bytes.
+    /// Encodes the file.
     pub fn encode(&self, created_revision: u64) -> [u8; FLOOR_BYTES] {
         let unsaid = match (self.is_ahead, self.is_unmarked) {
             (true, _) => 1,
@@ -75,7 +80,8 @@ impl Floor {
         self.encode_state(unsaid, created_revision)
     }
 
-    /// The file's bytes once the folder has no message or consumer offset from before the purge.
+    /// Encodes the file of a finished purge: the folder has no message or consumer offset from
+    /// before it.
     pub(crate) fn encode_finished(&self, created_revision: u64) -> [u8; FLOOR_BYTES] {
         self.encode_state(FINISHED, created_revision)
     }
@@ -91,7 +97,7 @@ impl Floor {
         out
     }
 
-    /// What the file says; `None` when it is damaged or of another incarnation.
+    /// Decodes the file. Returns `None` if it is damaged or of another incarnation.
     pub fn decode(bytes: &[u8], created_revision: u64) -> Option<Self> {
         let bytes: &[u8; FLOOR_BYTES] = bytes.try_into().ok()?;
         let field = |at: usize| {
@@ -110,14 +116,14 @@ impl Floor {
     }
 }
 
-/// Whether the bytes of an intact floor say that its purge has finished.
+/// Whether the bytes of an intact `purge.floor` say that the purge has finished.
 pub(crate) fn is_finished(floor: &[u8]) -> bool {
     floor.get(24..32) == Some(&FINISHED.to_le_bytes())
 }
 
-/// Whether `op` records a finished purge. That write may fail, so that a full disk blocks neither a
-/// purge nor a start: the folder is then like one of an older release, and the next start repeats
-/// it.
+/// Whether `op` records a finished purge. That write is allowed to fail, so that a full disk blocks
+/// neither a purge nor startup. The folder then resembles one from an older release, and the next
+/// startup repeats the write.
 pub(crate) fn is_proof(op: &DiskOp) -> bool {
     let DiskOp::Replace { path, data } = op else {
         return false;

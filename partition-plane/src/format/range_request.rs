@@ -1,33 +1,37 @@
-//! A state transfer that only repairs damage. Its nonce is a [`RangeRequest`].
+//! The wire encoding of segment repair. A replica fetches the bytes of a damaged range with the
+//! ordinary state transfer messages, and marks the request by a [`RangeRequest`] as its nonce.
 //!
-//! To an older replica it is an ordinary transfer, of which the asker pulls some chunks. A replica
-//! that knows the mark answers at once, as a backup too, keeps no offer, and sends whole verified
-//! batches. Where its own copy is damaged, its chunk begins at a later byte than was asked for.
+//! An older replica sees an ordinary transfer, of which the requester pulls only some chunks. A
+//! replica that recognises the nonce answers at once, even as a backup, keeps no offer, and sends
+//! whole verified batches. If its own copy is damaged there, its chunk begins at a later byte than
+//! was requested.
 //!
-//! Segments may begin at other offsets on the peer. If its manifest has an entry of the kind
-//! [`BY_OFFSETS`], a chunk request may name an [`Edge`] as its artifact, and a message offset in
-//! place of a byte. The chunk repeats both.
+//! Segments may begin at different offsets on the peer, so byte positions may not match. If the
+//! peer's manifest has an entry of the kind [`BY_OFFSETS`], a chunk request may name an [`Edge`] as
+//! its artifact, and a message offset instead of a byte position. The chunk echoes both.
 
 pub(crate) use biplane_wire::marks::RangeRequest;
 use biplane_wire::xxh3;
 
-/// Stands for the consumer offsets in place of a segment start.
+/// The value in place of a segment start that requests the consumer offsets.
 pub(crate) const OFFSETS: u64 = u64::MAX;
 
-/// The kind of a manifest entry without an artifact. An earlier asker passes over it.
+/// The kind of a manifest entry that has no artifact, and announces support for requests by offset.
+/// A requester of an earlier version ignores it.
 pub(crate) const BY_OFFSETS: u8 = u8::MAX;
 
-/// The end of a hole from which it is filled by offsets. The answer is whole batches, or
+/// The end of a hole from which a request by offset fills it. The answer is whole batches, or
 /// [skipped offsets](encode_skip).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Edge {
-    /// The batches begin at the offset.
+    /// The batches begin at the requested offset.
     Front,
-    /// They end before it.
+    /// The batches end just before the requested offset.
     Back,
 }
 
 impl Edge {
+    /// Returns the reserved artifact number that stands for this edge.
     pub(crate) fn artifact(self) -> u32 {
         match self {
             Self::Front => u32::MAX,
@@ -42,8 +46,8 @@ impl Edge {
     }
 }
 
-/// The answer that no message has the offsets from the one that was asked for up to `end`. It is
-/// shorter than any batch.
+/// Encodes the answer that the offsets from the requested one up to `end` were skipped. It is
+/// shorter than any batch, so the two cannot be confused.
 pub(crate) fn encode_skip(end: u64) -> [u8; 8] {
     end.to_le_bytes()
 }
@@ -52,7 +56,8 @@ pub(crate) fn decode_skip(body: &[u8]) -> Option<u64> {
     body.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// Tells apart incarnations and purge generations, whose segments have the same names.
+/// Returns a tag that distinguishes the incarnations and purge generations of a partition, whose
+/// segments have the same names.
 pub(crate) fn lineage(created_revision: u64, purge_generation: u64) -> u16 {
     (xxh3(&created_revision.to_le_bytes()).wrapping_add(purge_generation)) as u16
 }

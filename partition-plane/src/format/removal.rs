@@ -1,54 +1,55 @@
-//! The only way in which messages leave a partition's files.
+//! Builds every disk op that destroys messages, so that each such op is logged with a reason.
 //!
-//! Whoever removes, cuts, overwrites or sets aside messages names a [`Reason`]. The table in
-//! `docs/protocol/removal.md` has the evidence that each one needs. Files without messages go by
-//! the free functions, which refuse the others.
+//! Code that removes, truncates, overwrites or quarantines messages must call a method of
+//! [`Reason`]. The table in `docs/protocol/removal.md` lists the evidence that each reason needs.
+//! Files without messages use the free functions, which reject a path that can contain messages.
 
 use biplane_journal::{Chunk, DiskOp, DiskPath};
 
 use super::paths::{self, Paths, STAGING};
 use super::tail;
 
-/// A file that no data folder has.
+/// A file that no data folder has, so that reading it always fails.
 const NEVER_WRITTEN: &str = "refused-rename";
 
-/// Stands between a partition's id and a number, in the name of a folder that is being removed.
+/// The text between the partition id and a number, in the name of a folder that is being removed.
 const DELETED: &str = ".deleted.";
 
-/// Why messages may go.
+/// Why messages may be removed. The names of the variants appear in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
     /// The partition's log has committed a purge.
     Purged,
     /// The partition's log has committed a drop marker.
     Dropped,
-    /// Confirmed metadata says that they are due, and the log cannot carry a marker.
+    /// Confirmed metadata says that retention is due, and the log cannot carry a drop marker.
     DueUnlogged,
-    /// The end file records that their removal had begun.
+    /// `segments.end` records that their removal had begun before a restart.
     RemovalResumed,
     /// Metadata has committed the deletion of the partition.
     Deleted,
-    /// The folder is of a partition that this node's metadata does not know.
+    /// The folder belongs to a partition that this node's metadata does not know.
     Foreign,
-    /// Verified state of a peer takes their place.
+    /// The verified state of a peer replaces them.
     Installed,
     /// They contradict the group's log.
     Diverged,
-    /// A write that was not synced did not reach the disk.
+    /// They belong to an unsynced write that did not fully reach the disk.
     Torn,
-    /// They were set aside behind a torn write, and the segments have synced them again.
+    /// They were quarantined after a torn write, and have since been fetched and synced again.
     Refetched,
     /// They are not synced, and no checkpoint names their ops.
     BeyondCheckpoint,
     /// They were read, and do not verify.
     Damaged,
-    /// An operator has given them up.
+    /// An operator has accepted their loss.
     DamageAccepted,
-    /// They are gap batches, or have a verified and synced copy in the next segment.
+    /// A segment is being split. They are gap batches, or have a verified and synced copy in the
+    /// next segment.
     Shed,
-    /// There are none: it is the reserved space behind the end of a sealed segment.
+    /// No messages are affected: only the preallocated space after the end of a sealed segment.
     Unused,
-    /// They are records of the tail log that their partitions have synced, or need no more.
+    /// They are tail log records that their partitions have synced, or no longer need.
     Covered,
 }
 
@@ -63,8 +64,8 @@ impl Reason {
     }
 
     /// Removes a partition's folder. A crash can leave any subset of a tree that is being removed,
-    /// such as a segment without the files that name its partition. So the folder first gets,
-    /// durably, a name that no partition opens. `number` keeps that name apart from earlier ones.
+    /// such as a segment without the files that name its partition. So the folder is first renamed,
+    /// durably, to a name that no partition opens. `number` makes that name unique.
     pub(crate) fn remove_folder(self, paths: &Paths, number: u64) -> [DiskOp; 3] {
         let deleted = paths.dir().with_suffix(&format!("{DELETED}{number}"));
         let deleted = deleted.expect("a suffix of allowed characters");
@@ -91,6 +92,7 @@ impl Reason {
         self.logged(paths::replace(path, content))
     }
 
+    /// Renames a file or folder to a name that no partition reads, usually to quarantine it.
     pub(crate) fn set_aside(self, from: DiskPath, to: DiskPath) -> DiskOp {
         self.logged(DiskOp::Rename { from, to })
     }
@@ -101,17 +103,17 @@ impl Reason {
     }
 }
 
-/// Removes a file that holds no messages.
+/// Removes a file that contains no messages.
 pub(crate) fn discard(path: DiskPath) -> DiskOp {
     without_reason(DiskOp::Remove { path })
 }
 
-/// Shortens a file that holds no messages.
+/// Truncates a file that contains no messages.
 pub(crate) fn trim(path: DiskPath, len: u64) -> DiskOp {
     without_reason(DiskOp::Truncate { path, len })
 }
 
-/// Removes a folder that was never put in place.
+/// Removes a temporary folder that never got its final name.
 pub(crate) fn discard_folder(path: DiskPath) -> DiskOp {
     without_reason(DiskOp::RemoveTree { path })
 }
@@ -121,12 +123,14 @@ pub(crate) fn put_in_place(from: DiskPath, to: DiskPath) -> DiskOp {
     without_reason(DiskOp::Rename { from, to })
 }
 
-/// A release build goes on: the same bug would stop every replica, at every start.
+/// Checks that `op` cannot destroy messages. Only a debug build panics: in a release build the same
+/// bug would stop every replica, at every start.
 fn without_reason(op: DiskOp) -> DiskOp {
     debug_assert!(!needs_reason(&op), "{} needs a reason", op.path());
     guarded(op)
 }
 
+/// Whether the path of `op` can contain messages, going by its suffix.
 fn needs_reason(op: &DiskOp) -> bool {
     let has_suffix = |suffix: &&str| op.path().name().ends_with(suffix);
     match op {
@@ -137,7 +141,7 @@ fn needs_reason(op: &DiskOp) -> bool {
     }
 }
 
-/// `op`, or in its place one that changes nothing.
+/// Returns `op` or, if it would need a reason, a substitute that changes nothing.
 fn guarded(op: DiskOp) -> DiskOp {
     if !needs_reason(&op) {
         return op;
@@ -147,7 +151,8 @@ fn guarded(op: DiskOp) -> DiskOp {
         "refused to take messages without a reason; this is a bug, please report it"
     );
     match op {
-        // Later steps count on the new name, and may cut the other copy. So this one must fail.
+        // Later steps rely on the new name, and may truncate the other copy. So the substitute for
+        // a rename must fail.
         DiskOp::Rename { .. } => DiskOp::Read {
             path: DiskPath::new(NEVER_WRITTEN).expect("letters and a dash"),
             offset: 0,
@@ -157,7 +162,7 @@ fn guarded(op: DiskOp) -> DiskOp {
     }
 }
 
-/// The path that `op` acts on; for a rename, the new one.
+/// Returns the path that `op` acts on. For a rename that is the new path.
 pub(crate) fn target(op: &DiskOp) -> &DiskPath {
     match op {
         DiskOp::Rename { to, .. } => to,
@@ -165,7 +170,7 @@ pub(crate) fn target(op: &DiskOp) -> &DiskPath {
     }
 }
 
-/// The partition whose folder [`Reason::remove_folder`] has given this name.
+/// Returns the partition id in a name that [`Reason::remove_folder`] has given to a folder.
 pub(crate) fn deleted_partition(name: &str) -> Option<u32> {
     let (partition, number) = name.split_once(DELETED)?;
     number.parse::<u64>().ok().and(partition.parse().ok())
@@ -176,7 +181,7 @@ pub(crate) fn begins_folder_removal(op: &DiskOp) -> bool {
     matches!(op, DiskOp::Rename { to, .. } if deleted_partition(to.name()).is_some())
 }
 
-/// Whether `op` sets a segment aside.
+/// Whether `op` moves a segment into a quarantine folder.
 pub(crate) fn sets_segment_aside(op: &DiskOp) -> bool {
     matches!(op, DiskOp::Rename { to, .. } if paths::is_fenced_segment(to))
 }

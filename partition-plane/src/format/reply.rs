@@ -1,4 +1,6 @@
-//! Reply frames (chapter 06 section 8): each kind built in one place.
+//! Builds the reply frames for writes to a partition: for a committed op, a rejected request, and a
+//! retry (spec chapter 06 section 8). Each kind is built only here, so that all code paths answer
+//! clients with the same bytes.
 
 use std::collections::VecDeque;
 
@@ -7,18 +9,18 @@ use biplane_wire::{
     ReplicaId, ReplyHeader, RoutedRequestHeader, View,
 };
 
-/// Body of a committed store or delete of a position: an empty result section.
+/// The body for a committed store or delete of a consumer offset: an empty result section.
 const OFFSET_OK: [u8; 4] = [0; 4];
-/// Body of a committed send whose offset is not known: a count of zero.
+/// The body for a committed send whose offset is not known: a count of zero confirmations.
 const NO_CONFIRMATION: [u8; 4] = [0; 4];
 
-/// Confirmations kept to be written over.
+/// The maximum number of buffers in the pool.
 const CONFIRMATIONS_MAX: usize = 64;
 const CONFIRMED_BYTES: usize = 24;
 
-/// Confirmations of messages that were sent, oldest first, to be written over once their
-/// connections are done with them: the one frame a primary makes for every batch costs no
-/// allocation then.
+/// A pool of buffers for *confirmations*, the replies to committed sends. The oldest buffer is
+/// reused once its connection has released it. So the one frame that a primary builds for every
+/// batch needs no allocation.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmations {
     sent: VecDeque<Message>,
@@ -32,6 +34,7 @@ impl Confirmations {
                 self.sent.push_back(oldest.clone());
                 return oldest;
             }
+            // The connection still uses the buffer.
             self.sent.push_front(oldest);
         }
         let message = Message::from_parts(header, body);
@@ -42,7 +45,7 @@ impl Confirmations {
     }
 }
 
-/// What a group says about itself in replies it does not build from a prepare.
+/// The header fields that describe the replica, in replies that are not built from a prepare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) cluster: ClusterId,
@@ -51,8 +54,8 @@ pub(crate) struct Origin {
     pub(crate) commit_max: Op,
 }
 
-/// The reply to a committed operation: a function of its prepare and of the offset its messages
-/// got, `None` when a purge took them back.
+/// Builds the reply to a committed op. `base_offset` is the offset that its messages received, or
+/// `None` if a purge has discarded them.
 pub(crate) fn committed(
     prepare: &PrepareHeader,
     partition: PartitionKey,
@@ -80,6 +83,7 @@ pub(crate) fn committed(
     }
 }
 
+/// Encodes the body of a confirmation: a count of 1, the partition, and the base offset.
 fn confirmed(partition: PartitionKey, base_offset: u64) -> [u8; CONFIRMED_BYTES] {
     let mut body = [0; CONFIRMED_BYTES];
     let words = [1, partition.stream, partition.topic, partition.partition];
@@ -90,6 +94,7 @@ fn confirmed(partition: PartitionKey, base_offset: u64) -> [u8; CONFIRMED_BYTES]
     body
 }
 
+/// Starts a reply header with the fields that are copied from the request.
 fn echo(request: &RoutedRequestHeader) -> ReplyHeader {
     let mut reply = ReplyHeader::new(Command::Reply);
     reply.set_request_checksum(request.request_checksum());
@@ -100,7 +105,7 @@ fn echo(request: &RoutedRequestHeader) -> ReplyHeader {
     reply
 }
 
-/// A refusal by the group.
+/// Builds an error reply from a replica.
 pub(crate) fn refused(request: &RoutedRequestHeader, origin: &Origin, status: u32) -> Message {
     let mut reply = echo(request);
     reply.frame.set_cluster(origin.cluster);
@@ -112,7 +117,7 @@ pub(crate) fn refused(request: &RoutedRequestHeader, origin: &Origin, status: u3
     Message::from_parts(reply, &[])
 }
 
-/// A refusal by a node that has no such group.
+/// Builds an error reply from a node that has no replica of the request's group.
 pub(crate) fn refused_without_group(request: &RoutedRequestHeader, status: u32) -> Message {
     let mut reply = echo(request);
     reply.frame.set_cluster(request.frame.cluster());
@@ -122,7 +127,7 @@ pub(crate) fn refused_without_group(request: &RoutedRequestHeader, status: u32) 
     Message::from_parts(reply, &[])
 }
 
-/// The answer to a send whose batch is at `op` and `base_offset` already.
+/// Builds the reply to a retried send whose batch is already at `op` and `base_offset`.
 pub(crate) fn repeated(
     request: &RoutedRequestHeader,
     origin: &Origin,
@@ -143,7 +148,7 @@ pub(crate) fn repeated(
     )
 }
 
-/// The answer to a request that committed before.
+/// Builds the reply to a request that has already committed. For a send it names no offset.
 pub(crate) fn duplicate(request: &RoutedRequestHeader, origin: &Origin) -> Message {
     let mut reply = echo(request);
     reply.frame.set_cluster(origin.cluster);

@@ -1,4 +1,6 @@
-//! One segment and its sparse index (chapter 06 sections 14.2 and 14.3).
+//! The in-memory description of one segment and its sparse index. A segment is a `.log` file of
+//! batches. Its `.index` file maps some offsets and timestamps to byte positions, so that a poll
+//! need not scan from the start (spec chapter 06 sections 14.2 and 14.3).
 
 /// Size of an index entry.
 pub const INDEX_ENTRY_BYTES: usize = 24;
@@ -17,7 +19,7 @@ pub struct IndexEntry {
 }
 
 impl IndexEntry {
-    /// The entry's bytes.
+    /// Encodes the entry.
     pub fn encode(self) -> [u8; INDEX_ENTRY_BYTES] {
         let mut out = [0; INDEX_ENTRY_BYTES];
         out[..8].copy_from_slice(&self.offset.to_le_bytes());
@@ -26,7 +28,8 @@ impl IndexEntry {
         out
     }
 
-    /// Whether a field of the entry with this number in its file did not reach the disk.
+    /// Whether a field is zero because it did not reach the disk. `number` is the entry's index in
+    /// its file: only the first entry can have offset or position 0.
     pub(crate) fn is_blank(self, number: usize) -> bool {
         self.timestamp == 0 || number > 0 && (self.offset == 0 || self.position == 0)
     }
@@ -46,12 +49,12 @@ impl IndexEntry {
     }
 }
 
-/// What the bookkeeping needs to know of a stamped batch.
+/// The fields of a stamped batch that the segment bookkeeping needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchMeta {
     /// Offset of its first message.
     pub base_offset: u64,
-    /// Broker time of the batch, in microseconds.
+    /// The time at which the primary appended the batch, in microseconds.
     pub base_timestamp: u64,
     /// Messages in the batch, not zero.
     pub count: u32,
@@ -60,14 +63,14 @@ pub struct BatchMeta {
 }
 
 impl BatchMeta {
-    /// Offset of the last message.
+    /// Returns the offset of the last message.
     pub fn last_offset(&self) -> u64 {
         self.base_offset
             .saturating_add(u64::from(self.count))
             .saturating_sub(1)
     }
 
-    /// Offset after the last message.
+    /// Returns the offset after the last message.
     pub fn next_offset(&self) -> u64 {
         self.base_offset.saturating_add(u64::from(self.count))
     }
@@ -76,28 +79,29 @@ impl BatchMeta {
 /// One segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Segment {
-    /// Offset the file is named after.
+    /// The first offset, after which the files are named.
     pub start: u64,
-    /// Bytes of log that count.
+    /// The valid length of the log file. The file itself may be longer.
     pub size: u64,
     /// Offset after the last message; `start` while empty.
     pub next: u64,
-    /// Messages in it.
+    /// The number of messages in it.
     pub messages: u64,
     /// Base timestamp of the newest batch; 0 while empty.
     pub max_timestamp: u64,
     /// Whether nothing is appended to it any more.
     pub sealed: bool,
-    /// Length of the index file that counts.
+    /// The valid length of the index file.
     pub index_size: u64,
-    /// Index in memory, thinned to the stride. It may have only its last entries.
+    /// The index entries in memory, at least [`INDEX_STRIDE`] apart. The earlier entries may be
+    /// missing.
     pub index: Vec<IndexEntry>,
-    /// XXH3 of its bytes, when it was read whole since the last append.
+    /// The XXH3 hash of the log's bytes, if it was read completely since the last append.
     pub digest: Option<u64>,
 }
 
 impl Segment {
-    /// An empty segment.
+    /// Returns an empty segment.
     pub fn empty(start: u64) -> Self {
         Self {
             start,
@@ -112,19 +116,19 @@ impl Segment {
         }
     }
 
-    /// The bytes of its index file, whose size it takes on.
+    /// Encodes the index in memory as the new index file, and sets `index_size` to its length.
     pub(crate) fn rebuild_index(&mut self) -> Vec<u8> {
         let bytes: Vec<u8> = self.index.iter().flat_map(|entry| entry.encode()).collect();
         self.index_size = bytes.len() as u64;
         bytes
     }
 
-    /// Offset of the last message, if any.
+    /// Returns the offset of the last message, if any.
     pub fn end(&self) -> Option<u64> {
         (self.next > self.start).then(|| self.next - 1)
     }
 
-    /// Adds a batch at the end, without touching the index file's length.
+    /// Adds a batch at the end, without changing `index_size`.
     pub fn append(&mut self, batch: &BatchMeta) {
         let far = |last: &IndexEntry| self.size - last.position >= INDEX_STRIDE;
         if self.index.last().is_none_or(far) {
@@ -141,7 +145,7 @@ impl Segment {
         self.max_timestamp = self.max_timestamp.max(batch.base_timestamp);
     }
 
-    /// Grows over bytes and offsets that cannot be read.
+    /// Extends the segment over bytes and offsets whose batches cannot be read.
     pub(crate) fn extend_to(&mut self, size: u64, next: u64) {
         if self.size == 0 {
             self.index = vec![self.first_entry()];
@@ -158,7 +162,7 @@ impl Segment {
         }
     }
 
-    /// A copy with only the last entry of the index.
+    /// Returns a copy with only the last entry of the index.
     pub(crate) fn summary(&self) -> Self {
         Self {
             index: Vec::from_iter(self.index.last().copied()),
@@ -167,18 +171,19 @@ impl Segment {
         }
     }
 
-    /// Whether entries of the index file are not in memory.
+    /// Whether some entries of the index file are not in memory.
     pub(crate) fn lacks_index(&self) -> bool {
         self.size > 0 && self.index.first().is_none_or(|first| first.position > 0)
     }
 
-    /// The first position that the index knows to have no message below `offset`.
+    /// Returns the first indexed position from which on all messages have at least `offset`.
     pub(crate) fn position_from(&self, offset: u64) -> u64 {
         let at = self.index.partition_point(|entry| entry.offset < offset);
         self.index.get(at).map_or(self.size, |entry| entry.position)
     }
 
-    /// The offset of the next index entry behind `position`.
+    /// Returns the offset of the first index entry after `position`, or else the segment's next
+    /// offset.
     pub(crate) fn offset_behind(&self, position: u64) -> u64 {
         let at = self
             .index
@@ -186,12 +191,12 @@ impl Segment {
         self.index.get(at).map_or(self.next, |entry| entry.offset)
     }
 
-    /// A batch at or before `offset`.
+    /// Returns the location of a batch at or before `offset`.
     pub(super) fn locate(&self, offset: u64) -> Location {
         self.location(self.index.partition_point(|entry| entry.offset <= offset))
     }
 
-    /// A batch at or before the first of at least `timestamp`.
+    /// Returns the location of a batch at or before the first one with at least `timestamp`.
     pub(super) fn locate_timestamp(&self, timestamp: u64) -> Location {
         self.location(
             self.index
@@ -199,7 +204,7 @@ impl Segment {
         )
     }
 
-    /// The place of the index entry before `after`, or the start.
+    /// Returns the location of the index entry before number `after`, or the start of the segment.
     fn location(&self, after: usize) -> Location {
         let entry = after.checked_sub(1).map(|at| self.index[at]);
         let position = entry.map_or(0, |entry| entry.position);
@@ -216,16 +221,16 @@ impl Segment {
     }
 }
 
-/// A place to read from.
+/// A position in a segment at which a read can begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Location {
-    /// Segment, by its start offset.
+    /// The start offset of the segment.
     pub start: u64,
     /// Byte position of some batch at or before the wanted one.
     pub position: u64,
-    /// Bytes of the segment that count.
+    /// The valid length of the segment.
     pub size: u64,
-    /// Bytes from the position to the next one the index knows: a read of so many has a whole
-    /// batch.
+    /// The distance from `position` to the next indexed position. A read of this length contains at
+    /// least one whole batch.
     pub span: u64,
 }

@@ -1,10 +1,10 @@
-//! Where an offset lives on disk: the segments of one partition and their sparse indexes
-//! (chapter 06 sections 14.2 and 14.3).
+//! The list of a partition's segments: it maps offsets and timestamps to file positions, and plans
+//! how a flush appends batches (spec chapter 06 sections 14.2 and 14.3).
 //!
-//! Pure bookkeeping. A [`FlushPlan`] says which bytes of which batches go where; it changes
-//! nothing until every write of it completed, so a failed flush is simply planned again and
-//! overwrites in place. The roll rule looks at committed ops alone: however flushes are
-//! grouped, every replica cuts its segments at the same batch.
+//! It performs no I/O. A [`FlushPlan`] says which batches go where. The list changes only once
+//! every write of the plan has completed, so a failed flush is simply planned again and overwrites
+//! in place. When a new segment begins (a *roll*) depends only on committed ops. So every replica
+//! ends its segments at the same batch, however it groups its flushes.
 
 mod cursor;
 mod totals;
@@ -21,15 +21,15 @@ pub use super::segment::{
 };
 use super::sums::Sums;
 
-/// Bytes of an index file that are read at most.
+/// The maximum number of bytes that are read from an index file.
 pub(crate) const INDEX_BYTES_MAX: u64 = 256 << 20;
 
-/// Name of a segment's log file.
+/// Returns the name of a segment's log file.
 pub fn log_name(start: u64) -> String {
     format!("{start:020}.log")
 }
 
-/// Name of a segment's index file.
+/// Returns the name of a segment's index file.
 pub fn index_name(start: u64) -> String {
     format!("{start:020}.index")
 }
@@ -37,28 +37,28 @@ pub fn index_name(start: u64) -> String {
 /// The part of a flush that goes into one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlushPart {
-    /// Segment the bytes go to.
+    /// The start offset of the segment.
     pub start: u64,
     /// Whether this flush creates the segment's files.
     pub creates: bool,
     /// Byte position of the first batch in the log.
     pub position: u64,
-    /// Batches, as indexes into the slice the plan was made of.
+    /// The batches, as indexes into the list from which the plan was made.
     pub batches: Range<usize>,
-    /// Entry for the index file (the chunk's first batch), and where it goes; `None` when the
-    /// part adds no entry.
+    /// The byte position in the index file and the entry to write there, normally for the part's
+    /// first batch. `None` if the part adds no entry.
     pub index: Option<(u64, IndexEntry)>,
 }
 
-/// Writes that make a run of batches durable.
+/// The writes that append consecutive batches to the segments.
 #[derive(Debug, Clone)]
 pub struct FlushPlan {
     /// One part per segment touched, ascending.
     pub parts: Vec<FlushPart>,
     batches: Vec<BatchMeta>,
-    /// Of those batches. Without them their segments lose their sums.
+    /// The checksums of those batches. If they are missing, the segments' sums become unknown.
     pub(crate) checksums: Vec<u64>,
-    /// Index entries behind the first of a part, each with the start of its segment.
+    /// The index entries after the first one of each part, each with the start of its segment.
     further: Vec<(u64, IndexEntry)>,
 }
 
@@ -67,7 +67,8 @@ impl FlushPlan {
         self.batches.iter().map(|batch| batch.len).sum()
     }
 
-    /// Adds the index entries that memory will have, one for each stride, to those of the parts.
+    /// Adds an index entry for each stride of a large part, so that the file has every entry that
+    /// memory will have.
     pub(crate) fn index_strides(&mut self, active: &Segment) {
         for part in &mut self.parts {
             let mut segment = match part.creates {
@@ -86,7 +87,7 @@ impl FlushPlan {
         }
     }
 
-    /// What a part adds to its index file.
+    /// Returns the entries that a part adds to its index file.
     pub(crate) fn entries<'a>(&'a self, part: &'a FlushPart) -> impl Iterator<Item = IndexEntry> {
         let further = self
             .further
@@ -95,8 +96,9 @@ impl FlushPlan {
         part.index.iter().chain(further).map(|(_, entry)| *entry)
     }
 
-    /// Behind the first 8 KiB of a segment, keeps an index entry only for a part that reaches the
-    /// next multiple of that. Readers keep only one entry for each stride.
+    /// Drops the index entries of most small flushes. After the first 8 KiB of a segment, a part
+    /// keeps its entry only if it reaches the next multiple of 8 KiB. Readers keep only one entry
+    /// for each stride anyway.
     pub(crate) fn thin_index(&mut self) {
         for part in &mut self.parts {
             let batches = self.batches[part.batches.clone()].iter();
@@ -116,25 +118,27 @@ pub struct Segments {
     segment_size: u64,
     pub(crate) gap_runs: GapRuns,
     pub(crate) sums: Sums,
+    /// A cache, computed on first use and cleared when a sealed segment changes.
     totals: OnceLock<Box<Totals>>,
-    /// Starts of segments that may have more than their last index entry in memory.
+    /// The starts of segments that may have more than their last index entry in memory.
     untrimmed: Vec<u64>,
-    /// Those that keep it all, because their index file cannot be relied on.
+    /// The starts of segments that keep their whole index in memory, because their index file is
+    /// unreliable.
     pinned: BTreeSet<u64>,
-    /// Rises whenever a sealed segment may have come, gone or changed.
+    /// A counter that rises whenever a sealed segment may have been added, removed or changed.
     changes: u64,
-    /// No batch on disk is older. It is 0 after a start, which reads no old batch.
+    /// A lower bound on the timestamps on disk. It is 0 after startup, which reads no old batch.
     timestamp_floor: u64,
 }
 
 impl Segments {
-    /// One empty segment at `start`.
+    /// Creates a list with one empty segment at `start`.
     pub fn fresh(start: u64, segment_size: u64) -> Self {
         Self::recovered(vec![Segment::empty(start)], segment_size)
     }
 
-    /// Segments as recovery found them: ascending, at least one, and contiguous except behind an
-    /// empty one.
+    /// Creates the list from the segments that recovery found. There must be at least one, and they
+    /// must be ascending and contiguous. Offsets may be skipped only after an empty segment.
     pub fn recovered(list: Vec<Segment>, segment_size: u64) -> Self {
         assert!(!list.is_empty(), "a partition has a segment");
         let indexed = list.iter().filter(|segment| segment.index.len() > 1);
@@ -156,7 +160,7 @@ impl Segments {
         self.segment_size = segment_size.max(1);
     }
 
-    /// Every segment, ascending.
+    /// Returns every segment, ascending.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Segment> + ExactSizeIterator {
         self.list.iter()
     }
@@ -165,22 +169,22 @@ impl Segments {
         self.changes
     }
 
-    /// Number of segments.
+    /// Returns the number of segments.
     pub fn count(&self) -> usize {
         self.list.len()
     }
 
-    /// The segment appended to.
+    /// Returns the segment that receives appends.
     pub fn active(&self) -> &Segment {
         self.list.back().expect("a partition has a segment")
     }
 
-    /// Offset after the last message on disk.
+    /// Returns the offset after the last message on disk.
     pub fn next_offset(&self) -> u64 {
         self.active().next
     }
 
-    /// Oldest message on disk, if there is any.
+    /// Returns the offset of the oldest message on disk, if there is any.
     pub fn first_offset(&self) -> Option<u64> {
         self.list
             .iter()
@@ -188,14 +192,14 @@ impl Segments {
             .map(|segment| segment.start)
     }
 
-    /// At most the oldest base timestamp on disk; `None` without a batch.
+    /// Returns a lower bound on the base timestamps on disk, or `None` if there is no batch.
     pub(crate) fn min_timestamp(&self) -> Option<u64> {
         let oldest = self.list.iter().find(|segment| segment.size > 0)?;
         let first = oldest.index.first().filter(|entry| entry.position == 0);
         Some(first.map_or(self.timestamp_floor, |entry| entry.timestamp))
     }
 
-    /// Newest base timestamp on disk, or 0.
+    /// Returns the newest base timestamp on disk, or 0.
     pub fn max_timestamp(&self) -> u64 {
         self.totals().max_timestamp.max(self.active().max_timestamp)
     }
@@ -204,12 +208,13 @@ impl Segments {
         self.totals.get_or_init(|| Totals::of(&self.list).into())
     }
 
-    /// Bytes of all logs.
+    /// Returns the total size of the log files.
     pub fn bytes(&self) -> u64 {
         self.totals().bytes(self.count()) + self.active().size
     }
 
-    /// The [weight](GapRuns::weight) of the first `count` segments.
+    /// Returns the bytes of the first `count` segments that count towards a size limit. Gap batches
+    /// do not.
     pub(crate) fn weight(&self, count: usize) -> u64 {
         let bytes = match count < self.count() {
             true => self.totals().bytes(count),
@@ -226,23 +231,25 @@ impl Segments {
         })
     }
 
-    /// How many segments have no offset from `offset` on.
+    /// Returns the number of segments that lie wholly below `offset`.
     pub(crate) fn count_below(&self, offset: u64) -> usize {
         self.list.partition_point(|segment| segment.next <= offset)
     }
 
-    /// Messages of all logs.
+    /// Returns the total number of messages.
     pub fn messages(&self) -> u64 {
         self.list.iter().map(|segment| segment.messages).sum()
     }
 
-    /// Plans the append of `batches`, which continue the active segment without a hole.
+    /// Plans the append of `batches`, whose offsets must continue those of the active segment.
     pub fn plan(&self, batches: Vec<BatchMeta>) -> FlushPlan {
         self.plan_with_rolls(batches, &[])
     }
 
-    /// The same, where the batches with the ascending indexes `rolls` each begin a segment.
+    /// Works like [`Self::plan`], but each batch whose index is in the ascending list `rolls`
+    /// begins a new segment.
     pub(crate) fn plan_with_rolls(&self, batches: Vec<BatchMeta>, rolls: &[usize]) -> FlushPlan {
+        // At a forced roll, any segment that is not empty counts as full.
         let full_at = |index| {
             if rolls.contains(&index) {
                 1
@@ -271,8 +278,8 @@ impl Segments {
         }
     }
 
-    /// Plans the next segment on the way to the offset `to`: the empty one that begins the gap, or
-    /// the one behind it.
+    /// Plans the next step of an offset jump to `to`. A jump creates an empty segment that begins
+    /// the gap, and then the segment at `to`.
     pub(crate) fn plan_jump(&self, to: u64) -> FlushPlan {
         let active = self.active();
         let part = FlushPart {
@@ -290,7 +297,7 @@ impl Segments {
         }
     }
 
-    /// Every write of `plan` completed.
+    /// Updates the list after every write of `plan` has completed.
     pub fn apply(&mut self, plan: FlushPlan) {
         if let (None, Some(first)) = (self.first_offset(), plan.batches.first()) {
             self.timestamp_floor = first.base_timestamp;
@@ -314,7 +321,7 @@ impl Segments {
         }
     }
 
-    /// Seals the active segment.
+    /// Seals the active segment, and begins an empty one at `start`.
     pub(crate) fn begin_at(&mut self, start: u64) {
         self.changes += 1;
         self.active_mut().sealed = true;
@@ -326,12 +333,12 @@ impl Segments {
         self.list.push_back(Segment::empty(start));
     }
 
-    /// The summary and the sum of the active segment.
+    /// Returns the summary and the sum of the active segment.
     pub(crate) fn end(&self) -> (Segment, Option<u64>) {
         (self.active().summary(), self.sums.of(self.active()))
     }
 
-    /// The same as they will be after `plan`.
+    /// Returns what [`Self::end`] will return after `plan` is applied.
     pub(crate) fn end_after(&self, plan: &FlushPlan) -> (Segment, Option<u64>) {
         let mut after = Self::recovered(vec![self.active().summary()], self.segment_size);
         after.sums.set(self.active(), self.sums.of(self.active()));
@@ -339,7 +346,8 @@ impl Segments {
         after.end()
     }
 
-    /// Leaves the indexes of sealed segments to their files.
+    /// Frees memory by dropping all but the last index entry of each sealed segment. Readers then
+    /// use the index files.
     pub(crate) fn trim_indexes(&mut self) {
         if self.untrimmed.is_empty() {
             return;
@@ -374,7 +382,8 @@ impl Segments {
         self.list.back_mut().expect("a partition has a segment")
     }
 
-    /// Where to start reading for `offset`: its segment, or the oldest when it is gone.
+    /// Returns where to start reading for `offset`: in its segment, or in the next one that has
+    /// messages.
     pub fn locate(&self, offset: u64) -> Option<Location> {
         let after = self.list.partition_point(|segment| segment.next <= offset);
         let segment = self
@@ -385,20 +394,20 @@ impl Segments {
         Some(segment.locate(offset))
     }
 
-    /// Where to start reading for the first batch at or after `timestamp`.
+    /// Returns where to start reading for the first batch at or after `timestamp`.
     pub fn locate_timestamp(&self, timestamp: u64) -> Option<Location> {
         let fits = |segment: &&Segment| segment.size > 0 && segment.max_timestamp >= timestamp;
         Some(self.list.iter().find(fits)?.locate_timestamp(timestamp))
     }
 
-    /// Where reading goes on after the segment named `start`.
+    /// Returns where to continue reading after the segment that begins at `start`.
     pub fn after(&self, start: u64) -> Option<Location> {
         let after = self.list.partition_point(|segment| segment.start <= start);
         let segment = self.list.range(after..).find(|segment| segment.size > 0)?;
         Some(segment.locate(segment.start))
     }
 
-    /// The segment named `start`.
+    /// Returns the segment that begins at `start`.
     pub(crate) fn get(&self, start: u64) -> Option<&Segment> {
         let at = self.list.binary_search_by_key(&start, |it| it.start);
         self.list.get(at.ok()?)
@@ -412,7 +421,8 @@ impl Segments {
         self.list.get_mut(at.ok()?)
     }
 
-    /// The segment named `start` was found to have this sum; whether that is news.
+    /// Stores the sum that a verification has computed for the segment at `start`. Returns whether
+    /// that changed it.
     pub(crate) fn correct_sum(&mut self, start: u64, sum: u64) -> bool {
         let outdated = self
             .get(start)
@@ -434,30 +444,31 @@ impl Segments {
         self.list.insert(at, segment);
     }
 
-    /// Start of the oldest segment.
+    /// Returns the start of the oldest segment.
     pub(crate) fn start(&self) -> u64 {
         self.list[0].start
     }
 
-    /// Offset of the newest message on disk, or the last one that retention took.
+    /// Returns the offset of the newest message on disk, or else the last one that retention
+    /// removed.
     pub(crate) fn last_offset(&self) -> Option<u64> {
         let last = self.list.iter().rev().find_map(Segment::end);
         last.or(self.start().checked_sub(1))
     }
 
-    /// The offsets between segments, ascending.
+    /// Returns the ranges of skipped offsets between segments, ascending.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
         self.totals().gaps.iter().cloned()
     }
 
-    /// Where offsets continue, if `offset` is one of those.
+    /// If `offset` lies in such a range, returns the offset at which the next segment begins.
     pub(crate) fn after_skip(&self, offset: u64) -> Option<u64> {
         let after = self.list.partition_point(|segment| segment.next <= offset);
         let start = self.list.get(after).filter(|_| after > 0)?.start;
         (start > offset).then_some(start)
     }
 
-    /// Takes the oldest segment off, never the active one.
+    /// Removes and returns the oldest segment, unless it is the active one.
     pub fn remove_oldest(&mut self) -> Option<Segment> {
         if self.list.len() > 1 {
             self.gap_runs.set(&self.list[0], &[]);

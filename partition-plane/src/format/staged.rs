@@ -1,7 +1,9 @@
-//! What the staging files of a transfer hold, and the notes that tell it to the next start.
+//! Describes the segments that a state transfer has written to staging files, and records them in a
+//! progress log (the file `notes.staging`), so that the transfer can resume after a restart.
 //!
-//! A note is appended once its bytes are synced, so a lost note only costs those bytes. An earlier
-//! build removes the notes together with the staging files.
+//! A record is appended only once the bytes that it describes are synced. So losing a record only
+//! means pulling those bytes again. An earlier build removes the log together with the staging
+//! files.
 
 use std::collections::BTreeMap;
 
@@ -14,31 +16,33 @@ use super::removal;
 use super::segment::Segment;
 
 pub(crate) const NOTES_NAME: &str = "notes.staging";
-/// Bytes of notes that a start reads: those of about eight million segments.
+/// The maximum size of the log that startup reads, enough for about eight million segments.
 pub(crate) const NOTES_BYTES_MAX: u64 = 1 << 30;
 const MAGIC: u64 = u64::from_le_bytes(*b"biplstg1");
 
-/// The first bytes of a segment.
+/// Identifies the first bytes of a segment, by their length and their sum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Front {
     pub(crate) size: u64,
     pub(crate) sum: u64,
 }
 
-/// How a staged segment stands to the replica's own one of that name.
+/// How a staged segment relates to the local segment with the same start offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Relation {
+    /// The staging file has the segment from its first byte.
     Replaces,
-    /// Only what follows the own one is staged.
+    /// The staging file has only the bytes that follow the local segment.
     Continues(Front),
-    /// It should begin with the own one, and so far has not.
+    /// Like `Replaces`, but the segment was expected to begin with the local one, and so far has
+    /// not. If that remains so, the replica may have diverged.
     Contradicts(Front),
 }
 
-/// A segment through its last verified batch.
+/// A staged segment, up to its last verified batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Staged {
-    /// A summary, with the size of the staged index.
+    /// A summary of the segment. Its `index_size` is that of the staged index file.
     pub(crate) segment: Segment,
     pub(crate) sum: u64,
     pub(crate) relation: Relation,
@@ -53,7 +57,8 @@ impl Staged {
         }
     }
 
-    /// Bytes of the segment in front of those in the staging file.
+    /// Returns the number of the segment's bytes that are in the local segment, and so not in the
+    /// staging file.
     pub(crate) fn skipped(&self) -> u64 {
         match self.relation {
             Relation::Continues(own) => own.size,
@@ -61,6 +66,7 @@ impl Staged {
         }
     }
 
+    /// Returns the number of valid bytes in the staging file.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.segment.size.saturating_sub(self.skipped())
     }
@@ -83,7 +89,7 @@ impl Staged {
         [&(sealed.len() as u64).to_le_bytes()[..], &sealed].concat()
     }
 
-    /// The first note, and the bytes behind it.
+    /// Decodes the first record, and returns it with the remaining bytes.
     fn decode(bytes: &[u8], revision: u64) -> Option<(Self, &[u8])> {
         let (len, bytes) = bytes.split_first_chunk()?;
         let (sealed, behind) = bytes.split_at_checked(u64::from_le_bytes(*len).try_into().ok()?)?;
@@ -109,16 +115,16 @@ impl Staged {
     }
 }
 
-/// The file of notes.
+/// The state of the progress log.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     bytes: u64,
-    /// Where the first note of each segment is.
+    /// The byte position of each segment's first record, by segment start.
     firsts: BTreeMap<u64, u64>,
 }
 
 impl Notes {
-    /// The file as far as it is intact, and its last note of each segment.
+    /// Decodes the file as far as it is intact. Also returns the last record of each segment.
     pub(crate) fn decode(file: &[u8], revision: u64) -> (Self, Vec<Staged>) {
         let mut notes = Self::default();
         let mut last = BTreeMap::new();
@@ -150,7 +156,9 @@ impl Notes {
         )
     }
 
-    /// What has to precede other bytes under the name of a staged segment. Later notes go too.
+    /// Truncates the log at the first record of the segment at `start`, which drops all later
+    /// records too. The returned op must precede any write of different bytes to that segment's
+    /// staging files.
     pub(crate) fn retract(&mut self, start: u64, paths: &Paths) -> Option<DiskOp> {
         self.bytes = *self.firsts.get(&start)?;
         self.firsts.retain(|_, position| *position < self.bytes);

@@ -1,22 +1,23 @@
-//! The status codes this plane answers with (chapter 06 section 21).
+//! The status codes in this plane's replies. The numbers are those of Apache Iggy's client protocol
+//! (spec chapter 06 section 21), except for [`BEFORE_HORIZON`].
 
 /// The body does not decode.
 pub const INVALID_COMMAND: u32 = 3;
 /// The same request is in flight, or its outcome is not known yet.
 pub const NOT_COMMITTED: u32 = 57;
-/// Nothing was done: try again, here or elsewhere.
+/// The request had no effect. The client may retry it, on this node or another.
 pub const NOT_ACCEPTED: u32 = 58;
 /// The cipher failed.
 pub const CANNOT_ENCRYPT: u32 = 71;
 /// A stored message does not decrypt.
 pub const CANNOT_DECRYPT: u32 = 72;
-/// No position is stored under this key.
+/// No consumer offset is stored under this key.
 pub const OFFSET_NOT_FOUND: u32 = 3021;
-/// The partition holds as many positions as it may.
+/// The partition already has the maximum number of consumer offsets.
 pub const TOO_MANY_OFFSETS: u32 = 3024;
 /// A message checksum is wrong.
 pub const INVALID_MESSAGE_CHECKSUM: u32 = 4027;
-/// The batch is larger than the prepare log takes, or than a frame once it is encrypted.
+/// The batch is too large for the prepare log or, once encrypted, for a frame.
 pub const INVALID_MESSAGES_SIZE: u32 = 4036;
 /// The batch checksum is wrong.
 pub const INVALID_BATCH_CHECKSUM: u32 = 4039;
@@ -26,6 +27,7 @@ pub const INVALID_OFFSET: u32 = 4100;
 pub(crate) const NOT_OWNED: u32 = 5009;
 /// A file could not be made durable.
 pub const CANNOT_SYNC: u32 = 10009;
-/// For the host alone: the send may be one that the replica has forgotten, as
+/// The send may be a retry that the replica can no longer recognise, because
 /// [`Terms::created_after`](crate::Terms::created_after) is too early. The client must reconnect.
+/// This code is only for the host, and is not part of the client protocol.
 pub const BEFORE_HORIZON: u32 = u32::MAX;

@@ -1,7 +1,8 @@
-//! The sum of each segment: the wrapping sum of the checksums of its batches.
+//! Tracks the *sum* of each segment: the wrapping sum of the checksums of its batches.
 //!
-//! A checksum covers the offset, the time and the messages of its batch, so replicas compare
-//! segments by their sums. Unlike a digest, a sum goes on from its eight bytes after a restart.
+//! A batch checksum covers the batch's offset, timestamp and messages, so replicas can compare
+//! segments by their sums. Unlike a digest (a hash of all bytes), a sum can be extended after a
+//! restart without reading the segment again.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,17 +12,17 @@ use super::segment::Segment;
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     start: u64,
-    /// The value says nothing of a segment of another size.
+    /// The segment size for which `value` is valid.
     size: u64,
     value: u64,
-    /// Otherwise the value only follows what is appended.
+    /// Whether `value` covers the whole segment. If not, it still accumulates what is appended.
     is_known: bool,
 }
 
-/// The sums of one partition.
+/// The sums of one partition's segments.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sums {
-    /// Ascending.
+    /// The entries, ascending by segment start.
     entries: VecDeque<Entry>,
 }
 
@@ -47,6 +48,7 @@ impl Sums {
         &mut self.entries[at]
     }
 
+    /// Returns the sum of a segment, if it is known for the segment's current size.
     pub(crate) fn of(&self, segment: &Segment) -> Option<u64> {
         if segment.size == 0 {
             return Some(0);
@@ -64,7 +66,7 @@ impl Sums {
         };
     }
 
-    /// Batches with this sum were appended at `bytes`.
+    /// Records that batches with this sum were appended at `bytes` of the segment at `start`.
     pub(super) fn add(&mut self, start: u64, bytes: Range<u64>, sum: Option<u64>) {
         if bytes.start == 0 {
             self.remove(start);
@@ -75,8 +77,8 @@ impl Sums {
         entry.value = entry.value.wrapping_add(sum.unwrap_or(0));
     }
 
-    /// Rises by the checksum of each appended batch, also while the sum is not known. So a segment
-    /// can be summed while it grows.
+    /// Returns a counter that rises by the checksum of each appended batch, even while the sum is
+    /// unknown. A reader uses it to sum a segment that grows during the read.
     pub(crate) fn counter(&self, start: u64) -> u64 {
         self.find(start).map_or(0, |at| self.entries[at].value)
     }
@@ -88,7 +90,7 @@ impl Sums {
     }
 }
 
-/// The sum of two parts of a segment.
+/// Returns the sum of two consecutive parts of a segment, if both are known.
 pub(crate) fn join(front: Option<u64>, back: Option<u64>) -> Option<u64> {
     Some(front?.wrapping_add(back?))
 }

@@ -1,4 +1,6 @@
-//! The files of the tail log, which has the small applied ops of all partitions of a node.
+//! The file format of the tail log. That log has the small applied ops of a node's partitions until
+//! their own files do, so that one sync covers many partitions. A *batch* here is one write of
+//! records, not a batch of messages.
 //!
 //! ```text
 //! name    streams/NUMBER-SALT.tail, both in hexadecimal
@@ -6,8 +8,9 @@
 //! record  created revision 8 | serial 8 | view 4 | log view 4 | prepare
 //! ```
 //!
-//! The checksum is seeded with the salt and the batch's position. So neither a payload nor a block
-//! of a removed file passes for a batch, and reading can go on behind a defect.
+//! The checksum is seeded with the salt and the batch's position. So neither a message payload nor
+//! a block of a removed file can be mistaken for a batch, and a reader can safely search for the
+//! next batch after a defect.
 
 pub(crate) mod manifest;
 
@@ -18,13 +21,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::checkpoint::{OpViews, take};
 
 pub(crate) const SUFFIX: &str = ".tail";
-/// Of a quarantined file, which no start reads.
+/// The suffix of a quarantined file, which startup does not read.
 pub(crate) const FENCED_SUFFIX: &str = ".tail.fenced";
 const MAGIC: &[u8; 8] = b"bipltal1";
 const BATCH_HEAD_BYTES: usize = 24;
 const RECORD_HEAD_BYTES: usize = 24;
 const CHECKSUM_BYTES: usize = 8;
-/// Bytes of records at which a file that is written whole ends a batch. Damage takes a whole batch.
+/// The size at which a batch ends when a whole file is written at once. Damage costs a whole batch,
+/// so batches stay small.
 const BATCH_BYTES: usize = 32 << 10;
 
 /// A partition, with the revision that created it.
@@ -34,6 +38,8 @@ pub(crate) fn folder() -> DiskPath {
     DiskPath::new("streams").expect("letters")
 }
 
+/// The name of a tail log file. Its salt seeds the checksums, so encoding and decoding are its
+/// methods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name {
     pub(crate) number: u64,
@@ -50,7 +56,8 @@ impl Name {
         (name.path().name() == text).then_some(name)
     }
 
-    /// For a file with copies of these records, if there are any. The same records get one name.
+    /// Returns a name for a file with copies of these records, or `None` if there are none. The
+    /// same records always get the same name.
     pub(crate) fn of_copy<'a>(records: impl IntoIterator<Item = &'a Record>) -> Option<Self> {
         let identities = records.into_iter().map(|it| it.header().frame.checksum());
         let salt = identities.map(|it| it.0 as u64).reduce(u64::wrapping_add)?;
@@ -61,6 +68,7 @@ impl Name {
         self.path_with(SUFFIX)
     }
 
+    /// Returns the path that the file has in quarantine.
     pub(crate) fn fenced(self) -> DiskPath {
         self.path_with(FENCED_SUFFIX)
     }
@@ -74,7 +82,7 @@ impl Name {
         xxh3_64_with_seed(sealed, self.salt ^ position).to_le_bytes()
     }
 
-    /// The batch of these encoded `records` at a `position` of this file.
+    /// Encodes a batch of already encoded `records` for `position` in this file.
     pub(crate) fn batch(self, position: u64, synced_len: u64, records: &[u8]) -> Vec<u8> {
         let mut batch = Vec::with_capacity(BATCH_HEAD_BYTES + records.len() + CHECKSUM_BYTES);
         batch.extend(MAGIC);
@@ -85,7 +93,8 @@ impl Name {
         batch
     }
 
-    /// The content of a file that is synced before it gets this name.
+    /// Encodes a whole file. The caller must sync it before giving it this name, because each batch
+    /// claims that all earlier bytes are synced.
     pub(crate) fn whole<'a>(self, records: impl IntoIterator<Item = &'a Record>) -> Vec<u8> {
         let mut file = Vec::new();
         let mut append = |encoded: &[u8]| {
@@ -100,11 +109,13 @@ impl Name {
             record.encode(&mut encoded);
         }
         append(&encoded);
+        // An empty batch records that the last records are synced too.
         append(&[]);
         file
     }
 
-    /// `listed_len` is the synced length in the manifest, or zero.
+    /// Decodes all intact batches of a file. `listed_len` is the synced length in the tail log's
+    /// manifest, or zero.
     pub(crate) fn decode(self, file: &[u8], listed_len: u64) -> Content {
         let mut records = Vec::new();
         let mut first_defect = None;
@@ -120,7 +131,7 @@ impl Name {
             synced_len = synced_len.max(synced);
             records.extend(std::iter::from_fn(|| Record::decode(&mut encoded)));
         }
-        // A defect beyond the synced length is a torn write.
+        // A defect beyond the synced length is a torn write, and not damage.
         let damage = match first_defect.filter(|position| *position < synced_len) {
             _ if (file.len() as u64) < synced_len => Some(Damage::Cut(file.len() as u64)),
             defect => defect.map(Damage::At),
@@ -132,7 +143,8 @@ impl Name {
         }
     }
 
-    /// The synced length and the encoded records of a batch that verifies.
+    /// Returns the synced length and the encoded records of the batch at `position`, if it
+    /// verifies.
     fn batch_at(self, position: usize, file: &[u8]) -> Option<(u64, &[u8])> {
         let rest = &mut file[position..].strip_prefix(MAGIC)?;
         let length = usize::try_from(u64::from_le_bytes(take(rest)?)).ok()?;
@@ -144,19 +156,19 @@ impl Name {
     }
 }
 
-/// What a file holds.
+/// The decoded content of a tail log file.
 pub(crate) struct Content {
     pub(crate) records: Vec<Record>,
-    /// So many bytes are known to have been synced.
+    /// The number of bytes that are known to have been synced.
     pub(crate) synced_len: u64,
     pub(crate) damage: Option<Damage>,
 }
 
-/// How a file lacks bytes that were synced.
+/// How a file has lost bytes that were synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Damage {
     Missing,
-    /// Only so many bytes are left.
+    /// The file is truncated to this length.
     Cut(u64),
     /// The position of the first batch that does not verify.
     At(u64),
@@ -172,11 +184,12 @@ impl std::fmt::Display for Damage {
     }
 }
 
-/// An op that a replica has applied.
+/// One applied op in the tail log.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
+    /// The revision that created the partition.
     pub(crate) revision: u64,
-    /// It rises among the records of a partition, also where their ops start over.
+    /// A number that rises with each record of a partition, even where op numbers repeat.
     pub(crate) serial: u64,
     pub(crate) views: OpViews,
     pub(crate) prepare: Message,

@@ -1,5 +1,5 @@
-//! Bytes that the tests of several files share: the frames and batches of chapter 06
-//! section 23.
+//! Test data that several test modules share: the messages and batches of the specification's test
+//! vectors (chapter 06 section 23).
 
 use biplane_wire::batch::FRAME_HEADER_SIZE;
 use biplane_wire::{BatchHeader, PartitionKey, xxh3};
@@ -19,7 +19,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// F0 to F3 of section 23.2.
+/// The encoded messages F0 to F3 of section 23.2.
 pub(crate) static FRAMES: std::sync::LazyLock<[Vec<u8>; 4]> = std::sync::LazyLock::new(|| {
     let id = 0x0123_4567_89ab_cdef_0011_2233_4455_6677;
     [
@@ -30,7 +30,7 @@ pub(crate) static FRAMES: std::sync::LazyLock<[Vec<u8>; 4]> = std::sync::LazyLoc
     ]
 });
 
-/// One message frame.
+/// Encodes one message.
 pub(crate) fn frame(id: u128, delta: u32, time: u32, payload: &[u8], headers: &[u8]) -> Vec<u8> {
     let mut out = vec![0; FRAME_HEADER_SIZE];
     out[8..24].copy_from_slice(&id.to_le_bytes());
@@ -45,7 +45,7 @@ pub(crate) fn frame(id: u128, delta: u32, time: u32, payload: &[u8], headers: &[
     out
 }
 
-/// A batch as a producer sends it, of arbitrary frames.
+/// Builds an unstamped batch, as a producer sends it, from any encoded messages.
 pub(crate) fn batch_of(frames: &[Vec<u8>], origin_timestamp: u64) -> Vec<u8> {
     let length = BATCH_HEADER + frames.iter().map(Vec::len).sum::<usize>();
     let mut header = BatchHeader::new();
@@ -58,13 +58,13 @@ pub(crate) fn batch_of(frames: &[Vec<u8>], origin_timestamp: u64) -> Vec<u8> {
     out
 }
 
-/// A batch as a producer sends it, of the vectors' frames.
+/// Builds an unstamped batch from the messages with these indexes in `FRAMES`.
 pub(crate) fn producer_batch(frames: &[usize], origin_timestamp: u64) -> Vec<u8> {
     let frames: Vec<Vec<u8>> = frames.iter().map(|at| FRAMES[*at].clone()).collect();
     batch_of(&frames, origin_timestamp)
 }
 
-/// A stamped batch of the vectors' frames.
+/// Builds a stamped batch from the messages with these indexes in `FRAMES`.
 pub(crate) fn stamped(
     frames: &[usize],
     origin: u64,
@@ -78,7 +78,7 @@ pub(crate) fn stamped(
     batch
 }
 
-/// The segment of section 23.8: batches A and B.
+/// Returns the segment of section 23.8, which has the two batches A and B.
 pub(crate) fn segment_of_two() -> Vec<u8> {
     let mut bytes = stamped(&[0, 1], T, 3, 0, T + 100);
     bytes.extend(stamped(&[2], T + 150, 3, 2, T + 200));

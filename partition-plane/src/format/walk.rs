@@ -1,7 +1,8 @@
-//! Verifying a segment batch by batch, and finding the next good batch behind damage.
+//! A segment walk: it verifies a segment batch by batch, and after damage it searches for the next
+//! good batch. The bad bytes in between are a [`Hole`].
 //!
-//! The walk says which bytes it wants and the caller reads them, so recovery, which blocks on the
-//! disk, and the scrub, which does not, share it.
+//! The walk only says which bytes it needs, and the caller reads them. So recovery, which blocks on
+//! the disk, and the scrub, which does not, can share it.
 
 use std::ops::Range;
 
@@ -12,22 +13,22 @@ use super::gap;
 use super::gap_runs::{self, Run};
 use super::segments::{INDEX_ENTRY_BYTES, INDEX_STRIDE, IndexEntry, Segment};
 
-/// No configuration admits a longer batch.
+/// No configuration allows a longer batch.
 const BATCH_BYTES_MAX: u64 = 1 << 30;
 
-/// Bytes of a segment that should be whole batches and are not.
+/// A damaged range of a segment: bytes that should be whole batches and are not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Hole {
-    /// Start of the segment.
+    /// The start offset of the segment.
     pub(crate) segment: u64,
     pub(crate) bytes: Range<u64>,
     pub(crate) offsets: Range<u64>,
-    /// Broker times of the batches around it.
+    /// The base timestamps of the good batches before and after it.
     pub(crate) times: (u64, u64),
 }
 
 impl Hole {
-    /// The rest of `whole` behind its good part, if it has one.
+    /// Returns the part of the segment `whole` that follows its good prefix, if there is one.
     pub(crate) fn behind(good: &Segment, whole: &Segment) -> Option<Self> {
         let (earliest, latest) = (good.max_timestamp, whole.max_timestamp);
         (good.size < whole.size && good.next < whole.next).then_some(Self {
@@ -38,7 +39,7 @@ impl Hole {
         })
     }
 
-    /// Whether it is too small to have held messages.
+    /// Whether the hole is too small to have contained messages with payloads.
     pub(crate) fn is_bare(&self) -> bool {
         gap::is_bare(
             self.bytes.end - self.bytes.start,
@@ -46,7 +47,7 @@ impl Hole {
         )
     }
 
-    /// The gap batches that take its place.
+    /// Returns gap batches that fill the hole exactly.
     pub(crate) fn gap_batches(&self, partition: u32) -> impl Iterator<Item = Vec<u8>> + use<> {
         let (earliest, latest) = self.times;
         let timestamp = if latest < u64::MAX { latest } else { earliest };
@@ -55,31 +56,32 @@ impl Hole {
     }
 }
 
-/// A walk in progress.
+/// A walk in progress. The caller alternates `next_read` and `feed`.
 pub(crate) struct Walk {
-    /// The segment through its last good batch.
+    /// The segment up to its last good batch.
     pub(crate) segment: Segment,
-    /// The damage that has a good batch behind it.
+    /// The holes so far that are followed by a good batch.
     pub(crate) holes: Vec<Hole>,
-    /// The good gap batches.
+    /// The runs of good gap batches.
     pub(crate) gap_runs: Vec<Run>,
-    /// Of the good batches.
+    /// The sum of the checksums of the good batches.
     pub(crate) sum: u64,
     partition: u64,
-    /// No batch ends beyond this byte, or this offset.
+    /// The byte position and the offset beyond which no batch may end.
     limit: (u64, u64),
-    /// Where a batch is tried next: beyond the segment's size while the walk searches for one.
+    /// The byte position to try next. While the walk searches for a batch, it is beyond
+    /// `segment.size`.
     at: u64,
-    /// Where the search goes on if the damaged batch is not as long as it says.
+    /// Where the search resumes if the length in a damaged batch's header turns out to be wrong.
     fallback: Option<u64>,
-    /// Length of the batch at `at`, when the last read did not have all of it.
+    /// The length of the batch at `at`, if the last read did not contain all of it.
     needed: u64,
-    /// Of all bytes so far, if they were all read and good.
+    /// The running hash of all bytes so far, if they were all read and good.
     pub(crate) digest: Option<Box<SegmentPrefix>>,
 }
 
 impl Walk {
-    /// Continues `segment`, at most to byte `size` and offset `next`.
+    /// Starts a walk at the end of `segment`, which goes at most to byte `size` and offset `next`.
     pub(crate) fn new(partition: u32, segment: Segment, size: u64, next: u64) -> Self {
         Self {
             holes: Vec::new(),
@@ -95,22 +97,23 @@ impl Walk {
         }
     }
 
-    /// Before the first read: begins at an index entry, as if all in front of it were good.
+    /// Makes the walk begin at an index entry, as if all before it were good. Call it before the
+    /// first read.
     pub(crate) fn skip_to(&mut self, entry: IndexEntry) {
         self.segment.extend_to(entry.position, entry.offset);
         self.at = entry.position;
         self.digest = None;
     }
 
-    /// Position and length of the next read; `None` at the end.
+    /// Returns the position and length of the next read, or `None` at the end.
     pub(crate) fn want(&self, chunk: usize) -> Option<(u64, u64)> {
         let left = self.limit.0.checked_sub(self.at).filter(|left| *left > 0)?;
         let len = self.needed.max(chunk.max(2 * BATCH_HEADER) as u64);
         Some((self.at, len.min(left)))
     }
 
-    /// Takes the answer to a read of `asked` bytes. `on_batch` gets each good batch and its
-    /// position.
+    /// Processes the result of a read of `asked` bytes. Calls `on_batch` with the position and
+    /// header of each good batch.
     pub(crate) fn feed(
         &mut self,
         bytes: &[u8],
@@ -118,6 +121,7 @@ impl Walk {
         mut on_batch: impl FnMut(u64, &BatchHeader),
     ) {
         let base = self.at;
+        // A short read means that the file ends here.
         if (bytes.len() as u64) < asked {
             self.limit.0 = base + bytes.len() as u64;
         }
@@ -136,6 +140,7 @@ impl Walk {
             else {
                 return;
             };
+            // The header's fields end at byte 52, and the rest is reserved.
             let fits = self.fits(&header) && rest[52..BATCH_HEADER].iter().all(|byte| *byte == 0);
             if fits && header.length > rest.len() as u64 {
                 return self.needed = header.length;
@@ -149,7 +154,8 @@ impl Walk {
         }
     }
 
-    /// Whether a batch with this header can stand at `at`.
+    /// Whether a batch with this header is plausible at `at`. The bytes that were skipped must be
+    /// able to contain the offsets that were skipped.
     fn fits(&self, header: &BatchHeader) -> bool {
         let skipped = header.base_offset.checked_sub(self.segment.next);
         let next = header.base_offset.checked_add(u64::from(header.count));
@@ -161,6 +167,7 @@ impl Walk {
             && skipped.is_some_and(|count| gap::can_hold(self.at - self.segment.size, count))
     }
 
+    /// Adds a verified batch, and records a hole if bytes were skipped before it.
     fn take(&mut self, header: &BatchHeader, bytes: &[u8]) {
         let segment = &mut self.segment;
         if self.at > segment.size {
@@ -184,8 +191,8 @@ impl Walk {
         self.at = segment.size;
     }
 
-    /// Moves on from bytes that are no batch. The length in a damaged header is tried first,
-    /// because a payload may itself look like a batch.
+    /// Moves past bytes that are not a valid batch. It first tries the length in the damaged
+    /// header, because a byte-wise search could mistake a payload for a batch.
     fn search(&mut self, header: &BatchHeader, rest: &[u8]) {
         let is_in_place = self.at == self.segment.size && header.base_offset == self.segment.next;
         if is_in_place && (1..self.limit.0 - self.at).contains(&header.length) {
@@ -194,6 +201,7 @@ impl Walk {
         } else if let Some(at) = self.fallback.take() {
             self.at = at;
         } else {
+            // A batch header begins with the partition id and the base offset.
             let id = self.partition.to_le_bytes();
             let begins = |window: &[u8]| window[..8] == id && window[8..] != [0; 8];
             let found = rest[1..].windows(16).position(begins);
@@ -201,7 +209,8 @@ impl Walk {
         }
     }
 
-    /// The segment through its last good batch, with its digest if all of it was read and good.
+    /// Returns the segment up to its last good batch, and the holes. The segment has its digest if
+    /// all of it was read and good.
     pub(crate) fn finish(mut self) -> (Segment, Vec<Hole>) {
         if let Some(digest) = self.digest {
             self.segment.digest = Some(digest.digest());
@@ -213,8 +222,10 @@ impl Walk {
 /// Compares entries of an index file with the batches that a walk finds.
 pub(crate) struct IndexCheck {
     entries: Vec<IndexEntry>,
+    /// The number of leading entries that have matched a batch.
     matched: usize,
-    /// Some batch begins more than a stride behind its entry, as in the files of older builds.
+    /// Whether some batch begins a stride or more after the entry before it, as in the files of
+    /// older builds.
     pub(crate) is_coarse: bool,
 }
 
@@ -238,7 +249,7 @@ impl IndexCheck {
         self.is_coarse |= position >= last.map_or(0, |last| last.position) + INDEX_STRIDE;
     }
 
-    /// The last entry in front of a byte.
+    /// Returns the last entry before a byte position.
     pub(crate) fn before(&self, position: u64) -> Option<IndexEntry> {
         self.entries
             .iter()
@@ -247,7 +258,8 @@ impl IndexCheck {
             .last()
     }
 
-    /// The entries that continue `segment` beyond its end. Garbage does not.
+    /// Returns the entries that plausibly continue `segment` beyond its end. It stops at the first
+    /// implausible one.
     pub(crate) fn beyond(&self, segment: &Segment) -> &[IndexEntry] {
         let rest = &self.entries[self.matched..];
         let mut last = (segment.size, segment.next);
@@ -264,14 +276,15 @@ impl IndexCheck {
         &rest[..rest.iter().take_while(continues).count()]
     }
 
-    /// Whether the entries name batches up to the end of the file, or up to a blank field.
+    /// Whether all entries match batches, up to the end of the file or to an entry that was not
+    /// fully written.
     pub(crate) fn is_good_as_far_as_written(&self) -> bool {
         self.entries
             .get(self.matched)
             .is_none_or(|entry| entry.is_blank(self.matched))
     }
 
-    /// The bytes of the entries, if each of them names a batch.
+    /// Returns the total size of the entries, if each of them matches a batch.
     pub(crate) fn good_bytes(&self) -> Option<u64> {
         let bytes = (self.matched * INDEX_ENTRY_BYTES) as u64;
         (self.matched == self.entries.len()).then_some(bytes)

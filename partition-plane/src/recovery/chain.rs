@@ -1,9 +1,9 @@
-//! The segments of a partition after a restart (chapter 06 section 16.1).
+//! Rebuilds the list of a partition's segments at startup (spec chapter 06 section 16.1).
 //!
-//! What the ledger records as synced is not read. The rest is verified, and a defect in it is one
-//! of two things. A *torn* write never reached the disk: a cluster cuts there and fetches the rest
-//! again, a single node keeps the good batches behind it. Anything else is *damage*, which stays
-//! where it is until the running group repairs it.
+//! Bytes that the segment manifest records as synced are not read. The rest is verified, and a
+//! defect in it is one of two things. A *torn* write never fully reached the disk: a cluster node
+//! truncates there and fetches the rest again, and a single node keeps the good batches after it.
+//! Anything else is *damage*, which stays in place until the running replica repairs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,35 +24,35 @@ use crate::format::walk::{Hole, IndexCheck, Walk};
 /// Largest size that a segment with a lost end is assumed to have.
 const ESTIMATE_BYTES_MAX: u64 = 2 << 30;
 
-/// What the ledger files say.
+/// What the segment manifest and the prepare log say about the segments.
 struct Record {
-    /// The end file exists. A directory of an older version, or a restored one, has none.
+    /// Whether `segments.end` exists. A folder from an older version, or a restored one, has none.
     exists: bool,
     end: Option<End>,
     sealed: BTreeMap<u64, Segment>,
-    /// Segments below this start were synced whole.
+    /// Segments that start below this offset were completely synced.
     synced_below: u64,
-    /// The writes of the last process are all in the files, synced or not.
+    /// Whether the files have all writes of the last process, synced or not.
     has_all_writes: bool,
     /// From this offset on the prepare log has every message.
     logged_from: Option<u64>,
-    /// The first offsets of the fillers.
+    /// The first offset of each run of gap batches for skipped offsets.
     filler_starts: Vec<u64>,
 }
 
-/// A segment as far as its file goes.
+/// The result of verifying a segment file.
 struct Scanned {
     segment: Segment,
-    /// Of the part that was read, unless it has holes.
+    /// The sum of the part that was read, unless it has holes.
     sum: Option<u64>,
     holes: Vec<Hole>,
     file_len: u64,
-    /// Whether its index file agrees with it.
+    /// The comparison of the index file with the batches.
     index: IndexCheck,
     marks: Vec<BatchMark>,
 }
 
-/// How the chain goes on behind a segment.
+/// Whether recovery continues with the next segment.
 enum Then {
     Continue,
     /// The later segments are quarantined.
@@ -60,7 +60,7 @@ enum Then {
 }
 
 impl Folder<'_> {
-    /// Reads the segments; the consumer offsets that the table lists.
+    /// Recovers all segments. Returns the table, for its lists of consumer offsets and gap runs.
     pub(super) fn read_segments(&self, found: &mut Recovered) -> Result<Table, Unreadable> {
         let (record, table) = self.read_ledger(found)?;
         let starts = self.starts(&record, found)?;
@@ -69,7 +69,7 @@ impl Folder<'_> {
             if let Then::Stop = self.read_segment(start, following, &record, found)? {
                 let names =
                     |start: &u64| [segments::log_name(*start), segments::index_name(*start)];
-                // Newest first, so that a crash in between leaves a chain.
+                // Move the newest first, so that a crash in between leaves contiguous segments.
                 self.quarantine(
                     Reason::Torn,
                     starts[at + 1..].iter().rev().flat_map(names),
@@ -87,6 +87,7 @@ impl Folder<'_> {
         let mut later_time = 0;
         for (at, segment) in found.segments.iter_mut().rev().enumerate() {
             segment.sealed = at > 0;
+            // The timestamp of a lost end is unknown, so use that of the next segment as a bound.
             if found.faults.estimated.contains(&segment.start) {
                 segment.max_timestamp = segment.max_timestamp.max(later_time);
             }
@@ -103,6 +104,7 @@ impl Folder<'_> {
         Ok(table)
     }
 
+    /// Reads `segments.end` and `segments.table`.
     fn read_ledger(&self, found: &mut Recovered) -> Result<(Record, Table), Unreadable> {
         let revision = self.spec.created_revision;
         let read = |name, most| scan::read(self.view, &self.paths.file(name), 0, most);
@@ -159,7 +161,8 @@ impl Folder<'_> {
         Ok((record, table))
     }
 
-    /// The segments that there are or should be. Those that retention had begun to remove go.
+    /// Returns the starts of the segments that exist or should exist. Also plans to finish a
+    /// removal that retention had begun.
     fn starts(&self, record: &Record, found: &mut Recovered) -> Result<Vec<u64>, Unreadable> {
         let start = |name: &str| {
             let digits = name.strip_suffix(".log").filter(|it| it.len() == 20)?;
@@ -175,7 +178,7 @@ impl Folder<'_> {
                 .is_some_and(|sealed| sealed.size > 0)
                 && !names.contains(&segments::index_name(**start))
         };
-        // The scrub rebuilds it.
+        // Move the scrub back to a segment without an index file, so that it rebuilds the file.
         if let Some(start) = starts.iter().find(lacks_index) {
             found.ledger.scrubbed.below = found.ledger.scrubbed.below.min(*start);
         }
@@ -192,6 +195,8 @@ impl Folder<'_> {
         Ok(starts.split_off(&first).into_iter().collect())
     }
 
+    /// Verifies the unsynced part of one segment, and plans its repairs. `following` is the start
+    /// of the next segment.
     fn read_segment(
         &self,
         start: u64,
@@ -226,6 +231,8 @@ impl Folder<'_> {
         let mut scanned = self.scan(known.clone(), limit)?;
         let is_unsynced = start >= record.synced_below;
         let mut then = Then::Continue;
+        // Holes have good batches after them. Each is damage, or a torn write that a single node
+        // fills with gap batches, or a torn write at which the segment ends.
         for hole in std::mem::take(&mut scanned.holes) {
             let place = (start, hole.bytes.clone(), hole.offsets.start);
             if !is_unsynced || !self.is_torn(&place, following, record, found)? {
@@ -239,6 +246,7 @@ impl Folder<'_> {
                 break;
             }
         }
+        // What remains is the part of the file after the last good batch.
         let Segment { size, next, .. } = scanned.segment;
         let rest = (start, size..scanned.file_len.max(size), next);
         let is_alone = self.node.replica_count == 1;
@@ -250,7 +258,7 @@ impl Folder<'_> {
             _ => lacks.is_some() && is_unsynced && self.is_torn(&rest, following, record, found)?,
         };
         if is_torn {
-            // A cluster begins the next segment of a `replicated` topic before this one is synced.
+            // In a cluster, a `replicated` topic begins its next segment before this one is synced.
             let was_overtaken =
                 !is_alone && !self.spec.options.needs_prepare_log() && !record.has_all_writes;
             let is_last = matches!(then, Then::Continue) && (following.is_none() || was_overtaken);
@@ -259,7 +267,7 @@ impl Folder<'_> {
                 then = Then::Stop;
             }
         }
-        // Shedding had named the segments behind this one, and not cut it yet.
+        // A split of this segment had created the following segments, but not yet truncated it.
         if following == Some(next) && !rest.1.is_empty() && record.filler_starts.contains(&next) {
             found
                 .repairs
@@ -294,7 +302,7 @@ impl Folder<'_> {
         Ok(then)
     }
 
-    /// Verifies a file behind what is `known` of it, up to a length and an offset.
+    /// Verifies a segment file after its `known` part, up to a file length and an offset.
     fn scan(
         &self,
         known: Segment,
@@ -321,8 +329,8 @@ impl Folder<'_> {
         })
     }
 
-    /// The segment that continues `known` up to `size` bytes and the offset `next`, and the sum of
-    /// what it adds.
+    /// Returns the segment that continues `known` up to `size` bytes and the offset `next`, and the
+    /// sum of the added batches.
     pub(super) fn scan_to(
         &self,
         known: Segment,
@@ -350,7 +358,8 @@ impl Folder<'_> {
             return Ok(true);
         }
         if !record.exists && following.is_some() {
-            // Without an end file, a full segment is synced before the next one has anything.
+            // Without `segments.end`, a full segment was synced before the next one received
+            // anything.
             return Ok(false);
         }
         let path = self.paths.log(*start);
@@ -358,15 +367,16 @@ impl Folder<'_> {
             || scan::looks_unwritten(self.view, &path, bytes, false)?)
     }
 
-    /// Whether no message from `offset` on was acknowledged or polled: a single node with a
-    /// persisted policy syncs the end file before either.
+    /// Whether no message from `offset` on was acknowledged or polled. A single node with a
+    /// `persisted` policy syncs `segments.end` before it does either.
     fn is_unacknowledged(&self, offset: u64, record: &Record) -> bool {
         self.node.replica_count == 1
             && self.spec.options.needs_prepare_log()
             && record.end.as_ref().is_some_and(|end| end.written <= offset)
     }
 
-    /// Ends a segment at a torn write, or at a defect with no good batch behind it if `is_last`.
+    /// Plans to truncate a segment at a defect. If `is_last`, the defect may be an ordinary
+    /// incomplete last write, which is not reported.
     fn cut(
         &self,
         (start, bytes, offset): &Place,
@@ -375,14 +385,14 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         let (path, is_logged) = (self.paths.log(*start), record.is_logged(*offset));
-        // The renames of an install share one sync, so a power cut may keep only later ones.
+        // The renames of an install share one sync, so a power cut may preserve only later ones.
         let [staged, _] = self.paths.staged(*offset);
         let is_unnamed = found.is_partial && bytes.is_empty() && self.view.len(&staged)?.is_some();
         let is_plain =
             is_unnamed || is_last && scan::looks_unwritten(self.view, &path, bytes, true)?;
         if !is_plain && !is_logged && !self.is_unacknowledged(*offset, record) {
             found.note(format!("segment {start} is cut at offset {offset}"));
-            // Its prepare log has promised that it holds these messages.
+            // The replica may have acknowledged these messages as durable, so it becomes amnesic.
             found.has_forgotten |=
                 self.node.replica_count > 1 && self.spec.options.needs_prepare_log();
         }
@@ -400,8 +410,8 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// Index entries beyond the last segment tell of messages that it has lost. The last entry may
-    /// be that of a flush that failed.
+    /// Detects lost messages from index entries beyond the end of the last segment. One such entry
+    /// proves nothing in a cluster, because it may come from a flush that failed.
     fn heed_index(&self, scanned: &Scanned, record: &Record, found: &mut Recovered) {
         let Segment { start, next, .. } = scanned.segment;
         let beyond = scanned.index.beyond(&scanned.segment);
@@ -417,7 +427,8 @@ impl Folder<'_> {
         }
     }
 
-    /// No peer can have what a single node did not get onto its disk.
+    /// Overwrites a torn write with gap batches. A single node has no peer that could supply the
+    /// data.
     fn fill_with_gap(&self, hole: &Hole, found: &mut Recovered) -> Result<(), Unreadable> {
         let path = self.paths.log(hole.segment);
         self.keep_copy(path.name(), hole.bytes.clone(), found)?;
@@ -428,7 +439,8 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// The messages between the last segment and `following` were synced and are gone.
+    /// Handles synced messages that are missing between the last segment and `following`. Their
+    /// size is unknown, so it assumes one, and marks the segment as damaged.
     fn estimate(
         &self,
         following: u64,
@@ -456,7 +468,7 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// Brings the index file in line with the part of the segment behind what was `known`.
+    /// Brings the index file in line with the part of the segment after `known`.
     fn repair_index(
         &self,
         known: &Segment,
@@ -486,8 +498,8 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// Reads the last batches, unless that was done: they tell whether the group has the same
-    /// history as these segments.
+    /// Reads the ids of the last batches, unless a scan has already collected them. The replica
+    /// compares them with the group's log, to detect that it has diverged.
     fn read_marks(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         if !found.marks.is_empty() {
             return Ok(());
@@ -532,7 +544,7 @@ impl Folder<'_> {
     }
 }
 
-/// A defect: the start of its segment, its bytes, and its first offset.
+/// The location of a defect: the start of its segment, its bytes, and its first offset.
 type Place = (u64, Range<u64>, u64);
 
 impl Record {

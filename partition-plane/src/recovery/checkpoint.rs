@@ -1,12 +1,14 @@
-//! The checkpoint at which a partition without a prepare log restarts in a cluster.
+//! Chooses the checkpoint at which a partition without a prepare log restarts in a cluster, and
+//! truncates the segments to match it.
 //!
-//! It is the last one whose messages the segments have. What was written after it is cut, because
-//! nothing says which ops made it; the peers send it again. Synced messages are never cut: without
-//! a checkpoint that covers them the replica has no position.
+//! It is the last checkpoint whose messages the segments contain. Later messages are truncated,
+//! because nothing says which ops wrote them; the peers send them again. Synced messages are never
+//! truncated: without a checkpoint that covers them, the replica has no position.
 //!
-//! A power cut may tear the last entries, but none that `segments.end` records as synced. A file
-//! that lacks one of those is damaged. Its intact entries would take the messages and consumer
-//! offsets back to an earlier op, so the replica keeps its files and has no position.
+//! A power cut may tear the last entries of the file, but none that `segments.end` records as
+//! synced. A file that lacks one of those is damaged. Using its intact entries would roll the
+//! messages and consumer offsets back to an earlier op, so the replica keeps its files and has no
+//! position.
 
 use biplane_journal::{Chunk, DiskOp};
 
@@ -18,17 +20,18 @@ use crate::format::removal::{self, Reason};
 use crate::format::segments::Segment;
 use crate::format::sums;
 
-/// A file of checkpoints as it was read.
+/// The decoded `checkpoints` file.
 pub(super) struct Checkpoints {
-    /// `None` without a file.
+    /// The length of the file, or `None` if it is missing.
     len: Option<u64>,
     entries: Vec<Entry>,
-    /// What follows them is an entry that was written to its end, and does not verify.
+    /// Whether the intact entries are followed by one that was written to its end and does not
+    /// verify.
     has_bad_entry: bool,
 }
 
 impl Checkpoints {
-    /// The last intact entry. A purge writes one before it removes anything.
+    /// Returns the last intact entry. A purge writes one before it removes anything.
     pub(super) fn last(&self) -> Option<&Checkpoint> {
         self.entries.last().map(|entry| &entry.checkpoint)
     }
@@ -47,7 +50,8 @@ impl Folder<'_> {
         })
     }
 
-    /// Brings the segments that were found back to their checkpoint.
+    /// Selects the checkpoint, and plans to truncate the recovered segments to it. Leaves
+    /// `found.checkpoint` as `None` if no checkpoint is usable.
     pub(super) fn restore_checkpoint(
         &self,
         checkpoints: Checkpoints,
@@ -57,6 +61,7 @@ impl Folder<'_> {
         (found.checkpoint, found.checkpoints_len) = (None, len.map(|_| 0));
         let ops = entries.iter().map(|entry| entry.checkpoint.op);
         let lacks_synced = ops.max().unwrap_or_default() < found.ledger.checkpoint_op;
+        // If no write can have been lost, a complete entry that does not verify is damage.
         let has_rotted = checkpoints.has_bad_entry && found.has_all_writes;
         if !found.is_partial && (lacks_synced || has_rotted) {
             // A clean stop has written every applied op to the segments and the offset files.
@@ -69,6 +74,8 @@ impl Folder<'_> {
         }
         let first = found.segments.first().map_or(0, |segment| segment.start);
         let end = found.segments.last().map_or(0, |segment| segment.next);
+        // Unless the first entry is full, the file continues from op 0, which is then a checkpoint
+        // too.
         let starts_empty = match entries.first() {
             Some(entry) => !entry.is_full,
             None => len.map_or(end == 0, |len| len == 0),
@@ -91,7 +98,8 @@ impl Folder<'_> {
         }
         let mut cuts = Vec::new();
         if len > Some(kept) {
-            // First: other messages will take the offsets that the later entries count.
+            // Drop the later entries first. New messages will reuse their offsets, which would make
+            // those entries appear valid again.
             let path = self.paths.file(CHECKPOINTS_FILE);
             cuts.push(removal::trim(path, kept));
         }
@@ -100,15 +108,17 @@ impl Folder<'_> {
         }
         found.repairs.extend(cuts);
         self.undo_early_roll(found);
-        // A clean stop leaves no entry only where the files were still being made.
+        // After a clean stop the file is empty only if the partition's files were still being
+        // created.
         checkpoint.is_member =
             (checkpoint.is_member || is_empty) && len == Some(kept) && self.options.stopped_cleanly;
         (found.checkpoint, found.checkpoints_len) = (Some(checkpoint), Some(kept));
         Ok(())
     }
 
-    /// Removes a last segment that began early and has lost its first batch. The group may have
-    /// lost that batch too, and would then continue the segment before.
+    /// Removes an empty last segment that began before its predecessor was full, and has lost its
+    /// first batch. The group may have lost that batch too, and would then continue the previous
+    /// segment.
     fn undo_early_roll(&self, found: &mut Recovered) {
         if let [.., before, last] = &mut found.segments[..]
             && last.size == 0
@@ -125,7 +135,7 @@ impl Folder<'_> {
         }
     }
 
-    /// Ends the segments at offset `next`; `false` when no batch ends there.
+    /// Plans to truncate the segments at offset `next`. Returns `false` if no batch ends there.
     fn cut_to(
         &self,
         next: u64,
@@ -143,7 +153,7 @@ impl Folder<'_> {
         if last.next != next {
             return Ok(false);
         }
-        // Newest first, so that a crash in between leaves a chain.
+        // Remove the newest first, so that a crash in between leaves contiguous segments.
         let later = found.segments.drain(count..).rev();
         cuts.extend(later.flat_map(|segment| {
             Reason::BeyondCheckpoint.remove_segment(&self.paths, segment.start)

@@ -1,10 +1,12 @@
-//! Why the files of a partition cannot be used.
+//! The error type of recovery. It separates damaged data, which may be quarantined, from problems
+//! of the environment, after which the files must stay untouched.
 
 use biplane_journal::{DiskError, OpenError, ReadFileError};
 
 use super::prepare_log::LogError;
 use super::scan::is_medium_error;
 
+/// Why the files of a partition cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unreadable {
     #[error(transparent)]
@@ -18,7 +20,8 @@ pub(super) enum Unreadable {
 }
 
 impl Unreadable {
-    /// Whether the bytes are at fault, and not a permission, a mount or a limit of the process.
+    /// Whether the data itself is bad, as opposed to a permission, a mount or a limit of the
+    /// process.
     pub(super) fn is_damage(&self) -> bool {
         match self {
             Self::Disk(error)

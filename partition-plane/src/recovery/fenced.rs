@@ -1,7 +1,9 @@
-//! What the quarantine directories beside a partition hold.
+//! Finds the quarantine folders (`{partition}.fenced.{n}`) that the node may later delete by
+//! itself.
 //!
-//! A power cut just after a roll can tear a segment that has successors, and the start sets those
-//! aside. Usually the peers have the same messages. Every other directory is left to the operator.
+//! A power cut just after a roll can tear a segment that has successors, and recovery quarantines
+//! those. The peers usually have the same messages, so the folder can be deleted once the replica
+//! has fetched its offsets again. Every other quarantine folder is left to the operator.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,11 +17,11 @@ use crate::format::removal;
 use crate::format::segments::{self, Segment};
 use crate::format::walk::Walk;
 
-/// A quarantine directory with nothing but what lay behind a torn write.
+/// A quarantine folder that contains only what followed a torn write.
 #[derive(Debug)]
 pub(crate) struct TornFolder {
     pub(crate) path: DiskPath,
-    /// No message in it has another offset.
+    /// Ranges that include the offset of every message in the folder.
     pub(crate) offsets: Vec<Range<u64>>,
 }
 
@@ -27,12 +29,13 @@ pub(crate) fn log_kept(path: &DiskPath) {
     tracing::warn!(%path, "a quarantined folder stays until an operator deletes it");
 }
 
-/// The partition that a quarantine directory of this name was made for.
+/// Returns the partition id in the name of a quarantine folder.
 pub(super) fn partition_of(name: &str) -> Option<u32> {
     name.split_once(".fenced.")?.0.parse().ok()
 }
 
-/// Finds the directories of many partitions, with one listing for neighbours of one topic.
+/// Finds the quarantine folders of many partitions. It caches the last directory listing, which
+/// consecutive partitions of one topic share.
 #[derive(Default)]
 pub(crate) struct Survey {
     parent: Option<DiskPath>,
@@ -40,8 +43,8 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// The torn folders of a partition, including the one that its repairs will make. The survey
-    /// logs the other directories.
+    /// Returns a partition's torn folders, including the one that its repairs will create. Logs a
+    /// warning for each of its other quarantine folders.
     pub(crate) fn torn_folders(
         &mut self,
         key: PartitionKey,
@@ -82,13 +85,14 @@ impl Survey {
     }
 }
 
-/// The files that `repairs` put into `folder`.
+/// Returns the names of the files that `repairs` put into `folder`.
 fn planned_names<'a>(folder: &DiskPath, repairs: &'a [DiskOp]) -> Vec<&'a str> {
     let targets = repairs.iter().map(removal::target);
     let inside = targets.filter(|path| path.parent().as_ref() == Some(folder));
     inside.map(DiskPath::name).collect()
 }
 
+/// Returns the offsets in an existing quarantine folder, or `None` if it is not a torn folder.
 fn earlier_offsets(
     folder: &DiskPath,
     key: PartitionKey,
@@ -96,7 +100,7 @@ fn earlier_offsets(
 ) -> Option<Vec<Range<u64>>> {
     let entries = view.list(folder).ok()?;
     let names: Vec<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
-    // An install sets diverged segments aside without their indexes.
+    // An install quarantines diverged segments without their indexes. Those folders must stay.
     let has_index = names.iter().any(|name| name.ends_with(".index"));
     if !has_index || entries.iter().any(|entry| entry.is_dir) {
         return None;
@@ -104,8 +108,8 @@ fn earlier_offsets(
     torn_offsets(&names, folder, key, view)
 }
 
-/// The offsets that these files may have. `None` unless they are readable segments, which now lie
-/// in `folder`, and at most the end that was cut from the segment before them.
+/// Returns the offsets that these files may contain. Returns `None` unless they are readable
+/// segments, currently in `folder`, plus at most the truncated end of the segment before them.
 fn torn_offsets(
     names: &[&str],
     folder: &DiskPath,
@@ -141,7 +145,8 @@ fn torn_offsets(
                 let mut walk = Walk::new(key.partition, Segment::empty(start), len, u64::MAX);
                 scan::run(view, &path, &mut walk, |_, _| {}).ok()?;
                 let (whole, _) = walk.finish();
-                // A replica that has the first message of a torn batch has all of them.
+                // One offset suffices for a torn batch: a replica with its first message has all of
+                // them.
                 offsets.push(start..whole.next.saturating_add(u64::from(whole.size < len)));
             }
         }

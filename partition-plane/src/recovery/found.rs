@@ -1,4 +1,5 @@
-//! What recovery found in a folder, and what may be done with it.
+//! The result of recovering a partition folder: whether the folder is usable, the state in it, and
+//! the repairs that must run first. The plane opens the replica from this value.
 
 use biplane_journal::{DiskOp, LoadedSuperblock, SuperblockRecord};
 use biplane_vsr as vsr;
@@ -20,9 +21,10 @@ use crate::format::staged::{Notes, Staged};
 use crate::format::sums::Sums;
 use crate::format::tail::Record;
 
-/// What the consensus core of one group asked to have persisted.
+/// The view state that the consensus core of one group has asked to persist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Views {
+    /// The revision that created the partition.
     pub(crate) revision: u64,
     pub(crate) view: View,
     pub(crate) log_view: View,
@@ -39,7 +41,7 @@ impl Views {
         }
     }
 
-    /// What the replica is told when they are durable.
+    /// Returns the input that tells the replica that these views are durable.
     pub(crate) fn persisted(self) -> vsr::Input {
         vsr::Input::ViewPersisted {
             view: self.view,
@@ -48,7 +50,7 @@ impl Views {
         }
     }
 
-    /// `record` with these views in it.
+    /// Returns `record` with these views in it.
     pub(crate) fn over(self, record: SuperblockRecord) -> SuperblockRecord {
         SuperblockRecord {
             view: self.view,
@@ -59,20 +61,23 @@ impl Views {
     }
 }
 
-/// What may be done with a folder.
+/// What the plane may do with a folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Nothing is there: the partition is new here.
+    /// There is no folder: the partition is new on this node.
     Absent,
-    /// The files are good, or were brought in order by the repairs.
+    /// The files are good, or will be after the repairs.
     Usable,
-    /// It belongs to another partition of the same ids: it goes, then as absent.
+    /// The folder belongs to another partition with the same ids. It is removed or quarantined, and
+    /// then counts as absent.
     Stale,
-    /// Its data is damaged: quarantine it under this number and join without any.
+    /// The data is damaged. The plane quarantines it under this number, and the replica joins
+    /// empty.
     Quarantine { number: u64, reason: String },
-    /// It cannot be used and must not be touched: requests are refused.
+    /// The folder cannot be used and must not be touched. Requests are rejected.
     Refused { reason: String },
-    /// It cannot be read now, which says nothing of its content: as refused, until it can.
+    /// The folder cannot be read now, which says nothing about its content. It counts as `Refused`
+    /// until it can be read.
     Unavailable { reason: String },
 }
 
@@ -82,57 +87,62 @@ pub struct Recovered {
     pub(crate) verdict: Verdict,
     pub(crate) superblock: LoadedSuperblock,
     pub(crate) owner: Option<Owner>,
-    /// Of the folder, should its partition be deleted before it opens.
+    /// What to do with the folder if its partition is deleted before it opens.
     pub(crate) fate: Fate,
-    /// Of a folder that names no partition, should it turn out to be another one's.
+    /// What to do with a folder that names no partition, if it turns out to belong to another one.
     pub(crate) fate_if_foreign: Option<Fate>,
-    /// Later views than the superblock has.
+    /// The view state from a shared file, if it is later than the superblock's.
     pub(crate) views: Option<Views>,
     pub(crate) segments: Vec<Segment>,
     pub(crate) sums: Sums,
-    /// What an interrupted transfer has pulled.
+    /// The segments that an interrupted state transfer has pulled.
     pub(crate) staged: Vec<Staged>,
     pub(crate) staged_notes: Notes,
     pub(crate) gap_runs: GapRuns,
-    /// The table should list those, and does not.
+    /// Whether `segments.table` should list the gap runs, and does not.
     pub(crate) lacks_gap_runs: bool,
-    /// The last batches on disk, ascending.
+    /// The ids of the last batches on disk, ascending.
     pub(crate) marks: Vec<BatchMark>,
     pub(crate) offsets: Vec<(ConsumerKey, u64)>,
+    /// The purge generation of the files.
     pub(crate) applied_generation: u64,
-    /// No checksum backs that generation, and it is above the one in metadata.
+    /// Whether that generation is above the one in metadata, and no checksum confirms it.
     pub(crate) is_generation_in_doubt: bool,
-    /// Where the last purge was.
+    /// The generation and op of the last purge.
     pub(crate) purged: Option<Floor>,
-    /// `purge.floor` says that this purge has finished.
+    /// Whether `purge.floor` says that this purge has finished.
     pub(super) is_purge_finished: bool,
     pub(crate) log: RecoveredLog,
-    /// Transferred state was taking the place of what was: some of both may be missing.
+    /// Whether an install was interrupted. Parts of both the old and the new state may be missing.
     pub(crate) is_partial: bool,
-    /// Where a replica whose log is in memory restarts; `None` without a position.
+    /// The checkpoint at which a replica without a prepare log restarts, or `None` if it has no
+    /// position.
     pub(crate) checkpoint: Option<Checkpoint>,
-    /// The bytes of its file that stay.
-    /// `None` in a folder of an older release.
+    /// The length of the `checkpoints` file after the repairs, or `None` in a folder from an older
+    /// release.
     pub(crate) checkpoints_len: Option<u64>,
-    /// Offsets below this one may have been given out, although no file says so.
+    /// Offsets below this one may have been assigned, although no file in the folder says so.
     pub(crate) offset_floor: u64,
-    /// The refilled revision when the open began, if that was earlier than now.
+    /// The node's refilled revision when this recovery began. Partitions created up to that
+    /// revision may have run here before the node lost its data.
     pub(crate) refilled_revision: Option<u64>,
-    /// The number in its file `refills`.
+    /// The number in the file `refills`.
     pub(crate) refills: u64,
-    /// The bytes of its file `receipts`.
+    /// The content of the file `receipts`.
     pub(crate) receipts: Vec<u8>,
+    /// The disk ops that must run, in order, before the replica starts.
     pub(crate) repairs: Vec<DiskOp>,
     /// Why some files or bytes are quarantined.
     pub(crate) cut: Option<String>,
     pub(crate) torn_folders: Vec<TornFolder>,
     pub(crate) ledger: Ledger,
     pub(crate) faults: Faults,
-    /// The table does not list the offset files that the folder has.
+    /// Whether `segments.table` lists other offset files than the folder has.
     pub(crate) has_outdated_keys: bool,
     /// The deleted consumer offsets that have left a tombstone.
     pub(crate) tombstones: Vec<ConsumerKey>,
-    /// The last process was only killed: the files have all that it wrote, synced or not.
+    /// Whether the files have all writes of the last process, synced or not, because the page cache
+    /// has survived.
     pub(super) has_all_writes: bool,
     /// Damaged or missing files that may have cost data.
     pub(crate) lost_files: Vec<&'static str>,
@@ -140,13 +150,16 @@ pub struct Recovered {
     pub(crate) redundant_files: Vec<&'static str>,
     /// Damaged files that the repairs replace.
     pub(crate) damaged_files: Vec<String>,
-    /// The start drops index entries of the synced segment that are wrong, and not merely blank.
+    /// Whether the repairs drop index entries of the synced segment that are wrong, and not merely
+    /// unwritten.
     pub(super) drops_wrong_entries: bool,
-    /// The superblock or the prepare log is given up. The segments stay.
+    /// Whether the superblock or the prepare log is discarded, which makes the replica amnesic. The
+    /// segments stay.
     pub(crate) has_forgotten: bool,
-    /// Without peers: messages were written, at least up to this offset, and are gone.
+    /// On a single node: messages were written at least up to this offset, and are gone.
     pub(crate) lost_through: Option<u64>,
-    /// Without peers: from this offset on, polls skip messages that a power cut took.
+    /// On a single node: the first offset from which polls skip messages that were lost in a power
+    /// cut.
     pub(crate) skipped: Option<u64>,
 }
 
@@ -176,7 +189,7 @@ impl Recovered {
             is_purge_finished: false,
             log: RecoveredLog::default(),
             is_partial: false,
-            // Nothing was acknowledged without files.
+            // A replica without files has acknowledged nothing, so it has forgotten nothing.
             checkpoint: Some(Checkpoint {
                 is_member: true,
                 ..Checkpoint::default()
@@ -204,7 +217,7 @@ impl Recovered {
         }
     }
 
-    /// Adds to what is reported as quarantined.
+    /// Adds a reason to the report of what is quarantined.
     pub(super) fn note(&mut self, reason: String) {
         self.cut = Some(match self.cut.take() {
             Some(before) => format!("{before}; {reason}"),
@@ -217,8 +230,8 @@ impl Recovered {
         self.has_forgotten || matches!(self.verdict, Verdict::Quarantine { .. })
     }
 
-    /// The op through which nothing of the prepare log has to be applied again: its effects are in
-    /// files, or a purge took them back.
+    /// Returns the op up to which the prepare log need not be applied again: the files have the
+    /// effects of those ops, or a purge has discarded them.
     pub(crate) fn applied(&self) -> Op {
         let recorded = self.superblock.record.map(|record| record.checkpoint_op);
         let purged = self.purged.map(|floor| floor.op);
@@ -231,14 +244,15 @@ impl Recovered {
         entries.any(|entry| matches!(entry, vsr::LogEntry::Damaged(op) if op > self.applied()))
     }
 
-    /// The prepares above the applied op, from the prepare log or from the last stop.
+    /// Returns the prepares above the applied op, from the prepare log or from the last clean stop.
     pub(crate) fn unapplied(&self, applied: Op) -> impl Iterator<Item = &Message> {
         let saved = self.checkpoint.iter().flat_map(|it| &it.prepares);
         self.log.prepares_above(applied).chain(saved)
     }
 
-    /// Those of the partition's `records` that continue the checkpoint. With any, the replica has
-    /// run since the stop that the checkpoint may tell of.
+    /// Returns those of the partition's tail log `records` that continue the checkpoint. If there
+    /// are any, the replica has run since the checkpoint, so what a clean stop saved in it is
+    /// outdated.
     pub(crate) fn continue_with(&mut self, records: &[Record]) -> Vec<Record> {
         let Some(checkpoint) = &mut self.checkpoint else {
             return Vec::new();
@@ -251,7 +265,8 @@ impl Recovered {
         chain
     }
 
-    /// The consumer offsets: those of a checkpoint, since their files may be ahead of it or behind.
+    /// Returns the consumer offsets. It prefers those of the checkpoint, because the offset files
+    /// may be ahead of it or behind it.
     pub(crate) fn committed_offsets(&self) -> Vec<(ConsumerKey, u64)> {
         match self
             .checkpoint
@@ -268,7 +283,7 @@ impl Recovered {
         }
     }
 
-    /// Why the folder cannot be used, if it cannot.
+    /// Returns why the folder cannot be used, or why a part of it is quarantined.
     pub fn refusal(&self) -> Option<&str> {
         match &self.verdict {
             Verdict::Quarantine { reason, .. }

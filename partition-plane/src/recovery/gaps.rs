@@ -1,4 +1,5 @@
-//! The gap batches of a folder after a restart.
+//! Restores, at startup, the list of gap batches in a partition's segments. Retention needs it,
+//! because gap batches do not count towards a size limit.
 
 use super::damage::Unreadable;
 use super::{Folder, Recovered, scan};
@@ -7,8 +8,9 @@ use crate::format::gap::{self, Filler};
 use crate::format::gap_runs::Run;
 
 impl Folder<'_> {
-    /// Takes the runs that the table lists. An older build lists none, and may have stored fillers.
-    /// Each of those begins a segment, so one header tells. The scrub finds all other runs.
+    /// Uses the runs that `segments.table` lists. An older build lists none, but may have stored
+    /// gap batches for skipped offsets. Those always begin a segment, so reading one header detects
+    /// them. The scrub finds all other runs.
     pub(super) fn find_gaps(
         &self,
         listed: Option<&[Run]>,
@@ -24,7 +26,8 @@ impl Folder<'_> {
                 found.faults.unchecked.insert(segment.start);
             }
         }
-        // What is missing may be a gap, whose guessed size must not make retention take messages.
+        // Missing offsets may be a gap. Their estimated size must not make retention remove
+        // messages.
         for start in &found.faults.estimated {
             found.gap_runs.suspect(*start);
         }
@@ -32,7 +35,8 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// The header is not verified, so any one sign counts.
+    /// Whether the segment may begin with gap batches for skipped offsets. The header is not
+    /// verified, so any one indication is enough.
     fn may_begin_with_filler(&self, start: u64) -> Result<bool, Unreadable> {
         let bytes = scan::read(self.view, &self.paths.log(start), 0, BATCH_HEADER as u64)?;
         Ok(BatchHeader::read(&bytes).is_none_or(|header| {

@@ -1,14 +1,16 @@
-//! Writes of the redo files whose partition folder is missing, as on a disk that is not mounted.
+//! Preserves writes from the redo files whose partition folder is missing at startup, for example
+//! because its disk is not mounted.
 //!
-//! A start empties the redo files, which may hold the only copy of acknowledged prepares. So such
-//! writes wait in one file for each partition, until a start finds the folder again:
+//! Startup empties the redo files, which may have the only copy of acknowledged prepares. So these
+//! *kept writes* move to one file for each partition, until a later startup finds the folder again:
 //!
 //! ```text
 //!   entries: path length 8 | path | data length 8 | data | offset 8;  then XXH3 8
 //! ```
 //!
-//! Each file has a marker at the top of the data folder, with the path of one of its logs. It is
-//! written after the file and removed before it, so that a start notices a missing file.
+//! Each file has a marker file at the top of the data folder, which contains the path of one of its
+//! logs. The marker is written after the file and removed before it, so that startup notices a
+//! missing file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,13 +25,14 @@ use crate::format::removal::{self, Reason};
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct KeptWrites {
-    /// Some are lost. Before the steps, the host must mark the node as one that has forgotten.
+    /// Whether some writes are lost. If so, the host must mark the node as amnesic before it runs
+    /// the steps.
     pub is_damaged: bool,
     /// The files that are damaged or missing.
     pub damaged: Vec<DiskPath>,
-    /// To be executed in order, before the group commit and any plane open.
+    /// The disk ops to run in order, before the group commit and any plane open.
     pub steps: Vec<DiskOp>,
-    /// They record which files exist, and follow the steps if the host has
+    /// The writes of the marker files. They follow the steps if the host has
     /// [`Features::file_records`](crate::Features::file_records).
     pub records: Vec<DiskOp>,
 }
@@ -53,12 +56,12 @@ impl KeptWrites {
     }
 }
 
-/// Plans to put kept writes into the folders that are back, and to keep the writes of `replay`
-/// whose folders are missing. Blocks on the disk.
+/// Plans to apply kept writes to the folders that have returned, and to keep the writes of `replay`
+/// whose folders are missing. It blocks on the disk.
 ///
 /// # Errors
 ///
-/// The kept writes cannot be read.
+/// If the kept writes cannot be read.
 pub fn kept_writes(replay: &Replay, view: &dyn DiskView) -> Result<KeptWrites, DiskError> {
     let mut plan = KeptWrites::default();
     for entry in view.list(&DiskPath::root())? {
@@ -98,7 +101,7 @@ pub fn kept_writes(replay: &Replay, view: &dyn DiskView) -> Result<KeptWrites, D
     Ok(plan)
 }
 
-/// The partition folder of a prepare log or its witness, if it is missing.
+/// Returns the partition folder of a prepare log or its witness, if that folder is missing.
 fn missing_folder(path: &DiskPath, view: &dyn DiskView) -> Result<Option<DiskPath>, DiskError> {
     let Some(folder) = path.parent().and_then(|prepares| prepares.parent()) else {
         return Ok(None);
@@ -106,8 +109,8 @@ fn missing_folder(path: &DiskPath, view: &dyn DiskView) -> Result<Option<DiskPat
     Ok(view.list(&folder)?.is_empty().then_some(folder))
 }
 
-/// A marker has outlived its `file`. That is a loss only once the log of the writes is back: a
-/// deleted partition needs them no more, and the log of its successor has another path.
+/// Handles a marker whose `file` is missing. That is a loss only once the prepare log has returned:
+/// a deleted partition no longer needs the writes, and the log of its successor has another path.
 fn check_missing(
     file: &DiskPath,
     view: &dyn DiskView,
@@ -128,6 +131,7 @@ fn check_missing(
     Ok(())
 }
 
+/// Plans to apply and then remove one file of kept writes, unless its folder is still missing.
 fn put_back(file: DiskPath, view: &dyn DiskView, plan: &mut KeptWrites) -> Result<(), DiskError> {
     let bytes = scan::read(view, &file, 0, u64::MAX)?;
     let Some(writes) = decode(&bytes) else {
@@ -149,6 +153,7 @@ fn put_back(file: DiskPath, view: &dyn DiskView, plan: &mut KeptWrites) -> Resul
             plan.steps.push(write);
         }
     }
+    // The logs must be durable before the only other copy is removed.
     plan.steps
         .extend(written.into_iter().map(|path| DiskOp::Sync { path }));
     plan.remove_marker(&file);
@@ -159,7 +164,8 @@ fn put_back(file: DiskPath, view: &dyn DiskView, plan: &mut KeptWrites) -> Resul
     Ok(())
 }
 
-/// The file leaves its folder, in which older builds would read it again under any name.
+/// Moves a damaged file out of its folder, in which older builds would read it again under any
+/// name.
 fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
     let name = format!("{}.{:016x}.fenced", file.name(), xxh3(bytes));
     plan.add_damaged(&file);
@@ -167,7 +173,7 @@ fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
     plan.steps.extend([
         match DiskPath::new(&name) {
             Ok(fenced) => Reason::Damaged.set_aside(file, fenced),
-            // No node has written a file of so long a name.
+            // The name is too long, so no node can have written this file.
             Err(_) => removal::discard(file),
         },
         paths::sync_dir(DiskPath::root()),

@@ -1,5 +1,6 @@
-//! What is known of a partition's files: how far they are synced, and where they are damaged.
-//! Recovery finds it, and the running group keeps it current.
+//! What a replica knows about its files: how far they are synced (the segment manifest), and where
+//! they are damaged (the faults). Recovery computes both, and the running replica keeps them
+//! current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,45 +13,46 @@ use crate::format::ledger::ScrubPlace;
 use crate::format::segments::{self, Segment};
 use crate::format::walk::Hole;
 
-/// The state behind the files of [`crate::format::ledger`].
+/// The in-memory state from which `segments.end` and `segments.table` are written.
 #[derive(Debug, Clone)]
 pub(crate) struct Ledger {
-    /// The synced part of a segment. All segments before it are synced whole.
+    /// The synced part of a segment. All earlier segments are completely synced.
     pub(crate) synced: Segment,
     pub(crate) synced_sum: Option<u64>,
-    /// The segments that start below this offset have a synced index. A flush of a single node
-    /// moves `synced` without it.
+    /// The segments that start below this offset have a synced index. On a single node, a flush
+    /// advances `synced` without syncing the index.
     pub(crate) indexed_below: u64,
     pub(crate) scrubbed: ScrubPlace,
-    /// Of the last write of the end file.
+    /// The sequence number of the last write of `segments.end`.
     pub(crate) sequence: u64,
-    /// In a cluster: that write has no sync of its own, and no background sync has followed yet.
+    /// In a cluster: that write had no sync of its own, and no background sync has followed yet.
     pub(crate) is_end_unsynced: bool,
-    /// Offset after the last message that was handed to the disk.
+    /// The offset after the last message that was submitted to the disk.
     pub(crate) written: u64,
-    /// Fingerprint of the table on disk.
+    /// The fingerprint of `segments.table` as it is on disk.
     pub(crate) table: u64,
-    /// Start of the active segment when its directory was last synced.
+    /// The start of the segment that was active when the directory was last synced.
     pub(crate) named: Option<u64>,
-    /// Bytes behind `synced` were found at the start, or their sync failed: also where every flush
-    /// is synced, they may not be on the disk.
+    /// Whether bytes after `synced` were found at startup, or their sync failed. They may then not
+    /// be on the disk, even under a policy that syncs every flush.
     pub(crate) has_unsynced: bool,
-    /// A sync failed. The operating system may have dropped the bytes behind `synced` and would
-    /// report the next sync as a success, so they are written again.
+    /// Whether a sync has failed. The operating system may have dropped the bytes after `synced`,
+    /// and would report the next sync as a success. So they must be written again.
     pub(crate) needs_rewrite: bool,
-    /// Start of the last segment whose first batch was synced ahead of a round.
+    /// The start of the last segment whose first batch was synced ahead of a sync round.
     pub(crate) anchored: Option<u64>,
-    /// The start found segments without an end file, and no round has made one durable since.
+    /// Whether startup found segments without `segments.end`, and no sync round has made that file
+    /// durable since.
     pub(crate) lacks_end: bool,
-    /// Counts the purges and installs: work that began before one is void.
+    /// The number of purges and installs. Work that began under an earlier number is obsolete.
     pub(crate) epoch: u64,
     /// The op in `purge.floor`.
     pub(crate) purged_at: Op,
-    /// See [`End::checkpoint_op`](crate::format::ledger::End::checkpoint_op).
+    /// An op for which `checkpoints` has a synced entry, or a later one. Zero if that is unknown.
     pub(crate) checkpoint_op: Op,
     /// The consumer offsets whose file was written, and whose removal has not begun.
     pub(crate) offset_files: BTreeSet<ConsumerKey>,
-    /// The deletion of such a file leaves a tombstone, so the table may call its keys exact.
+    /// Whether deleting such a file leaves a tombstone, so that the table may set `has_exact_keys`.
     pub(crate) keeps_tombstones: bool,
 }
 
@@ -78,7 +80,7 @@ impl Ledger {
         }
     }
 
-    /// Goes with [`crate::format::ledger::reset`].
+    /// Forgets what was synced. It accompanies the disk ops that clear the two manifest files.
     pub(crate) fn reset(&mut self) {
         *self = Self {
             epoch: self.epoch + 1,
@@ -94,12 +96,13 @@ impl Ledger {
         (self.has_unsynced, self.needs_rewrite) = (true, true);
     }
 
-    /// A sync of the end file has completed that followed the write with this number.
+    /// Records that a sync of `segments.end` has completed, which followed the write with this
+    /// sequence number.
     pub(crate) fn note_end_synced(&mut self, sequence: u64) {
         self.is_end_unsynced &= self.sequence != sequence;
     }
 
-    /// The bytes of a segment that are not known to be synced.
+    /// Returns the bytes of a segment that are not known to be synced.
     pub(crate) fn unsynced(&self, segment: &Segment) -> Range<u64> {
         let synced = match segment.start.cmp(&self.synced.start) {
             std::cmp::Ordering::Less => segment.size,
@@ -110,31 +113,34 @@ impl Ledger {
     }
 }
 
-/// The only part of a segment that is in doubt.
+/// The only part of a segment that needs to be verified.
 #[derive(Debug, Clone)]
 pub(crate) struct Spot {
     pub(crate) bytes: Range<u64>,
-    /// A reader has failed there, and no hole says why yet.
+    /// Whether a read has failed there, and no known hole explains that yet.
     pub(crate) is_unexplained: bool,
 }
 
-/// What is wrong with the files, or may be. Segments go by their start.
+/// The known and the suspected damage in a partition's files. Segments are identified by their
+/// start offset.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Faults {
-    /// Ascending.
+    /// The known holes, ascending.
     pub(crate) holes: Vec<Hole>,
     /// Segments with a sign of damage, which are verified at once.
     pub(crate) suspects: BTreeSet<u64>,
-    /// Of those suspects and segments with holes that need not be verified whole.
+    /// The ranges to verify, for those suspects and segments with holes that need no complete
+    /// verification.
     pub(crate) spots: BTreeMap<u64, Spot>,
     /// Segments that are verified at once for another reason.
     pub(crate) unchecked: BTreeSet<u64>,
-    /// Segments whose index has lost entries. The first poll that needs it has them verified.
+    /// Segments whose index has lost entries. The first poll that needs such an index triggers a
+    /// verification.
     pub(crate) coarse: BTreeSet<u64>,
-    /// Segments whose end is lost and was not recorded. Their size is a guess, and their offsets
-    /// may include those of further missing segments.
+    /// Segments whose end is lost and was not recorded. Their size is an estimate, and their
+    /// offsets may include those of further missing segments.
     pub(crate) estimated: BTreeSet<u64>,
-    /// The last place at which a peer asked for a batch and none was found.
+    /// The segment and byte position at which a peer's request last found no batch.
     doubted: Option<(u64, u64)>,
     /// Consumer offsets whose file is damaged or missing.
     pub(crate) lost_offsets: BTreeSet<ConsumerKey>,
@@ -149,17 +155,18 @@ impl Faults {
         self.holes.iter().filter(move |it| it.segment == segment)
     }
 
+    /// Whether a segment has a hole or is a suspect.
     pub(crate) fn affects(&self, segment: u64) -> bool {
         self.suspects.contains(&segment) || self.holes_in(segment).next().is_some()
     }
 
-    /// The segments that [`Self::affects`].
+    /// Returns the segments for which [`Self::affects`] is true.
     pub(crate) fn segments(&self) -> BTreeSet<u64> {
         let holed = self.holes.iter().map(|hole| hole.segment);
         holed.chain(self.suspects.iter().copied()).collect()
     }
 
-    /// A reader has found no batch within these bytes.
+    /// Marks a segment as a suspect, because a reader has found no valid batch within these bytes.
     pub(crate) fn suspect_at(&mut self, segment: u64, mut bytes: Range<u64>) {
         let is_first = !self.affects(segment);
         if !self.suspects.insert(segment) {
@@ -170,6 +177,7 @@ impl Faults {
                 bytes = bytes.start.min(known.bytes.start)..bytes.end.max(known.bytes.end)
             }
             None if is_first => {}
+            // The segment has holes without a recorded range, so all of it is verified.
             None => return,
         }
         self.spots.insert(
@@ -181,7 +189,7 @@ impl Faults {
         );
     }
 
-    /// Replaces the holes of a segment; how many of them are new.
+    /// Replaces the holes of a segment after a verification. Returns how many of them are new.
     pub(crate) fn set_holes(&mut self, group: GroupId, segment: u64, holes: Vec<Hole>) -> u64 {
         let found = holes
             .iter()
@@ -205,15 +213,15 @@ impl Faults {
         self.holes.iter().all(|known| known.offsets != hole.offsets)
     }
 
-    /// A peer's request found no batch at `position`. The peer will ask again and again, and the
-    /// segment is verified once.
+    /// Schedules a verification, because a peer's request found no batch at `position`. The peer
+    /// will repeat its request, but the segment is verified only once.
     pub(crate) fn doubt(&mut self, segment: u64, position: u64) {
         if self.doubted.replace((segment, position)) != Some((segment, position)) {
             self.unchecked.insert(segment);
         }
     }
 
-    /// Forgets the segments that do not stay.
+    /// Forgets the faults of the segments for which `stays` is false.
     pub(crate) fn retain(&mut self, stays: impl Fn(u64) -> bool) {
         self.holes.retain(|hole| stays(hole.segment));
         self.spots.retain(|start, _| stays(*start));
@@ -240,11 +248,11 @@ impl Faults {
 pub struct Damage {
     /// The partition.
     pub group: GroupId,
-    /// Path of the file below the partition's directory.
+    /// The path of the file, relative to the partition's folder.
     pub file: String,
     /// The messages that cannot be read; `None` for a file without messages.
     pub offsets: Option<Range<u64>>,
-    /// Other files have all that this one had, so no data is missing.
+    /// Whether other files have all that this one had, so that no data is missing.
     pub is_redundant: bool,
 }
 

@@ -1,4 +1,6 @@
-//! The files of consumer offsets after a restart, compared with the list in `segments.table`.
+//! Reads a partition's consumer offset files at startup, and compares them with the list in
+//! `segments.table` to detect missing files. A damaged or missing offset is recorded as lost, so
+//! that the running replica can fetch it from a peer.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +36,7 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// The keys that have a file. Those that have a tombstone go to `found`.
+    /// Returns the keys that have a file, and adds those that have a tombstone to `found`.
     fn list_offsets(&self, found: &mut Recovered) -> Result<BTreeSet<ConsumerKey>, Unreadable> {
         let mut files = BTreeSet::new();
         let consumers = (CONSUMERS, ConsumerKey::Consumer as fn(u32) -> ConsumerKey);
@@ -62,11 +64,11 @@ impl Folder<'_> {
     ) -> Result<(), Unreadable> {
         let path = self.paths.offset(key);
         let bytes = scan::read(self.view, &path, 0, RECORD_BYTES_MAX)?;
-        // A `persisted` offset gets its name only when it is synced.
+        // A `persisted` offset file gets its name only after its sync, so it is never empty.
         let may_be_unwritten =
             !is_listed && !self.options.stopped_cleanly && !self.spec.options.needs_prepare_log();
         if let FileValue::Offset(offset) = consumer_offsets::decode_file(&bytes) {
-            // With the replicated policy a file may be ahead of the messages.
+            // With the `replicated` policy, an offset may be ahead of the messages that survived.
             let end = found.segments.last().map_or(0, |segment| segment.next);
             found
                 .offsets
@@ -75,7 +77,7 @@ impl Folder<'_> {
             // The crash came between the creation of the file and its first write or sync.
             found.repairs.push(removal::discard(path));
         } else {
-            // The file stays until the group has repaired it or given it up.
+            // The file stays until the replica has repaired it, or has reported its loss.
             self.keep_copy(&key.file(), 0..RECORD_BYTES_MAX, found)?;
             found.faults.lost_offsets.insert(key);
         }

@@ -1,5 +1,6 @@
-//! The prepare log of a partition whose topic has a persisted policy (chapter 06 section 3.3):
-//! where it lies and what it held after a restart.
+//! Locates and reads a partition's prepare log at startup, and opens it for writing. Only a topic
+//! with a `persisted` policy has one: a replica writes each prepare there before it acknowledges
+//! the op (spec chapter 06 section 3.3). The journal crate implements the log itself.
 
 use biplane_journal::{
     self as journal, DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Entry,
@@ -22,14 +23,14 @@ pub(crate) enum LogError {
     Open(#[from] journal::OpenError),
 }
 
-/// What the log held, if the group has one.
+/// The content of the prepare log at startup, if the partition has one.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredLog {
     found: Option<journal::Recovered>,
 }
 
 impl RecoveredLog {
-    /// Reads the log; operations up to `floor` are in synced files.
+    /// Reads the log. The effects of the ops up to `floor` are already in synced files.
     pub(super) fn read(
         config: &WalConfig,
         options: &RecoveryOptions,
@@ -57,7 +58,7 @@ impl RecoveredLog {
         Ok(Wal::open(config, found, out))
     }
 
-    /// The intact prepares above `applied`.
+    /// Returns the intact prepares above `applied`.
     pub(crate) fn prepares_above(&self, applied: Op) -> impl Iterator<Item = &Message> {
         let entries = self.found.iter().flat_map(|found| &found.entries);
         entries.filter_map(move |entry| match entry {
@@ -66,7 +67,7 @@ impl RecoveredLog {
         })
     }
 
-    /// The entries as vsr takes them.
+    /// Returns the entries in the form that the consensus core expects.
     pub(crate) fn entries(&self) -> Vec<LogEntry> {
         let entries = self.found.iter().flat_map(|found| &found.entries);
         let convert = |entry: &Entry| match entry {
@@ -76,7 +77,8 @@ impl RecoveredLog {
         entries.map(convert).collect()
     }
 
-    /// See [`journal::Recovered::heed_commit`].
+    /// Tells the recovered log that the ops up to `commit` are committed. See
+    /// [`journal::Recovered::heed_commit`].
     pub(crate) fn heed_commit(&mut self, commit: Op) {
         if let Some(found) = &mut self.found {
             found.heed_commit(commit);
@@ -84,6 +86,8 @@ impl RecoveredLog {
     }
 }
 
+/// Returns how the log syncs its witness. With a group commit, a record and its witness row share
+/// one sync.
 fn witnessing(options: &RecoveryOptions) -> Witnessing {
     match options.has_group_commit {
         true => Witnessing::Paired,
@@ -91,7 +95,8 @@ fn witnessing(options: &RecoveryOptions) -> Witnessing {
     }
 }
 
-/// Name of the directory of the log.
+/// Returns the name of the log's directory. It includes the revision, so that incarnations do not
+/// share a log.
 pub(crate) fn directory(spec: &GroupSpec) -> String {
     format!("prepares-{}", spec.created_revision)
 }
@@ -113,7 +118,7 @@ pub(crate) fn config(
     Ok(config)
 }
 
-/// A folder without files: the log of a partition that starts without one.
+/// An empty disk, from which a partition that starts without a log recovers an empty one.
 struct NoFiles;
 
 impl DiskView for NoFiles {

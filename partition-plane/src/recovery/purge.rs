@@ -1,8 +1,10 @@
-//! Which purge a folder has seen, and whether a crash has interrupted it.
+//! Determines a folder's purge generation at startup, and finishes a purge that a crash has
+//! interrupted.
 //!
-//! `purge.gen` has no checksum, and a purge writes it last. So a missing or low one fits both an
-//! interrupted purge and a damaged file, and other files have to decide. Messages are removed only
-//! if those show that nothing was written after the purge began, or that a log still has it.
+//! `purge.gen` has no checksum, and a purge writes it after its removals. So a missing or low value
+//! can mean either an interrupted purge or a damaged file, and other files have to decide. Messages
+//! are removed only if those files show that nothing was written after the purge began, or that a
+//! log still has what was written.
 
 use biplane_wire::{Op, PrepareHeader};
 
@@ -15,23 +17,24 @@ use crate::format::paths::{self, OFFSETS};
 use crate::format::purge_record::{self, FILE_NAME, FLOOR_NAME, Floor};
 use crate::format::removal::Reason;
 
-/// What becomes of the messages and consumer offsets in the folder.
+/// Whether the messages and consumer offsets in the folder survive recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Data {
     Stays,
     Goes,
 }
 
-/// How far a purge has come that `purge.gen` does not name.
+/// The progress of a purge that `purge.gen` does not record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     Finished,
     Interrupted,
-    /// An older release has written the floor, and then crashed at an unknown time.
+    /// An older release has written `purge.floor`, and then crashed at an unknown time.
     Unknown,
 }
 
 impl Folder<'_> {
+    /// Reads `purge.floor`.
     pub(super) fn read_floor(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         let path = self.paths.file(FLOOR_NAME);
         let bytes = scan::read(self.view, &path, 0, RECORD_BYTES_MAX)?;
@@ -43,8 +46,8 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// Finds the generation of the folder, finishes an interrupted purge, and repairs both records.
-    /// `checkpoint` is the last one, if the partition has any that describes its files.
+    /// Finds the generation of the folder, finishes an interrupted purge, and repairs both purge
+    /// files. `checkpoint` is the last one, if the partition has any that describes its files.
     pub(super) fn recover_purge(
         &self,
         checkpoint: Option<&Checkpoint>,
@@ -56,7 +59,8 @@ impl Folder<'_> {
         let stored = readable.unwrap_or(0);
         let of_floor = found.purged.map(|floor| floor.generation);
         let proven = of_floor.max(checkpoint.map(|it| it.generation));
-        // A state transfer of an older release raises `purge.gen` and leaves the floor.
+        // A state transfer by an older release raises `purge.gen` without updating `purge.floor`.
+        // So in a cluster, only a checkpoint can overrule a higher value.
         let is_current = self.node.replica_count == 1 || checkpoint.is_some();
         let mut data = Data::Stays;
         if let Some(generation) = proven.filter(|proven| *proven >= stored || is_current) {
@@ -78,7 +82,7 @@ impl Folder<'_> {
         }
         found.ledger.purged_at = found.purged.map_or(Op::ZERO, |floor| floor.op);
         if let Some(checkpoint) = checkpoint.filter(|_| data == Data::Goes) {
-            // The crash may have come before the floor was written.
+            // The crash may have come before `purge.floor` was written.
             found.ledger.purged_at = checkpoint.op;
         }
         let (generation, op) = (found.applied_generation, found.ledger.purged_at);
@@ -94,8 +98,8 @@ impl Folder<'_> {
         Ok(data)
     }
 
-    /// Only `purge.gen` has the generation: an older release has restored or installed the folder,
-    /// or its floor is lost, or it was never purged.
+    /// Handles a generation that only `purge.gen` records: an older release has restored or
+    /// installed the folder, or `purge.floor` is lost, or the partition was never purged.
     fn accept_unproven(&self, stored: u64, is_damaged: bool, found: &mut Recovered) {
         let committed = self.spec.purge_generation;
         // A restore writes the committed generation, and no purge has reached the folder since.
@@ -105,14 +109,14 @@ impl Folder<'_> {
         found.applied_generation = stored;
         found.is_generation_in_doubt = stored > committed;
         if stored < committed && (is_damaged || is_just_restored) {
-            // Purging again could take later messages. If the last purge was still due, its
-            // messages stay, so the operator has to know.
+            // Purging again could remove later messages. But if the last purge was still due, its
+            // messages now stay, so the operator has to be told.
             found.applied_generation = committed;
             found.lost_files.push(FILE_NAME);
         }
     }
 
-    /// How far the purge of the applied generation has come.
+    /// Determines how far the purge of the applied generation has come.
     fn progress(
         &self,
         checkpoint: Option<&Checkpoint>,
@@ -123,7 +127,7 @@ impl Folder<'_> {
         if floor.is_some() && found.is_purge_finished {
             return Ok(Progress::Finished);
         }
-        // The entry of a flush precedes its messages, and no flush starts during a purge.
+        // A flush writes its checkpoint before its messages, and no flush starts during a purge.
         if let Some(checkpoint) = checkpoint.filter(|it| it.generation == generation) {
             return Ok(finished_if(checkpoint.next_offset > 0));
         }
@@ -131,6 +135,7 @@ impl Folder<'_> {
         if let Some(floor) = floor.filter(|_| self.has_log() && !found.has_forgotten) {
             return Ok(finished_if(found.applied() > floor.op));
         }
+        // A purge empties `segments.end` before it removes anything.
         Ok(if self.view.len(&self.paths.end())? == Some(0) {
             Progress::Interrupted
         } else if self.options.stopped_cleanly {
@@ -140,7 +145,7 @@ impl Folder<'_> {
         })
     }
 
-    /// Does what is left of a purge, except for its records.
+    /// Plans the remaining steps of a purge, except for writing the two purge files.
     fn finish_purge(&self, progress: Progress, found: &mut Recovered) -> Result<Data, Unreadable> {
         let entries = self.view.list(self.paths.dir())?.into_iter();
         let names = entries.map(|entry| entry.name);
@@ -159,7 +164,8 @@ impl Folder<'_> {
                     "{FILE_NAME} does not say if the messages are purged"
                 ));
                 found.lost_files.push(FILE_NAME);
-                // The reset comes last: after it, a start would remove what is left.
+                // The manifest is cleared last. Once it is empty, the next startup would remove the
+                // remaining files instead of quarantining them.
                 self.quarantine(Reason::Damaged, segments.chain([OFFSETS.to_owned()]), found)?;
                 found.repairs.extend(ledger::reset(&self.paths));
             }
@@ -185,8 +191,8 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// Without the floor, the replica would apply the purged ops in its prepare log again. The
-    /// marker in that log has the same op.
+    /// Recovers a lost `purge.floor` from the purge marker in the prepare log, which has the same
+    /// op. Without it, the replica would apply the purged ops again.
     fn find_floor_in_log(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         let generation = found.applied_generation;
         let marker = (found.log.prepares_above(found.applied()))

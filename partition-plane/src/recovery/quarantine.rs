@@ -1,4 +1,5 @@
-//! Moving what recovery takes out of a partition to a `.fenced` directory beside it.
+//! Plans to move or copy the data that recovery takes out of a partition into a quarantine folder
+//! beside it, `{partition}.fenced.{n}`. An operator can then still inspect that data.
 
 use std::ops::Range;
 
@@ -9,7 +10,7 @@ use crate::format::paths::{self, Paths};
 use crate::format::removal::Reason;
 
 impl Folder<'_> {
-    /// The directory of this recovery, which is created at its first use.
+    /// Returns the quarantine folder of this recovery. The first call plans its creation.
     fn fenced(&self, found: &mut Recovered) -> DiskPath {
         let path = self.fenced.get_or_init(|| {
             let path = self.paths.fenced(self.fence_number());
@@ -20,7 +21,7 @@ impl Folder<'_> {
         path.clone()
     }
 
-    /// Moves files or directories that may not exist.
+    /// Plans to quarantine those of the named files or directories that exist.
     pub(super) fn quarantine(
         &self,
         reason: Reason,
@@ -43,7 +44,8 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// Keeps a copy of bytes that are about to be cut or overwritten, unless they are blank.
+    /// Plans a quarantined copy of bytes that are about to be truncated or overwritten, unless they
+    /// are all zero.
     pub(super) fn keep_copy(
         &self,
         file: &str,
@@ -64,7 +66,7 @@ impl Folder<'_> {
     }
 }
 
-/// The number of the next quarantine directory.
+/// Returns the number for the partition's next quarantine folder.
 pub(super) fn fence_number(paths: &Paths, view: &dyn DiskView) -> u64 {
     let prefix = format!("{}.fenced.", paths.dir().name());
     let used = view.list(&paths.parent()).unwrap_or_default();

@@ -1,8 +1,9 @@
-//! The records of the tail log whose checkpoint is lost.
+//! Salvages the tail log records of a partition that has lost its checkpoint.
 //!
-//! Without a checkpoint, nothing names the op that they continue. But their batches still continue
-//! the segments by offset, and their stores name offset files. A start writes both to those files,
-//! where they count in an election by the number of messages. The replica gets no position by that.
+//! Without a checkpoint, nothing says which op the records continue, so they cannot be replayed:
+//! they are *stranded*. But their batches still continue the segments by offset, and their consumer
+//! offset stores still name offset files. Recovery writes both to those files, so that they count
+//! in an election that compares the number of messages. This does not give the replica a position.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,9 @@ use crate::format::sums;
 use crate::format::tail::Record;
 
 impl Recovered {
-    /// Those of the partition's `records` whose effect the files of a replica without a position
-    /// may lack, in order. Any such record shows that the checkpoints are damaged.
+    /// Returns, in order, those `records` whose effect the files may lack, if the replica has no
+    /// position. Any such record shows that `checkpoints` is damaged, so this also reports that
+    /// file as lost.
     pub(crate) fn stranded(&mut self, records: &[Record]) -> Vec<Record> {
         let has_lost_position = self.checkpoint.is_none() && !self.is_partial;
         let Some(last) = self.segments.last().filter(|_| has_lost_position) else {
@@ -73,8 +75,9 @@ impl Recovered {
         self.repairs.extend(changed.into_iter().map(write));
     }
 
-    /// The newest record and its ancestors, oldest first. It leaves out the ops that a purge has
-    /// taken back or a sync has covered: their stores may be older than the offset files.
+    /// Returns the newest record and its ancestors, oldest first. It leaves out the ops that a
+    /// purge has discarded or a sync has covered, because their stores may be older than the offset
+    /// files.
     fn newest_chain<'a>(&self, records: &'a [Record]) -> Vec<&'a Record> {
         let covered = self.ledger.purged_at.max(self.ledger.checkpoint_op);
         let by_op = BTreeMap::from_iter(records.iter().map(|it| (it.header().op(), it)));
@@ -88,8 +91,9 @@ impl Recovered {
         chain
     }
 
-    /// The index in `offsets` and the value of a store. The log never has a consumer's first
-    /// offset, so a key without a file was deleted later.
+    /// If the record stores a consumer offset that has a file, returns its index in `offsets` and
+    /// the new value. The tail log never has a consumer's first offset, so a key without a file was
+    /// deleted later.
     fn file_of_store(&self, record: &Record) -> Option<(usize, u64)> {
         let request = OffsetRequest::decode(record.header().operation(), record.prepare.body());
         let OffsetRequest { key, offset } = request.ok()?;
@@ -97,6 +101,7 @@ impl Recovered {
         index.ok().zip(offset)
     }
 
+    /// Plans to append the batches among `prepares` to the last segment and its index.
     fn append_batches<'a>(&mut self, prepares: impl Iterator<Item = &'a Message>, paths: &Paths) {
         let Some(segment) = self.segments.last_mut() else {
             return;

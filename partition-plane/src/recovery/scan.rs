@@ -1,4 +1,6 @@
-//! Reading parts of a segment while recovery may block on the disk.
+//! Blocking reads for recovery, which tolerate missing files and bad disk blocks. This file also
+//! has the test for a torn write, and the bounded list of recent batch ids with which a restarted
+//! replica detects that it has diverged.
 
 use std::ops::Range;
 
@@ -7,27 +9,29 @@ use biplane_journal::{DiskError, DiskErrorKind, DiskPath, DiskView};
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::walk::Walk;
 
-/// Base offset of a batch and its checksum: what tells it from another at the same offset.
+/// The base offset and the checksum of a batch. The checksum tells it from another batch at the
+/// same offset.
 pub(crate) type BatchMark = (u64, u64);
 
-/// Marks kept of what a restarted replica has on disk: as many batches as a peer may still send
+/// The number of batch ids that a restarted replica keeps: as many batches as a peer may still send
 /// again.
 pub(crate) const MARKS_MAX: usize = 4096;
 
-/// Bytes asked of the disk at once.
+/// The size of one read.
 pub(super) const WINDOW: usize = 1 << 20;
-/// A disk loses or keeps the bytes of a sector together.
+/// The unit in which a disk either completes or loses a write.
 const SECTOR: u64 = 512;
-/// A disk fails to read the bytes of a block together.
+/// The unit in which reads of a disk fail.
 pub(crate) const BLOCK: u64 = 4096;
 
-/// Appends `more` and keeps the last [`MARKS_MAX`].
+/// Appends `more`, and keeps only the newest ids.
 pub(crate) fn extend_marks(marks: &mut Vec<BatchMark>, more: &[BatchMark]) {
     marks.extend_from_slice(more);
     marks.drain(..marks.len().saturating_sub(MARKS_MAX));
 }
 
-/// Adds the mark of the next batch; the oldest ones go when there are twice too many.
+/// Appends the id of the next batch. The oldest ids are dropped only at twice the limit, to
+/// amortise the cost.
 pub(crate) fn push_mark(marks: &mut Vec<BatchMark>, mark: BatchMark) {
     marks.push(mark);
     if marks.len() >= 2 * MARKS_MAX {
@@ -35,14 +39,16 @@ pub(crate) fn push_mark(marks: &mut Vec<BatchMark>, mark: BatchMark) {
     }
 }
 
-/// Whether a failed read says that the medium is damaged, and not that the process lacks something.
+/// Whether a failed read means that the medium is damaged, and not that the process lacks a
+/// permission or a resource.
 pub(crate) fn is_medium_error(error: &DiskError) -> bool {
     const EIO: i32 = 5;
     const EBADMSG: i32 = 74;
     matches!(error.kind, DiskErrorKind::Io(Some(EIO | EBADMSG)))
 }
 
-/// Up to `len` bytes from `at`. A missing file has none, and unreadable blocks are zeros.
+/// Reads up to `len` bytes at position `at`. A missing file reads as empty, and unreadable blocks
+/// read as zeros.
 pub(super) fn read(
     view: &dyn DiskView,
     path: &DiskPath,
@@ -57,6 +63,7 @@ pub(super) fn read(
     match view.read(path, at, &mut bytes) {
         Ok(read) => bytes.truncate(read),
         Err(error) if is_medium_error(&error) => {
+            // Retry block by block, so that only the bad blocks are lost.
             let (head, rest) = bytes.split_at_mut((BLOCK - at % BLOCK).min(len) as usize);
             let mut at = at;
             for block in std::iter::once(head).chain(rest.chunks_mut(BLOCK as usize)) {
@@ -71,7 +78,7 @@ pub(super) fn read(
     Ok(bytes)
 }
 
-/// Takes a walk to its end.
+/// Runs a segment walk to its end.
 pub(super) fn run(
     view: &dyn DiskView,
     path: &DiskPath,
@@ -84,15 +91,15 @@ pub(super) fn run(
     Ok(())
 }
 
-/// Whether bytes that are no batch look like a write that did not reach the disk: the file ends
-/// within the batch, or a sector is blank.
+/// Whether bytes that are not a valid batch resemble a write that did not reach the disk: the file
+/// ends within the batch, or a sector is all zeros.
 pub(super) fn looks_unwritten(
     view: &dyn DiskView,
     path: &DiskPath,
     bytes: &Range<u64>,
     is_at_end: bool,
 ) -> Result<bool, DiskError> {
-    /// The first bytes of a header may be zeros; by here it has a timestamp.
+    /// A valid header may begin with zeros, but has a timestamp within this many bytes.
     const TELLING: usize = 24;
     let len = (bytes.end - bytes.start).min(16 * WINDOW as u64);
     let found = read(view, path, bytes.start, len)?;

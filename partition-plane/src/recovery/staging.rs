@@ -1,4 +1,6 @@
-//! Temporary files after a restart: what a transfer has noted as pulled stays, and the rest goes.
+//! Cleans up a partition's temporary files at startup. Staged segments that the progress log of a
+//! state transfer records are kept, so that the transfer can resume. All other temporary files are
+//! removed.
 
 use std::collections::BTreeSet;
 
@@ -27,13 +29,15 @@ impl Folder<'_> {
             });
         }
         if has_notes {
-            // Notes that came back would describe the next files of these names.
+            // Make the removals durable. A progress log that reappeared after a crash would wrongly
+            // describe new files with the same names.
             found.repairs.push(self.paths.sync_dir());
         }
         Ok(())
     }
 
-    /// The names of the files that stay.
+    /// Restores the staged segments from the progress log, and returns the names of the files to
+    /// keep. Bytes beyond the recorded length may be unsynced, so they are truncated.
     fn read_notes(&self, found: &mut Recovered) -> Result<BTreeSet<String>, Unreadable> {
         let path = self.paths.file(NOTES_NAME);
         let bytes = scan::read(self.view, &path, 0, NOTES_BYTES_MAX)?;

@@ -1,4 +1,9 @@
-//! Folders of other partitions than those that metadata names, and what becomes of them.
+//! Finds partition folders that belong to no current partition, and decides whether to remove or
+//! quarantine them. They appear when a node misses or does not finish a deletion, and partition ids
+//! are reused.
+//!
+//! A folder is removed only if metadata proves that its partition was deleted, or if it has no
+//! data.
 
 use biplane_journal::{DiskError, DiskPath, DiskView, SuperblockRecord, load_superblock};
 use biplane_wire::GroupId;
@@ -11,14 +16,15 @@ use crate::format::paths::Paths;
 use crate::format::removal::{self, Reason};
 use crate::format::{ledger, purge_record};
 
+/// What to do with a folder that belongs to no current partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     Remove,
-    /// Under this number.
+    /// Move it to the quarantine folder with this number.
     SetAside(u64),
 }
 
-/// A folder in whose place metadata has no partition.
+/// A folder for whose ids metadata has no partition.
 #[derive(Debug)]
 pub(crate) struct Stray {
     pub(crate) group: GroupId,
@@ -27,7 +33,8 @@ pub(crate) struct Stray {
 }
 
 impl Stray {
-    /// Judges a folder by metadata of this history and revision. `None` if it cannot be read.
+    /// Reads a folder and decides its disposal, given the history and revision of the metadata.
+    /// Returns `None` if the folder is empty or cannot be read.
     pub(crate) fn read(
         group: GroupId,
         (history_id, revision): (Option<u64>, u64),
@@ -55,14 +62,15 @@ impl Stray {
     }
 }
 
-/// Whether metadata that lacks the owner at this revision proves its deletion.
+/// Whether metadata at `revision`, which lacks the owner, proves that the owner was deleted. It
+/// must be of the same history, and newer than the owner's creation.
 fn was_deleted(owner: Option<Owner>, history_id: Option<u64>, revision: u64) -> bool {
     owner.is_some_and(|owner| {
         owner.revision < revision && owner.kinship(history_id) == Kinship::Same
     })
 }
 
-/// False if each file below `folder` is empty, or only describes other files.
+/// Returns `false` if each file below `folder` is empty, or only describes other files.
 fn may_hold_data(folder: &DiskPath, view: &dyn DiskView) -> bool {
     const DESCRIPTIONS: [&str; 6] = [
         owner::FILE_NAME,
@@ -85,7 +93,7 @@ fn may_hold_data(folder: &DiskPath, view: &dyn DiskView) -> bool {
     })
 }
 
-/// What a partition's folder says of the log that has written it.
+/// The partition that a folder belongs to, as its `owner` file records it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FolderOwner {
@@ -98,10 +106,11 @@ pub struct FolderOwner {
 }
 
 impl FolderOwner {
-    /// The file that says so. Without it, a folder is judged by its revision alone.
+    /// The name of that file. A folder without it is identified by its revision alone.
     pub const FILE: &str = owner::FILE_NAME;
 
-    /// `None` if that file is missing or cannot be read.
+    /// Reads the owner of a partition's folder. Returns `None` if the file is missing or cannot be
+    /// read.
     pub fn read(group: GroupId, view: &dyn DiskView) -> Option<Self> {
         let owner = read_owner(&Paths::new(group.unpack()?), view).ok()??;
         Some(Self {
@@ -112,11 +121,12 @@ impl FolderOwner {
     }
 }
 
-/// The folders below all topics.
+/// The partition folders of all topics.
 #[derive(Default)]
 pub(crate) struct Listing {
     /// The partitions that have a folder.
     pub(crate) groups: Vec<GroupId>,
+    /// The quarantine folders.
     pub(crate) fenced: Vec<(GroupId, DiskPath)>,
     /// The folders whose removal has begun.
     pub(crate) deleted: Vec<(GroupId, DiskPath)>,
@@ -154,21 +164,23 @@ pub(super) fn read_owner(paths: &Paths, view: &dyn DiskView) -> Result<Option<Ow
     Ok(Owner::decode(&bytes))
 }
 
-/// The superblock remembers the incarnation in a field that only the metadata group uses.
+/// Returns the created revision that a partition's superblock records. It is kept in a field that
+/// otherwise only the metadata group uses.
 pub(super) fn marked_revision(record: Option<SuperblockRecord>) -> Option<u64> {
     let mark = record?.checkpoint_checksum;
     (!mark.is_zero()).then_some(mark.0 as u64)
 }
 
 impl Folder<'_> {
-    /// What takes the place of `found` if another partition has written the folder.
+    /// Returns the result that replaces `found` if the folder belongs to another partition.
     pub(super) fn of_another(&self, found: &Recovered) -> Option<Recovered> {
         let revision = self.spec.created_revision;
         let marked = marked_revision(found.superblock.record);
         let predates_owners = || self.view.len(&self.paths.file(owner::FILE_NAME)) == Ok(None);
         let is_owner = match (self.owner, found.owner) {
             (Some(own), Some(stored)) => own.is_same_partition(stored),
-            // An older release has written it, so not for a partition that is created now.
+            // A folder from a release without `owner` files cannot belong to a partition that is
+            // being created now.
             (Some(_), None) => !(self.spec.is_new && marked.is_some() && predates_owners()),
             (None, stored) => stored.is_none_or(|stored| stored.revision == revision),
         };
@@ -182,8 +194,9 @@ impl Folder<'_> {
         Some(Recovered::stale(&self.paths, self.fate(is_deleted)))
     }
 
-    /// The fate that the folder deserves as another partition's, if it has neither an owner nor a
-    /// superblock. Only the registry can tell whether it is this partition's, and has lost both.
+    /// For a folder with neither an `owner` file nor a superblock, returns the disposal that
+    /// applies if it belongs to another partition. Only the partition registry can tell whether it
+    /// is this partition's folder, and has lost both.
     pub(super) fn fate_if_unnamed(&self, found: &Recovered) -> Option<Fate> {
         let is_absent = |name: &&str| self.view.len(&self.paths.file(name)) == Ok(None);
         let is_unnamed = found.owner.is_none()
@@ -204,7 +217,7 @@ impl Folder<'_> {
 }
 
 impl Recovered {
-    /// The result for a folder that another partition has written.
+    /// Returns the result for a folder that belongs to another partition.
     pub(crate) fn stale(paths: &Paths, fate: Fate) -> Self {
         let mut stale = Self::empty(Verdict::Stale);
         stale.fate = fate;

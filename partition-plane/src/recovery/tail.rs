@@ -1,7 +1,8 @@
-//! What the tail log holds after a restart, and which of its records continue a partition.
+//! Reads the tail log at startup, and selects the records that each partition replays.
 //!
-//! No write voids a record. It is void once it does not continue the partition's checkpoint, and a
-//! purge, an install and a new incarnation each leave another checkpoint.
+//! Nothing is written to invalidate a record. It is obsolete once it does not continue the
+//! partition's checkpoint, and a purge, an install and a new incarnation each produce a different
+//! checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +16,23 @@ use crate::format::checkpoint::Checkpoint;
 use crate::format::tail::manifest::{self, Lengths};
 use crate::format::tail::{self, Content, Damage, Name, Record};
 
-/// The log as a start finds it.
+/// The tail log as startup finds it.
 pub(crate) struct Found {
-    /// Also those that are missing.
+    /// The content of each file, including files that the manifest lists and that are missing.
     pub(crate) files: BTreeMap<Name, Content>,
-    /// `None` without a manifest.
+    /// The synced lengths in the manifest, or `None` without a manifest.
     pub(crate) listed: Option<Lengths>,
     pub(crate) quarantined: Vec<DiskPath>,
 }
 
-/// The files that [`read`] reads. The manifest among them may not exist.
+/// Returns the paths of the files that [`read`] reads. The manifest among them may not exist.
 pub(crate) fn paths(view: &dyn DiskView) -> Result<Vec<DiskPath>, DiskError> {
     let entries = view.list(&tail::folder())?;
     let names = entries.iter().filter_map(|entry| Name::parse(&entry.name));
     Ok(names.map(Name::path).chain([manifest::path()]).collect())
 }
 
+/// Reads all files of the tail log, and checks them against its manifest.
 pub(crate) fn read(view: &dyn DiskView) -> Result<Found, DiskError> {
     let listed = manifest::decode(&scan::read(view, &manifest::path(), 0, u64::MAX)?);
     let (mut files, mut quarantined) = (BTreeMap::new(), Vec::new());
@@ -65,9 +67,9 @@ pub(crate) fn log_quarantined(path: &DiskPath) {
     );
 }
 
-/// Those of a partition's `records` that a start cannot apply only because of damage: the partition
-/// has lost its checkpoint, or a damaged log lacks an op before them. `chain` has those that it
-/// applies.
+/// Returns a partition's *stranded* records: those that only damage keeps from being replayed.
+/// Either the partition has lost its checkpoint, or a damaged log lacks an earlier op. `chain` has
+/// the records that are replayed.
 pub(crate) fn stranded(
     spec: &GroupSpec,
     found: &Recovered,
@@ -76,7 +78,7 @@ pub(crate) fn stranded(
 ) -> Vec<Record> {
     let is_unread = matches!(found.verdict, Verdict::Quarantine { .. });
     let has_lost_checkpoint = is_unread || found.checkpoint.is_none();
-    // A purge or an install voids all of them, even before it is finished.
+    // A purge or an install makes all records obsolete, even before it is finished.
     let is_purged = spec.purge_generation > found.applied_generation && !is_unread;
     let checkpoint = found.checkpoint.clone().unwrap_or_default();
     let is_replaced = is_purged || found.is_partial || checkpoint.voids_records;
@@ -87,7 +89,8 @@ pub(crate) fn stranded(
         Some(last) => (last.header().op(), last.views),
         None => (checkpoint.op, checkpoint.views()),
     };
-    // A record of the next op is not in the chain because it is void, and so are its successors.
+    // A record of the next op can be missing from the chain only because it is obsolete. Then so
+    // are its successors.
     let next = records.iter().rfind(|it| it.header().op() == op.next());
     let void_view = next.map(|record| record.views.log_view);
     let purged = found.purged.map(|floor| floor.op);
@@ -102,8 +105,8 @@ pub(crate) fn stranded(
     records.iter().filter(is_stranded).cloned().collect()
 }
 
-/// Those of a partition's `records` that continue its checkpoint, in order. The records ascend by
-/// their serials.
+/// Returns those of a partition's `records` that continue its checkpoint, in order. The records
+/// must be ascending by serial, so that the newest record of each op wins.
 pub(crate) fn continuing(checkpoint: &Checkpoint, records: &[Record]) -> Vec<Record> {
     let mut newest = BTreeMap::new();
     for record in records {
@@ -116,8 +119,8 @@ pub(crate) fn continuing(checkpoint: &Checkpoint, records: &[Record]) -> Vec<Rec
     let mut end = checkpoint.next_offset;
     while let Some(&record) = newest.get(&op.next()) {
         let batch = BatchHeader::of_prepare(&record.prepare);
-        // The view of a position began at or below its op, so it lacks the later ops of all
-        // earlier views.
+        // The view of the position began at or below the current op. So that view does not contain
+        // later ops from any earlier view.
         let is_void = identity != Some(record.header().parent())
             || record.views.log_view < views.view
             || batch.is_some_and(|batch| batch.base_offset != end);

@@ -1,4 +1,5 @@
-//! The recovery table of chapter 06 section 16.1, on a disk in memory.
+//! Tests of recovery on an in-memory disk: torn writes are truncated, damage is reported or
+//! quarantined, and indexes are rebuilt (the cases of spec chapter 06 section 16.1).
 
 use biplane_journal::{Disk, DiskRequest, MemoryDisk, QueueId};
 use biplane_wire::{GroupId, View};
@@ -50,7 +51,7 @@ fn recover_as(replica_count: u8, disk: &MemoryDisk) -> Recovered {
     recover(node(replica_count), &Limits::tiny(), &spec(), disk)
 }
 
-/// Executes the repairs and recovers again: nothing may be left to do.
+/// Runs the repairs, recovers again, and asserts that no repair is left.
 fn repaired(disk: &mut MemoryDisk) -> Recovered {
     let found = recover_as(3, disk);
     for (token, op) in (0..).zip(found.repairs) {
@@ -81,7 +82,8 @@ fn index(entries: &[(u64, u64, u64)]) -> Vec<u8> {
     entries.iter().flat_map(encode).collect()
 }
 
-/// The damaged offsets that stay in place for a repair, under every policy and without peers too.
+/// Asserts that these offsets are reported as damaged and stay in place for segment repair, under
+/// both policies and with or without peers.
 fn assert_damaged(disk: &MemoryDisk, offsets: std::ops::Range<u64>) {
     let mut spec = spec();
     for (count, policy) in [
@@ -105,8 +107,8 @@ fn assert_damaged(disk: &MemoryDisk, offsets: std::ops::Range<u64>) {
     }
 }
 
-/// Bytes from `kept` on have no batch behind them that belongs there: they move to the quarantine,
-/// and a replica with a prepare log no longer vouches for it.
+/// Asserts that the bytes from `kept` on, which no valid batch follows, are quarantined, and that a
+/// replica with a prepare log becomes amnesic.
 fn assert_quarantined(log: &[u8], kept: usize) {
     let mut disk = with_log(log);
     let mut spec = spec();

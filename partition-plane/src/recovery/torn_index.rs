@@ -1,8 +1,8 @@
-//! The index entries that the end file counts, although no sync has covered them.
+//! Repairs the index of the active segment after a power cut.
 //!
-//! The index of the active segment is not synced, so a power cut may leave it short or blank. A
-//! start keeps only its good entries, and flushes go on behind them. The index is then right but
-//! coarse, until the scrub or the first poll that needs it has the segment read.
+//! That index is not synced, so it may be shorter than `segments.end` says, or contain zeros.
+//! Recovery keeps only its good entries, and flushes append after them. The index is then correct
+//! but coarse, until the scrub or the first poll that needs it triggers a read of the segment.
 
 use biplane_journal::Chunk;
 
@@ -11,11 +11,12 @@ use super::{Folder, Recovered, scan};
 use crate::format::paths;
 use crate::format::segments::{INDEX_BYTES_MAX, INDEX_ENTRY_BYTES, IndexEntry};
 
-/// A larger index is read only where writes may be lost.
+/// A larger index is checked only if writes may have been lost.
 const SMALL_BYTES: u64 = 4096;
 
 impl Folder<'_> {
-    /// Makes the ledger count only the entries of its synced segment that the file has.
+    /// Drops the bad entries from the index of the last synced segment, and corrects its size in
+    /// the segment manifest.
     pub(super) fn shorten_torn_index(
         &self,
         has_all_writes: bool,
@@ -50,7 +51,7 @@ impl Folder<'_> {
             return Ok(());
         }
         found.drops_wrong_entries = good.len() < written.count();
-        // The end file has a copy of the last entry.
+        // `segments.end` has a copy of the last entry.
         good.extend(synced.index.last().copied().filter(continues));
         let unmoved = good
             .iter()

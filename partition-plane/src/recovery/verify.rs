@@ -1,4 +1,5 @@
-//! Reading every byte of a stopped partition, to list what is damaged.
+//! The offline check behind `biplane verify`. Unlike recovery, it reads every byte of a stopped
+//! partition, and lists what is damaged.
 
 use biplane_journal::{DiskError, DiskOp, DiskView};
 
@@ -10,12 +11,12 @@ use crate::format::paths::Paths;
 use crate::format::segments::{self, INDEX_BYTES_MAX, Segment};
 use crate::format::walk::{Hole, IndexCheck, Walk};
 
-/// Lists the damage in the directory of a partition. It writes nothing. `progress` is told how many
-/// more bytes of segments are done. Gaps and torn writes are no damage.
+/// Lists the damage in the folder of a partition, without writing anything. It calls `progress`
+/// with each further number of segment bytes checked. Gaps and torn writes do not count as damage.
 ///
 /// # Errors
 ///
-/// Why the directory cannot be used at all.
+/// Returns the reason if the folder cannot be used at all.
 pub fn verify(
     node: NodeIdentity,
     limits: &Limits,
@@ -26,7 +27,7 @@ pub fn verify(
     verify_found(&recover(node, limits, spec, view), spec, view, progress)
 }
 
-/// The same, of a directory that was recovered already.
+/// Works like [`verify`], for a folder that recovery has already read.
 pub(crate) fn verify_found(
     found: &Recovered,
     spec: &GroupSpec,
@@ -59,7 +60,7 @@ pub(crate) fn verify_found(
         let listed = verify_segment(segment, spec, found, view, progress);
         damage.extend(listed.map_err(|error| error.to_string())?);
     }
-    // What a single node had written, and no longer has.
+    // Report messages that a single node had written, and no longer has.
     if let (Some(last), Some(end)) = (found.segments.last(), found.lost_through) {
         damage.extend((end > last.next).then(|| Damage {
             offsets: Some(last.next..end),
@@ -69,6 +70,7 @@ pub(crate) fn verify_found(
     Ok(damage)
 }
 
+/// Verifies all batches of one segment, and compares its index file with them.
 fn verify_segment(
     segment: &Segment,
     spec: &GroupSpec,
@@ -95,7 +97,8 @@ fn verify_segment(
         .iter()
         .map(|it| Damage::of_hole(spec.group, it))
         .collect();
-    // An index is synced only once its segment is sealed.
+    // An index is synced only once its segment is sealed, so an incomplete one is not damage before
+    // that.
     let is_torn = segment.start >= found.ledger.synced.start
         && check.is_good_as_far_as_written()
         && view.len(&index)?.is_some();

@@ -1,4 +1,5 @@
-//! Vectors of chapter 06 section 23 and the refusals of chapter 01 section 12.4.
+//! Checks batch verification, stamping and slicing against the test vectors of spec chapter 06
+//! section 23, and that each kind of corruption is rejected (chapter 01 section 12.4).
 
 use biplane_wire::xxh3;
 
@@ -119,7 +120,7 @@ fn stamping_the_captured_frames_again_gives_the_captured_file() {
     while !rest.is_empty() {
         let header = verify_first(rest).unwrap();
         let (batch, after) = rest.split_at(header.length as usize);
-        // Back to what its producer sent, then through admission and stamping.
+        // Restore the bytes that the producer sent, then repeat admission and stamping.
         let mut sent = batch.to_vec();
         sent[..24].fill(0);
         stamp(&mut sent, 0, 0);

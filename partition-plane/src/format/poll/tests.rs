@@ -1,4 +1,5 @@
-//! The poll table of chapter 06 section 23.8, the slice of 23.7 and edges of the ceiling.
+//! Checks which messages a poll selects: against the test vectors of spec chapter 06 sections 23.7
+//! and 23.8, and at the highest committed offset (the ceiling).
 
 use biplane_wire::xxh3;
 
@@ -104,7 +105,7 @@ fn nothing_above_the_ceiling_is_taken() {
         offsets(&poll_of(&log, Strategy::First, 10, 1, None)),
         [0, 1]
     );
-    // A ceiling inside a batch cannot come from a commit, yet it cuts.
+    // A commit never ends inside a batch, but such a ceiling is still respected.
     assert_eq!(offsets(&poll_of(&log, Strategy::First, 10, 0, None)), [0]);
     assert_eq!(resolve(Strategy::First, 10, None, None), Start::Nothing);
 }

@@ -1,9 +1,11 @@
-//! The end of a segment while a flush is planned.
+//! Tracks the end of the log while a flush is being planned. The plan must not change the real
+//! segments, because its writes may fail.
 
 use std::ops::Range;
 
 use super::{BatchMeta, FlushPart, INDEX_ENTRY_BYTES, IndexEntry, Segment};
 
+/// A copy of the fields of the last segment that appending changes.
 pub(super) struct Cursor {
     start: u64,
     size: u64,
@@ -28,7 +30,7 @@ impl Cursor {
         }
     }
 
-    /// Moves to a new segment when this one is full.
+    /// Moves to a new segment if this one is full. Returns whether it did.
     pub(super) fn roll(&mut self, segment_size: u64) -> bool {
         let full = self.size >= segment_size;
         if full {
@@ -42,7 +44,7 @@ impl Cursor {
         full
     }
 
-    /// Appends batches until the segment is full; returns how many.
+    /// Appends batches until the segment is full. Returns how many it appended.
     pub(super) fn fill(&mut self, batches: &[BatchMeta], segment_size: u64) -> usize {
         for (taken, batch) in batches.iter().enumerate() {
             if self.size >= segment_size {
@@ -54,6 +56,7 @@ impl Cursor {
         batches.len()
     }
 
+    /// Returns the part of the flush for the batches `range`, which `fill` has just appended.
     pub(super) fn part(
         &mut self,
         batches: &[BatchMeta],

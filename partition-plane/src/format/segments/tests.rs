@@ -1,4 +1,5 @@
-//! Roll rule, index entries and lookups.
+//! Tests of the segment list: when a new segment begins, which index entries a flush writes, and
+//! where a read starts.
 
 use super::*;
 

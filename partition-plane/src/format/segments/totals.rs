@@ -1,15 +1,18 @@
-//! Figures of all segments that retention and a scrape need, without a visit to each.
+//! Running totals over a partition's segments. Retention and metrics read them often, and would
+//! otherwise have to visit every segment.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::Segment;
 
-/// Of the sealed segments.
+/// The totals of the sealed segments.
 #[derive(Debug, Clone)]
 pub(super) struct Totals {
-    /// For each segment, the active one included, the bytes in front of it since some origin.
+    /// Prefix sums of the sizes, one for each segment including the active one. Only their
+    /// differences are meaningful.
     positions: VecDeque<u64>,
+    /// The ranges of skipped offsets between segments.
     pub(super) gaps: VecDeque<Range<u64>>,
     pub(super) max_timestamp: u64,
 }
@@ -27,6 +30,7 @@ impl Totals {
         totals
     }
 
+    /// Adds a newly sealed segment. `following` is the start of the segment after it.
     pub(super) fn push(&mut self, sealed: &Segment, following: u64) {
         let position = self.positions[self.positions.len() - 1];
         self.positions.push_back(position + sealed.size);
@@ -35,8 +39,9 @@ impl Totals {
         self.max_timestamp = self.max_timestamp.max(sealed.max_timestamp);
     }
 
-    /// Without the oldest segment, which the one at `following` follows; `None` if they have to be
-    /// counted anew.
+    /// Returns the totals without the oldest segment. `following` is the start of the segment after
+    /// it. Returns `None` if that segment had the highest timestamp, so that the totals must be
+    /// recomputed.
     pub(super) fn without(mut self, oldest: &Segment, following: u64) -> Option<Self> {
         self.positions.pop_front();
         if oldest.next < following {
@@ -45,7 +50,7 @@ impl Totals {
         (oldest.max_timestamp < self.max_timestamp).then_some(self)
     }
 
-    /// Of the first `count` segments, as far as they are sealed.
+    /// Returns the total size of the first `count` segments, leaving out the active one.
     pub(super) fn bytes(&self, count: usize) -> u64 {
         self.positions[count.min(self.positions.len() - 1)] - self.positions[0]
     }

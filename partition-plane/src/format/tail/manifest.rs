@@ -1,12 +1,14 @@
-//! The manifest of the tail log: which files exist, and how many bytes of each are synced.
+//! The manifest of the tail log: which files exist, and how many bytes of each are synced. Without
+//! it, startup could not notice that a file was deleted or truncated.
 //!
 //! ```text
 //! name   streams/tail.manifest
 //! entry  number of the file 8 | its salt 8 | synced length 8 | XXH3 8
 //! ```
 //!
-//! Zeros follow the entries, so a further one changes no length. Each entry is true by itself, and
-//! a reader skips one that does not verify. A torn or damaged manifest therefore only says less.
+//! Zeros follow the entries, so appending an entry does not change the file's length. Each entry is
+//! valid by itself, and a reader skips one that does not verify. So a torn or damaged manifest has
+//! less information, but never wrong information.
 
 use std::collections::BTreeMap;
 
@@ -38,11 +40,12 @@ pub(crate) fn encode<'a>(entries: impl IntoIterator<Item = (&'a Name, &'a u64)>)
     bytes
 }
 
-/// The length of a new file with so many bytes of entries. At least half of it is free.
+/// Returns the length of a new file with `used` bytes of entries. At least half of it is free.
 pub(crate) fn file_len(used: usize) -> usize {
     (2 * used).next_multiple_of(BLOCK_BYTES)
 }
 
+/// Returns the highest synced length that an intact entry gives for each file.
 pub(crate) fn decode(file: &[u8]) -> Lengths {
     let mut lengths = Lengths::new();
     for (name, len) in file.chunks(ENTRY_BYTES).filter_map(decode_entry) {
