@@ -1,4 +1,10 @@
-//! The files of a running group, with one small machine for each kind.
+//! Writes the files of one running partition.
+//!
+//! Each kind of file has its own small state machine, and [`Storage`] orders their work. A
+//! committed batch is first *flushed* to a segment (`flush`), and later made durable by a
+//! background *sync round* (`sync`). The flush of a small op may be deferred while a log has the op
+//! (`deferral`). No state machine does I/O: each submits disk requests and handles their
+//! completions.
 
 mod anchor;
 pub(crate) mod checkpoints;
@@ -37,11 +43,11 @@ use crate::log::partition::Partition;
 use crate::node::arrears::{Debt, DiskPace, earlier};
 use crate::node::context::{Context, NEVER};
 
-/// Failures in a row from which on a write or a sync is not expected to succeed soon.
+/// The number of consecutive failures after which a write or sync is not expected to succeed soon.
 const FAILURES_MAX: u32 = 3;
 
-/// The writers of one partition folder. While a purge or an install moves files, the group starts
-/// none of them.
+/// The state machines that write one partition folder. The group starts none of them while a purge
+/// or the install of transferred state moves files.
 pub(crate) struct Storage {
     pub(crate) superblock: Superblock,
     pub(crate) log: PrepareLog,
@@ -56,7 +62,7 @@ pub(crate) struct Storage {
     pub(crate) shedder: Shedder,
     pub(crate) receipts: ReceiptWriter,
     pub(crate) reservation: Reservation,
-    /// As it was last reported.
+    /// The write backlog that this partition last reported to the plane.
     debt: Debt,
 }
 
@@ -85,6 +91,7 @@ impl Storage {
         }
     }
 
+    /// Returns the next tick at which any of the state machines has work to do.
     pub(crate) fn wake(&self, part: &Partition, cx: &Context) -> u64 {
         let small_files = match self.held.is_waiting() {
             true => NEVER,
@@ -101,7 +108,7 @@ impl Storage {
             .min(small_files)
     }
 
-    /// Whether no removal is under way, and no write of a segment, consumer offset or checkpoint.
+    /// Whether no removal and no write of a segment, consumer offset or checkpoint is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         !self.flusher.is_busy()
             && self.offsets.is_idle()
@@ -118,7 +125,7 @@ impl Storage {
         part.is_flushed() && !self.flusher.is_busy() && !self.offsets.is_behind(part)
     }
 
-    /// The same, and synced if the node is about to stop.
+    /// Whether everything is written and, if the node is about to stop, also synced.
     pub(crate) fn is_flushed(&self, part: &Partition) -> bool {
         self.is_written(part)
             && self.recorder.is_empty()
@@ -128,8 +135,8 @@ impl Storage {
             && !self.syncer.holds_stop(&self.superblock)
     }
 
-    /// Whether a power cut leaves the applied `op` and the messages below `end`. If not, the next
-    /// write or sync that they need begins without its delay.
+    /// Returns whether the applied `op` and the messages below offset `end` would survive a power
+    /// cut. If not, the next write or sync that they need starts without its usual delay.
     pub(crate) fn sync_through(
         &mut self,
         op: Op,
@@ -139,7 +146,8 @@ impl Storage {
     ) -> bool {
         let written = self.checkpoints.written_op(part);
         if self.held.is_waiting() && op > written {
-            // A record counts only once all earlier ops do.
+            // A restart replays a tail log record only on top of all earlier ops, so the files must
+            // be durable up to the first deferred op too.
             let has_base = self.sync_through(written, part.segments.next_offset(), part, cx);
             return self.recorder.sync_through(op, cx) && has_base;
         }
@@ -147,7 +155,7 @@ impl Storage {
             self.flusher.force();
             return false;
         }
-        // The checkpoint follows with the next tick.
+        // There is nothing to sync yet: the checkpoint is written on the next tick.
         if written < op || !self.superblock.has_files() {
             return false;
         }
@@ -159,20 +167,22 @@ impl Storage {
         is_synced
     }
 
-    /// Whether the disk hangs, or refuses this group's writes or syncs.
+    /// Whether the disk hangs, has no space for a due flush, or keeps failing this group's writes
+    /// or syncs.
     pub(crate) fn is_failing(&self, part: &Partition, cx: &Context) -> bool {
         cx.disk.pace == DiskPace::Stalled
             || !self.held.is_waiting() && self.spares_reserve(part, cx)
             || self.flusher.failures().max(self.syncer.failures()) >= FAILURES_MAX
     }
 
-    /// The node is about to stop: what only memory has is saved once the messages are written.
+    /// Prepares for a stop: the log above the checkpoint and the receipts exist only in memory, and
+    /// are saved once all messages are written.
     pub(crate) fn begin_stop(&mut self) {
         self.checkpoints.begin_stop();
         self.receipts = ReceiptWriter::Due;
     }
 
-    /// Whether nothing here speaks against held ops.
+    /// Whether the state of the files and of memory allows the group to defer a flush.
     pub(crate) fn may_hold(&self, cx: &Context) -> bool {
         !self.log.awaits_files(cx)
             && !self.syncer.is_forced()
@@ -180,12 +190,15 @@ impl Storage {
             && cx.resident_total <= cx.limits.resident_bytes_max
     }
 
-    /// Holds the op that is applied next, if it can. Without a prepare log that takes a record.
+    /// Tries to defer the flush of the op that is applied next, and returns whether it did. A
+    /// partition without a prepare log appends the op to the tail log.
     pub(crate) fn hold(&mut self, prepare: &Message, part: &Partition, cx: &mut Context) -> bool {
         if part.state.is_persisted() {
             return self.held.admit(prepare, part, cx);
         }
         let header = prepare.header::<PrepareHeader>();
+        // A restart can replay a record only if it chains to the checkpoint or to the previous
+        // record.
         let is_chained = match self.held.is_empty() {
             true => self.checkpoints.is_parent_of(header),
             false => part.replica.applied_identity() == Some(header.parent()),
@@ -202,7 +215,8 @@ impl Storage {
         is_held
     }
 
-    /// An applied op takes the usual path, and so do the held ones before it.
+    /// Handles an applied op that is not deferred. The files are written in op order, so the
+    /// deferred ops before it are released too.
     pub(crate) fn note_unheld(&mut self, new_bytes: u64, part: &Partition, now: u64) {
         self.held.release();
         if self.held.has_messages(part) && part.state.is_in_memory() {
@@ -211,8 +225,10 @@ impl Storage {
         self.flusher.note_committed(new_bytes, now);
     }
 
-    /// Applies the `records` that continue the checkpoint, and takes over all others of the group
-    /// too: the files that made them needless may not be synced.
+    /// Applies the tail log `records` that continue the checkpoint after a restart.
+    ///
+    /// The group's other records stay in the tail log too until its next sync round, because the
+    /// files that made them obsolete may not be synced yet.
     pub(crate) fn replay(&mut self, records: &[Record], part: &mut Partition, cx: &mut Context) {
         let Some(serial) = cx.files.tail.inherited.take(part.incarnation()) else {
             return;
@@ -233,11 +249,14 @@ impl Storage {
         self.recorder.note_record(part.replica.commit_min(), serial);
     }
 
-    /// Releases the held ops when they are due, and ends their hold when the files have them.
+    /// Releases the deferred ops when their flush is due, and ends the deferral once the files have
+    /// them.
     pub(crate) fn follow_held(&mut self, part: &Partition, cx: &mut Context) {
         let log = part.replica.log();
-        // Only an op whose messages the segments have can leave memory.
+        // An op that has left memory is safe: only ops whose messages are in the segments are
+        // evicted.
         let is_synced = |op| log.is_durable(op) || !log.contains(op);
+        // If the commit point cannot be recorded, only a flush can show that the ops are committed.
         if let Some(op) = self.held.follow_log(is_synced, cx)
             && !(self.log.may_restart_at(op) && self.superblock.record_commit(op, part, cx))
         {
@@ -258,13 +277,14 @@ impl Storage {
         let Some(newest) = self.held.newest_op().filter(|_| !self.held.is_waiting()) else {
             return false;
         };
-        // An install takes the held ops out of memory, and may leave a lower checkpoint.
+        // An install removes the deferred ops from memory, and may leave a lower checkpoint.
         let is_in_checkpoint = (part.state.resident.back())
             .is_none_or(|last| self.checkpoints.written_op(part) >= newest.min(last.op));
         is_in_checkpoint && !self.held.has_messages(part) && self.offsets.has_written(newest, part)
     }
 
-    /// A flush has added to the segments.
+    /// Schedules the sync and the checkpoint after a completed flush. Messages that a log still has
+    /// do not count as write backlog.
     pub(crate) fn on_flushed(&mut self, written: Unsynced, part: &mut Partition, cx: &mut Context) {
         match self.held.has_all(part) {
             true => self.syncer.note(None, part, cx),
@@ -273,14 +293,14 @@ impl Storage {
         self.write_checkpoint(part, cx);
     }
 
-    /// A consumer offset has reached a file.
+    /// Counts a consumer offset that has reached a file as unsynced data, unless a log has it too.
     pub(crate) fn owe_offset(&mut self, part: &Partition, cx: &Context) {
         if !self.held.has_all(part) {
             self.syncer.owe_offset(part, cx);
         }
     }
 
-    /// Tells the plane what the disk lacks of the applied ops.
+    /// Reports to the plane which applied data the disk still lacks, and since when.
     pub(crate) fn report_debt(&mut self, part: &Partition, cx: &mut Context) {
         let unflushed = self.flusher.since().filter(|_| !part.is_flushed());
         let unwritten = earlier(unflushed, self.checkpoints.writing_since());
@@ -289,9 +309,10 @@ impl Storage {
         let unsynced_since = earlier(unwritten, unsynced.since);
         let unsynced_since = earlier(unsynced_since, self.held.unsynced_since(part));
         let unwritten_since = match part.state.is_in_memory() {
-            // A kill takes nothing that a prepare log has, or whose answer waits for its write.
+            // A killed process loses no acknowledged op here: a prepare log has it, or its reply
+            // waits for the write.
             false => None,
-            // A start cuts the messages that no checkpoint covers.
+            // A restart truncates the messages that no checkpoint covers.
             true if self.checkpoints.lacks_entries() => unsynced_since,
             true => unwritten,
         };
@@ -306,11 +327,13 @@ impl Storage {
         cx.disk.debts.update(&mut self.debt, debt);
     }
 
+    /// Removes this partition's share from the plane's write backlog.
     pub(crate) fn cancel_debt(&mut self, cx: &mut Context) {
         cx.disk.debts.update(&mut self.debt, Debt::default());
     }
 
-    /// Goes on shedding gap batches, unless a purge or a transfer `is_replacing` the segments.
+    /// Continues to split segments around gap batches. `is_replacing` says that a purge or a state
+    /// transfer is replacing the segments, which cancels a split that is still copying.
     pub(crate) fn shed(&mut self, is_replacing: bool, part: &mut Partition, cx: &mut Context) {
         let files = if is_replacing || self.syncer.is_forced() {
             Files::Taken
@@ -324,9 +347,10 @@ impl Storage {
         }
     }
 
-    /// Whether held messages stay in their log because the disk has only its reserve left. That
-    /// goes to the partitions that have acknowledged an op which no log has: a checkpoint can
-    /// record a consumer offset only behind all earlier messages.
+    /// Whether deferred messages stay in their log because only the disk's reserve is left.
+    ///
+    /// The reserve goes to the partitions that have acknowledged an op which no log has. They must
+    /// flush, because a checkpoint can record a consumer offset only after all earlier messages.
     fn spares_reserve(&self, part: &Partition, cx: &Context) -> bool {
         if !cx.disk.is_exhausted || self.syncer.is_forced() || !self.held.has_messages(part) {
             return false;
@@ -335,7 +359,8 @@ impl Storage {
         part.state.is_persisted() || has_synced_records && !self.held.precedes_client_op(part)
     }
 
-    /// Starts a flush behind its checkpoint, unless that has to wait.
+    /// Starts a flush, unless it has to wait. Its checkpoint entry is submitted first, so that a
+    /// killed process never leaves a complete flush without one.
     pub(crate) fn start_flush(&mut self, part: &mut Partition, cx: &mut Context) {
         if self.checkpoints.holds_flush() || self.spares_reserve(part, cx) {
             return;
@@ -349,7 +374,7 @@ impl Storage {
         self.flusher.start(part, cx);
     }
 
-    /// Records how far the files have come, after a flush and on a tick.
+    /// Records in the checkpoint which op the files have reached. Runs after a flush and on a tick.
     pub(crate) fn write_checkpoint(&mut self, part: &mut Partition, cx: &mut Context) {
         if !self.held.is_waiting() && self.checkpoints.follow(part, cx) {
             self.syncer.schedule(part, cx);
@@ -357,7 +382,7 @@ impl Storage {
         }
     }
 
-    /// Starts the checkpoint and the syncs that are due.
+    /// Starts the checkpoints and syncs that are due. While `is_locked`, no file may be written.
     pub(crate) fn make_durable(&mut self, part: &mut Partition, is_locked: bool, cx: &mut Context) {
         self.recorder.follow_rounds(&self.syncer, part, cx);
         if is_locked {
@@ -381,6 +406,8 @@ impl Storage {
                 self.syncer.schedule(part, cx);
             }
         }
+        // A replica acknowledges offsets only within a lease of its synced end, so it syncs early
+        // when the lease runs short.
         part.state.lease.renew(part.ledger.synced.next);
         let renews_lease = part.state.is_lease_short()
             && part.segments.next_offset() > part.ledger.synced.next
@@ -398,7 +425,8 @@ impl Storage {
         ) {
             self.superblock.write_shared_views(part, cx);
         }
-        // After the start, because a round without disk work closes at once.
+        // This comes after the start of the round, because a round without disk work completes at
+        // once.
         if self.offsets.has_tombstones() {
             self.offsets.remove_tombstones(&self.syncer, part, cx);
         }

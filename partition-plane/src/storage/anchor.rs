@@ -1,27 +1,29 @@
-//! The early sync of a segment, which lets the next segment begin without a wait for the disk.
+//! Syncs the first batches of a segment early, so that its roll does not have to wait for the disk.
 //!
-//! A replica of a cluster leaves the sync of a full segment to the background round, because a
-//! flush behind that sync would be late. If a power cut tears the segment, a start cuts the
-//! partition there. But a start takes an *empty* segment for skipped offsets. So a segment must be
-//! *anchored* before the next one exists: its first batch must be synced.
+//! A replica in a cluster leaves the sync of a full segment to the background sync round, because a
+//! flush that waited for that sync would be late. If a power cut tears the segment, a restart
+//! truncates the partition there. But a restart reads an *empty* segment as skipped offsets. So a
+//! segment's first batch must be synced before the next segment exists.
 
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp};
 
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
-/// A partition's first segment is left to the round while it is below this size and this share of
-/// a full one. Otherwise a new topic would sync each of its partitions twice.
+/// A partition's first segment gets no early sync until it exceeds this size, or the segment size
+/// divided by `SMALL_SHARE`. Otherwise a new topic would sync each of its partitions twice.
 const SMALL_BYTES: u64 = 64 << 10;
 const SMALL_SHARE: u64 = 8;
 
-/// What a segment needs before the next one may exist.
+/// The sync that a segment needs before the next segment may exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RollNeed {
     Nothing,
+    /// Its first batch must be synced.
     Anchor,
-    /// A single node could not fill a hole between two segments. Nor does a replica rely on an
-    /// earlier sync while its ledger is in doubt.
+    /// All of it must be synced. A single node could not fill a hole between two segments from a
+    /// peer. A replica also does not rely on an earlier sync while its segment manifest is
+    /// uncertain.
     WholeSync,
 }
 
@@ -39,7 +41,7 @@ impl RollNeed {
     }
 }
 
-/// The sync that is under way, if any.
+/// The early sync that is in flight, if any.
 #[derive(Debug, Default)]
 pub(super) struct Anchor(Option<Request>);
 
@@ -55,7 +57,7 @@ impl Anchor {
         self.0.as_ref().map(|request| request.token)
     }
 
-    /// Syncs the active segment, if it has messages and needs an anchor.
+    /// Syncs the active segment, if it has messages and needs an early sync.
     pub(super) fn follow(&mut self, part: &Partition, cx: &mut Context) {
         let active = part.segments.active();
         let left_bytes = match active.start {
@@ -75,17 +77,18 @@ impl Anchor {
         }
     }
 
-    /// A completion that may be of this sync.
+    /// Handles a disk completion, and ignores it unless it belongs to this sync.
     pub(super) fn complete(&mut self, done: &DiskCompletion, part: &mut Partition) {
         let Some(request) = self.0.take_if(|request| request.token == done.token) else {
             return;
         };
         match &done.result {
-            // A start does not take a missing file for skipped offsets.
+            // A missing file is harmless here: a restart does not read it as skipped offsets.
             Err(error) if error.kind != DiskErrorKind::NotFound => {
                 tracing::warn!(group = %part.id(), %error, "background sync failed");
                 part.ledger.note_failed_sync();
             }
+            // After a purge or an install, the same start offset may name another segment.
             _ if request.epoch == part.ledger.epoch => part.ledger.anchored = Some(request.start),
             _ => {}
         }

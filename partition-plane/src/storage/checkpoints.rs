@@ -1,10 +1,11 @@
-//! Keeping the checkpoint of a partition whose log is in memory in step with its segments.
+//! Keeps the checkpoint of a partition without a prepare log consistent with its segments.
 //!
-//! The checkpoint trails the applied op: it is the last op whose messages are written. The entry of
-//! a flush goes ahead of its messages in the same queue, so a kill loses no flush that was
-//! complete. Entries are not synced, and no reply waits for them. A sync round makes them durable
-//! before it records the end of the segments, and replaces a file that is long or whose write
-//! failed.
+//! The checkpoint is the last op whose messages are written, so it lags the applied op. A restart
+//! resumes from it. Each change appends an entry to the `checkpoints` file. The entry for a flush
+//! is queued ahead of its messages, so a killed process loses no complete flush.
+//!
+//! Appends are not synced, and no reply waits for them. A sync round makes them durable before it
+//! records the end of the segments. It also replaces a file that is long or whose write has failed.
 
 mod file;
 
@@ -24,38 +25,41 @@ use crate::log::resident::Resident;
 use crate::log::state::OffsetChange;
 use crate::node::context::{Context, while_busy};
 
-/// Length beyond that of a full entry from which on a sync round replaces the file. A start reads
-/// the file of every partition whole, and one block costs it no more than one entry.
+/// A sync round replaces the file once it is this much longer than a full entry. A restart reads
+/// the whole file of every partition, and reading one block costs no more than reading one entry.
 const SURPLUS_BYTES: u64 = 4 << 10;
-/// While so many groups of a plane have unsynced messages, a busy group lets its file grow further,
-/// by one to two times so many bytes. A new file costs more than all the rest of a small round.
+/// While this many groups of a plane have unsynced messages, a busy group lets its file grow by
+/// another one to two times `BUSY_GROWTH_BYTES`. A new file costs more than the rest of a small
+/// round.
 const CROWD_GROUPS: u64 = 16;
 const CROWD_BYTES: u64 = 64 << 10;
-/// Bytes of one consumer offset in an entry.
+/// The size of one consumer offset in an entry.
 const OFFSET_BYTES: u64 = 16;
 
 /// The checkpoint of one group, and its file.
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
-    /// `None` without a position, and where there is a prepare log or no peer.
+    /// `None` if the replica has no position, has a prepare log, or has no peers.
     state: Option<Box<Checkpoint>>,
-    /// If the file lacks the state: the consumer offsets that changed since its last entry.
+    /// `Some` while the file lacks the state, with the consumer offsets that have changed since its
+    /// last entry.
     unwritten: Option<BTreeSet<ConsumerKey>>,
-    /// The entry that went ahead of a flush, until the state has reached its op.
+    /// The entry that was written ahead of a flush, until the state reaches its op.
     announced: Option<(Op, Chunk)>,
-    /// The views that records of the tail log have above the state, each from an op on.
+    /// The views of the tail log records above the checkpoint, each with the first op that has
+    /// them.
     recorded: Vec<(Op, OpViews)>,
     file: File,
-    /// The state has a new position, which makes an install that was cut short final.
+    /// Whether the state has a new position, which makes an interrupted install final.
     ends_install: bool,
-    /// The node stops, and the log is not saved yet.
+    /// Whether the node is stopping and has yet to save the log above the checkpoint.
     owes_stop: bool,
-    /// For the next state that takes the place of this one.
+    /// Whether the next state that replaces this one must invalidate the group's tail log records.
     voids_records: bool,
 }
 
 impl Checkpoints {
-    /// Of a file that ends with `state`; `len` is `None` if there is no file.
+    /// Continues a file whose last entry is `state`. `len` is `None` if there is no file.
     pub(crate) fn new(state: Option<Checkpoint>, len: Option<u64>, is_unsynced: bool) -> Self {
         let condition = match (&state, len) {
             (None, None) => Condition::Absent,
@@ -73,7 +77,8 @@ impl Checkpoints {
         self.file.is(Condition::Absent)
     }
 
-    /// The checkpoint cannot pass an unwritten batch, and follows when its flush completes.
+    /// Returns the next tick that the checkpoint needs. It needs none while it waits for an
+    /// unwritten batch, because the completion of that flush advances it.
     pub(super) fn wake(&self, part: &Partition, expects_flush: bool) -> u64 {
         let is_behind = |state: &Checkpoint| {
             state.op < part.replica.commit_min()
@@ -82,20 +87,21 @@ impl Checkpoints {
         while_busy(self.unwritten.is_some() || self.state.as_deref().is_some_and(is_behind))
     }
 
-    /// The op of the checkpoint. Where there is none, the applied op.
+    /// Returns the op of the checkpoint, or the applied op if there is no checkpoint.
     pub(super) fn written_op(&self, part: &Partition) -> Op {
         let state = self.state.as_ref();
         state.map_or(part.replica.commit_min(), |state| state.op)
     }
 
-    /// The op that `segments.end` should record once the entries are synced. A build that knows
-    /// neither feature may delete the checkpoints, which would then look lost.
+    /// Returns the op that `segments.end` should record once the entries are synced, if it has
+    /// changed. Nothing is recorded without one of the two features: an older build may delete the
+    /// checkpoints, which would then appear to be lost.
     pub(super) fn op_to_record(&self, part: &Partition, cx: &Context) -> Option<Op> {
         let op = self.state.as_ref()?.op;
         ((cx.has_file_records || cx.has_tail_log) && op != part.ledger.checkpoint_op).then_some(op)
     }
 
-    /// Whether the file has the state that a start needs to apply a record of this op.
+    /// Whether the file has the state on which a restart could replay a tail log record of this op.
     pub(super) fn is_parent_of(&self, header: &PrepareHeader) -> bool {
         let is_parent = |state: &Checkpoint| {
             state.op.next() == header.op() && state.parent_of_records() == Some(header.parent())
@@ -107,7 +113,8 @@ impl Checkpoints {
             && !self.ends_install
     }
 
-    /// The views for the record of the op that is applied next.
+    /// Returns the views for the tail log record of the op that is applied next. They never
+    /// decrease.
     pub(super) fn views_for_record(&self, op: Op, part: &Partition) -> OpViews {
         let of_record = self.recorded.last().map(|(_, views)| *views);
         let earlier = of_record.or_else(|| Some(self.state.as_ref()?.views()));
@@ -123,8 +130,9 @@ impl Checkpoints {
         }
     }
 
-    /// Records that the tail log takes the group's ops, so that a copy of the folder shows what it
-    /// lacks. An op that is not held gets an entry anyway, so only a held one costs a write.
+    /// Flags the checkpoint once the group's ops qualify for the tail log, so that a copy of the
+    /// folder shows that it is incomplete. An op that is not deferred gets an entry anyway, so only
+    /// a deferred one costs an extra write.
     pub(super) fn on_tail_log_use(&mut self, is_held: bool, part: &Partition, cx: &mut Context) {
         if let Some(state) = &mut self.state
             && !state.uses_tail_log
@@ -139,17 +147,18 @@ impl Checkpoints {
         }
     }
 
-    /// The group has lost ops that the tail log may have, and whose parent an install may bring.
+    /// Makes the next state invalidate the group's tail log records. The group has lost those ops,
+    /// but an install may bring their parent, and a restart would then replay them.
     pub(crate) fn void_records(&mut self) {
         self.voids_records = true;
     }
 
-    /// Whether no request is under way.
+    /// Whether no disk request is in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.file.is_idle()
     }
 
-    /// Whether a flush would have to go without its entry.
+    /// Whether flushes must wait, because the file is being replaced and cannot get their entries.
     pub(super) fn holds_flush(&self) -> bool {
         self.file.is(Condition::Replacing)
     }
@@ -159,12 +168,12 @@ impl Checkpoints {
         self.file.is(Condition::Broken)
     }
 
-    /// Whether a write of the file has failed, and a start would not find the entries since.
+    /// Whether a write of the file has failed, so that a restart would not find the later entries.
     pub(super) fn lacks_entries(&self) -> bool {
         self.is_broken() && !self.ends_install
     }
 
-    /// The tick at which the oldest append began that is under way.
+    /// Returns the tick at which the oldest append in flight began.
     pub(super) fn writing_since(&self) -> Option<u64> {
         self.file.writing_since()
     }
@@ -178,12 +187,13 @@ impl Checkpoints {
         self.owes_stop
     }
 
-    /// The node is about to stop.
+    /// Schedules the entry that saves the log, because the node is about to stop.
     pub(crate) fn begin_stop(&mut self) {
         self.owes_stop = self.state.is_some();
     }
 
-    /// Moves on to the last op whose messages are in the segments; whether an entry was appended.
+    /// Advances the checkpoint to the last op whose messages are in the segments. Returns whether
+    /// it appended an entry.
     pub(super) fn follow(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
         let written = part.resident_on_disk().checked_sub(1);
         let newest = written.map(|at| &part.state.resident[at]);
@@ -204,6 +214,7 @@ impl Checkpoints {
                 fold(&change, state, keys);
             }
         }
+        // An entry that was written ahead of the flush already has this state.
         let reached = self.state.as_ref().map(|state| state.op);
         let is_in_file = |(op, _): &mut (Op, Chunk)| Some(*op) == reached;
         if self.file.is(Condition::Intact) && self.announced.take_if(is_in_file).is_some() {
@@ -212,8 +223,8 @@ impl Checkpoints {
         self.append(part, cx)
     }
 
-    /// Appends the entry of a flush that will end at offset `end`. A start takes it only if the
-    /// segments reach that far.
+    /// Appends the entry for a flush that will end at offset `end`. A restart uses the entry only
+    /// if the segments reach that far.
     pub(super) fn announce(&mut self, end: u64, part: &mut Partition, cx: &mut Context) {
         self.follow(part, cx);
         let Some(state) = self
@@ -225,7 +236,8 @@ impl Checkpoints {
         };
         let resident = &part.state.resident;
         let last = &resident[resident.partition_point(|it| it.next_offset <= end) - 1];
-        // A full disk fails every retry of a flush, and their entries would use up its reserve.
+        // Append only once for each flush: a full disk fails every retry, and the entries would use
+        // up its reserve.
         if self
             .announced
             .as_ref()
@@ -252,7 +264,7 @@ impl Checkpoints {
         self.announced = Some((next.op, entry));
     }
 
-    /// Saves the log above the checkpoint, once all that was applied is written.
+    /// Saves the log above the checkpoint for a stop. All applied ops must be written already.
     pub(super) fn stop(&mut self, part: &mut Partition, cx: &mut Context) {
         self.owes_stop = false;
         self.follow(part, cx);
@@ -262,7 +274,7 @@ impl Checkpoints {
         if state.op != part.replica.commit_min() {
             (log.prepares, log.is_member) = (Vec::new(), false);
         }
-        // Thousands of idle partitions stop where they started, and need no write.
+        // Thousands of idle partitions stop in the state in which they started, and need no write.
         let used_tail_log = std::mem::take(&mut state.uses_tail_log);
         let is_same = state.is_member && log.is_member && self.file.len() > 0 && !used_tail_log;
         if !is_same || !state.prepares.is_empty() || !log.prepares.is_empty() {
@@ -285,8 +297,8 @@ impl Checkpoints {
         true
     }
 
-    /// The state in memory, after a purge or an install, is that of `op`. The step that records it
-    /// has to be durable before the group writes anything else.
+    /// Resets the checkpoint to `op` after a purge or an install. The returned disk operation must
+    /// be durable before the group writes anything else.
     pub(crate) fn restart_at(
         &mut self,
         op: Op,
@@ -298,7 +310,8 @@ impl Checkpoints {
         self.file.restart_with(entry, part)
     }
 
-    /// The state, which is all written, has become that of the applied op without any change.
+    /// Declares the unchanged, fully written state to be that of the applied op. The next sync
+    /// round replaces the file.
     pub(crate) fn rebase(&mut self, generation: u64, part: &mut Partition) {
         self.take_state(part.replica.commit_min(), None, generation, part);
         self.file.give_up();
@@ -306,7 +319,7 @@ impl Checkpoints {
         self.ends_install = true;
     }
 
-    /// Takes the state in memory for that of `op`; its full entry.
+    /// Builds the checkpoint of `op` from the state in memory, and returns its full entry.
     fn take_state(
         &mut self,
         op: Op,
@@ -334,15 +347,15 @@ impl Checkpoints {
         state.encode_full(part.spec.created_revision)
     }
 
-    /// At the start of a sync round that has to replace the file: the entry that the round will
-    /// make valid for good.
+    /// Returns the first entry of a new file, if the sync round that begins now has to replace the
+    /// file. That round also makes the entry's messages durable.
     pub(super) fn base(&self, part: &Partition) -> Option<Vec<u8>> {
         let state = self.state.as_ref()?;
         let is_long = self.excess() > 0;
         (is_long || self.is_broken()).then(|| state.encode_full(part.spec.created_revision))
     }
 
-    /// The bytes by which the file is too long.
+    /// Returns the bytes by which the file is too long.
     fn excess(&self) -> u64 {
         self.state.as_ref().map_or(0, |state| {
             let most = SURPLUS_BYTES + 4 * OFFSET_BYTES * state.offsets.len() as u64;
@@ -350,15 +363,16 @@ impl Checkpoints {
         })
     }
 
-    /// Whether the file is long, and a busy group may leave it to a later round.
+    /// Whether the file is too long, but a busy group may leave its replacement to a later round.
     pub(super) fn may_grow(&self, part: &Partition, cx: &Context) -> bool {
         cx.disk.debts.groups() >= CROWD_GROUPS
             && !self.is_broken()
             && (1..CROWD_BYTES + part.jitter(CROWD_BYTES)).contains(&self.excess())
     }
 
-    /// Begins to make the entries durable, after the round's messages are. The round waits for the
-    /// returned requests, and then for those of [`Self::continue_sync`] until there are none.
+    /// Begins to make the entries durable, once the round has synced its messages. The round waits
+    /// for the returned requests, and then for those of [`Self::continue_sync`] until there are
+    /// none.
     pub(super) fn begin_sync(
         &mut self,
         base: Option<Vec<u8>>,
@@ -388,7 +402,8 @@ impl Checkpoints {
         self.file.continue_sync(beyond, part, cx)
     }
 
-    /// The last steps of a sync round whose checkpoint is durable.
+    /// Returns the last disk operations of a sync round whose checkpoint is durable. They remove
+    /// the mark of an interrupted install.
     pub(super) fn closing_steps(&self, part: &Partition) -> Vec<DiskOp> {
         let steps = [
             removal::discard(part.paths.file(INSTALL_MARK)),
@@ -397,23 +412,24 @@ impl Checkpoints {
         steps.into_iter().filter(|_| self.ends_install).collect()
     }
 
-    /// Those steps are done.
+    /// Records that the operations of [`Self::closing_steps`] are done.
     pub(super) fn on_round_closed(&mut self) {
         self.ends_install &= !self.file.is(Condition::Intact);
     }
 
-    /// A completion that may be of this file.
+    /// Handles a disk completion that may belong to the file.
     pub(crate) fn complete(&mut self, done: &DiskCompletion, part: &Partition) {
         self.file.complete(done, part);
     }
 }
 
-/// The full entry of `state`, unless that is `base`.
+/// Returns the full entry of `state`, unless it equals `base`.
 fn entry_beyond(base: &[u8], state: &Checkpoint, part: &Partition) -> Option<Vec<u8>> {
     let entry = state.encode_full(part.spec.created_revision);
     (entry != base).then_some(entry)
 }
 
+/// Applies the change of a consumer offset to `state`, and adds its key to the changed `keys`.
 fn fold(change: &OffsetChange, state: &mut Checkpoint, keys: &mut BTreeSet<ConsumerKey>) {
     keys.insert(change.key);
     match change.offset {
@@ -422,8 +438,9 @@ fn fold(change: &OffsetChange, state: &mut Checkpoint, keys: &mut BTreeSet<Consu
     };
 }
 
-/// A checkpoint has at least the views of its op's record. Otherwise the position would fall when
-/// the record goes, and a replica with fewer messages could win an election.
+/// Sets the views of a checkpoint to at least those of its op's tail log record. Otherwise the
+/// replica's position would drop when the record is removed, and a replica with fewer messages
+/// could win an election.
 fn note_views(state: &mut Checkpoint, recorded: &[(Op, OpViews)], part: &Partition) {
     let of_record = recorded.iter().rfind(|(from, _)| *from <= state.op);
     let of_record = of_record.map_or(OpViews::default(), |(_, views)| *views);
@@ -439,7 +456,8 @@ fn views_at(op: Op, earlier_view: View, part: &Partition) -> OpViews {
     }
 }
 
-/// The offset of a drop marker that nothing has voided or held back.
+/// Returns the offset of the drop marker in `entry`, unless a purge, an install or a consumer
+/// offset has kept it from taking effect.
 fn applied_drop(entry: &Resident, part: &Partition) -> Option<u64> {
     let Marker::Drop { below } = Marker::of(entry.message.header(), entry.message.body())? else {
         return None;

@@ -1,9 +1,10 @@
-//! Committed batches to segment files, and out of memory (chapter 06 sections 3.1 and 14.3).
+//! Flushes committed batches to the segment files, and evicts written ones from memory (chapter 06
+//! sections 3.1 and 14.3).
 //!
-//! One flush of a group is under way at a time; what commits meanwhile goes with the next one,
-//! so a busy disk makes flushes larger and not more frequent. A flush writes bodies straight
-//! from the prepares in memory. The segments' cursors move when all its writes completed; after
-//! a failure the same bytes are planned again at the same places.
+//! A group has one flush in flight at a time. Whatever commits meanwhile goes into the next one, so
+//! a busy disk makes flushes larger, not more frequent. A flush writes the bodies directly from the
+//! prepares in memory. The end of the segments advances only when all its writes have completed.
+//! After a failure, the same bytes are written again at the same positions.
 
 use std::collections::BTreeSet;
 
@@ -24,33 +25,34 @@ use crate::log::state::LogState;
 use crate::node::context::{Context, NEVER};
 use crate::node::queues;
 
-/// Share of its ring a group keeps while all groups together have too much in memory.
+/// Divides a group's cache of written prepares while all groups together exceed the memory limit.
 const CROWDED_SHARE: usize = 16;
-/// Share of what a group may have unflushed that it may have then.
+/// Divides a group's limit on unflushed bytes while all groups together exceed the memory limit.
 const CROWDED_UNFLUSHED: u64 = 256;
 
-/// The flush of one group.
+/// Decides when one group flushes, and tracks the flush in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Flusher {
     stage: Stage,
     backoff: Backoff,
-    /// Flush everything, whatever the thresholds say.
+    /// Whether to flush everything, regardless of the thresholds.
     is_forced: bool,
-    /// Bytes of the committed batches that are not on disk, and since which tick some wait.
+    /// Bytes of the committed batches that are not written yet.
     bytes: u64,
+    /// The tick since which the oldest of those batches has waited.
     since: Option<u64>,
-    /// The same tick for those that the flush under way leaves.
+    /// The value of `since` for the batches that the flush in flight does not include.
     rest_since: Option<u64>,
     last_log: LastLog,
-    /// The start of a full segment whose empty successor waits for the anchor.
+    /// The start offset of a full segment whose roll waits for its early sync.
     unrolled: Option<u64>,
-    /// The starts of the segments that failed flushes may have created. The partition does not
-    /// list them until a flush succeeds.
+    /// The start offsets of the segments that failed flushes may have created. The partition does
+    /// not list them until a flush succeeds.
     unfinished: BTreeSet<u64>,
 }
 
-/// The log file that was written last, by the start of its segment. Without peers every request may
-/// be a flush, and spelling the name would be a tenth of its cost.
+/// Caches the path of the segment that was written last, with its start offset. On a single node
+/// every request may be a flush, and formatting the path would be a tenth of its cost.
 #[derive(Debug, Default)]
 struct LastLog(Option<(u64, DiskPath)>);
 
@@ -71,13 +73,14 @@ enum Stage {
         plan: FlushPlan,
         waiting: Vec<u64>,
         error: Option<DiskError>,
-        /// The end file is written when these writes are done, and the flush waits for that too.
+        /// Whether the flush must also sync `segments.end` after these writes, before it counts.
         needs_witness: bool,
     },
 }
 
 impl Flusher {
-    /// A flush that is due and cannot start, or that has failed, needs every tick.
+    /// Returns the next tick that the flusher needs. A flush that is due but cannot start, or that
+    /// has failed, needs every tick.
     pub(super) fn wake(&self, part: &Partition, cx: &Context) -> u64 {
         match self.since {
             None if self.may_roll(part) && !self.is_busy() => 0,
@@ -88,30 +91,30 @@ impl Flusher {
         }
     }
 
-    /// The tick at which the oldest batch has waited for half of the flush delay. The write gets
-    /// the other half.
+    /// Returns the tick at which the oldest batch has waited for half of the flush delay. The other
+    /// half is left for the write.
     fn deadline(&self, cx: &Context) -> u64 {
         let delay = cx.limits.flush_delay_ticks.div_ceil(2);
         self.since
             .map_or(NEVER, |since| since.saturating_add(delay))
     }
 
-    /// Whether a flush is under way.
+    /// Whether a flush is in flight.
     pub(crate) fn is_busy(&self) -> bool {
         matches!(self.stage, Stage::Writing { .. })
     }
 
-    /// The tick since which the oldest committed batch waits for its write.
+    /// Returns the tick since which the oldest committed batch has waited for its write.
     pub(crate) fn since(&self) -> Option<u64> {
         self.since
     }
 
-    /// Of the committed batches that wait for their write.
+    /// Returns the bytes of the committed batches that wait for their write.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Failures in a row.
+    /// Returns the number of consecutive failed flushes.
     pub(crate) fn failures(&self) -> u32 {
         self.backoff.failures()
     }
@@ -120,7 +123,7 @@ impl Flusher {
         self.is_forced = true;
     }
 
-    /// Forgets the flush under way and what waits for one: the segments are gone.
+    /// Forgets the flush in flight and the waiting batches, because the segments are gone.
     pub(crate) fn abandon(&mut self) {
         *self = Self {
             is_forced: self.is_forced,
@@ -128,7 +131,7 @@ impl Flusher {
         };
     }
 
-    /// Removes the segments that only failed flushes have written to. No flush is under way.
+    /// Removes the segments that only failed flushes have written to. No flush may be in flight.
     pub(crate) fn remove_unfinished(&mut self, reason: Reason, part: &Partition, cx: &mut Context) {
         let starts = std::mem::take(&mut self.unfinished).into_iter();
         for start in starts.filter(|start| *start > part.segments.active().start) {
@@ -146,26 +149,28 @@ impl Flusher {
         }
     }
 
-    /// An op without a record cannot reach the checkpoint before the held batches are written.
+    /// Starts the flush deadline for an op that follows deferred batches. The tail log lacks that
+    /// op, and the checkpoint cannot include it before those batches are written.
     pub(crate) fn note_op_behind_held(&mut self, now: u64) {
         self.since.get_or_insert(now);
         self.rest_since.get_or_insert(now);
     }
 
-    /// A held batch counts for the thresholds, and has no deadline here.
+    /// Counts a deferred batch towards the size thresholds, without starting the flush deadline.
     pub(crate) fn note_held(&mut self, bytes: u64) {
         self.bytes += bytes;
     }
 
-    /// Whether the disk is so far behind that nothing more may come into memory: for this group
-    /// alone, or for all groups together, of which each may keep a little.
+    /// Whether the disk is so far behind that the group must accept nothing more into memory. While
+    /// all groups together exceed the memory limit, each may keep only a small amount.
     pub(crate) fn is_overfull(&self, cx: &Context) -> bool {
         let crowded = cx.resident_total > cx.limits.resident_bytes_max;
         let most = cx.limits.unflushed_bytes_max;
         self.bytes > most || crowded && self.bytes > most / CROWDED_UNFLUSHED
     }
 
-    /// Whether a flush can start and a threshold, or a reply that `is_awaited`, asks for one.
+    /// Whether a flush can start and is needed: a threshold is reached, or a reply waits for it
+    /// (`is_awaited`).
     pub(crate) fn is_due(&self, part: &Partition, is_awaited: bool, cx: &Context) -> bool {
         let has_work = !part.is_flushed() || self.may_roll(part);
         if !has_work || self.is_busy() || !self.backoff.is_over(cx.now) {
@@ -182,6 +187,7 @@ impl Flusher {
             || part.segments.active().size + self.bytes >= options.segment_size
     }
 
+    /// Whether a postponed roll can happen now, because the full segment has had its early sync.
     fn may_roll(&self, part: &Partition) -> bool {
         self.unrolled.is_some_and(|start| {
             let active = part.segments.active();
@@ -191,7 +197,7 @@ impl Flusher {
         })
     }
 
-    /// Starts the flush of the batches in memory that are not on disk.
+    /// Starts to write the committed batches that the segments lack.
     pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
         let batches = unflushed(part, &cx.limits);
         let jump = part.next_jump();
@@ -200,6 +206,8 @@ impl Flusher {
             None if batches.is_empty() && !self.may_roll(part) => return,
             None => part.plan_flush(batches.iter().copied()),
         };
+        // Postpone an empty successor until the early sync is done, so that this flush needs no
+        // sync.
         if let [.., full, successor] = &plan.parts[..]
             && successor.batches.is_empty()
             && RollNeed::of(full.start, part) == RollNeed::Anchor
@@ -219,7 +227,8 @@ impl Flusher {
         let sync = part.spec.options.needs_prepare_log();
         let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
         let needs_witness = part.witnesses_flushes(cx);
-        // A flush may be a single small batch, and the end file or a checkpoint records each.
+        // A flush may be a single small batch, so not each one gets an index entry. `segments.end`
+        // or a checkpoint records each anyway.
         if !sync {
             plan.thin_index();
         }
@@ -227,11 +236,13 @@ impl Flusher {
         let mut submit = |op| waiting.push(cx.submit(queue, op));
         let needs_sync = |start| jump.is_some() || RollNeed::of(start, part) != RollNeed::Nothing;
         let active = part.segments.active().start;
+        // The queue runs in order, so the old segment is synced before its successor is created.
         if plan.parts[0].creates && (!sync || part.ledger.has_unsynced) && needs_sync(active) {
             let path = part.paths.log(active);
             submit(DiskOp::Sync { path });
         }
-        // Without the empty segment before it, a start would take the gap for damage.
+        // The empty segment that marks a gap must be durable first, or a restart would mistake the
+        // gap for damage.
         if jump.is_some() {
             submit(part.paths.sync_dir());
         }
@@ -257,11 +268,13 @@ impl Flusher {
             submit(paths::write(index, offset, data, false));
         }
         let last = plan.parts.last().map(|piece| piece.start);
+        // A synced message is durable only if the name of its segment is too.
         if sync && part.ledger.named != last {
             submit(part.paths.sync_dir());
         }
         if !cx.is_replicated() && !needs_witness {
-            // Should the end of the segment be cut off, this still tells which offsets were used.
+            // If the end of the segment is lost, `segments.end` still shows which offsets were
+            // used.
             part.ledger.written = end;
             let write = part.write_end(false, cx);
             waiting.push(cx.submit(queue, write));
@@ -274,8 +287,8 @@ impl Flusher {
         };
     }
 
-    /// Takes the completion of a write that has succeeded and is not the last of its flush. Nothing
-    /// follows from such a one.
+    /// Consumes the completion of a successful write that is not the last of its flush, and returns
+    /// whether it did. The caller has nothing to do for such a completion.
     pub(crate) fn takes_early(&mut self, done: &DiskCompletion) -> bool {
         let Stage::Writing { waiting, .. } = &mut self.stage else {
             return false;
@@ -283,7 +296,8 @@ impl Flusher {
         waiting.len() > 1 && done.result.is_ok() && queues::take_token(waiting, done.token)
     }
 
-    /// A completion of the files' queue; what the segments have gained, if they have.
+    /// Handles a completion of the files queue. Returns the written data if a flush has now
+    /// succeeded.
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,
@@ -302,7 +316,8 @@ impl Flusher {
         if queues::take_token(waiting, done.token)
             && let Err(failure) = &done.result
         {
-            // Earlier bytes were to be synced with it, and the retry writes only its own.
+            // The failed sync also covered earlier bytes, and the retry writes only those of this
+            // flush.
             let is_synced = part.spec.options.needs_prepare_log();
             if failure.verb == DiskVerb::Sync || is_synced && part.ledger.has_unsynced {
                 part.ledger.note_failed_sync();
@@ -322,7 +337,7 @@ impl Flusher {
             self.backoff.fail(cx.now, cx.limits.disk_pause());
             let created = plan.parts.iter().filter(|piece| piece.creates);
             self.unfinished.extend(created.map(|piece| piece.start));
-            // A full disk fails every retry.
+            // A full disk fails every retry, so log less and less often.
             let (group, failures) = (part.id(), self.failures());
             if failures.is_power_of_two() {
                 tracing::warn!(%group, %error, failures, "flush failed, will retry");
@@ -350,7 +365,7 @@ impl Flusher {
     }
 }
 
-/// The offset that the next flush brings the segments to, if it moves their end.
+/// Returns the end offset of the segments after the next flush, if that flush changes it.
 pub(super) fn next_end(part: &Partition, limits: &Limits) -> Option<u64> {
     match part.next_jump() {
         Some(skipped) => (part.segments.active().size == 0).then_some(skipped.end),
@@ -358,7 +373,7 @@ pub(super) fn next_end(part: &Partition, limits: &Limits) -> Option<u64> {
     }
 }
 
-/// The batches in memory that the segments lack, up to what one flush takes.
+/// Returns the batches in memory that the segments lack, up to the limits of one flush.
 fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
     let (mut bytes, mut batches) = (0, Vec::new());
     for entry in part.unwritten() {
@@ -376,7 +391,8 @@ fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
     batches
 }
 
-/// Records the end of a flush whose writes are synced.
+/// Writes and syncs `segments.end` for a flush whose writes are synced. On a single node nothing
+/// else distinguishes an acknowledged message from a torn write.
 fn witness(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &mut Context) {
     let (end, sum) = part.segments.end_after(plan);
     part.ledger.written = end.next;
@@ -388,8 +404,8 @@ fn witness(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &
     waiting.push(cx.submit(part.queues.files(), write));
 }
 
-/// Frees prepares that are on disk, beyond what repair and readers of the tail may want. More are
-/// kept while a peer is behind.
+/// Evicts written prepares from memory, except for a cache of the newest ones for repair and for
+/// readers of the end of the log. The cache is larger while a peer is behind.
 pub(crate) fn evict(part: &mut Partition, is_peer_behind: bool, cx: &mut Context) {
     let is_too_much = |state: &LogState, cx: &Context| {
         let (limits, bytes) = (&cx.limits, state.resident_bytes);
@@ -404,7 +420,7 @@ pub(crate) fn evict(part: &mut Partition, is_peer_behind: bool, cx: &mut Context
             || crowded && bytes > limits.ring_bytes / CROWDED_SHARE
     };
     let mut through = Op::ZERO;
-    // The last request stays, with its roll marker.
+    // The last request always stays, together with its roll marker.
     let has_marker = part
         .state
         .resident

@@ -1,13 +1,80 @@
-//! Putting off the segment and offset files of ops that a log has.
+//! Defers the flush of small ops while a log has them.
 //!
-//! An applied op is *held* while a log has it and the partition's own files lack it. A start
-//! applies it again, so those files can wait, and take many ops in one write. A hold begins only
-//! where the files lack nothing else, and is released as a whole. Until its files are written,
-//! later ops take the usual path.
+//! # The problem
 //!
-//! The log is the partition's prepare log, or else the node's tail log. A segment also tells a
-//! start that its messages were committed, which a prepare log does not. So within the flush delay
-//! such a holder records its commit point, in one write with all other holders.
+//! A flush and its sync round cost a partition six device writes or more, however small the
+//! message. Thousands of quiet partitions would pay that for every message. But a restart can apply
+//! an op again from a log, so the segment and offset files can wait, and receive many ops in one
+//! write. An applied op is *deferred* while a log has it and those files lack it. Polls and repair
+//! find it in memory.
+//!
+//! The log of a `persisted` topic is the partition's prepare log, whose small writes share one sync
+//! in the node's redo file. All `replicated` topics of a node share its tail log. A single node
+//! defers nothing.
+//!
+//! # An example
+//!
+//! A quiet partition receives one small batch, with the server's default settings. In the tables,
+//! "written" survives a killed process, and "synced" also survives a power cut.
+//!
+//! ```text
+//! A `persisted` topic                                redo file   prepare log   segment
+//! 0 s        the prepare arrives                     -           -             -
+//! one sync   the replica acknowledges it             synced      -             -
+//! commit     the op is applied and deferred          synced      -             -
+//! by 0.2 s   the commit point is recorded (1)        synced      -             -
+//! (2)        the redo file is full, and is retired   obsolete    synced        -
+//! 60-120 s   the deferral is released: flush         obsolete    synced        synced
+//! later      the prepare log is checkpointed         obsolete    obsolete      synced
+//!
+//! A `replicated` topic                               tail log    segment and checkpoint
+//! 0 s        the replica acknowledges from memory    -           -
+//! commit     the op is applied and deferred          -           -
+//! next tick  one write for all partitions            written     -
+//! 1.25 s     one sync for all partitions             synced      -
+//! 60-120 s   the deferral is released: flush         synced      written
+//! + 2.5 s    a sync round completes                  covered     synced
+//! later      all records of the file are covered     removed     synced
+//! ```
+//!
+//! 1. A segment shows that its messages are committed, which a prepare log does not. So the
+//!    partitions that defer record their commit points together, in one write of
+//!    `views.superblocks`.
+//! 2. The load of the whole node decides when, so this may also come after the flush. Until then a
+//!    restart copies the write from the redo file into the prepare log.
+//!
+//! A deferral is released early by the topic's flush thresholds, by an op that cannot be deferred,
+//! by a lack of memory or disk space, and by anything that needs the files, such as a stop.
+//! `docs/protocol/storage.md` has the full list.
+//!
+//! # Invariants
+//!
+//! Each is followed by the test that guards it, in `partition-plane/tests` unless the path says
+//! otherwise.
+//!
+//! - A deferral begins only when the files lack nothing else, and is released as a whole. Later ops
+//!   take the usual path until the files have caught up. So the files never have a hole. `held.rs`:
+//!   `a_large_batch_takes_the_held_ones_with_it`.
+//! - A restart recovers every deferred op that its log has synced, also after a crash during the
+//!   flush. `held.rs`: `a_crash_at_any_step_of_the_late_flush_takes_nothing`; `tail.rs`:
+//!   `a_crash_at_any_step_of_a_stop_takes_nothing`.
+//! - A restarted replica knows which ops of its prepare log are committed without asking a peer.
+//!   `held.rs`: `a_node_that_restarts_alone_serves_what_it_held`.
+//! - A deferred op counts as write backlog until its log has synced it, so deferring never widens
+//!   what a crash can lose. `held.rs`:
+//!   `a_message_that_the_log_does_not_sync_ages_and_goes_to_the_segment`; `tail.rs`:
+//!   `a_record_ages_until_it_is_written_and_synced`.
+//! - A record stays in the tail log until a sync round has made the partition's files durable.
+//!   `simulator/tests/stage/tail.rs`: `a_power_cut_as_soon_as_the_log_is_gone_takes_nothing`.
+//! - When the tail log fails, the partitions flush. `tail.rs`:
+//!   `partitions_write_what_they_hold_when_the_log_fails`.
+//! - A replay never lowers a replica's position, by which elections choose the primary. `tail.rs`:
+//!   `the_checkpoint_of_replayed_ops_keeps_their_view`.
+//! - A replay never brings back purged or deleted messages. `held.rs`:
+//!   `nothing_held_returns_after_a_purge_and_a_power_cut`; `tail.rs`:
+//!   `nothing_old_returns_after_a_purge_or_in_a_recreated_partition`.
+//! - Only as many partitions begin to defer as a stop can sync in time. `held.rs`:
+//!   `a_host_with_a_slow_disk_lowers_the_number_of_holders`.
 
 use biplane_wire::{Message, Op, Operation, PrepareHeader};
 
@@ -18,35 +85,41 @@ use crate::node::arrears::earlier;
 use crate::node::context::{Context, NEVER};
 use crate::node::holders::MEAN_BYTES_MAX;
 
-/// Bytes of prepares that one group holds at most. A larger flush would save next to nothing.
+/// The most bytes of prepares that one group defers. A larger flush would save almost nothing more.
 const BYTES_MAX: u64 = 1 << 20;
-/// A larger prepare is worth a flush of its own, and would take the memory of many small ones.
+/// The largest prepare that is deferred. A larger one is worth a flush of its own, and would use
+/// the memory of many small ones.
 const PREPARE_BYTES_MAX: usize = 16 << 10;
 
-/// The held ops of one group.
+/// The deferred ops of one group, if it has any.
 #[derive(Debug, Default)]
 pub(crate) struct Held(Option<Box<Hold>>);
 
+/// One deferral, from its first op until the files have all of its ops.
 #[derive(Debug)]
 struct Hold {
-    /// The tick of its cohort. Ops that a start has replayed have none.
+    /// The tick at which the group's cohort flushes. `None` for ops that a restart has replayed.
     due: Option<u64>,
-    /// An earlier tick at which it is released.
+    /// An earlier tick at which the deferral is released.
     release_at: u64,
     newest: Applied,
-    /// The op whose sync in the prepare log is awaited. A quorum may commit without this replica.
+    /// The op whose sync in the prepare log is awaited. An op can be applied before that sync,
+    /// because a quorum may commit without this replica.
     unsynced: Option<Applied>,
     /// The tick at which the commit point is recorded next.
     record_at: u64,
-    /// Of the prepares that cannot leave memory: those from the first batch on.
+    /// Bytes of the deferred prepares from the first batch on, which cannot be evicted from memory.
     bytes: usize,
-    /// Of the earlier ones, if the tail log keeps them in memory.
+    /// Bytes of the deferred prepares before the first batch. The partition could evict them, but
+    /// the tail log keeps them in memory.
     recorded_bytes: usize,
-    /// Its part of the bytes that all holders may have.
+    /// The bytes that this deferral uses of the budget that all groups of the plane share.
     charged: usize,
+    /// Whether the flush may start. A released deferral accepts no more ops.
     is_released: bool,
 }
 
+/// An op, and the tick at which it was applied.
 #[derive(Debug, Clone, Copy)]
 struct Applied {
     op: Op,
@@ -68,7 +141,8 @@ impl Hold {
         })
     }
 
-    /// A log that is slow gets a quarter of the sync delay, which leaves the files the rest.
+    /// Returns the tick at which the deferral is released. A slow prepare log gets a quarter of the
+    /// sync delay to sync an op, which leaves the rest for a flush in its place.
     fn deadline(&self, cx: &Context) -> u64 {
         let patience = cx.options.sync_delay_ticks.div_ceil(4);
         let given_up = self.unsynced.map(|oldest| oldest.tick + patience);
@@ -76,21 +150,23 @@ impl Hold {
     }
 }
 
-/// The same tick for all groups, so that they share the write.
+/// Returns the next tick for recording commit points. It is the same for all groups, so that they
+/// share one write.
 fn next_record(cx: &Context) -> u64 {
     (cx.now + 1).next_multiple_of(cx.limits.flush_delay_ticks.max(1))
 }
 
-/// The bytes that an op is charged for the files that it changes. `None` if it is never held:
-/// only the content of files waits, not their creation or removal.
+/// Returns the bytes that an op is charged for the files that it changes, or `None` if it cannot be
+/// deferred. Only a change to a file's content can wait, not its creation or removal.
 fn files_charge(prepare: &Message, part: &Partition) -> Option<usize> {
     match prepare.header::<PrepareHeader>().operation() {
         Operation::SendMessages => (!part.is_at_roll()).then_some(0),
         store @ Operation::StoreConsumerOffset => {
             let key = admission::stored_key(store, prepare.body())?;
             let offsets = &part.state.offsets;
+            // A consumer's first offset creates a file.
             offsets.committed(key)?;
-            // Each further offset file takes a stop about as long as a further holder.
+            // Each additional offset file delays a stop about as much as an additional partition.
             let is_further = offsets.is_dirty() && !offsets.is_behind(key);
             Some(if is_further { MEAN_BYTES_MAX } else { 0 })
         }
@@ -104,12 +180,12 @@ impl Held {
         self.0.is_none()
     }
 
-    /// Whether the files wait. Then all that they lack is held.
+    /// Whether the flush is still deferred. In that case, every op that the files lack is deferred.
     pub(crate) fn is_waiting(&self) -> bool {
         self.0.as_ref().is_some_and(|hold| !hold.is_released)
     }
 
-    /// Whether the segments lack held messages.
+    /// Whether the segments lack deferred messages.
     pub(crate) fn has_messages(&self, part: &Partition) -> bool {
         self.0.as_ref().is_some_and(|hold| {
             let oldest = part.unwritten_ops().next();
@@ -117,11 +193,13 @@ impl Held {
         })
     }
 
+    /// Whether the deferral is released and its messages are not in the segments yet.
     pub(crate) fn awaits_flush(&self, part: &Partition) -> bool {
         !self.is_waiting() && self.has_messages(part)
     }
 
-    /// Bytes of memory. Once a flush has taken a part of the ops, this is an upper bound.
+    /// Returns the memory used by the deferred prepares that cannot be evicted. After a partial
+    /// flush this is an upper bound.
     pub(crate) fn bytes(&self, part: &Partition) -> usize {
         let hold = self
             .0
@@ -130,18 +208,20 @@ impl Held {
         hold.map_or(0, |hold| hold.bytes)
     }
 
-    /// Further bytes of memory, which no eviction frees.
+    /// Returns the additional memory that the tail log uses for these ops. Eviction does not free
+    /// it.
     pub(crate) fn recorded_bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |hold| hold.recorded_bytes)
     }
 
-    /// Whether a log has all that the files lack, so that no crash depends on their writes.
+    /// Whether a log has every op that the files lack, so that a crash during the flush loses
+    /// nothing.
     pub(super) fn has_all(&self, part: &Partition) -> bool {
         self.newest_op()
             .is_some_and(|op| op == part.replica.commit_min())
     }
 
-    /// The tick since which no synced file of this replica has some held message.
+    /// Returns the tick since which a deferred message has been in no synced file of this replica.
     pub(super) fn unsynced_since(&self, part: &Partition) -> Option<u64> {
         let oldest = self.0.as_ref()?.unsynced?;
         self.has_messages(part).then_some(oldest.tick)
@@ -155,12 +235,15 @@ impl Held {
         }
     }
 
-    /// Holds the op that is applied next, if it can.
+    /// Tries to defer the op that is applied next, and returns whether it did. Begins a deferral if
+    /// the group has none.
     pub(crate) fn admit(&mut self, prepare: &Message, part: &Partition, cx: &mut Context) -> bool {
         let header = prepare.header::<PrepareHeader>();
         let Some(files_bytes) = files_charge(prepare, part) else {
             return false;
         };
+        // Prepares are evicted in order, so every op from the first unflushed batch on stays in
+        // memory.
         let is_kept = part.is_new_batch(prepare) || !part.is_flushed();
         let bytes = if is_kept { prepare.size() } else { 0 };
         let recorded_bytes = match part.state.is_in_memory() {
@@ -169,11 +252,12 @@ impl Held {
         };
         let charge = bytes + recorded_bytes + files_bytes;
         let total = self.0.as_ref().map_or(0, |hold| hold.bytes) + bytes;
-        // Held ops must never be the reason to refuse a send.
+        // Stay well below the limit on unflushed bytes: deferred ops must never cause a send to be
+        // refused.
         let is_small = bytes <= PREPARE_BYTES_MAX
             && (total + self.recorded_bytes()) as u64
                 <= BYTES_MAX.min(cx.limits.unflushed_bytes_max / 4);
-        // A stop or a freeze releases all holds only once.
+        // A stop or a freeze releases all deferrals only once, so no new one may begin afterwards.
         if !is_small || !cx.holders.fits(charge) || cx.is_closed {
             return false;
         }
@@ -205,7 +289,7 @@ impl Held {
         true
     }
 
-    /// The ops that a start has replayed, which the files get without delay.
+    /// Returns the deferral of the ops that a restart has replayed. It is already released.
     pub(super) fn replayed(part: &Partition, now: u64) -> Self {
         let op = part.replica.commit_min();
         let mut hold = Hold::new(None, Applied { op, tick: now });
@@ -213,34 +297,35 @@ impl Held {
         Self(Some(hold))
     }
 
-    /// The files get the held ops without further delay.
+    /// Lets the deferred ops be flushed without further delay.
     pub(crate) fn release(&mut self) {
         if let Some(hold) = &mut self.0 {
             hold.is_released = true;
         }
     }
 
-    /// The same with the next tick, whose conditions say whether the disk has space for them.
+    /// Releases the deferral on the next tick, whose conditions say whether the disk has space for
+    /// it.
     pub(crate) fn release_soon(&mut self, now: u64) {
         if let Some(hold) = &mut self.0 {
             hold.release_at = hold.release_at.min(now + 1);
         }
     }
 
-    /// Whether a start has read the held ops from the tail log.
+    /// Whether a restart has read the deferred ops from the tail log.
     pub(super) fn is_replayed(&self) -> bool {
         self.0.as_ref().is_some_and(|hold| hold.due.is_none())
     }
 
-    /// Whether a send or a consumer offset was applied behind the held ops.
+    /// Whether a send or a consumer offset was applied after the deferred ops.
     pub(super) fn precedes_client_op(&self, part: &Partition) -> bool {
         let applied = part.state.resident.iter().rev();
         let mut later = applied.take_while(|entry| Some(entry.op) > self.newest_op());
         later.any(|entry| Marker::of(entry.message.header(), entry.message.body()).is_none())
     }
 
-    /// Follows the log and the clock. `is_synced` says whether the log has synced an op. Returns
-    /// the commit point that has to be recorded now.
+    /// Tracks the syncs of the prepare log, and releases the deferral at its deadline. `is_synced`
+    /// says whether the log has synced an op. Returns a commit point if one has to be recorded now.
     pub(super) fn follow_log(
         &mut self,
         is_synced: impl Fn(Op) -> bool,
@@ -254,6 +339,8 @@ impl Held {
         if hold.is_released || cx.now < hold.record_at {
             return None;
         }
+        // Only a synced op may be recorded, or a restart would find the log too short. The rest
+        // needs another write.
         hold.record_at = hold.unsynced.map_or(NEVER, |_| next_record(cx));
         (1..=hold.newest.op.0)
             .rev()
@@ -265,7 +352,8 @@ impl Held {
         self.0.as_ref().map(|hold| hold.newest.op)
     }
 
-    /// The files have the held ops, or need them no more.
+    /// Ends the deferral and returns its budget, because the files have the ops or no longer need
+    /// them.
     pub(crate) fn end(&mut self, part: &Partition, cx: &mut Context) {
         if let Some(hold) = self.0.take()
             && let Some(due) = hold.due

@@ -1,7 +1,9 @@
-//! Consumer offsets to their files (chapter 06 section 10.5).
+//! Writes committed consumer offsets to their files, one file for each consumer or consumer group
+//! (chapter 06 section 10.5).
 //!
-//! `segments.table` lists those files, so that a start notices a missing one. It follows only with
-//! the next sync round. Until then a deleted file stays under another name, as a tombstone.
+//! `segments.table` lists those files, so that a restart notices a missing one. The table is
+//! updated only by the next sync round. Until then, a deleted file stays under another name as a
+//! tombstone.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +18,19 @@ use crate::format::removal::{self, Reason};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
-/// Writes of offset files under way. One queue carries them all, so two writes of a key arrive
-/// in order.
+/// Tracks the writes of a group's offset files. They all use one queue, so two writes of the same
+/// file happen in order.
 #[derive(Debug, Default)]
 pub(crate) struct OffsetWriter {
     in_flight: Vec<Request>,
-    /// Each with the sync round after which it goes, once that round is scheduled.
+    /// The tombstones, each with the sync round after which it is removed, once that round is
+    /// scheduled.
     tombstones: BTreeMap<ConsumerKey, Option<u64>>,
     backoff: Backoff,
-    /// A write under way after which the files have every op up to this one.
+    /// The token of a write in flight, and the op up to which the files are complete after it.
     completing: Option<(u64, Op)>,
-    /// That op of the last such write. Beside busy consumers some file is always behind.
+    /// The op up to which the files are known to be complete. With busy consumers some file is
+    /// always out of date, so a checkpoint cannot wait until none is.
     written: Op,
 }
 
@@ -45,7 +49,7 @@ enum Kind {
 }
 
 impl OffsetWriter {
-    /// Takes over the tombstones that a start has found.
+    /// Takes over the tombstones that a restart has found.
     pub(crate) fn adopt_tombstones(&mut self, keys: &[ConsumerKey]) {
         self.tombstones.extend(keys.iter().map(|key| (*key, None)));
     }
@@ -59,12 +63,13 @@ impl OffsetWriter {
         part.state.offsets.is_dirty() || !self.is_idle()
     }
 
-    /// Whether the files have the effects of an applied op, and of all below it.
+    /// Whether the files have the effects of the applied `op` and of all earlier ops.
     pub(super) fn has_written(&self, op: Op, part: &Partition) -> bool {
         op <= self.written || !self.is_behind(part)
     }
 
-    /// Submits the write of the next file that is behind; the token that ends it, and its key.
+    /// Submits the write of the next file that is out of date. Returns the token of its last
+    /// request, and its key.
     pub(crate) fn write_next(
         &mut self,
         part: &mut Partition,
@@ -87,8 +92,8 @@ impl OffsetWriter {
             part.ledger.offset_files.remove(&key);
             self.tombstones.remove(&key);
         }
-        // The checkpoint of the prepare log may pass a removal soon: a name that comes back after a
-        // loss of power would bring the offset back for good.
+        // Sync the folder after a deletion. The prepare log may soon drop the op, and a file that
+        // reappeared after a power cut would then restore the offset permanently.
         let folder = (sync && value.is_none()).then(|| op.path().parent());
         for op in [op]
             .into_iter()
@@ -105,7 +110,8 @@ impl OffsetWriter {
         Some((token, key))
     }
 
-    /// The key whose write this completion answers. After a failure it is written again.
+    /// Handles a disk completion, and returns the key whose write it answers. A failed write is
+    /// repeated after a backoff.
     pub(crate) fn complete(
         &mut self,
         done: &mut DiskCompletion,
@@ -115,13 +121,13 @@ impl OffsetWriter {
         let at = (self.in_flight.iter()).position(|it| it.token == done.token)?;
         let Request { key, kind, .. } = self.in_flight.remove(at);
         if kind == Kind::RemoveTombstone {
-            // If that has failed, the next start finds the tombstone.
+            // A failure needs no retry: the next restart finds the tombstone again.
             return None;
         }
         if kind == Kind::Delete
             && matches!(&done.result, Err(error) if error.kind == DiskErrorKind::NotFound)
         {
-            // The file was lost or never written, so the deletion has its effect.
+            // The file was lost or never written, so the deletion has achieved its purpose.
             done.result = Ok(DiskReply::Done);
         }
         self.track_file(key, kind, done.result.is_ok(), part);
@@ -139,7 +145,7 @@ impl OffsetWriter {
         Some(key)
     }
 
-    /// Records what a completed request has left in the folder.
+    /// Records the file or the tombstone that a completed request has left in the folder.
     fn track_file(&mut self, key: ConsumerKey, kind: Kind, is_done: bool, part: &mut Partition) {
         let is_deletion = |it: &Request| it.key == key && it.kind == Kind::Delete;
         if self.in_flight.iter().any(is_deletion) {
@@ -153,14 +159,16 @@ impl OffsetWriter {
         }
     }
 
-    /// Has the table list the files exactly, and schedules the round that replaces each tombstone.
+    /// Makes the segment table list the offset files exactly, and schedules the sync round after
+    /// which each tombstone can be removed.
     pub(super) fn follow_table(
         &mut self,
         syncer: &mut Syncer,
         part: &mut Partition,
         cx: &mut Context,
     ) {
-        // With a checkpoint a missing file costs nothing, because a start writes it again.
+        // A partition with a checkpoint needs no tombstones, because a restart writes a missing
+        // file again.
         if !part.ledger.keeps_tombstones && cx.has_file_records && !part.state.is_in_memory() {
             part.ledger.keeps_tombstones = true;
             if !part.ledger.offset_files.is_empty() {
@@ -176,7 +184,7 @@ impl OffsetWriter {
         !self.tombstones.is_empty()
     }
 
-    /// Removes the tombstones that the table on disk no longer needs.
+    /// Removes the tombstones of the files that the durable segment table no longer lists.
     pub(super) fn remove_tombstones(
         &mut self,
         syncer: &Syncer,

@@ -1,8 +1,9 @@
-//! From a folder as it was found to a running group: the disk work that comes first (chapter 06
-//! sections 2.2 and 16).
+//! Does the disk work that turns a partition folder, as recovery found it, into one that a group
+//! can run on (chapter 06 sections 2.2 and 16).
 //!
-//! Nothing of a group leaves the node before its folder, its first segment and its superblock
-//! are durable: a restart must be able to tell that it ran.
+//! That includes creating missing files, and quarantining damaged or stale folders. A group sends
+//! nothing before its folder, its first segment and its superblock are durable, because a restart
+//! must be able to tell that it has run. A dormant group has no files, and skips this work.
 
 use biplane_journal::{
     DiskCompletion, DiskOp, DiskPath, LoadedSuperblock, SuperblockFile, SuperblockRecord,
@@ -26,29 +27,29 @@ use crate::recovery::{Recovered, Verdict, without_data};
 /// How the replica of an opened group starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Begin {
-    /// The partition is created right now.
+    /// The partition is being created now.
     Fresh,
-    /// It ran here before, or may have run elsewhere.
+    /// The partition has run on this node before, or may have run on another.
     Used,
 }
 
-/// A group whose files are being brought in order.
+/// A group whose files are being prepared.
 pub(crate) struct Opening {
     pub(crate) spec: GroupSpec,
     pub(crate) recovered: Recovered,
     pub(crate) queues: Queues,
     pub(crate) superblock: SuperblockFile,
     pub(crate) begin: Begin,
-    /// Its row of the shared superblock, for a group that stays dormant.
+    /// The group's row in `dormant.superblocks`, if it stays dormant.
     pub(crate) row: Option<DormantViews>,
-    /// Tick at which the disk work began.
+    /// The tick at which the disk work began.
     pub(crate) began: u64,
     script: Script,
 }
 
 impl Opening {
-    /// Starts the disk work for `spec`, unless it stays dormant; `None` when the folder must not be
-    /// touched. `row` is what the shared superblock has of the group.
+    /// Starts the disk work for `spec`, unless the group stays dormant. Returns `None` if the
+    /// folder must not be touched. `row` is the group's row in `dormant.superblocks`.
     pub(crate) fn start(
         spec: GroupSpec,
         mut recovered: Recovered,
@@ -57,7 +58,8 @@ impl Opening {
         cx: &mut Context,
     ) -> Option<Self> {
         let paths = Paths::new(spec.group.unpack()?);
-        // Nothing of it is on the disk, or only what an attempt to make its files left.
+        // Untouched means that the disk has nothing of the group, or only the remains of an attempt
+        // to create its files.
         let (is_untouched, is_absent) = match recovered.verdict {
             Verdict::Refused { .. } | Verdict::Unavailable { .. } => return None,
             Verdict::Absent => (recovered.offset_floor == 0, true),
@@ -76,8 +78,8 @@ impl Opening {
         let is_fresh = spec.is_new && is_absent && !(is_dormant && row.is_some());
         let begin = if is_fresh { Begin::Fresh } else { Begin::Used };
         let first = first_record(&spec, begin, row, cx);
-        // In a cluster only the log purges. Without peers no log would tell a new folder of a
-        // purge.
+        // In a cluster, only an op in the log purges. A single node has no log that would tell a
+        // new folder of an earlier purge.
         let generation = if cx.is_replicated() {
             0
         } else {
@@ -115,19 +117,20 @@ impl Opening {
         })
     }
 
-    /// Whether the disk refuses a step.
+    /// Whether a disk operation has failed and awaits its retry.
     pub(crate) fn is_failing(&self) -> bool {
         self.script.is_failing() || self.superblock.failures() > 0
     }
 
-    /// Retries what failed.
+    /// Retries the failed disk operations.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.script.tick(cx);
         self.superblock.tick(&mut cx.scratch.disk);
         cx.pass_disk();
     }
 
-    /// A completion of one of the group's queues; `true` when the group may be opened.
+    /// Handles a completion of one of the group's queues. Returns `true` once the group may be
+    /// opened.
     pub(crate) fn on_disk(&mut self, done: &DiskCompletion, cx: &mut Context) -> bool {
         let mut is_ready = false;
         if done.queue == self.queues.superblock() {
@@ -147,14 +150,14 @@ impl Opening {
     }
 }
 
-/// A folder without the file `owner` gets it once the disk is known to have room. After an upgrade
-/// all lack it, and would use up the reserve of a full disk.
+/// Whether the folder lacks its `owner` file. That file is written later, once the disk is known to
+/// have free space: after an upgrade all folders lack it, and would use up a full disk's reserve.
 fn awaits_owner(recovered: &Recovered) -> bool {
     recovered.verdict == Verdict::Usable && recovered.owner.is_none()
 }
 
-/// The disk work that makes a folder usable, and the superblock that it leaves. `recovered` becomes
-/// what the folder holds then.
+/// Returns the disk operations that make a folder usable, and the superblock that results. Updates
+/// `recovered` to what the folder then contains.
 fn repair_steps(
     spec: &GroupSpec,
     paths: &Paths,
@@ -178,7 +181,7 @@ fn repair_steps(
     }
     steps.extend(folder_steps(paths));
     if let Some(mut owner) = cx.lineage.owner(spec).filter(|_| !is_named_later) {
-        // A node that has yet to learn its history again leaves the folder's as it is.
+        // A node that does not know its history id yet keeps the one in the folder.
         owner.history_id = (owner.history_id).or_else(|| recovered.owner?.history_id);
         steps.extend((recovered.owner != Some(owner)).then(|| owner.write(paths)));
     }
@@ -186,7 +189,8 @@ fn repair_steps(
     if recovered.refills != refills {
         steps.extend(refill_steps(paths, refills));
     }
-    // A policy that needs files from the start was chosen for a dormant group: its views move.
+    // A dormant group now has a policy that needs files, so its views move from its row into a
+    // superblock.
     if let (Some(record), None) = (of_row, loaded.record) {
         steps.push(paths::superblock_write(paths.dir(), &record, 1));
         (loaded.record, loaded.sequence) = (Some(record), 1);
@@ -218,7 +222,7 @@ fn repair_steps(
     (steps, recovered.superblock)
 }
 
-/// How often this node has replaced the folder of a partition.
+/// Returns how often this node has replaced the folder of a partition.
 fn refills(spec: &GroupSpec, cx: &Context) -> u64 {
     let known = cx.files.registry.row(spec.group, spec.created_revision);
     known
@@ -226,7 +230,8 @@ fn refills(spec: &GroupSpec, cx: &Context) -> u64 {
         .map_or(0, |known| known.refills())
 }
 
-/// Marks a folder that replaces another one, whose kept writes must not reach its prepare log.
+/// Returns the operations that mark a folder as the replacement of a lost one. They first remove
+/// the redo writes that were kept for the lost folder, which must not reach the new prepare log.
 fn refill_steps(paths: &Paths, refills: u64) -> [DiskOp; 6] {
     [
         removal::discard(paths::kept_marker(&paths.kept_writes())),
@@ -240,8 +245,8 @@ fn refill_steps(paths: &Paths, refills: u64) -> [DiskOp; 6] {
     ]
 }
 
-/// Makes the segments of a single node continue at its offset floor. An empty segment marks where
-/// the skipped offsets begin.
+/// Returns the operations that make a single node's segments continue at its offset floor. An empty
+/// segment marks where the skipped offsets begin.
 fn skip_steps(paths: &Paths, recovered: &mut Recovered) -> Vec<DiskOp> {
     let (segments, floor) = (&mut recovered.segments, recovered.offset_floor);
     let mut steps = Vec::new();
@@ -254,9 +259,11 @@ fn skip_steps(paths: &Paths, recovered: &mut Recovered) -> Vec<DiskOp> {
     steps
 }
 
-/// Where messages begin in a folder without segments. An install that was cut short took them away
-/// and left the frontier behind, up to which they are; what the prepare log still has is applied
-/// again, and would be taken for applied if the segments began behind it.
+/// Returns the first offset of a folder without segments.
+///
+/// An interrupted install has removed the segments and left only their end offset, the frontier.
+/// The batches that the prepare log still has are applied again, so the segments must not begin
+/// after them: they would count as applied already.
 fn first_offset(recovered: &Recovered) -> u64 {
     let record = recovered.superblock.record;
     let frontier = record.map_or(0, |record| record.offset_frontier);
@@ -266,7 +273,8 @@ fn first_offset(recovered: &Recovered) -> u64 {
     first.map_or(frontier, |batch| batch.base_offset.min(frontier))
 }
 
-/// The first record of a group without data, with the views of its row, if it has one.
+/// Returns the first superblock record of a group without data, with the views of its `row` if it
+/// has one.
 pub(crate) fn first_record(
     spec: &GroupSpec,
     begin: Begin,
@@ -285,8 +293,8 @@ pub(crate) fn first_record(
     }
 }
 
-/// The folder goes, and one with the same views takes its place. A crash in between leaves one of
-/// the two under a name that recovery reads.
+/// Returns the operations that quarantine a folder, and put an empty one with the same views in its
+/// place. A crash at any step leaves one of the two under a name that recovery reads.
 fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>) -> Vec<DiskOp> {
     let (dir, next) = (paths.dir().clone(), paths.successor());
     let sync = || paths::sync_dir(paths.parent());
@@ -310,8 +318,9 @@ pub(super) fn folder_steps(paths: &Paths) -> [DiskOp; 2] {
         .map(|path| DiskOp::CreateDirs { path })
 }
 
-/// A partition that is created under a committed purge has nothing to purge: its record says so
-/// from the start, or a restart would purge what came since.
+/// Returns the operations that record the purge generation of a new folder. A partition created
+/// after a committed purge has nothing to purge, and without this record a restart would purge its
+/// new messages.
 pub(crate) fn generation_step(paths: &Paths, generation: u64, revision: u64) -> Vec<DiskOp> {
     if generation == 0 {
         return Vec::new();

@@ -1,5 +1,8 @@
-//! Writing the receipts of a group at a stop. A failure costs only what a crash does: a retry is
-//! reported as uncertain.
+//! Saves a partition's receipts when the node stops.
+//!
+//! Receipts record the outcome of recent sends, so that a client's retry is recognised after the
+//! restart. The write is neither synced nor repeated, because losing it costs only what a crash
+//! does: a retry is reported as uncertain.
 
 use biplane_journal::{Chunk, DiskCompletion};
 
@@ -7,16 +10,19 @@ use crate::format::paths::{self, RECEIPTS};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
+/// The progress of that one write.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReceiptWriter {
     #[default]
     Idle,
     Due,
+    /// The write with this token is in flight.
     Writing(u64),
 }
 
 impl ReceiptWriter {
-    /// Call it while all applied messages are written.
+    /// Starts the write, if there is anything to save. All applied messages must be written
+    /// already.
     pub(super) fn start(&mut self, part: &Partition, cx: &mut Context) {
         let file = part.state.receipts.save(part.messages_identity());
         *self = file.map_or(Self::Idle, |bytes| {

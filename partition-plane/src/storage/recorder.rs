@@ -1,5 +1,8 @@
-//! The records of one group in the node's tail log: whether the group is quiet enough for them,
-//! and when its own files cover them.
+//! Tracks one group's records in the node's tail log.
+//!
+//! `Traffic` decides whether the group is quiet enough to use the tail log. `TailRecords` tells the
+//! log when a record is *covered*: a sync round has made the group's own files durable, so the
+//! record may be removed. The `deferral` module has an example.
 
 use std::collections::VecDeque;
 
@@ -12,22 +15,23 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::tail::Intake;
 
-/// A partition that applies more within a flush delay fills a flush of its own.
+/// A partition that applies more than this within a flush delay is worth a flush of its own.
 const QUIET_BYTES_MAX: usize = 16 << 10;
 
-/// How much a group applies.
+/// Measures how many bytes a group applies.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
-    /// Bytes in the flush delay that ends at a tick.
+    /// The bytes applied in the current window, which lasts one flush delay and ends at `ends_at`.
     bytes: usize,
     ends_at: u64,
+    /// The tick until which the group counts as too busy for the tail log.
     busy_until: u64,
-    /// The end of the sync delay in which the log has last heard of the group.
+    /// The end of the sync delay in which the tail log last counted the group as a quiet partition.
     counted_until: u64,
 }
 
 impl Traffic {
-    /// Counts the op that is applied next; whether the tail log would take it.
+    /// Counts the op that is applied next, and returns whether the tail log would accept it.
     pub(crate) fn note(&mut self, bytes: usize, cx: &mut Context) -> bool {
         if cx.now >= self.ends_at {
             self.bytes = 0;
@@ -48,30 +52,32 @@ impl Traffic {
     }
 }
 
+/// An op, and the serial number of its record.
 #[derive(Debug, Clone, Copy)]
 struct Recorded {
     op: Op,
     serial: u64,
 }
 
-/// The records up to a serial go when a sync round has closed.
+/// The records up to `serial` are covered once the sync round `round` has succeeded.
 #[derive(Debug)]
 struct Cover {
     serial: u64,
     round: u64,
 }
 
+/// The records of one group that are not covered yet.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
-    /// The last record of the present hold.
+    /// The last record of the current deferral.
     newest: Option<Recorded>,
-    /// The record of that hold whose sync a backup has last asked for.
+    /// The record of that deferral whose sync `biplane backup` last asked for.
     awaited: Option<Recorded>,
     covers: VecDeque<Cover>,
 }
 
 impl Recorder {
-    /// Whether the log needs to keep no record of the group.
+    /// Whether the tail log needs to keep no record of the group.
     pub(crate) fn is_empty(&self) -> bool {
         self.newest.is_none() && self.covers.is_empty()
     }
@@ -95,8 +101,11 @@ impl Recorder {
         self.newest = Some(Recorded { op, serial });
     }
 
-    /// Whether the records of the present hold are synced up to `op`. If not, that is hastened.
+    /// Returns whether the records of the current deferral are synced up to `op`. If not, asks the
+    /// tail log to sync now.
     pub(super) fn sync_through(&mut self, op: Op, cx: &mut Context) -> bool {
+        // Keep waiting for the same record, or a steady stream of new ones would never let this
+        // succeed.
         self.awaited = self
             .awaited
             .filter(|record| record.op >= op)
@@ -105,13 +114,14 @@ impl Recorder {
             .is_some_and(|record| cx.files.tail.sync_through(record.serial))
     }
 
-    /// Whether the log has synced all records of the present hold.
+    /// Whether the tail log has synced all records of the current deferral.
     pub(super) fn is_synced(&self, cx: &Context) -> bool {
         self.newest
             .is_some_and(|record| cx.files.tail.has_synced(record.serial))
     }
 
-    /// The group's files have the held ops, so their next sync round covers the records.
+    /// Schedules the sync round that covers the records, now that the group's files have the
+    /// deferred ops.
     pub(super) fn end_hold(&mut self, syncer: &mut Syncer, part: &Partition, cx: &Context) {
         self.awaited = None;
         let Some(Recorded { serial, .. }) = self.newest.take() else {
@@ -125,6 +135,7 @@ impl Recorder {
         self.covers.push_back(Cover { serial, round });
     }
 
+    /// Tells the tail log which records the completed sync rounds have covered.
     pub(super) fn follow_rounds(&mut self, syncer: &Syncer, part: &Partition, cx: &mut Context) {
         while let Some(cover) = self.covers.front()
             && (syncer.has_closed(cover.round) || mutated!(RecordGoesUnsynced))
@@ -134,7 +145,7 @@ impl Recorder {
         }
     }
 
-    /// The partition is deleted.
+    /// Covers all records at once, because the partition is deleted.
     pub(crate) fn close(&mut self, part: &Partition, cx: &mut Context) {
         let Self { newest, covers, .. } = std::mem::take(self);
         let of_hold = newest.map(|record| record.serial);

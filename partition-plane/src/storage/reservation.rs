@@ -1,5 +1,7 @@
-//! The disk space of a topic with `preallocate_segments`: reserved when a segment begins, and given
-//! back when it closes before it is full.
+//! Preallocates disk space for a topic with `preallocate_segments`.
+//!
+//! The space of a whole segment is reserved when the segment begins. If the segment is sealed
+//! before it is full, the unused part is freed.
 
 use biplane_journal::{DiskCompletion, DiskErrorKind};
 
@@ -9,17 +11,18 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::queues;
 
-/// Sealed segments that the last process may have left with a reservation: its active one, and the
-/// empty one that begins a gap.
+/// The number of sealed segments that the previous process may have left with reserved space: its
+/// active segment, and the empty one that marks a gap.
 const INHERITED: usize = 2;
 
-/// No flush waits for its requests.
+/// The reserved space of one group. No flush waits for its requests.
 #[derive(Debug, Default)]
 pub(crate) struct Reservation {
-    /// Ledger epoch and start of the last segment for which space was reserved.
+    /// The manifest epoch and the start offset of the last segment for which space was reserved.
     active: Option<(u64, u64)>,
-    /// Starts of earlier segments that may still have theirs.
+    /// The start offsets of earlier segments that may still have reserved space.
     closed: Vec<u64>,
+    /// The tokens of the truncations in flight.
     cuts: Vec<u64>,
 }
 
@@ -28,6 +31,7 @@ impl Reservation {
         self.cuts.is_empty()
     }
 
+    /// Reserves the space of a new active segment, and frees the unused space of earlier ones.
     pub(super) fn follow(&mut self, part: &Partition, cx: &mut Context) {
         let start = part.segments.active().start;
         let active = (part.ledger.epoch, start);
@@ -46,8 +50,8 @@ impl Reservation {
         cx.submit(part.queues.files(), reserve);
     }
 
-    /// A cut includes a sync, which must not take the error that a background round is due. So
-    /// it waits until the segment is synced.
+    /// Truncates sealed segments to their size. A truncation includes a sync, which could consume
+    /// an error that a sync round must see. So it waits until the segment is synced.
     fn give_back(&mut self, part: &Partition, cx: &mut Context) {
         if part.ledger.has_unsynced || part.faults.is_damaged() {
             return;

@@ -1,11 +1,12 @@
-//! Removing the oldest segments: by age, by size, or because a client has asked.
+//! Removes a partition's oldest segments: by age, by size, or at a client's request.
 //!
-//! The primary decides, and every replica removes what the drop marker names. A pass first names
-//! what is due, and that counts only if it still holds after a read index. No segment goes that
-//! ends above the lowest consumer offset, so a stuck consumer blocks retention.
+//! The primary decides, and logs a drop marker. Every replica removes the segments that the marker
+//! names. A periodic *pass* finds the segments that are due. They are removed only if they are
+//! still due after a read index has confirmed the topic's options. A segment that ends above the
+//! lowest consumer offset is never removed, so a stuck consumer blocks retention.
 //!
-//! A replica acts on its own pass only where the log cannot carry the marker: beside older peers,
-//! and on a full disk, where it may wait behind the write that needs the space.
+//! A replica acts on its own pass only if the log cannot carry the marker: when older peers do not
+//! understand it, or on a full disk, where it may wait behind the write that needs the space.
 
 mod remover;
 pub(crate) mod rule;
@@ -24,34 +25,37 @@ use crate::format::segments::Segment;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
-/// Ticks until a pass is repeated whose result has yet to be confirmed, proposed or carried out.
+/// The delay before a pass is repeated whose result is not yet confirmed, proposed or carried out.
 const RETRY_TICKS: u64 = 10;
 
-/// The retention of one group.
+/// The retention state of one group.
 pub(crate) struct Retention {
     /// The tick of the next pass.
     due: u64,
-    /// Segments with a timestamp in the future, by start and timestamp, and the tick of the first
-    /// pass that met each. They are at least as old as that.
+    /// The segments whose timestamp was in the future, by start offset and timestamp, each with the
+    /// tick at which a pass first saw it. Their age counts from that tick at the latest.
     seen: BTreeMap<(u64, u64), u64>,
     candidate: Option<Candidate>,
-    /// Since when segments have been due on a full disk.
+    /// The tick since which segments have been due on a full disk.
     stuck_since: Option<u64>,
-    /// A peer may have restarted between the last marker and its removal.
+    /// Whether to log the last drop marker again, because a peer may have restarted between
+    /// applying it and removing the segments.
     owes_repetition: bool,
     pub(crate) remover: Remover,
 }
 
-/// The segments below an offset were due before a round of the read index began.
+/// A removal that awaits confirmation: the segments below the offset `below` were due before this
+/// `round` of the read index began.
 #[derive(Clone, Copy)]
 struct Candidate {
     below: u64,
     round: u64,
-    /// Of the ledger, which changes with a purge or an install.
+    /// The epoch of the segment manifest, which changes with a purge or an install.
     epoch: u64,
 }
 
-/// Whether metadata and the log mean the same messages by an offset.
+/// Whether metadata and the log have the same purge generation, so that an offset means the same
+/// message to both.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Generation {
     Current,
@@ -75,8 +79,8 @@ impl Retention {
         self.due
     }
 
-    /// Whether a pass is due that would miss something, unless the segments get the unwritten
-    /// messages first.
+    /// Whether a pass is due that would miss something unless the unwritten messages are flushed
+    /// first.
     pub(super) fn awaits_flush(&self, part: &Partition, cx: &Context) -> bool {
         cx.now >= self.due
             && cx.limits.retention_enabled
@@ -87,7 +91,8 @@ impl Retention {
         self.owes_repetition = true;
     }
 
-    /// Runs while no segment is being written; whether a removal waits for a sync.
+    /// Carries out applied drop markers, and runs a pass if one is due. No flush may be in flight.
+    /// Returns whether a removal waits for a sync.
     pub(crate) fn advance(
         &mut self,
         generation: Generation,
@@ -104,12 +109,13 @@ impl Retention {
         let is_logged = cx.retention.is_logged && !mutated!(RetentionUnconfirmed);
         let may_propose =
             is_logged && generation == Generation::Current && part.replica.is_primary();
+        // A backup only follows drop markers, unless its disk is full.
         if is_logged && !may_propose && !cx.disk.is_full {
             self.candidate = None;
             self.stuck_since = None;
             return awaits_sync;
         }
-        // Between two passes only a client's request or a full disk gives anything to do.
+        // Between two passes, only a client's request or a full disk can create work.
         if !is_pass && part.spec.deleted_up_to == 0 && !cx.disk.is_full {
             if may_propose && part.has_applied_log() {
                 part.state.drops.proposed = 0;
@@ -132,6 +138,7 @@ impl Retention {
             awaits_sync |= remove_below(below, Reason::DueUnlogged, &mut self.remover, part, cx);
         }
         let is_left = rule::count_below(&part.segments, below) > 0;
+        // One call removes a limited number of segments, so continue on the next tick.
         if is_left && part.segments.start() > start {
             self.due = cx.now + 1;
         } else if is_left && (!is_logged || cx.disk.is_full) {
@@ -158,7 +165,8 @@ impl Retention {
         self.due = self.due.min(cx.now + RETRY_TICKS);
     }
 
-    /// The offset below which segments are due by options that are confirmed.
+    /// Runs a pass. Returns the offset below which segments are due, or 0 until the read index has
+    /// confirmed the topic's options.
     fn pass(&mut self, part: &Partition, cx: &mut Context) -> u64 {
         let mut pass = Pass::of(part, cx);
         pass.outlived = self.count_outlived(part, pass.now_micros, cx.now);
@@ -190,12 +198,15 @@ impl Retention {
         0
     }
 
+    /// On the primary, logs a drop marker for the segments below `below`, unless one is logged
+    /// already.
     fn propose(&mut self, mut below: u64, is_pass: bool, part: &mut Partition, cx: &mut Context) {
         if part.has_applied_log() {
             part.state.drops.proposed = 0;
         }
         let drops = part.state.drops;
-        // A restart forgets the last marker, and a backup may have crashed before its removal.
+        // Repeat a client's request: a restart forgets the last marker, and a backup may have
+        // crashed before it removed the segments.
         if is_pass && cx.is_replicated() && part.spec.deleted_up_to > 0 {
             let requested = part.spec.deleted_up_to.saturating_add(1);
             below = below.max(requested.min(part.segments.start()));
@@ -207,7 +218,8 @@ impl Retention {
         let below = below.max(drops.applied);
         let marker = Marker::Drop { below }.frame(part.id());
         match part.admit(OWN_TOKEN, marker, cx) {
-            // A handover may end with this replica still in the lead.
+            // The refusal may be due to a handover, which can end with this replica still the
+            // primary.
             Admission::Refused { .. } if !cx.is_cut_off => self.due = cx.now,
             Admission::Refused { .. } => self.retry(cx),
             _ => {
@@ -217,7 +229,8 @@ impl Retention {
         }
     }
 
-    /// Whether no marker has freed a full disk for a heartbeat timeout.
+    /// Whether segments have been due on a full disk for a heartbeat timeout, without a drop marker
+    /// freeing it.
     fn is_stuck(&mut self, below: u64, is_pass: bool, cx: &Context) -> bool {
         if !cx.disk.is_full || is_pass && below == 0 && self.candidate.is_none() {
             self.stuck_since = None;
@@ -228,8 +241,8 @@ impl Retention {
             .is_some_and(|since| cx.now - since >= u64::from(cx.timers.heartbeat))
     }
 
-    /// How many of the oldest segments have expired, by the clock or by the time that has passed
-    /// here. So a clock that was once ahead does not keep them.
+    /// Counts the oldest segments that have expired, either by their timestamps or by the ticks
+    /// since a pass first saw them. So a clock that was once ahead cannot keep them for ever.
     fn count_outlived(&mut self, part: &Partition, now_micros: u64, now: u64) -> usize {
         let earlier = std::mem::take(&mut self.seen);
         let Some(expiry) = rule::expiry(&part.spec.options) else {
@@ -247,24 +260,25 @@ impl Retention {
         });
         let outlived = ages.by_ref().take_while(|age| *age >= expiry).count();
         if !is_all_past {
-            // The later ones are watched from now on.
+            // Visit the remaining segments too, to start the age of those with a future timestamp.
             ages.for_each(drop);
         }
         outlived
     }
 }
 
-/// The end of the segments below `offset` that no consumer offset holds.
+/// Returns the end of the whole segments below `offset` that no consumer offset retains.
 fn unheld(offset: u64, part: &Partition) -> u64 {
-    // It is asked after every input, and finding the lowest consumer offset is the dear part.
+    // This runs after every input, so skip the expensive search for the lowest consumer offset
+    // where possible.
     match rule::boundary_below(&part.segments, offset) {
         0 => 0,
         end => rule::boundary_below(&part.segments, end.min(part.unread_from())),
     }
 }
 
-/// Removes some segments below `offset`, oldest first, so that a crash in between leaves a chain.
-/// Whether others wait for a sync.
+/// Removes a limited number of segments below `offset`. The oldest go first, so that a crash leaves
+/// no hole. Returns whether further segments wait for a sync.
 fn remove_below(
     offset: u64,
     reason: Reason,
@@ -278,10 +292,12 @@ fn remove_below(
         return false;
     }
     let is_rest_due = cx.disk.is_full && rule::unwritten_end(part).is_some_and(|end| end <= offset);
+    // Keep the active segment if unwritten batches continue it, unless they are due too.
     if wanted == part.segments.count() && !rule::ends_active_segment(part) && !is_rest_due {
         wanted -= 1;
     }
-    // A restart could not go back to a checkpoint whose messages are gone.
+    // Remove only synced segments: a restart could not go back to a checkpoint whose messages are
+    // gone.
     let is_covered =
         |segment: &&Segment| !part.state.is_in_memory() || segment.next <= part.ledger.synced.next;
     let count = part

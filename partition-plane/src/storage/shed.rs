@@ -1,13 +1,15 @@
-//! Shedding fillers: a segment with gap batches for skipped offsets becomes the segments that a
-//! jump would have left.
+//! Splits a segment to remove gap batches that only stand for skipped offsets.
+//!
+//! The result is the layout that an offset jump leaves, in which an empty segment marks the gap and
+//! takes no space:
 //!
 //! ```text
-//!   [ head | filler | tail ]   ──►   [ head ] [ ] [ tail ]
+//!   [ head | gap batches | tail ]   ──►   [ head ] [ ] [ tail ]
 //! ```
 //!
-//! The tail is copied while the group goes on. Only for its last bytes and for the switch do the
-//! other writers wait. A start ends a segment that the ledger does not list where the next one
-//! begins, so every step leaves a whole chain, for earlier builds too.
+//! The tail is copied while the group keeps running. Other writers wait only for its last bytes and
+//! for the renames. A restart ends a segment that the segment manifest does not list where the next
+//! segment begins. So a crash at any step leaves a valid chain of segments, also for older builds.
 
 mod split;
 
@@ -20,29 +22,31 @@ use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 use crate::node::script::{Progress, Script};
 
-/// Ticks, at least, after which a group with a filler looks again whether it can shed it.
+/// The least time between two checks of whether a group with gap batches can begin a split.
 const LOOK_TICKS: u64 = 50;
-/// Ticks between an attempt that failed and the next.
+/// The delay after a failed attempt.
 const RETRY_TICKS: u64 = 6_000;
 
-/// What the other machines of the group are doing to its files.
+/// What the group's other state machines are doing to its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Files {
     Idle,
+    /// A flush, a sync round or a removal is in flight.
     Written,
-    /// They are being replaced, or closed for a stop.
+    /// The files are being replaced, or closed for a stop.
     Taken,
 }
 
-/// What a completion meant.
+/// The effect of a disk completion on a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shed {
     NotMine,
     Step,
-    /// Messages have moved: reads under way are void.
+    /// Messages have moved to another file, so the results of reads in flight are invalid.
     Moved,
 }
 
+/// Runs one split at a time for a group.
 #[derive(Default)]
 pub(crate) struct Shedder {
     job: Option<Box<Job>>,
@@ -52,21 +56,24 @@ pub(crate) struct Shedder {
 struct Job {
     split: Split,
     stage: Stage,
-    /// Steps whose failure ends the attempt, and the one under way.
+    /// The queued disk operations. A failure of any of them ends the attempt.
     steps: VecDeque<DiskOp>,
+    /// The token of the operation in flight.
     waiting: Option<u64>,
 }
 
 enum Stage {
+    /// The tail is copied in the background.
     Copying,
-    /// From here on the other writers wait.
+    /// The last bytes are copied. From here on the other writers wait.
     CopyingRest,
-    /// The ledger forgets the segment.
+    /// The segment is removed from the segment manifest.
     Unlisting,
-    /// The new segments get their names. There is no way back, and no need for space.
+    /// The new segments are renamed into place. This cannot be undone, and needs no free space.
     Naming(Script),
+    /// The old segment is truncated to its head.
     Cutting(Script),
-    /// It succeeded or failed, and the ledger may be behind.
+    /// The split has succeeded or failed. The segment manifest may be out of date.
     Ended,
 }
 
@@ -83,14 +90,15 @@ impl Shedder {
         self.wake(part) <= cx.now
     }
 
-    /// Whether no other machine may write.
+    /// Whether the group's other state machines must not write.
     pub(crate) fn holds_files(&self) -> bool {
         self.job
             .as_ref()
             .is_some_and(|job| !matches!(job.stage, Stage::Copying | Stage::Ended))
     }
 
-    /// Takes the next step; whether the ledger is to be written now.
+    /// Takes the next step. Returns whether a split has ended, so that the segment manifest must be
+    /// written now.
     pub(super) fn advance(&mut self, files: Files, part: &mut Partition, cx: &mut Context) -> bool {
         let may_copy = cx.peers.know_jumps && !cx.disk.is_full && files != Files::Taken;
         if self.job.is_none() {
@@ -170,13 +178,14 @@ impl Job {
             self.plan(files, part, cx);
         }
         let queue = match self.stage {
-            // Flushes shall not wait for it.
+            // Copy in a background queue, so that flushes do not wait for it.
             Stage::Copying => part.queues.spool(),
             _ => part.queues.files(),
         };
         self.waiting = self.steps.pop_front().map(|step| cx.submit(queue, step));
     }
 
+    /// Queues the next disk operations, and moves to the next stage when the current one is done.
     fn plan(&mut self, files: Files, part: &mut Partition, cx: &mut Context) {
         let chunk = cx.limits.read_chunk_bytes as u64;
         let left = self.split.bytes_left(part);

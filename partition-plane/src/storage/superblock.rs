@@ -1,10 +1,15 @@
-//! Where a group persists its views: in its own superblock or, while it is dormant, in its row of a
-//! shared file (see [`DormantViews`]; chapter 06 sections 2.2 and 3.3).
+//! Persists a group's view and log view, which a replica must not forget in a restart (chapter 06
+//! sections 2.2 and 3.3).
 //!
-//! A dormant group takes part in everything that needs no log: heartbeats, probes, elections of
-//! an empty log. What would put an operation into its log, or anything into its files, waits
-//! until folder, first segment and superblock are there and the row is removed. From the moment
-//! they are being made no view goes to the row, so that the superblock is never behind it.
+//! A group with files has its own superblock, and writes new views to the shared
+//! `views.superblocks` first. A dormant group has only a row in a shared file (see
+//! [`DormantViews`]).
+//!
+//! A dormant group takes part in everything that needs no log: heartbeats, probes, and elections
+//! with an empty log. Anything that would add an op to its log or write to its files waits until
+//! the folder, the first segment and the superblock exist and the row is removed. Once their
+//! creation has begun, no view is written to the row, so the superblock is never older than the
+//! row.
 
 use biplane_journal::{
     DiskCompletion, LoadedSuperblock, Persist, SuperblockFile, SuperblockRecord,
@@ -23,28 +28,33 @@ use crate::recovery::{self, Recovered, Views};
 /// Where the views are stored.
 #[derive(Debug)]
 enum Location {
-    /// In the row, with the views that were asked for last.
+    /// In the group's row of `dormant.superblocks`. This is the row that was last requested.
     Dormant(DormantViews),
-    /// The files are being made, with this record in the superblock.
+    /// The files are being created, with this record in the superblock.
     Creating(Box<(Script, SuperblockRecord)>),
-    /// The row is being removed.
+    /// The files exist, and the row is being removed.
     Releasing,
+    /// In the group's own superblock.
     Own,
 }
 
-/// The persisted views of one group, and the two positions that are stored with them.
+/// The persisted views of one group, and the offset frontier and checkpoint that are stored with
+/// them.
 pub(crate) struct Superblock {
     location: Location,
-    /// The tick from which the making of the files is late.
+    /// The tick from which the creation of the files counts as late.
     late_from: u64,
     file: SuperblockFile,
-    /// Asked for while the group moves to its own superblock.
+    /// A record that was requested while the group moves to its own superblock, and is written
+    /// afterwards.
     held: Option<SuperblockRecord>,
-    /// Views that the shared file has, or will have, and the superblock has not been asked for.
+    /// The views that went to `views.superblocks`, and have not been submitted to the superblock
+    /// yet.
     views: Option<Views>,
-    /// Lower bound of the next offset that survives an empty partition (chapter 06 section 16.3).
+    /// A lower bound on the next offset. It keeps offsets from being reused when the partition has
+    /// no segments (chapter 06 section 16.3).
     frontier: u64,
-    /// Op whose effect, with all below it, is in synced files: where a restart begins to apply.
+    /// The op up to which all effects are in synced files. A restart applies the log from here.
     checkpoint: Op,
 }
 
@@ -72,7 +82,7 @@ impl Superblock {
         while_busy(is_failing || self.file.failures() > 0).min(self.late_from())
     }
 
-    /// The tick from which the group has waited too long for its first files.
+    /// Returns the tick from which the group has waited too long for its first files.
     pub(crate) fn late_from(&self) -> u64 {
         match self.location {
             Location::Creating(_) | Location::Releasing => self.late_from,
@@ -80,7 +90,7 @@ impl Superblock {
         }
     }
 
-    /// Whether the group has files and no row.
+    /// Whether the group has its own files, and no row in `dormant.superblocks`.
     pub(crate) fn has_files(&self) -> bool {
         matches!(self.location, Location::Own)
     }
@@ -89,7 +99,7 @@ impl Superblock {
         matches!(self.location, Location::Dormant(_))
     }
 
-    /// Whether no write of the group's own superblock is under way.
+    /// Whether no write of the group's own superblock is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.file.is_idle()
     }
@@ -102,12 +112,12 @@ impl Superblock {
         self.checkpoint
     }
 
-    /// The next write records `op` as the checkpoint, unless that is further already.
+    /// Makes the next write record `op` as the checkpoint, unless the checkpoint is already higher.
     pub(super) fn advance_checkpoint(&mut self, op: Op) {
         self.checkpoint = self.checkpoint.max(op);
     }
 
-    /// What recovery would load now.
+    /// Returns the superblock that recovery would load now.
     pub(crate) fn durable(&self) -> LoadedSuperblock {
         LoadedSuperblock {
             record: self.file.durable().copied(),
@@ -115,7 +125,7 @@ impl Superblock {
         }
     }
 
-    /// What was asked for last, wherever it is stored.
+    /// Returns the record that was requested last, wherever it is stored.
     pub(crate) fn latest(&self) -> Option<SuperblockRecord> {
         match &self.location {
             Location::Creating(creating) => self.held.or(Some(creating.1)),
@@ -145,8 +155,8 @@ impl Superblock {
         }
     }
 
-    /// Persists view, log view and commit point. `true` when they went to the shared file, and
-    /// [`Self::write_shared_views`] has to follow within the sync delay.
+    /// Persists the view, the log view and the commit point. Returns `true` if they went to the
+    /// shared file, in which case [`Self::write_shared_views`] must follow within the sync delay.
     pub(crate) fn persist_view(
         &mut self,
         views: (View, View, Op),
@@ -154,13 +164,15 @@ impl Superblock {
         cx: &mut Context,
     ) -> bool {
         let mut record = self.record(views, part, cx);
-        // The replica will rely on what `record_commit` has under way.
+        // Do not lower a commit point that `record_commit` has submitted: the replica will rely on
+        // it.
         if let Some(latest) = self.latest().filter(|_| part.state.is_persisted())
             && (latest.view, latest.log_view) == (record.view, record.log_view)
         {
             record.commit_max = record.commit_max.max(latest.commit_max);
         }
-        // A file that the host never let the plane read must not be replaced.
+        // If the host never let the plane read the shared file, a write would replace rows that it
+        // has not seen.
         let is_shared = cx.files.is_loaded() && self.has_files();
         if is_shared {
             let views = Views::of(part.spec.created_revision, &record);
@@ -171,8 +183,8 @@ impl Superblock {
         is_shared
     }
 
-    /// Records in the shared file that the applied `op` is committed; `false` if that cannot be
-    /// said of the log that a start would find.
+    /// Records in the shared file that the applied `op` is committed. Returns `false` if that might
+    /// be untrue of the log that a restart would find, as during a view change.
     pub(super) fn record_commit(&mut self, op: Op, part: &Partition, cx: &mut Context) -> bool {
         let Some(latest) = self.latest() else {
             return false;
@@ -195,14 +207,14 @@ impl Superblock {
         true
     }
 
-    /// Brings the superblock up to date with the shared file.
+    /// Copies the views in the shared file to the group's own superblock.
     pub(crate) fn write_shared_views(&mut self, part: &mut Partition, cx: &mut Context) {
         if self.views.is_some() {
             self.write(self.frontier, part, cx);
         }
     }
 
-    /// Writes `frontier` and the checkpoint, with the views that are asked for at present.
+    /// Writes `frontier` and the checkpoint, with the views that were requested last.
     pub(crate) fn write(&mut self, frontier: u64, part: &mut Partition, cx: &mut Context) {
         let status = part.replica.status();
         let views = match self.newest_in_file() {
@@ -230,7 +242,7 @@ impl Superblock {
         }
     }
 
-    /// A completion of the superblock's queue; the record that is durable by it.
+    /// Handles a completion of the superblock's queue. Returns the record that has become durable.
     pub(crate) fn on_write(
         &mut self,
         done: &DiskCompletion,
@@ -241,7 +253,7 @@ impl Superblock {
         durable
     }
 
-    /// Starts to make the files of a dormant group, which has seen purge `generation`.
+    /// Starts to create the files of a dormant group whose purge generation is `generation`.
     pub(crate) fn create_files(&mut self, generation: u64, part: &Partition, cx: &mut Context) {
         let Location::Dormant(row) = self.location else {
             return;
@@ -255,7 +267,8 @@ impl Superblock {
             generation,
             row.revision,
         ));
-        // Their names are durable with the superblock's, in whose folder they are.
+        // These need no sync: writing the superblock syncs their folder, which makes their names
+        // durable.
         let create = |path| paths::write(path, 0, Vec::new(), false);
         steps.extend(part.paths.segment(0).map(create));
         steps.push(ledger::create(&part.paths));
@@ -270,7 +283,8 @@ impl Superblock {
         self.late_from = cx.now + u64::from(cx.timers.heartbeat);
     }
 
-    /// A completion of the files' queue.
+    /// Handles a completion of the files queue. Once the files exist, requests the removal of the
+    /// row.
     pub(crate) fn on_file(&mut self, done: &DiskCompletion, part: &Partition, cx: &mut Context) {
         if let Location::Creating(creating) = &mut self.location
             && creating.0.complete(done, "creating a partition", cx) == Progress::Done
@@ -286,7 +300,8 @@ impl Superblock {
         }
     }
 
-    /// The removal of the row is durable; whether the group has its own superblock by that.
+    /// Handles the durable removal of the row. Returns whether the group has now moved to its own
+    /// superblock.
     pub(crate) fn on_row_removed(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
         if !matches!(self.location, Location::Releasing) {
             return false;
@@ -298,7 +313,7 @@ impl Superblock {
         true
     }
 
-    /// Retries what failed.
+    /// Retries the failed disk operations.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         if let Location::Creating(creating) = &mut self.location {
             creating.0.tick(cx);

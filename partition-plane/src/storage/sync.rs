@@ -1,8 +1,9 @@
-//! Syncing in the background what was written, and recording it in the ledger.
+//! Runs a partition's *sync rounds*: syncs the written files in the background, and then records in
+//! the segment manifest (`segments.end`, `segments.table`) how far they are durable.
 //!
-//! No reply waits for it. It bounds what a loss of power on all nodes can take from a `replicated`
-//! topic, and what the next start has to read. Its syncs run in background queues: flushes
-//! behind them would be late, and a late flush stops the acknowledgements of the whole node.
+//! No reply waits for a round. Rounds bound what a `replicated` topic loses if all nodes lose
+//! power, and how much the next start has to read. Their syncs use background queues: a flush
+//! queued behind them would be late, and a late flush stops the acknowledgements of the whole node.
 
 use std::collections::BTreeSet;
 
@@ -22,15 +23,15 @@ use crate::node::arrears::earlier;
 use crate::node::context::{Context, NEVER};
 use crate::node::queues;
 
-/// Bytes behind the recorded end at which a round begins without waiting for the sync delay.
+/// The flushed bytes at which a round begins without waiting for the sync delay.
 const ROUND_BYTES: u64 = 64 << 20;
-/// Ticks over which the rounds that are due together begin, so that no tick has thousands.
+/// Rounds that are due together are spread over this time, so that no tick starts thousands.
 const SPREAD_TICKS: u64 = 4;
 
 /// Acknowledged data that is written and not synced.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Unsynced {
-    /// The tick at which the oldest was applied.
+    /// The tick at which the oldest of that data was applied.
     pub(super) since: Option<u64>,
     pub(super) bytes: u64,
 }
@@ -44,7 +45,7 @@ impl Unsynced {
     }
 }
 
-/// How far the files had followed the log when a round began.
+/// The op that the files had reached when a round began.
 #[derive(Debug, Clone, Copy)]
 struct Reach {
     view: View,
@@ -53,57 +54,58 @@ struct Reach {
 }
 
 impl Reach {
-    /// In another view, or after an install, the same number may name another op.
+    /// Whether the round covers `op`. In another view, or after an install, the same number may
+    /// name another op.
     fn includes(self, op: Op, part: &Partition) -> bool {
         (self.view, self.epoch) == (part.replica.view(), part.ledger.epoch) && self.op >= op
     }
 }
 
-/// Files that were written and not synced since.
+/// Tracks a partition's unsynced files, and runs one sync round at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Syncer {
-    /// Tick at which they are synced.
+    /// The tick at which the next round begins.
     due: Option<u64>,
-    /// Bytes of segments among them.
+    /// Bytes flushed to the segments since the last round began.
     bytes: u64,
-    /// What the next round has to make durable.
+    /// The acknowledged data that the next round has to make durable.
     owed: Unsynced,
-    /// The end file is behind.
+    /// Whether the segments have changed, so that `segments.end` is out of date.
     has_segment: bool,
     offsets: BTreeSet<ConsumerKey>,
     table: TableWriter,
     anchor: Anchor,
     round: Option<Box<Round>>,
-    /// The numbers of the last round that has begun, and of the last that has succeeded.
+    /// The numbers of the last round that has begun, and of the last one that has succeeded.
     begun: u64,
     closed: u64,
-    /// Of the last round that has succeeded.
+    /// The op that the last successful round has made durable.
     durable: Option<Reach>,
     backoff: Backoff,
-    /// The node is about to stop: nothing waits for its tick.
+    /// Whether the node is about to stop, so that rounds begin without their delay.
     is_forced: bool,
 }
 
-/// One round: rewrite if need be, sync, sync the checkpoint, record.
+/// One sync round. It goes through the stages in the order of [`Stage`].
 #[derive(Debug)]
 struct Round {
     stage: Stage,
-    /// Where the bytes that are being read for a rewrite begin.
+    /// The file position of the bytes that are being read for a rewrite.
     position: u64,
     reach: Reach,
     waiting: Vec<u64>,
     has_failed: bool,
-    /// The active segment when the round began, if the end file is behind.
+    /// The active segment when the round began, if `segments.end` is out of date.
     end: Option<Segment>,
     end_sum: Option<u64>,
-    /// The table of that moment and its fingerprint, if the file is behind.
+    /// The encoded segment table at that time and its fingerprint, if its file is out of date.
     table: Option<(Vec<u8>, u64)>,
-    /// The checkpoint of that moment, if its file is to be replaced.
+    /// The encoded checkpoint at that time, if the round replaces the checkpoint file.
     checkpoint: Option<Vec<u8>>,
-    /// Its op, if the end file is behind.
+    /// The op of that checkpoint, if `segments.end` does not record it yet.
     checkpoint_op: Option<Op>,
-    /// Only that op changes in the end file. A later round syncs it, so that a steady stream of
-    /// consumer offsets pays no further sync.
+    /// Whether only that op changes in `segments.end`. A later round then syncs the file, so that a
+    /// steady stream of consumer offsets costs no additional sync.
     defers_end_sync: bool,
     offsets: BTreeSet<ConsumerKey>,
     owed: Unsynced,
@@ -111,15 +113,19 @@ struct Round {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The bytes of this segment are read and written again, from this position on.
+    /// After a failed sync, the unsynced bytes are read and written again. The fields are the start
+    /// offset of a segment and the position at which to continue.
     Rewriting(u64, u64),
+    /// Segments, indexes, offset files and their folders are synced.
     Syncing,
+    /// The checkpoint file is synced, after the messages that it describes.
     Checkpointing,
-    /// The successor of the table is written under another name.
+    /// The new segment table is written under a temporary name.
     Drafting,
-    /// The end file gets the write with this sequence number, if it is behind.
+    /// The table is renamed, and `segments.end` is written, with this sequence number if the
+    /// segments have changed.
     Recording(Option<u64>),
-    /// That write and the name of the table are synced.
+    /// That write and the table's new name are synced.
     Closing(Option<u64>),
 }
 
@@ -146,7 +152,8 @@ impl Syncer {
         self.is_forced && (self.due.is_some() || is_busy)
     }
 
-    /// The segments changed, or the file of a consumer offset was written.
+    /// Schedules a round after a write of the file of consumer `offset`, or with `None` after a
+    /// change of the segments.
     pub(crate) fn note(&mut self, offset: Option<ConsumerKey>, part: &Partition, cx: &Context) {
         self.has_segment |= offset.is_none();
         if !part.spec.options.needs_prepare_log() {
@@ -155,14 +162,15 @@ impl Syncer {
         self.schedule(part, cx);
     }
 
-    /// A consumer offset has reached a file.
+    /// Counts a written consumer offset as unsynced data, unless its write was synced.
     pub(crate) fn owe_offset(&mut self, part: &Partition, cx: &Context) {
         if !part.spec.options.needs_prepare_log() {
             self.owed.since.get_or_insert(cx.now);
         }
     }
 
-    /// A flush has added to the segments.
+    /// Schedules a round after a flush, at once if the partition or the node has much unsynced
+    /// data.
     pub(crate) fn note_flush(&mut self, written: Unsynced, part: &Partition, cx: &Context) {
         self.note(None, part, cx);
         self.bytes += written.bytes;
@@ -176,30 +184,32 @@ impl Syncer {
         }
     }
 
+    /// Returns the acknowledged data that a power cut could still lose.
     pub(super) fn unsynced(&self) -> Unsynced {
-        // A power cut takes nothing for want of the end file.
+        // In the last stage the data is durable, even though `segments.end` does not say so yet.
         let owes = |round: &&Round| !matches!(round.stage, Stage::Closing(_));
         let running = self.round.as_deref().filter(owes).map(|round| round.owed);
         self.owed.plus(running.unwrap_or_default())
     }
 
-    /// The owed bytes of the round that is under way.
+    /// Returns the bytes of acknowledged messages that the running round is syncing.
     pub(super) fn syncing_bytes(&self) -> u64 {
         self.round.as_ref().map_or(0, |round| round.owed.bytes)
     }
 
-    /// The segments are synced and recorded without delay.
+    /// Schedules a round that syncs and records the segments without delay.
     pub(crate) fn hasten(&mut self, cx: &Context) {
         (self.has_segment, self.due) = (true, Some(cx.now));
     }
 
-    /// Hastens a round; the number of the first one that covers what is written now.
+    /// Schedules a round now. Returns the number of the first round that covers what is written.
     pub(super) fn ask_for_round(&mut self, cx: &Context) -> u64 {
         self.hasten(cx);
         self.begun + 1
     }
 
-    /// The same for a round at the usual time, which shares its syncs with other groups.
+    /// Like [`Self::request_round_now`], but at the usual time, which shares syncs with other
+    /// groups.
     pub(super) fn schedule_round(&mut self, part: &Partition, cx: &Context) -> u64 {
         self.schedule(part, cx);
         self.begun + 1
@@ -209,13 +219,13 @@ impl Syncer {
         self.closed >= round
     }
 
-    /// Whether the effect of `op`, which is written, is synced too.
+    /// Whether the effect of `op`, which must be written already, is synced too.
     pub(super) fn has_synced(&self, op: Op, part: &Partition) -> bool {
         let owes_nothing = self.due.is_none() && self.round.is_none();
         owes_nothing || self.durable.is_some_and(|reach| reach.includes(op, part))
     }
 
-    /// Hastens a round for `op`, which is written, unless the round under way covers it.
+    /// Schedules a round now for the written `op`, unless the running round covers it.
     pub(super) fn hasten_for(&mut self, op: Op, part: &Partition, cx: &Context) {
         let running = self.round.as_ref();
         if !running.is_some_and(|round| round.reach.includes(op, part)) {
@@ -223,13 +233,14 @@ impl Syncer {
         }
     }
 
-    /// Rounds in a row that had to be repeated.
+    /// Returns the number of consecutive rounds that had to be repeated.
     pub(super) fn failures(&self) -> u32 {
         self.backoff.failures()
     }
 
-    /// In the second quarter of the delay, which leaves the round half of it. The groups of a node
-    /// choose among the same few ticks, so that their rounds can share syncs.
+    /// Schedules a round in the second quarter of the sync delay, which leaves it half of the delay
+    /// to finish. All groups of a node choose among the same few ticks, so that they can share
+    /// syncs.
     pub(crate) fn schedule(&mut self, part: &Partition, cx: &Context) {
         let quarter = (cx.options.sync_delay_ticks / 4).max(1);
         let common = cx.now.saturating_add(quarter).next_multiple_of(quarter);
@@ -237,7 +248,8 @@ impl Syncer {
             .get_or_insert(common + part.jitter(SPREAD_TICKS.min(quarter)));
     }
 
-    /// Starts a round if it is due, or if the node stops and everything is written.
+    /// Starts a round if one is due, or if the node is stopping and everything is written. Returns
+    /// whether it did.
     pub(super) fn start(
         &mut self,
         part: &mut Partition,
@@ -268,7 +280,8 @@ impl Syncer {
         };
         let is_put_off = !is_stopping && self.owed.bytes > 0 && checkpoints.may_grow(part, cx);
         if is_put_off {
-            // A round without new messages replaces the file, so an idle partition's is short.
+            // A round without new messages will replace the checkpoint file, so that an idle
+            // partition has a short one.
             self.schedule(part, cx);
         }
         let has_segment = std::mem::take(&mut self.has_segment);
@@ -307,7 +320,8 @@ impl Syncer {
         true
     }
 
-    /// A completion that may belong to the round. While `is_locked` no file may be written.
+    /// Handles a disk completion, and returns whether it belongs to the round. While `is_locked`,
+    /// no file may be written, so the round is repeated later.
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,
@@ -324,8 +338,9 @@ impl Syncer {
             return false;
         }
         match &done.result {
+            // A failed draft of the checkpoint file leaves the old file valid.
             Err(_) if round.stage == Stage::Checkpointing && !checkpoints.is_broken() => {}
-            // A file that is gone was purged, replaced or deleted meanwhile.
+            // A missing file is no failure: it was purged, replaced or deleted meanwhile.
             Err(error) if error.kind != DiskErrorKind::NotFound => {
                 if self.backoff.failures().saturating_add(1).is_power_of_two() {
                     tracing::warn!(group = %part.id(), %error, "background sync failed");
@@ -353,7 +368,7 @@ impl Syncer {
                     return self.round = Some(round);
                 }
             }
-            // The sync of a flush may have been given the error in place of this round's.
+            // A failed sync is reported only once, so a flush may have received this round's error.
             let is_void = round.reach.epoch != part.ledger.epoch || part.ledger.needs_rewrite;
             let lacks_checkpoint = matches!(round.stage, Stage::Checkpointing | Stage::Drafting)
                 && checkpoints.is_broken();
@@ -364,11 +379,11 @@ impl Syncer {
                 Stage::Rewriting(start, position) => round.rewrite(start, position, part, cx),
                 Stage::Syncing => {
                     round.stage = Stage::Checkpointing;
-                    // The disk has taken them. Counted until the round closes, they would make
-                    // it seem slower than it is. Their age still counts.
+                    // The messages are synced now. Counting their bytes until the round ends would
+                    // make the disk seem slower than it is. Their age still counts.
                     round.owed.bytes = 0;
                     round.waiting = checkpoints.begin_sync(round.checkpoint.take(), part, cx);
-                    // That sync may be given the error in place of this round's.
+                    // Wait for a running early sync too: it may receive this round's error.
                     round.waiting.extend(self.anchor.token());
                 }
                 Stage::Checkpointing => round.draft(part, cx),
@@ -390,6 +405,7 @@ impl Syncer {
         }
     }
 
+    /// Returns the work of a failed round to the next one, which begins after a backoff.
     fn repeat(&mut self, round: &Round, part: &mut Partition, cx: &Context) {
         if round.reach.epoch == part.ledger.epoch {
             part.ledger.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
@@ -397,7 +413,7 @@ impl Syncer {
                 // No table has this fingerprint: the rename may or may not have happened.
                 part.ledger.table = u64::MAX;
             }
-            // Their files are written again, and synced by the round after that.
+            // The offset files are written again, and synced by the round after that.
             for key in round.offsets.iter().filter(|_| round.is_of_data()) {
                 part.state.offsets.mark_dirty(*key);
             }
@@ -409,12 +425,14 @@ impl Syncer {
 }
 
 impl Round {
-    /// Whether a failure now leaves messages or consumer offsets in doubt.
+    /// Whether a failure in this stage makes it uncertain that messages or offsets are on disk.
     fn is_of_data(&self) -> bool {
         matches!(self.stage, Stage::Rewriting(..) | Stage::Syncing)
     }
 
-    /// Reads the next unsynced bytes from `position` of segment `start` on, or begins to sync.
+    /// Reads the next unsynced bytes from `position` of segment `start` on, or begins to sync if
+    /// none are left. After a failed sync the kernel may drop the bytes and report the next sync as
+    /// a success, so they must be written again.
     fn rewrite(&mut self, start: u64, position: u64, part: &mut Partition, cx: &mut Context) {
         let last = self.end.as_ref().map_or(0, |end| end.start);
         let segments = part.segments.iter();
@@ -429,7 +447,8 @@ impl Round {
                 .saturating_sub(offset)
                 .min(cx.limits.read_chunk_bytes as u64);
             if len > 0 {
-                // What comes back may be what the disk had before.
+                // The read may return the disk's old content, so the segment must be verified
+                // later.
                 part.faults.unchecked.insert(start_of);
                 self.stage = Stage::Rewriting(start_of, offset + len);
                 self.position = offset;
@@ -463,12 +482,12 @@ impl Round {
             let first = ledger.synced.start.min(ledger.indexed_below);
             for segment in recent.take_while(|segment| segment.start >= first) {
                 let [log, index] = part.paths.segment(segment.start);
-                // In one queue: large syncs side by side would fill the device's queue.
+                // Use one queue: large syncs in parallel would fill the device's queue.
                 if is_dirty && !ledger.unsynced(segment).is_empty() {
                     let sync = DiskOp::Sync { path: log };
                     self.waiting.push(cx.submit(part.queues.spool(), sync));
                 }
-                // The index of the active segment is rebuilt if a power cut takes it.
+                // The active segment's index needs no sync: a restart rebuilds it if it is lost.
                 files.extend((segment.start < end.start).then_some(index));
             }
             folders.extend((ledger.named != Some(end.start)).then(|| part.paths.dir().clone()));
@@ -514,15 +533,17 @@ impl Round {
             ledger.synced = end;
             ledger.synced_sum = self.end_sum;
         }
-        // Where flushes sync one slot, an unsynced write in the other would leave no witness.
-        // A single node otherwise never syncs the file, which must know of every sealed segment.
+        // Where flushes sync one slot of `segments.end`, an unsynced write of the other would leave
+        // no durable record. A single node otherwise never syncs the file, which must know of every
+        // sealed segment.
         let is_new_table = self.table.is_some() && !cx.is_replicated();
         let write = part.write_end(part.witnesses_flushes(cx) || is_new_table, cx);
         self.stage = Stage::Recording(Some(part.ledger.sequence));
         self.waiting.push(cx.submit(part.queues.files(), write));
     }
 
-    /// A cluster cuts at a defect behind the durable record, and loses the good batches after it.
+    /// Syncs what `record` has written. A restarting replica truncates at any defect after the
+    /// durable end, and so would lose the good batches that follow the defect.
     fn close(&mut self, sequence: Option<u64>, part: &Partition, cx: &mut Context) {
         self.stage = Stage::Closing(sequence);
         if self.table.is_some() || part.ledger.lacks_end {

@@ -1,7 +1,7 @@
-//! When a background sync replaces the table of segments, whose size follows the history.
+//! Decides when a sync round replaces `segments.table`, which grows with the number of segments.
 //!
-//! A table that lacks the newest segments only makes the start after a crash read those. So a large
-//! one waits until it is worth its bytes.
+//! If the table lacks the newest segments, a restart after a crash only has to read those segments.
+//! So the rewrite of a large table waits until it is worth its cost.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_wire::xxh3;
@@ -11,34 +11,37 @@ use crate::format::paths::{self, Paths};
 use crate::format::removal;
 use crate::log::partition::Partition;
 
-/// A start removes it. An install may use `segments.table.tmp` at the same time.
+/// The temporary name of a new table. A restart removes a leftover one. An install may use
+/// `segments.table.tmp` at the same time.
 const DRAFT_FILE: &str = "segments.table.draft.tmp";
 
-/// A table below this size, about 3,000 segments, follows every change.
+/// A table below this size, about 3,000 segments, is rewritten after every change.
 const LARGE_BYTES: u64 = 256 << 10;
-/// A larger one waits for so many times its size in messages, or for so many ticks.
+/// A larger table waits until this many times its size has been flushed, or for `WAIT_TICKS`.
 const FLUSHED_FACTOR: u64 = 8;
 const WAIT_TICKS: u64 = 6_000;
 
-/// What a round does about the table.
+/// What a sync round does with the table.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
+    /// The file is up to date.
     Current,
-    /// Another round has to follow.
+    /// The rewrite is postponed, so another round must follow.
     Later,
-    /// With these bytes, which have that fingerprint.
+    /// The round writes these bytes, which have this fingerprint.
     Replace(Vec<u8>, u64),
 }
 
-/// What the last encoded table was made from.
+/// Remembers the inputs of the last encoded table, so that an unchanged one is not encoded again.
 #[derive(Debug, Default)]
 pub(super) struct TableWriter {
-    /// Its fingerprint, the ledger's epoch, and the hash of all but its segments.
+    /// The table's fingerprint, the manifest's epoch, and the hash of the table without its
+    /// segments.
     basis: Option<[u64; 3]>,
     changes: u64,
     bytes: u64,
     at_tick: u64,
-    /// Bytes of messages since then.
+    /// The bytes of messages flushed since `at_tick`.
     flushed: u64,
 }
 
@@ -47,6 +50,8 @@ impl TableWriter {
         self.flushed += bytes;
     }
 
+    /// Decides whether the round that begins now rewrites the table. Only a change to the list of
+    /// segments can be postponed.
     pub(super) fn judge(&mut self, part: &Partition, is_stopping: bool, now: u64) -> Verdict {
         let revision = part.spec.created_revision;
         let notes = xxh3(&part.table_notes().encode(revision));
@@ -78,7 +83,8 @@ impl TableWriter {
     }
 }
 
-/// Writes and syncs the successor of the table. No flush has to wait for these steps.
+/// Returns the operations that write and sync the new table under its temporary name. No flush has
+/// to wait for them.
 pub(super) fn draft(bytes: Vec<u8>, paths: &Paths) -> [DiskOp; 2] {
     let path = paths.file(DRAFT_FILE);
     [

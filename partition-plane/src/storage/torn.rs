@@ -1,5 +1,8 @@
-//! Removing the segments that a start has set aside behind a torn write, once the replica has
-//! synced a message at each of their offsets again. Otherwise they would outlive their topic.
+//! Removes quarantined segments that peers have made redundant.
+//!
+//! When a restart finds a torn write, it moves the later segments into a quarantine folder. Once
+//! the replica has synced a message at each of their offsets again, the folder is removed.
+//! Otherwise it would outlive its topic.
 
 use std::ops::Range;
 
@@ -11,18 +14,18 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::recovery::fenced::{self, TornFolder};
 
-/// The torn folders of one group.
+/// The quarantine folders of one group that may still become redundant.
 #[derive(Debug, Default)]
 pub(crate) struct TornFolders {
     waiting: Vec<TornFolder>,
-    /// With the token of each removal.
+    /// The removals in flight, each with its token.
     removing: Vec<(u64, DiskPath)>,
 }
 
 impl TornFolders {
     pub(crate) fn new(mut waiting: Vec<TornFolder>, cx: &Context) -> Self {
         if !cx.is_replicated() {
-            // No peer brings these messages back.
+            // A single node has no peer that could send these messages again.
             for folder in waiting.drain(..) {
                 fenced::log_kept(&folder.path);
             }
@@ -40,10 +43,10 @@ impl TornFolders {
         !self.waiting.is_empty()
     }
 
-    /// Decides on the folders whose offsets the synced segments have passed. The caller knows that
-    /// those segments are the group's.
+    /// Removes or keeps each folder whose offsets the synced segments have passed. The caller must
+    /// have verified that those segments agree with the group.
     pub(crate) fn advance(&mut self, part: &Partition, cx: &mut Context) {
-        // Without jumps, other messages may have taken the offsets of lost ones.
+        // Without offset jumps, other messages may have reused the offsets of lost ones.
         if !cx.peers.know_jumps || part.faults.is_damaged() {
             return;
         }
@@ -63,7 +66,8 @@ impl TornFolders {
         }
     }
 
-    /// A completion that may be of a removal. The next start repeats one that has failed.
+    /// Handles a disk completion that may belong to a removal. The next start repeats a failed
+    /// removal.
     pub(crate) fn complete(&mut self, done: &DiskCompletion) {
         let is_answered = |(token, _): &mut (u64, DiskPath)| *token == done.token;
         for (_, path) in self.removing.extract_if(.., is_answered) {
@@ -75,6 +79,7 @@ impl TornFolders {
     }
 }
 
+/// Whether the partition has a message at each of these offsets, with no gap among them.
 fn has_messages(offsets: &Range<u64>, part: &Partition) -> bool {
     let filled = part.segments.gap_runs.iter().map(|run| run.offsets.clone());
     let mut gaps = part.gaps().chain(filled);

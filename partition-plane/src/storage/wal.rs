@@ -1,5 +1,9 @@
-//! The prepare log of a topic with a persisted policy: every prepare is on disk before this replica
-//! acknowledges it (chapter 06 sections 3.3 and 7.2).
+//! Drives the prepare log of a partition whose topic has a `persisted` policy: every prepare is on
+//! disk before this replica acknowledges it (chapter 06 sections 3.3 and 7.2).
+//!
+//! The journal crate implements the log. This file connects it to the replica, and takes the
+//! checkpoints that let the log *drain*, that is, drop the prepares whose effects are in synced
+//! files.
 
 mod tidying;
 
@@ -18,25 +22,26 @@ use crate::node::context::{Context, while_busy};
 use crate::node::io::Output;
 use crate::node::reasons::Halt;
 
-/// At least what a record of the log has beside its frame.
+/// An upper bound on the bytes that a record of the log needs in addition to its frame.
 const RECORD_OVERHEAD: u64 = 64;
 
-/// The prepare log, if the group has one, and how far it may forget.
+/// The prepare log of a group, if it has one, and the progress of its checkpoints.
 pub(crate) struct PrepareLog {
     wal: Option<Wal>,
-    /// Op through which the log was last drained.
+    /// The op through which the log was last drained.
     drained: Op,
     tidying: Tidying,
     early: Option<Early>,
 }
 
-/// A checkpoint on its way, of a log that is not half full.
+/// A checkpoint in progress that compaction has started before the log is half full.
 #[derive(Debug, Clone, Copy)]
 struct Early {
     motive: Motive,
     mark: Mark,
-    /// The background round that records its messages as synced. Behind that record a start cuts
-    /// at a defect, and counts on the log for the rest.
+    /// The sync round that records the checkpoint's messages as synced. The checkpoint waits for
+    /// it: a restart truncates the segments at a defect after the recorded end, and needs the log
+    /// for the rest.
     round: u64,
 }
 
@@ -55,7 +60,7 @@ impl PrepareLog {
         while_busy(self.needs_tick()).min(self.tidying.wake())
     }
 
-    /// Bytes of memory that a checkpoint would free.
+    /// Returns the bytes of memory that a checkpoint would free.
     pub(crate) fn memory(&self, part: &Partition) -> usize {
         self.wal
             .as_ref()
@@ -70,18 +75,18 @@ impl PrepareLog {
         self.wal.as_ref().is_some_and(Wal::needs_tick)
     }
 
-    /// What the disk has no space for, while the log waits for some.
+    /// Returns the failed request while the log waits for free disk space.
     pub(crate) fn no_room(&self) -> Option<&DiskError> {
         self.wal.as_ref().and_then(Wal::no_room)
     }
 
-    /// Whether another file may say that `op` is applied. A restart takes the record at that op
-    /// for its name, so one that was replaced has to be off the disk first.
+    /// Whether another file may record `op` as applied. A restart assumes that the log's record at
+    /// that op is the applied one, so a replaced record must have left the disk first.
     pub(crate) fn may_restart_at(&self, op: Op) -> bool {
         !self.wal.as_ref().is_some_and(|wal| wal.is_outdated(op)) || vsr::mutated!(StaleRecordNames)
     }
 
-    /// What admission must know of it.
+    /// Returns the limits of the log that the admission of a request must check.
     pub(crate) fn space(&self, cx: &Context) -> Option<LogSpace> {
         self.wal.as_ref().map(|wal| LogSpace {
             frame_bytes_max: cx.limits.wal_prepare_bytes_max,
@@ -89,8 +94,10 @@ impl PrepareLog {
         })
     }
 
-    /// Whether the log can take a prepare. What stands above a hole leaves space for what fills
-    /// it: nothing is applied before, and nothing leaves the log.
+    /// Whether the log has capacity for a prepare.
+    ///
+    /// A prepare above a hole must leave capacity for the prepare that fills the hole. Until the
+    /// hole is filled nothing is applied, so nothing leaves the log.
     pub(crate) fn fits(&self, prepare: &PrepareHeader, part: &Partition, cx: &Context) -> bool {
         let Some(space) = self.space(cx) else {
             return true;
@@ -109,7 +116,7 @@ impl PrepareLog {
         next == prepare.op() && space.free_bytes >= size
     }
 
-    /// Calls the log, and forwards what it says to the disk and the replica.
+    /// Calls the log, and forwards its outputs to the disk and the replica.
     fn call<T>(
         &mut self,
         part: &mut Partition,
@@ -141,7 +148,7 @@ impl PrepareLog {
         let result = self.call(part, cx, |wal, out| wal.append(prepare, out));
         match result.expect("only groups with a prepare log ask for durable operations") {
             Ok(_) => {}
-            // A checkpoint covers it: its effect is in files that are synced.
+            // A checkpoint covers the op, so its effect is already in synced files.
             Err(AppendRefusal::Drained) => part.step(vsr::Input::Appended { op, checksum }, cx),
             Err(_) => part.step(vsr::Input::AppendFailed { op, checksum }, cx),
         }
@@ -163,13 +170,14 @@ impl PrepareLog {
             .is_some_and(|wal| wal.free_bytes() < cx.limits.wal_bytes_max / 2)
     }
 
-    /// The superblock has `checkpoint`.
+    /// Drains the log up to `checkpoint`, which must be durable in the superblock.
     pub(crate) fn drain(&mut self, checkpoint: Op, part: &mut Partition, cx: &mut Context) {
         let early = self.early.take_if(|early| early.mark.op <= checkpoint);
         if let Some(wal) = &self.wal
             && (checkpoint > self.drained || early.is_some())
         {
             self.drained = checkpoint;
+            // The file is rewritten only if it has at least `dead_min` bytes of drained records.
             let usual = cx.limits.wal_bytes_max / 4;
             let mut dead_min = early.map_or(usual, |early| {
                 self.tidying.finish(early.motive, early.mark, wal, part)
@@ -180,7 +188,8 @@ impl PrepareLog {
             self.call(part, cx, |wal, out| {
                 wal.drain_with(checkpoint, dead_min, out)
             });
-            // The log never completes an append that it drains; the synced files have its effect.
+            // The log never completes an append that it drains. The synced files have its effect,
+            // so report it as durable here.
             let log = part.replica.log();
             let headers = log.iter().map(Message::header::<PrepareHeader>);
             let drained = headers.take_while(|it| it.op() < checkpoint);
@@ -191,7 +200,8 @@ impl PrepareLog {
             for (op, checksum) in unfinished {
                 part.step(vsr::Input::Appended { op, checksum }, cx);
             }
-            // The prepare at which a start has begun was never resident, so no eviction takes it.
+            // The prepare from which the replica restarted was never in the partition's cache, so
+            // normal eviction would miss it.
             if let Some(oldest) = part.state.resident.front()
                 && let Some(below) = oldest.op.min(checkpoint).previous()
             {
@@ -200,8 +210,8 @@ impl PrepareLog {
         }
     }
 
-    /// A transfer brought this replica to an op: the log goes on from its prepare. `false` when it
-    /// cannot yet, and this has to be called again.
+    /// Continues the log from `prepare`, to which a state transfer has brought this replica.
+    /// Returns `false` if that is not possible yet, and the caller must try again.
     pub(crate) fn restart_at(
         &mut self,
         prepare: Message,
@@ -210,7 +220,8 @@ impl PrepareLog {
         cx: &mut Context,
     ) -> bool {
         let op = prepare.header::<PrepareHeader>().op();
-        // A log that has failed stops the group; one that is full has no record of this op.
+        // The result does not matter: a failed log stops the group, and a full one has no record of
+        // this op.
         self.call(part, cx, |wal, out| wal.append_checkpoint(prepare, out));
         let is_ready = self.may_restart_at(op);
         if is_ready {
@@ -219,7 +230,8 @@ impl PrepareLog {
         is_ready
     }
 
-    /// A completion of the prepare log's queue.
+    /// Handles a completion of the prepare log's queue. An error that the log cannot retry halts
+    /// the node.
     pub(crate) fn on_write(
         &mut self,
         done: DiskCompletion,
@@ -231,9 +243,10 @@ impl PrepareLog {
         }
     }
 
-    /// A restart shall begin where everything below is in synced files: the superblock learns it
-    /// first, then the log is drained. Checked after every step, since the last of these files may
-    /// be a segment or a consumer offset.
+    /// Advances the checkpoint to an op whose effects, with all earlier ones, are in synced files.
+    ///
+    /// The superblock records the op first, and only then is the log drained. This runs after every
+    /// step, because the last missing write may be that of a segment or of a consumer offset.
     pub(super) fn checkpoint(
         &mut self,
         part: &mut Partition,
@@ -246,6 +259,7 @@ impl PrepareLog {
             return;
         };
         let checkpoint = superblock.checkpoint();
+        // A purge or an install cancels an early checkpoint.
         self.early
             .take_if(|early| early.mark.epoch != Some(part.ledger.epoch));
         if self.early.is_none()
@@ -266,8 +280,8 @@ impl PrepareLog {
         };
         if self.drained < checkpoint || self.early.is_some_and(|early| early.mark.op <= checkpoint)
         {
-            // A restart found a log that was not drained any more, or one that a purge has cut
-            // short, or the superblock is on its way.
+            // The log lags the checkpoint: the process ended before the drain, a purge has moved
+            // the checkpoint, or the superblock is still being written.
             let durable = superblock.durable().record;
             if durable.is_some_and(|record| record.checkpoint_op >= checkpoint) {
                 self.drain(checkpoint, part, cx);
@@ -286,7 +300,7 @@ impl PrepareLog {
         }
     }
 
-    /// Retries what failed.
+    /// Retries the log's failed requests.
     pub(crate) fn tick(&mut self, part: &mut Partition, cx: &mut Context) {
         if self.needs_tick() {
             self.call(part, cx, Wal::tick);
@@ -303,7 +317,7 @@ mod tests {
     use crate::log::testing::{batch_request, complete, partition};
     use crate::recovery::prepare_log::{self, RecoveredLog};
 
-    /// A new log of a primary, whose files are being made.
+    /// Returns a primary's new log, whose files are still being created.
     fn opened(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
         let ((mut part, mut cx), mut out) = (partition(3), Vec::new());
         part.state.keeping = Keeping::PrepareLog;
@@ -316,7 +330,7 @@ mod tests {
         (log, part, cx)
     }
 
-    /// Answers the requests under way; how many there were.
+    /// Completes the requests in flight, and returns their number.
     fn answer(
         log: &mut PrepareLog,
         error: Option<DiskErrorKind>,
@@ -327,7 +341,7 @@ mod tests {
         done.map(|done| log.on_write(done, part, cx)).count()
     }
 
-    /// An open log that was given the first op.
+    /// Returns an open log in which the append of the first op is in flight.
     fn appending(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
         let (mut log, mut part, mut cx) = opened(has_group_commit);
         while answer(&mut log, None, &mut part, &mut cx) > 0 {}

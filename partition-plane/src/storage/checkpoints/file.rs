@@ -1,8 +1,9 @@
-//! The file of a group's checkpoints: appending to it, syncing it, and replacing it.
+//! Appends to, syncs and replaces a group's `checkpoints` file.
 //!
-//! On a busy disk even the sync of one block takes longer than a flush may wait. So a round syncs
-//! in the background queue, and writes the successor of a long file there, as a *draft*. Flushes
-//! pause only while the draft gets the newest entries and the file's name, which needs no sync.
+//! On a busy disk, even the sync of one block takes longer than a flush may wait. So a sync round
+//! uses a background queue, where it also writes the replacement of a long file under a temporary
+//! name (the *draft*). Flushes pause only while the draft receives the newest entries and is
+//! renamed, which needs no sync.
 
 use std::collections::VecDeque;
 
@@ -13,18 +14,19 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::queues;
 
-/// A start removes it.
+/// The name of the draft. A restart removes a leftover one.
 const DRAFT_FILE: &str = "checkpoints.tmp";
 
+/// Whether entries can be appended to the file.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     #[default]
     Intact,
-    /// The folder is of an older release, which wrote none.
+    /// An older release wrote the folder, and that release had no such file.
     Absent,
-    /// No entry can follow the last one.
+    /// A write has failed or the entries are outdated, so the file must be replaced.
     Broken,
-    /// Entries wait, and so do flushes.
+    /// The file is being replaced. New entries wait, and so do flushes.
     Replacing,
 }
 
@@ -33,30 +35,31 @@ pub(super) enum Condition {
 enum Step {
     #[default]
     Idle,
-    /// The appends that it has to make durable.
+    /// The appends in flight, which must complete before the sync.
     Appending,
-    /// The draft, with this entry.
+    /// The write of the draft, which begins with this entry.
     Drafting(Vec<u8>),
-    /// The newest entries, which bring the draft to this length.
+    /// The write of the newest entries, which brings the draft to this length.
     Completing(u64),
-    /// The other requests of a draft that has failed.
+    /// The remaining requests of a draft that has failed.
     DroppingDraft,
-    /// The new name of a draft of this length.
+    /// The rename of a draft of this length.
     Renaming(u64),
-    /// The last requests.
+    /// The final syncs.
     Syncing,
 }
 
-/// The methods of a sync return the requests that the round waits for. It then calls
-/// [`Self::continue_sync`], until that returns none.
+/// The state of the file. The methods that begin a sync return the tokens that the round waits for.
+/// The round then calls [`Self::continue_sync`] until that returns none.
 #[derive(Debug, Default)]
 pub(super) struct File {
     condition: Condition,
     len: u64,
     is_unsynced: bool,
     step: Step,
+    /// The tokens of the requests in flight.
     requests: Vec<u64>,
-    /// The appends among them, each with the tick at which it began.
+    /// The tokens of the appends in flight, each with the tick at which it began.
     appends: VecDeque<(u64, u64)>,
 }
 
@@ -90,12 +93,12 @@ impl File {
         self.appends.front().map(|(_, tick)| *tick)
     }
 
-    /// Its entries lead to another state than the group has.
+    /// Marks the file for replacement, because its entries do not describe the group's state.
     pub(super) fn give_up(&mut self) {
         self.condition = Condition::Broken;
     }
 
-    /// The step that leaves only `entry` in the file. The caller submits it.
+    /// Returns the disk operation that leaves only `entry` in the file. The caller submits it.
     pub(super) fn restart_with(&mut self, entry: Vec<u8>, part: &Partition) -> DiskOp {
         self.condition = Condition::Intact;
         self.len = entry.len() as u64;
@@ -113,7 +116,7 @@ impl File {
         self.appends.push_back((token, cx.now));
     }
 
-    /// Begins to make all that was appended durable.
+    /// Begins to make all appended entries durable.
     pub(super) fn sync(&mut self, part: &Partition, cx: &mut Context) -> Vec<u64> {
         let Some((last, _)) = self.appends.back() else {
             return self.sync_written(None, part, cx);
@@ -122,17 +125,17 @@ impl File {
         vec![*last]
     }
 
-    /// The same through a successor that starts with the full entry `base`.
+    /// Begins to make the entries durable in a draft that starts with the full entry `base`.
     pub(super) fn draft(&mut self, base: Vec<u8>, part: &Partition, cx: &mut Context) -> Vec<u64> {
         let writes = [
-            // The entries of an earlier draft would verify behind this one's.
+            // Entries left from an earlier draft would pass as valid after the new ones.
             removal::discard(draft_path(part)),
             paths::write(draft_path(part), 0, vec![Chunk::from(base.clone())], true),
         ];
         self.submit(Step::Drafting(base), part.queues.spool(), writes, cx)
     }
 
-    /// The same for a broken file. Flushes wait for it, since they would have no entry.
+    /// Begins to replace a broken file. Flushes wait meanwhile, because they would have no entry.
     pub(super) fn replace(
         &mut self,
         entries: Vec<u8>,
@@ -140,7 +143,7 @@ impl File {
         cx: &mut Context,
     ) -> Vec<u64> {
         if std::mem::take(&mut self.is_unsynced) {
-            // A full disk refuses the new file, and the old entries must last all the same.
+            // A full disk refuses the new file, and the old entries must be durable even then.
             cx.submit(
                 part.queues.files(),
                 DiskOp::Sync {
@@ -154,7 +157,8 @@ impl File {
         self.submit(Step::Syncing, part.queues.files(), [replace], cx)
     }
 
-    /// `beyond` gives the entries that lead from the base of a draft to what the file says now.
+    /// Starts the next step of a sync. `beyond` returns the entries that lead from the base of a
+    /// draft to the current state.
     pub(super) fn continue_sync(
         &mut self,
         beyond: impl FnOnce(&[u8]) -> Vec<Chunk>,
@@ -179,7 +183,8 @@ impl File {
         }
     }
 
-    /// With these entries a kill after the rename takes no more than one before it.
+    /// Adds the newest entries to the draft, so that killing the process after the rename loses no
+    /// more than before it.
     fn complete_draft(
         &mut self,
         offset: u64,
@@ -198,7 +203,7 @@ impl File {
     }
 
     fn rename_draft(&mut self, len: u64, part: &Partition, cx: &mut Context) -> Vec<u64> {
-        // Should the rename fail, an entry behind it would land in the middle of the old file.
+        // Block appends: if the rename failed, one would land in the middle of the old file.
         self.condition = Condition::Replacing;
         let rename = removal::put_in_place(draft_path(part), part.paths.checkpoints());
         self.submit(Step::Renaming(len), part.queues.files(), [rename], cx)
@@ -213,7 +218,7 @@ impl File {
         let sync_of_entries = self.is_unsynced.then(|| DiskOp::Sync {
             path: part.paths.checkpoints(),
         });
-        // The sync may overtake those.
+        // The sync runs in another queue, and may overtake the appends in flight.
         self.is_unsynced = !self.appends.is_empty();
         let syncs = sync_of_entries.into_iter().chain(sync_of_name);
         self.submit(Step::Syncing, part.queues.spool(), syncs, cx)
@@ -232,7 +237,7 @@ impl File {
         tokens
     }
 
-    /// A completion that may be of this file.
+    /// Handles a disk completion, and ignores it unless it belongs to this file.
     pub(super) fn complete(&mut self, done: &DiskCompletion, part: &Partition) {
         if !queues::take_token(&mut self.requests, done.token) {
             return;
@@ -244,7 +249,7 @@ impl File {
         };
         tracing::debug!(group = %part.id(), %error, "a checkpoint was not written");
         match self.step {
-            // The file stays long until the next round.
+            // Only the draft has failed. The old file stays in use until the next round.
             Step::Drafting(_) | Step::Completing(_) | Step::DroppingDraft if !is_append => {
                 self.step = Step::DroppingDraft;
             }

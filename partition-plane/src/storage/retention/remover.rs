@@ -1,11 +1,11 @@
-//! Removing the files of the segments that retention has dropped from memory.
+//! Deletes the files of the segments that retention has dropped from the partition's list.
 //!
-//! Both slots of the end file must name the new first segment before a file goes, or the next start
-//! would take the segments for lost. Where a late flush would stop the node's acknowledgements,
-//! only those two writes use the queue of the flushes. Their syncs and the removals run in the
-//! background.
+//! Both slots of `segments.end` must name the new first segment before a file is deleted, or a
+//! restart would report the segments as lost. In a partition whose log is in memory, a late flush
+//! stops the node's acknowledgements. So only those two writes share the queue of the flushes, and
+//! their syncs and the deletions run in the background.
 //!
-//! No failure ends a removal, because a full disk needs it most.
+//! A failed step never aborts a removal, because a full disk needs the removal most.
 
 use biplane_journal::{DiskCompletion, DiskOp};
 
@@ -13,38 +13,40 @@ use crate::format::paths;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
-/// The removals of one group.
+/// The running removal of one group, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Remover(Option<Box<Job>>);
 
 #[derive(Debug)]
 struct Job {
     stage: Stage,
-    /// The last request of that stage.
+    /// The token of the last request of that stage.
     token: u64,
-    /// The slots of the end file that were written and synced for `removals`.
+    /// The slots of `segments.end` that have been written and synced for `removals`.
     slots: [bool; 2],
     removals: Vec<DiskOp>,
-    /// The removals that came after the job had begun.
+    /// The removals that were requested after the job had begun. They form the next job.
     later: Vec<DiskOp>,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Stage {
-    /// The write of the end file with this sequence number.
+    /// `segments.end` is being written, with this sequence number.
     Writing(u64),
     Syncing(u64),
     Removing,
 }
 
 impl Remover {
-    /// A purge or an install must wait for this: neither knows of the files that are still to go.
+    /// Whether no removal is running. A purge or an install must wait for this, because neither
+    /// knows the files that are still to be deleted.
     pub(crate) fn is_idle(&self) -> bool {
         self.0.is_none()
     }
 
-    /// `successor` is the start of the empty segment that follows if all segments go. Should its
-    /// creation fail, the next flush or start makes its files.
+    /// Starts or queues `removals`. If all segments are removed, `successor` is the start offset of
+    /// the empty segment that replaces them. If its creation fails, the next flush or restart
+    /// creates its files.
     pub(super) fn remove(
         &mut self,
         removals: Vec<DiskOp>,
@@ -69,7 +71,7 @@ impl Remover {
         }
     }
 
-    /// A completion that may belong to a removal.
+    /// Handles a disk completion, and ignores it unless it ends a stage of the removal.
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,
@@ -102,7 +104,7 @@ impl Job {
     }
 
     fn sync_end(&mut self, sequence: u64, part: &Partition, cx: &mut Context) {
-        // The first segment that stays needs a durable name before the others go.
+        // The first remaining segment needs a durable name before the others are deleted.
         if self.slots.contains(&true) && part.ledger.named < Some(part.segments.start()) {
             cx.submit(part.queues.removal(), part.paths.sync_dir());
         }
@@ -111,7 +113,9 @@ impl Job {
         self.token = cx.submit(part.queues.removal(), DiskOp::Sync { path });
     }
 
-    /// If a sync round has written the file meanwhile, the next write may go to the same slot.
+    /// Writes the other slot, or deletes the files once both are synced. The slots are tracked one
+    /// by one: if a sync round writes the file meanwhile, the next write may hit the same slot
+    /// again.
     fn on_end_synced(&mut self, sequence: u64, part: &mut Partition, cx: &mut Context) {
         part.ledger.note_end_synced(sequence);
         self.slots[(sequence % 2) as usize] = true;
@@ -133,6 +137,8 @@ fn write_end(part: &mut Partition, cx: &mut Context) -> u64 {
     cx.submit(part.queues.files(), write)
 }
 
+/// Submits all steps to the queue of the flushes, for a partition that acknowledges nothing from
+/// memory.
 fn remove_at_once(
     removals: Vec<DiskOp>,
     successor: Option<u64>,

@@ -1,4 +1,8 @@
-//! Which of the oldest segments are due by age and size (chapter 06 sections 15.1 and 15.2).
+//! Computes which of the oldest segments are due for removal by age or size (chapter 06 sections
+//! 15.1 and 15.2).
+//!
+//! Only whole segments are due, and only from the start of the partition. This file changes
+//! nothing: the caller checks consumer offsets and carries out the removal.
 
 use crate::config::limits::{Limits, TopicOptions};
 use crate::format::segments::{Segment, Segments};
@@ -8,21 +12,21 @@ use crate::node::context::Context;
 /// How the size limit of a topic applies to one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Size {
-    /// The sealed segments may have so many bytes.
+    /// The sealed segments may have at most this many bytes.
     SealedMax(u64),
-    /// A segment goes once the later ones have so many.
+    /// A segment is due once the later segments have this many bytes.
     Keep(u64),
 }
 
-/// The facts of one pass.
+/// The inputs of one retention pass over a partition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pass {
     pub(super) now_micros: u64,
-    /// So many of the oldest segments have expired, whatever their timestamps say.
+    /// The number of oldest segments that have expired, regardless of their timestamps.
     pub(super) outlived: usize,
     expiry: Option<u64>,
     size: Option<Size>,
-    /// The active segment may expire too.
+    /// Whether the active segment may expire too.
     takes_active: bool,
 }
 
@@ -42,7 +46,8 @@ impl Pass {
         }
     }
 
-    /// The offset below which segments are due, whatever consumers have read; 0 for none.
+    /// Returns the offset below which segments are due, or 0 if none is. Consumer offsets are
+    /// ignored.
     pub(crate) fn due_below(&self, segments: &Segments) -> u64 {
         let active = segments.active();
         let candidates = segments.count() - usize::from(!self.takes_active);
@@ -64,12 +69,14 @@ impl Pass {
         below
     }
 
-    /// Whether the messages that the segments lack have begun to expire, or make a segment surplus.
+    /// Whether the unwritten messages affect the pass: the oldest has expired, or their size makes
+    /// a segment due.
     pub(super) fn depends_on_unwritten(&self, part: &Partition) -> bool {
         let Some(oldest) = part.unwritten().next() else {
             return false;
         };
-        // Only in a segment does a message from the future begin to age.
+        // A message with a future timestamp begins to age only in a segment, so it needs a flush
+        // too.
         let age = oldest.timestamp.abs_diff(self.now_micros);
         let segments = &part.segments;
         let is_surplus = match self.size {
@@ -82,7 +89,7 @@ impl Pass {
         is_surplus || self.expiry.is_some_and(|expiry| age >= expiry)
     }
 
-    /// The [end](unwritten_end) of the active segment, if its unwritten batches have all expired.
+    /// Returns [`unwritten_end`], if all the unwritten batches of the active segment have expired.
     pub(super) fn expired_end(&self, part: &Partition) -> Option<u64> {
         let end = unwritten_end(part)?;
         let last = part.unwritten().find(|batch| batch.next_offset == end)?;
@@ -106,10 +113,11 @@ pub(super) fn ends_active_segment(part: &Partition) -> bool {
             .is_none_or(|batch| batch.begins_segment)
 }
 
-/// Where the unwritten batches that continue the active segment end, unless they fill it.
+/// Returns the end offset of the unwritten batches that continue the active segment, unless they
+/// would fill it.
 ///
-/// A full disk does not take them. If they are due too, the segment goes first, and they get one
-/// of their own until the next removal.
+/// They cannot be written to a full disk. If they are due too, the segment is removed first, and
+/// they get a segment of their own until the next removal.
 pub(super) fn unwritten_end(part: &Partition) -> Option<u64> {
     let batches = part.unwritten().take_while(|batch| !batch.begins_segment);
     let bytes: u64 = batches.clone().map(|batch| batch.meta().len).sum();
@@ -118,6 +126,7 @@ pub(super) fn unwritten_end(part: &Partition) -> Option<u64> {
     Some(batches.last().filter(|_| has_room)?.next_offset)
 }
 
+/// Returns the value of a topic option, or `None` for the two values that mean "unlimited".
 fn limit(option: u64) -> Option<u64> {
     (option != 0 && option != u64::MAX).then_some(option)
 }
@@ -126,12 +135,13 @@ pub(crate) fn expiry(options: &TopicOptions) -> Option<u64> {
     limit(options.message_expiry)
 }
 
-/// One partition's part of the size limit.
+/// Returns one partition's share of the topic's size limit.
 pub(crate) fn share(options: &TopicOptions) -> Option<u64> {
     limit(options.max_topic_size).map(|total| total / u64::from(options.partitions_count.max(1)))
 }
 
-/// Where segments close only when they are full, the largest one must fit.
+/// Returns the size limit for a topic whose segments roll only when full. The largest possible
+/// segment must fit into it.
 fn sealed_bytes_max(options: &TopicOptions, limits: &Limits) -> Option<u64> {
     let largest = options
         .segment_size
@@ -139,7 +149,7 @@ fn sealed_bytes_max(options: &TopicOptions, limits: &Limits) -> Option<u64> {
     share(options).map(|share| share.max(largest))
 }
 
-/// The offset below which a client has asked to delete segments.
+/// Returns the offset below which a client has asked to delete segments.
 pub(crate) fn requested_below(part: &Partition) -> u64 {
     match part.spec.deleted_up_to {
         0 => 0,
@@ -147,7 +157,7 @@ pub(crate) fn requested_below(part: &Partition) -> u64 {
     }
 }
 
-/// How many segments with messages, and empty ones before the active one, lie below `offset`.
+/// Counts the segments that lie entirely below `offset`. An empty active segment does not count.
 pub(crate) fn count_below(segments: &Segments, offset: u64) -> usize {
     if offset == 0 {
         return 0;
@@ -156,7 +166,7 @@ pub(crate) fn count_below(segments: &Segments, offset: u64) -> usize {
     segments.count_below(offset).min(candidates)
 }
 
-/// Where the last of those ends; 0 if there is none.
+/// Returns the end offset of the last segment that [`count_below`] counts, or 0 if there is none.
 pub(super) fn boundary_below(segments: &Segments, offset: u64) -> u64 {
     let last = segments
         .iter()
@@ -170,7 +180,7 @@ mod tests {
     use super::*;
     use crate::format::segments::BatchMeta;
 
-    /// Four sealed segments of 100 bytes with 10 messages each, and an active one.
+    /// Returns four sealed segments of 100 bytes with 10 messages each, and an active one.
     fn segments() -> Segments {
         let mut segments = Segments::fresh(0, 100);
         let batches = (0..5).map(|i| BatchMeta {

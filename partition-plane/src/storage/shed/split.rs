@@ -1,4 +1,8 @@
-//! One segment that is split around a filler: the disk work, and the segments that come of it.
+//! The split of one segment around a run of gap batches: its disk operations, and the resulting
+//! segments.
+//!
+//! The *head* is the part before the run, and stays in the old file. The *tail* is the part after
+//! it, and is verified and copied to a staged file. The parent module decides when each step runs.
 
 use biplane_journal::{Chunk, DiskOp, DiskPath};
 
@@ -11,30 +15,33 @@ use crate::format::segments::{INDEX_ENTRY_BYTES, Segment};
 use crate::log::partition::Partition;
 
 pub(super) struct Split {
-    /// Of the segment.
+    /// The start offset of the segment.
     start: u64,
+    /// The epoch of the segment manifest when the split began.
     epoch: u64,
     filler: Run,
-    /// The byte and the offset up to which the segment is verified, from the filler on.
+    /// The file position and the offset up to which the segment is verified, from the gap batches
+    /// on.
     position: u64,
     offset: u64,
-    /// Length of the batch there, if the last read did not have all of it.
+    /// The length of the batch at that position, if the last read did not include all of it.
     needed: u64,
     tail: Segment,
     tail_sum: u64,
     tail_runs: Vec<Run>,
-    /// A sealed segment that ends with the filler has none.
+    /// `false` for a sealed segment that ends with the gap batches.
     has_tail: bool,
 }
 
-/// What came of a read.
+/// The result of verifying the bytes of one read.
 pub(super) enum Taken {
-    /// With the write that continues the copy of the tail.
+    /// They are valid. The write, if any, continues the copy of the tail.
     Good(Option<DiskOp>),
     Bad,
 }
 
-/// The log and the index of the segment that will begin at `start`. A transfer may stage the same.
+/// Returns the staged log and index of the segment that will begin at `start`. The names have their
+/// own suffix, because a state transfer may stage the same segment.
 fn staged(paths: &Paths, start: u64) -> [DiskPath; 2] {
     paths
         .segment(start)
@@ -46,7 +53,8 @@ impl Split {
         part.segments.gap_runs.iter().any(Run::is_filler)
     }
 
-    /// The newest filler that can go, so that no message is copied twice.
+    /// Returns a split at the newest run of gap batches that can be removed. Going from new to old
+    /// copies no message twice.
     pub(super) fn next(part: &Partition) -> Option<Self> {
         let fillers = part
             .segments
@@ -78,7 +86,7 @@ impl Split {
     }
 
     pub(super) fn is_possible(&self, part: &Partition) -> bool {
-        // A roll right behind the filler makes the segment that the tail would be.
+        // A roll directly after the gap batches has created the segment that the tail would become.
         let is_overtaken = self.has_tail && part.segments.get(self.tail.start).is_some();
         self.epoch == part.ledger.epoch
             && part.segments.get(self.start).is_some()
@@ -87,7 +95,8 @@ impl Split {
             && !part.ledger.needs_rewrite
     }
 
-    /// Whether no start can go back into the filler, or to its end if messages follow.
+    /// Whether the segments are synced so far that no restart can truncate into the gap batches, or
+    /// back to their end if messages follow.
     pub(super) fn is_synced(&self, part: &Partition) -> bool {
         let end = self.filler.offsets.end;
         part.ledger.synced.next >= part.segments.next_offset().min(end + 1)
@@ -108,7 +117,8 @@ impl Split {
         }
     }
 
-    /// The filler is verified too: bytes go for what they are, and not on the word of the table.
+    /// Verifies the bytes of a read, and copies those of the tail. The gap batches are verified
+    /// too, so that a wrong segment table cannot cause messages to be deleted.
     pub(super) fn take(&mut self, bytes: &[u8], part: &mut Partition) -> Taken {
         let copied = self.tail.size;
         let mut good = 0;
@@ -153,12 +163,14 @@ impl Split {
         Ok(header.length as usize)
     }
 
-    /// The empty segment that begins the gap, unless the old one becomes that.
+    /// Returns the start of the empty segment that marks the gap. `None` if the head is empty, so
+    /// that the old segment becomes that marker.
     fn marker(&self) -> Option<u64> {
         Some(self.filler.offsets.start).filter(|start| *start > self.start)
     }
 
-    /// Of the new segments, the newest first: each shortens the old one.
+    /// Returns the start offsets of the new segments, newest first, because each one shortens the
+    /// old segment.
     fn new_starts(&self) -> impl Iterator<Item = u64> {
         let tail = self.has_tail.then_some(self.tail.start);
         tail.into_iter().chain(self.marker())
@@ -169,7 +181,7 @@ impl Split {
         files.map(removal::discard).collect()
     }
 
-    /// Completes the staged files.
+    /// Returns the writes that complete and sync the staged files.
     pub(super) fn last_writes(&mut self, paths: &Paths) -> Vec<DiskOp> {
         let files = self.new_starts().flat_map(|start| staged(paths, start));
         let mut steps: Vec<_> = files
@@ -185,7 +197,8 @@ impl Split {
     pub(super) fn renames(&self, paths: &Paths) -> Vec<DiskOp> {
         let mut steps = vec![paths.sync_dir()];
         for start in self.new_starts() {
-            // The log first: a start rebuilds a missing index, and would leave a lone one.
+            // Rename the log first: a restart rebuilds a missing index, but would leave an index
+            // without a log.
             for (from, to) in staged(paths, start).into_iter().zip(paths.segment(start)) {
                 steps.extend([removal::put_in_place(from, to), paths.sync_dir()]);
             }
@@ -193,7 +206,8 @@ impl Split {
         steps
     }
 
-    /// Gives the partition the new segments; the steps that cut the old one down to its head.
+    /// Adds the new segments to the partition. Returns the disk operations that truncate the old
+    /// segment to its head.
     pub(super) fn apply(&self, part: &mut Partition) -> Vec<DiskOp> {
         let segments = &mut part.segments;
         let old = segments
@@ -203,7 +217,7 @@ impl Split {
         let mut head = prefix(&old, self.filler.bytes.start, self.filler.offsets.start);
         head.sealed = true;
         head.index_size = 0;
-        // That rebuilds its index and its sum.
+        // The verification rebuilds the head's index and its sum of checksums.
         part.faults
             .unchecked
             .extend((head.size > 0).then_some(head.start));
@@ -227,7 +241,8 @@ impl Split {
         }
         let synced = &mut part.ledger.synced;
         if synced.start == self.start {
-            // No further than before: the checkpoints of the rest may not be durable.
+            // Do not advance the synced end: the checkpoints of the later messages may not be
+            // durable.
             *synced =
                 prefix(&self.tail, synced.size - self.filler.bytes.end, synced.next).summary();
             part.ledger.synced_sum = None;
@@ -237,7 +252,7 @@ impl Split {
         let offsets = &self.filler.offsets;
         tracing::info!(group = %part.id(), ?offsets, "gap batches are shed");
         let [log, index] = part.paths.segment(self.start);
-        // An empty log beside an index would be damage.
+        // Empty the index first: an empty log with a non-empty index would count as damage.
         vec![
             removal::trim(index, 0),
             Reason::Shed.cut(log, self.filler.bytes.start),
@@ -245,7 +260,7 @@ impl Split {
     }
 }
 
-/// The first `size` bytes of a segment, which end before the offset `next`.
+/// Returns the first `size` bytes of a segment, which end before the offset `next`.
 fn prefix(segment: &Segment, size: u64, next: u64) -> Segment {
     if size == 0 {
         return Segment::empty(segment.start);

@@ -1,5 +1,7 @@
-//! When a prepare log is checkpointed long before it is half full: to free memory, to shrink the
-//! file, or to take messages out of it that the segments have given up.
+//! Decides when to compact a prepare log, by a checkpoint long before the log is half full.
+//!
+//! A compaction frees memory, shrinks the file, or removes messages that retention or a purge has
+//! already removed from the segments.
 
 use biplane_journal::Wal;
 use biplane_wire::Op;
@@ -10,39 +12,42 @@ use crate::node::budgets::TIDY_TURN_TICKS;
 use crate::node::context::{Context, NEVER};
 use crate::storage::retention::rule;
 
-/// Ticks between two looks at a log that may be worth a rewrite.
+/// The time between two checks of a log that may be worth a rewrite.
 const REVIEW_TICKS: u64 = 500;
-/// Bytes from which the file of an idle log is rewritten, and that of a busy one.
+/// The file sizes from which an idle log and a busy log are rewritten.
 const IDLE_BYTES: u64 = 1 << 20;
 const BUSY_BYTES: u64 = 16 << 20;
-/// The same for both while a peer is away. A restart serves repair only from what the log has.
+/// The file size from which any log is rewritten while a peer is disconnected. It is larger,
+/// because a restarted replica can serve repair only from its log.
 const AWAITED_BYTES: u64 = 24 << 20;
-/// Memory for each record of the file, beside its prepare: its place, and its row of the witness.
+/// The memory that each record needs apart from its prepare: its location, and its witness row.
 const RECORD_MEMORY: u64 = 256;
 
-/// An applied op whose messages the segments have.
+/// An applied op whose messages are in the segments, so that it can become a checkpoint.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Mark {
     pub(super) op: Op,
     /// No batch from this op on has a lower offset.
     offset: u64,
-    /// Of the ledger; `None` for records that a start has found dead, and knows nothing of.
+    /// The epoch of the segment manifest. `None` stands for drained records that a restart has
+    /// found, whose content is unknown.
     pub(super) epoch: Option<u64>,
 }
 
 impl Mark {
+    /// Returns the newest op whose messages are written.
     pub(super) fn newest(part: &Partition) -> Option<Self> {
         let resident = &part.state.resident;
         let (op, offset) = match part.resident_on_disk().checked_sub(1) {
             Some(newest) => (resident[newest].op, resident[newest].base_offset),
-            // It was evicted.
+            // The newest written op was evicted from memory.
             None => (resident.front()?.op.previous()?, 0),
         };
         let epoch = Some(part.ledger.epoch);
         Some(Self { op, offset, epoch })
     }
 
-    /// Where a start or an install has left the replica.
+    /// Returns the point at which a restart or an install has left the replica.
     pub(super) fn unmoved(op: Op, part: &Partition) -> Self {
         let batch = part.replica.log().iter().find_map(BatchHeader::of_prepare);
         Self {
@@ -53,6 +58,7 @@ impl Mark {
     }
 }
 
+/// Why a log is compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Motive {
     Memory,
@@ -61,13 +67,14 @@ pub(super) enum Motive {
     Removal,
 }
 
+/// The state behind that decision, for one log.
 #[derive(Debug, Default)]
 pub(super) struct Tidying {
-    /// The file has nothing older.
+    /// The file has no record older than this point.
     oldest: Mark,
-    /// The last checkpoint that was made for the size of the file.
+    /// The last checkpoint that was taken to shrink the file.
     shrunk_at: Op,
-    /// The tick of the next look, and the applied op at the one before.
+    /// The tick of the next check, and the applied op at the previous check.
     review: Option<(u64, Op)>,
     is_memory_wanted: bool,
 }
@@ -93,7 +100,7 @@ impl Tidying {
         self.is_memory_wanted = true;
     }
 
-    /// Why a checkpoint begins now, if one does.
+    /// Returns the reason to begin a compaction now, if there is one.
     pub(super) fn motive(
         &mut self,
         wal: &Wal,
@@ -119,6 +126,8 @@ impl Tidying {
             return None;
         }
         self.review = Some((next_review(cx), applied));
+        // The first check only starts the timer. A log is idle if it applied nothing between two
+        // checks.
         let is_idle = earlier? == applied;
         let bytes_min = match cx.peers.absent().is_empty() {
             true if is_idle => idle_bytes,
@@ -140,7 +149,8 @@ impl Tidying {
         })
     }
 
-    /// The checkpoint at `mark` is durable. Returns the dead bytes that are worth a rewrite.
+    /// Records that the checkpoint at `mark` is durable. Returns the least number of drained bytes
+    /// that make a rewrite of the file worthwhile.
     pub(super) fn finish(
         &mut self,
         motive: Motive,
@@ -156,7 +166,8 @@ impl Tidying {
             }
             Motive::Size => {
                 self.shrunk_at = mark.op;
-                // Appends wait while the live records are copied.
+                // Appends wait while the live records are copied, so a busy log must have few of
+                // them.
                 let live_share = if mark.op == part.replica.op_head() {
                     2
                 } else {
@@ -164,7 +175,7 @@ impl Tidying {
                 };
                 wal.file_len() - wal.file_len() / live_share
             }
-            // A drain frees only the prepares.
+            // A drain frees only the prepares. The memory of the records needs a rewrite.
             Motive::Memory if record_memory(wal, mark.op) > memory(wal, part) / 2 => {
                 wal.file_len() / 2
             }
@@ -173,7 +184,7 @@ impl Tidying {
     }
 }
 
-/// Bytes that only the log keeps in memory.
+/// Returns the bytes that only the log keeps in memory.
 pub(super) fn memory(wal: &Wal, part: &Partition) -> u64 {
     let applied = part.replica.commit_min();
     let resident_from = part
@@ -191,7 +202,8 @@ fn record_memory(wal: &Wal, below: Op) -> u64 {
     (live + wal.dead_ops() as u64) * RECORD_MEMORY
 }
 
-/// A rewrite needs room, and a restart needs the marker of a removal that is unfinished.
+/// Whether a compaction is safe now. A rewrite needs free space, and a restart needs the marker of
+/// an unfinished removal to stay in the log.
 fn is_possible(part: &Partition, cx: &Context) -> bool {
     !cx.disk.is_full
         && !part.needs_state()
@@ -199,8 +211,9 @@ fn is_possible(part: &Partition, cx: &Context) -> bool {
         && rule::count_below(&part.segments, part.state.drops.applied) == 0
 }
 
-/// The logs of a node look at the same ticks, so that their rewrites retire one epoch of the redo
-/// file. Nodes that started together differ, so that a quorum goes on appending.
+/// Returns the tick of the next check. All logs of a node check at the same ticks, so that their
+/// rewrites retire the redo file only once. Nodes that started together use different ticks, so
+/// that a quorum can keep appending.
 fn next_review(cx: &Context) -> u64 {
     let node = cx.identity;
     let phase = REVIEW_TICKS * u64::from(node.replica.0) / u64::from(node.replica_count);
