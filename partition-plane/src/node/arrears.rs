@@ -1,34 +1,37 @@
-//! What a plane has acknowledged from memory, and its disk does not have yet.
+//! Tracks the write backlog: data that a plane has acknowledged from memory, and that is not yet
+//! written or synced.
 //!
-//! The bounds of the `replicated` policy are ages of such data. Each group reports its [`Debt`].
-//! The host adds up the [`Arrears`] of its planes, and answers with a [`DiskPace`].
+//! The `replicated` policy bounds the age of such data. Each group reports its [`GroupBacklog`].
+//! The host adds up the totals of its planes ([`Arrears`]), and answers with a [`DiskPace`] that
+//! says whether acknowledgements must wait.
 
 use std::collections::BTreeMap;
 
-/// What a crash would take now.
+/// The write backlog of a plane or a node: the acknowledged data that a crash would lose now.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Arrears {
-    /// The age of the oldest acknowledged data that a kill would take, in ticks.
+    /// The age in ticks of the oldest acknowledged data that would be lost if the process were
+    /// killed.
     pub unwritten_ticks: u64,
-    /// The same for a power cut.
+    /// The age in ticks of the oldest acknowledged data that a power cut would lose.
     pub unsynced_ticks: u64,
-    /// Bytes of messages that are written and not synced.
+    /// The bytes of messages that are written and not synced.
     pub unsynced_bytes: u64,
-    /// Bytes that have left those since the start.
+    /// The total bytes that have left `unsynced_bytes` since the start.
     pub synced_bytes: u64,
-    /// Bytes of messages that only memory has.
+    /// The bytes of messages that are only in memory.
     pub(super) unwritten_bytes: u64,
-    /// Those of the unsynced bytes whose sync is under way.
+    /// The part of `unsynced_bytes` whose sync is in flight.
     pub(super) syncing_bytes: u64,
-    /// Groups with unsynced bytes.
+    /// The number of groups with unsynced bytes.
     pub(super) groups: u64,
-    /// Groups with acknowledged data of any kind that a power cut would take.
+    /// The number of groups with acknowledged data of any kind that a power cut would lose.
     pub(super) unsynced_groups: u64,
 }
 
 impl Arrears {
-    /// Those of two planes together.
+    /// Combines the write backlogs of two planes.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -43,31 +46,32 @@ impl Arrears {
         }
     }
 
-    /// Bytes that the disk still has to take.
+    /// Returns the bytes that the disk still has to write or sync.
     pub(super) fn backlog(&self) -> u64 {
         self.unwritten_bytes + self.unsynced_bytes
     }
 
-    /// Bytes that have joined the backlog since the start.
+    /// Returns the total bytes that have entered the backlog since the start.
     pub(super) fn taken_bytes(&self) -> u64 {
         self.backlog() + self.synced_bytes
     }
 }
 
-/// How the disk of a node keeps up with what the node acknowledges before it is durable.
+/// Whether a node's disk keeps up with the data that the node acknowledges before it is durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DiskPace {
-    /// It is within its bounds.
+    /// The write backlog is within its bounds.
     #[default]
     KeepsUp,
-    /// Such acknowledgements wait until it has caught up.
+    /// The node withholds such acknowledgements until the disk has caught up.
     Behind,
-    /// It has been behind for so long that new requests are refused too.
+    /// The disk has been behind for so long that the node also refuses new requests.
     Stalled,
 }
 
-/// The arrears of one group, with ticks in place of ages.
+/// The write backlog of one group. It has the ticks at which data was applied instead of ages, so
+/// it does not change as time passes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Debt {
     pub(crate) unwritten_since: Option<u64>,
@@ -77,12 +81,13 @@ pub(crate) struct Debt {
     pub(crate) syncing_bytes: u64,
 }
 
-/// The earlier of two ticks that may be absent.
+/// Returns the earlier of two optional ticks.
 pub(crate) fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).min()
 }
 
-/// How many groups owe something since each tick.
+/// Counts, for each tick, the groups whose backlog dates from it. That gives the oldest without a
+/// visit to every group.
 #[derive(Debug, Default)]
 struct Ticks(BTreeMap<u64, usize>);
 
@@ -108,17 +113,17 @@ impl Ticks {
     }
 }
 
-/// The debts of all groups of a plane.
+/// The sum of the write backlogs of all groups of a plane.
 #[derive(Debug, Default)]
 pub(crate) struct Debts {
     unwritten: Ticks,
     unsynced: Ticks,
-    /// Without the ages.
+    /// The byte and group counts. The ages are computed on demand.
     totals: Arrears,
 }
 
 impl Debts {
-    /// A group that had `reported` one debt has another now.
+    /// Replaces the backlog that a group last `reported` with `new`, and updates the totals.
     pub(crate) fn update(&mut self, reported: &mut Debt, new: Debt) {
         if *reported == new {
             return;
@@ -139,7 +144,7 @@ impl Debts {
         totals.unsynced_groups -= u64::from(old.unsynced_since.is_some());
     }
 
-    /// How many groups have unsynced bytes.
+    /// Returns the number of groups with unsynced bytes.
     pub(crate) fn groups(&self) -> u64 {
         self.totals.groups
     }

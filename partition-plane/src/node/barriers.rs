@@ -1,8 +1,9 @@
-//! Frames pass only between replicas of one incarnation of a partition.
+//! Lets frames pass only between replicas of the same incarnation of a partition.
 //!
-//! A frame does not name its incarnation. So the host says for each peer up to which revision of
-//! the topology both ends of the link have come. A group exchanges frames with a peer only if it
-//! was created by then: the peer then neither runs its predecessor, nor sends for its successor.
+//! A partition's id can be reused, and a frame does not name its incarnation. So for each peer, the
+//! host reports the topology revision that both ends of the link have reached (the *barrier*). A
+//! group exchanges frames with a peer only if it was created at or before that revision. The peer
+//! then neither runs the group's predecessor nor sends frames for its successor.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use biplane_wire::{Command, GroupId, Message, ReplicaId};
 use super::io::{Output, Outputs};
 use crate::config::spec::GroupSpec;
 
-/// A frame whose receiver has yet to learn of its group.
+/// A frame that waits until its receiver has learned of its group.
 struct Held {
     to: ReplicaId,
     group: GroupId,
@@ -21,21 +22,24 @@ struct Held {
 
 #[derive(Default)]
 pub(crate) struct Barriers {
-    /// A peer without an entry does not tell, and only views keep incarnations apart.
+    /// The revision shared with each peer. A peer without an entry sends no barriers, so only views
+    /// keep incarnations apart.
     shared: BTreeMap<ReplicaId, u64>,
     held: Vec<Held>,
     held_bytes: usize,
 }
 
 impl Barriers {
-    /// Whether frames pass between `peer` and a group, of which this node may know nothing.
+    /// Whether frames may pass between `peer` and a group. `spec` is `None` if this node does not
+    /// know the group.
     pub(crate) fn admits(&self, peer: ReplicaId, spec: Option<&GroupSpec>) -> bool {
         let shared = self.shared.get(&peer);
         shared.is_none_or(|shared| spec.is_some_and(|spec| spec.created_revision <= *shared))
     }
 
-    /// Keeps a frame that begins an exchange, so that a new group or link waits for no timer. A
-    /// `StartView` is among them, or the prepares of its view would reach an older peer first.
+    /// Queues a frame that begins an exchange, so that a new group or link need not wait for a
+    /// retry timer. Other frames are dropped. `StartView` is queued too, or the prepares of its
+    /// view would reach an older peer first.
     pub(crate) fn hold(
         &mut self,
         spec: &GroupSpec,
@@ -61,7 +65,7 @@ impl Barriers {
         }
     }
 
-    /// Takes the host's word, and sends what has waited for it.
+    /// Sets the revision shared with `peer`, and sends the frames that waited for it.
     pub(crate) fn set(&mut self, peer: ReplicaId, shared: Option<u64>, out: &mut Outputs) {
         match shared {
             Some(revision) => self.shared.insert(peer, revision),
@@ -71,19 +75,20 @@ impl Barriers {
         for Held { to, message, .. } in
             self.take(|held| held.to == peer && held.created_revision <= revision)
         {
-            // The log may have grown since, and a peer with barriers asks for the present one.
+            // A queued `StartView` may be outdated, and a peer with barriers asks for the current
+            // one.
             if shared.is_none() || message.command() != Command::StartView {
                 out.push(Output::Send { to, message });
             }
         }
     }
 
-    /// A group ended.
+    /// Drops the queued frames of a group that was closed.
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.take(|held| held.group == group);
     }
 
-    /// A link ended.
+    /// Drops the queued frames for a peer whose link has ended.
     pub(crate) fn forget_peer(&mut self, peer: ReplicaId) {
         self.take(|held| held.to == peer);
     }

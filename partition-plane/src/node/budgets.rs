@@ -1,4 +1,8 @@
-//! The work that only so many groups of a plane may do at once.
+//! Limits how many groups of a plane do expensive work at once: repair, state transfer, elections,
+//! segment splits and the compaction of prepare logs.
+//!
+//! A node has thousands of groups, and one event, such as a peer's restart, can make all of them
+//! want the same work.
 
 use biplane_repair as repair;
 use biplane_state_transfer::PullBudget;
@@ -6,18 +10,19 @@ use biplane_state_transfer::PullBudget;
 use super::pace::Pace;
 use crate::config::limits::Limits;
 
-/// Repair sessions of all groups at once, and how many may start in one tick.
+/// The most repair sessions of a node at once, and the most that may start in one tick.
 const REPAIRS_LIVE_MAX: u32 = 64;
 const REPAIRS_ARMED_MAX: u32 = 16;
-/// Ticks for which a step of shedding keeps the other groups from beginning. Each copy may need
-/// the space of a segment.
+/// The time for which each step of a segment split keeps other groups from beginning one. Only one
+/// runs at a time, because each copy may need the space of a whole segment.
 const SHED_TURN_TICKS: u64 = 500;
-/// Prepare logs of a node that may begin an early rewrite in one turn, and the ticks of a turn.
+/// The most prepare logs of a node that may begin a compaction in one period, and the length of
+/// that period.
 const TIDIED_MAX: usize = 8;
 pub(crate) const TIDY_TURN_TICKS: u64 = 50;
 
-/// Bytes that a plane has pulled and not written yet. The groups count them anew in each tick, so
-/// one that is closed leaks none.
+/// The bytes that a plane has fetched in state transfers and not written yet. The groups report
+/// them again in each tick, so a closed group cannot leak any.
 #[derive(Default)]
 pub(crate) struct Unwritten {
     last_tick: usize,
@@ -34,20 +39,21 @@ impl Unwritten {
     }
 }
 
+/// One plane's share of the node's limits.
 pub(crate) struct Budgets {
     pub(crate) repairs: repair::Budget,
     pub(crate) pulls: PullBudget,
     pub(crate) unwritten: Unwritten,
     pub(crate) elections: Pace,
     planes: usize,
-    /// Until this tick some group has the turn to shed gap batches.
+    /// The tick until which some group has the exclusive right to split a segment.
     sheds_until: u64,
-    /// The last turn in which logs began to be tidied, and how many.
+    /// The last period in which logs asked to begin a compaction, and how many did.
     tidied: (u64, usize),
 }
 
 impl Budgets {
-    /// Of one of a node's `planes`, whose `limits` are divided already.
+    /// Returns the budgets of one of a node's `planes`. The `limits` must be divided already.
     pub(super) fn new(planes: usize, limits: &Limits) -> Self {
         let part = |whole: u32| whole.div_ceil(u32::try_from(planes).unwrap_or(u32::MAX));
         let pulled = u32::try_from(limits.transfers_pulled_max).unwrap_or(u32::MAX);
@@ -62,7 +68,7 @@ impl Budgets {
         }
     }
 
-    /// Planes of the node.
+    /// Returns the number of planes (shards) of the node.
     pub(crate) fn planes(&self) -> usize {
         self.planes
     }
@@ -73,7 +79,7 @@ impl Budgets {
         self.unwritten.last_tick = std::mem::take(&mut self.unwritten.this_tick);
     }
 
-    /// Whether one more prepare log may.
+    /// Counts a prepare log that wants to begin a compaction, and returns whether it may.
     pub(crate) fn begin_tidying(&mut self, now: u64) -> bool {
         let turn = now / TIDY_TURN_TICKS;
         let begun = if self.tidied.0 == turn {

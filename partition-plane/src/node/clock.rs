@@ -1,36 +1,39 @@
-//! The time of a node whose own clock may be wrong.
+//! Computes a node's time from the clocks of all nodes, because its own clock may be wrong.
+//!
+//! Messages get timestamps and expire by this time, so one wrong clock must not delete them early.
 
 use biplane_vsr::mutated;
 
-/// What the clocks of all nodes say at one moment, in microseconds since the epoch.
+/// The clocks of all nodes at one moment, in microseconds since the epoch.
 ///
-/// Any majority has a clock that is right. So if a majority is far behind the own clock, or far
-/// ahead, the node goes by the nearest time that this majority vouches for. Messages expire by the
-/// latest time that a majority has reached, so no single clock deletes any. Where too few clocks
-/// are known to outvote one, messages get the [later time](Self::stamp).
+/// Every majority is assumed to include a correct clock. So if a majority is far behind or far
+/// ahead of this node's clock, the node uses the nearest time that this majority supports. Messages
+/// expire by the latest time that a majority has reached, so no single clock can delete any. If too
+/// few clocks are known to outvote one, messages get the [later time](Self::stamp).
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct MajorityClock {
     bounds: Option<Bounds>,
     reached: u64,
-    /// Without bounds: the upper median of the known clocks, which one slow clock cannot lower.
+    /// The upper median of the known clocks, which one slow clock cannot lower. It is set only if
+    /// there are no bounds.
     median: Option<u64>,
     check: Check,
 }
 
-/// Whether a peer's clock has been compared with the own one.
+/// Whether this node's clock has been compared with a peer's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Check {
-    /// Also where no peer can tell its clock.
+    /// It has been compared, or there is no comparison to wait for.
     #[default]
     Done,
     Missing,
-    /// It is missing, and the host has promised the clocks of its peers.
+    /// The comparison is missing, and the host has promised to supply the clocks of its peers.
     Awaited,
 }
 
-/// A majority of the nodes, all of them peers, has reached `earliest`, and one has not passed
-/// `latest`.
+/// Limits on the true time. A majority that consists only of peers has reached `earliest`, and
+/// another such majority has not passed `latest`.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
     earliest: u64,
@@ -38,11 +41,14 @@ struct Bounds {
 }
 
 impl MajorityClock {
-    /// Clocks that differ by no more than this agree.
+    /// Two clocks agree if they differ by no more than this.
     pub const TOLERANCE_MICROS: u64 = 2_000_000;
 
-    /// Of a roster of so many `nodes`, with the clocks of those `peers` that have told theirs.
-    /// Peers that never will, `mute` in number, count with the earliest known clock for expiry.
+    /// Combines the `own` clock with those that `peers` have reported, in a cluster of `nodes`
+    /// nodes.
+    ///
+    /// `mute` is the number of peers that will never report a clock. For expiry, each of them
+    /// counts as the earliest known clock.
     pub fn of(nodes: u8, own: u64, peers: impl Iterator<Item = u64>, mute: usize) -> Self {
         let majority = usize::from(nodes) / 2 + 1;
         let reached_by = |clocks: &[u64]| Some(clocks[clocks.len().checked_sub(majority)?]);
@@ -69,8 +75,9 @@ impl MajorityClock {
         }
     }
 
-    /// For a host that learns the clock of every connected peer. Until it knows one, the plane
-    /// refuses writes to a topic with an expiry, which a slow own clock would stamp as expired.
+    /// Declares that the host learns the clock of every connected peer. Until one is known, the
+    /// plane refuses writes to a topic with an expiry, because a slow clock would stamp them as
+    /// already expired.
     #[must_use]
     pub fn awaiting_peers(mut self) -> Self {
         if self.check == Check::Missing {
@@ -79,7 +86,7 @@ impl MajorityClock {
         self
     }
 
-    /// The time of the node while the own clock shows `own`.
+    /// Returns the node's time when its own clock shows `own`.
     #[inline]
     pub fn correct(&self, own: u64) -> u64 {
         match self.bounds.filter(|_| !mutated!(OwnClockWins)) {
@@ -89,8 +96,9 @@ impl MajorityClock {
         }
     }
 
-    /// The timestamp of a message at this [time of the node](Self::correct). Of two clocks that
-    /// disagree the later one wins: a late stamp keeps a message longer, an early one deletes it.
+    /// Returns the timestamp for a message at the [node's time](Self::correct). If two clocks
+    /// disagree, the later one wins: a late timestamp only keeps a message longer, but an early one
+    /// deletes it.
     #[inline]
     pub fn stamp(&self, time: u64) -> u64 {
         self.median
@@ -102,12 +110,12 @@ impl MajorityClock {
         self.check == Check::Awaited
     }
 
-    /// Whether enough peers are known to outvote the own clock.
+    /// Whether enough peers' clocks are known to outvote this node's.
     pub fn can_outvote(&self) -> bool {
         self.bounds.is_some()
     }
 
-    /// The latest time that a majority has reached; 0 while too few clocks are known.
+    /// Returns the latest time that a majority has reached, or 0 while too few clocks are known.
     pub(crate) fn reached(&self) -> u64 {
         self.reached
     }

@@ -1,5 +1,8 @@
-//! What the groups of a node share: configuration, clock, budgets, shared files, and the outputs
-//! of the running step.
+//! The state that all groups of a plane share: configuration, clocks, budgets, shared files, and
+//! the outputs of the current step.
+//!
+//! Groups keep no references to each other or to the plane. The plane passes this one value, named
+//! `cx` everywhere, into each call.
 
 use std::collections::BTreeMap;
 
@@ -35,15 +38,15 @@ use crate::format::poll_reply::PollReply;
 use crate::format::reply::Confirmations;
 use crate::format::status;
 
-/// The wake-up of a machine that has nothing to do.
+/// The wake-up tick of a state machine that has nothing to do.
 pub(crate) const NEVER: u64 = u64::MAX;
 
-/// The wake-up of a machine that needs every tick while it is busy.
+/// Returns the wake-up tick of a state machine that needs every tick while it is busy.
 pub(crate) fn while_busy(is_busy: bool) -> u64 {
     if is_busy { 0 } else { NEVER }
 }
 
-/// Owned by the plane, and lent to a group for each call.
+/// The shared state. The plane owns it, and a group borrows it for each call.
 pub(crate) struct Context {
     pub(crate) identity: NodeIdentity,
     pub(crate) limits: Limits,
@@ -51,7 +54,7 @@ pub(crate) struct Context {
     pub(crate) view_probe_attempts_max: u8,
     pub(crate) seed: u64,
     pub(crate) options: RecoveryOptions,
-    /// The node has heard no quorum for a heartbeat timeout.
+    /// Whether the node has heard from no quorum for a heartbeat timeout.
     pub(crate) is_cut_off: bool,
     /// See [`crate::Conditions::is_closed`].
     pub(crate) is_closed: bool,
@@ -60,13 +63,13 @@ pub(crate) struct Context {
     /// See [`Features::file_records`](crate::Features::file_records).
     pub(crate) has_file_records: bool,
     pub(crate) refused: Refused,
-    /// The caller's outputs, for the length of a step.
+    /// The caller's outputs, for the duration of a step.
     pub(crate) out: Outputs,
-    /// Ticks since the node started.
+    /// The number of ticks since the node started.
     pub(crate) now: u64,
-    /// Wall clock in microseconds, as the driver last said it.
+    /// The wall clock in microseconds, as the host last reported it.
     pub(crate) wall_micros: u64,
-    /// [`Self::stamp_micros`] at the last tick.
+    /// The value of [`Self::stamp_micros`] at the last tick.
     pub(crate) tick_micros: u64,
     /// The clocks of all nodes at the last tick.
     pub(crate) clock: MajorityClock,
@@ -83,15 +86,16 @@ pub(crate) struct Context {
     pub(crate) lineage: Lineage,
     pub(crate) provider: transfer::Provider,
     pub(crate) fingerprints: Fingerprints,
-    /// Bytes of prepares in the memory of all groups.
+    /// The bytes of prepares that all groups together keep in memory.
     pub(crate) resident_total: usize,
-    /// Bytes that groups have taken from the disk or from parking, since the host last asked.
+    /// The bytes that each group has loaded from the disk or from parked frames, since the host
+    /// last asked.
     pub(crate) loaded: BTreeMap<GroupId, usize>,
     pub(crate) scratch: Scratch,
     tokens: u64,
 }
 
-/// Vectors reused from step to step, so that a step of an idle group allocates nothing.
+/// Buffers that are reused from step to step, so that a step of an idle group allocates nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Scratch {
     pub(crate) vsr: Vec<vsr::Output>,
@@ -102,7 +106,7 @@ pub(crate) struct Scratch {
 }
 
 impl Context {
-    /// The node's cipher, for an operation that carries messages.
+    /// Returns the node's cipher, if it has one and the operation carries messages.
     pub(crate) fn cipher_for(&self, operation: Operation) -> Option<&dyn Cipher> {
         let cipher = self.options.cipher.as_ref()?;
         (operation == Operation::SendMessages).then(|| cipher.get())
@@ -151,11 +155,13 @@ impl Context {
         }
     }
 
-    /// Takes this plane's part of the node's budgets, before it has groups.
+    /// Reduces the budgets to this plane's share, on a node with several `planes`. Must be called
+    /// before the plane has groups.
     pub(crate) fn divide(&mut self, planes: usize) {
         let limits = &mut self.limits;
         limits.transfers_served_max = limits.transfers_served_max.div_ceil(planes);
         limits.transfers_pulled_max = limits.transfers_pulled_max.div_ceil(planes);
+        // Each plane must still be able to park the largest frame.
         let largest_frame = limits.message_bytes_max.min(limits.park_bytes);
         limits.park_bytes = (limits.park_bytes / planes).max(largest_frame);
         self.provider = transfer::Provider::new(provider_config(self.identity, limits));
@@ -163,6 +169,7 @@ impl Context {
         self.holders = Holders::new(&self.options, planes);
     }
 
+    /// Calls `step` with the tail log and the parts of this context that it needs.
     pub(crate) fn lend_to_tail(
         &mut self,
         step: impl FnOnce(&mut Tail, &mut Surroundings<'_>, &mut Debts),
@@ -186,7 +193,7 @@ impl Context {
         *loaded = loaded.saturating_add(bytes);
     }
 
-    /// The timestamp of a prepare that is made now.
+    /// Returns the timestamp for a prepare that is created now.
     pub(crate) fn stamp_micros(&self) -> u64 {
         self.clock.stamp(self.wall_micros)
     }
@@ -196,13 +203,13 @@ impl Context {
         self.identity.replica_count > 1
     }
 
-    /// A token no request of this plane carried before.
+    /// Returns a token that no earlier request of this plane has used.
     pub(crate) fn token(&mut self) -> u64 {
         self.tokens += 1;
         self.tokens
     }
 
-    /// A number for the name of a folder, which no earlier process is likely to have used.
+    /// Returns a number for the name of a folder, which no earlier process is likely to have used.
     pub(crate) fn unique_number(&self) -> u64 {
         self.wall_micros.max(self.now)
     }
@@ -215,7 +222,8 @@ impl Context {
         token
     }
 
-    /// Sends a frame of the group `spec`.
+    /// Sends a frame of the group `spec`. If a connected peer does not know this incarnation of the
+    /// group yet, the frame is queued or dropped.
     pub(crate) fn send(&mut self, spec: &GroupSpec, to: ReplicaId, message: Message) {
         if self.barriers.admits(to, Some(spec)) {
             self.out.push(Output::Send { to, message });
@@ -225,7 +233,8 @@ impl Context {
         }
     }
 
-    /// Whether the segments of a group also close by age and by the topic's size limit.
+    /// Whether the segments of a group also roll by age and by the topic's size limit, before they
+    /// are full.
     pub(crate) fn rolls_early(&self, group: GroupId) -> bool {
         self.limits.retention_enabled && self.retention.is_prompt(group)
     }
@@ -240,14 +249,14 @@ impl Context {
         self.out.push(Output::Halt { group, reason });
     }
 
-    /// Forwards what a journal machine asked of the disk.
+    /// Moves the disk requests that a state machine of the journal crate has made to the outputs.
     pub(crate) fn pass_disk(&mut self) {
         self.out
             .extend(self.scratch.disk.drain(..).map(Output::Disk));
     }
 }
 
-/// Timers and sizes of the serving side of state transfers.
+/// Returns the timeouts and sizes for serving state transfers.
 fn provider_config(identity: NodeIdentity, limits: &Limits) -> transfer::ProviderConfig {
     transfer::ProviderConfig {
         cluster: identity.cluster,

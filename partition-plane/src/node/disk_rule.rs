@@ -1,9 +1,9 @@
-//! One rule for slow, hung and failing disks: the age of the oldest acknowledged data that is not
-//! written, or not synced.
+//! Detects a slow, hung or failing disk by one measure: the age of the oldest acknowledged data
+//! that is not written, or not synced.
 //!
-//! Past a bound the node acknowledges nothing from memory. So the first and the last
-//! acknowledgement that a crash takes are no further apart than that bound, whatever the disk does.
-//! Under overload, pacing keeps the node away from those bounds.
+//! When that age exceeds its bound, the node stops acknowledging from memory. So the
+//! acknowledgements that a crash can lose span at most that bound, whatever the disk does. Under
+//! overload, the producer throttle keeps the node away from the bounds.
 
 use biplane_vsr::Timers;
 use biplane_vsr::constants::TICK_MICROS;
@@ -13,13 +13,15 @@ use super::pacing::{DiskGrant, Pacing};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 
-/// A shorter bound would hold back acknowledgements for every flush.
+/// The least bound on the age of unwritten data. A shorter one would withhold acknowledgements
+/// during every flush.
 const WRITE_TICKS_MIN: u64 = 5;
 
-/// Syncs that a group's round takes at least: its segment, its checkpoints and its end file.
+/// The least number of syncs in a group's sync round: its segment, `checkpoints` and
+/// `segments.end`.
 const ROUND_SYNCS: u64 = 3;
-/// So many groups may wait for their round on any disk. The measured rate of a disk with little to
-/// do is too low, and must not slow down a node with few partitions.
+/// The number of groups that may wait for a sync round on any disk. The measured rate of a lightly
+/// loaded disk is too low, and must not slow down a node with few partitions.
 const UNSYNCED_GROUPS_MIN: u64 = 512;
 
 /// The settings of the rule, in ticks.
@@ -31,16 +33,18 @@ struct Bounds {
 }
 
 impl Bounds {
+    /// Returns the bound on the age of unwritten data.
     fn of_writes(&self) -> u64 {
         self.flush_delay.max(WRITE_TICKS_MIN)
     }
 
+    /// Returns the bound on the age of unsynced data.
     fn of_syncs(&self) -> u64 {
         self.of_writes() + self.sync_delay
     }
 }
 
-/// Judges the disk of a node by its [`Arrears`]. Only a host that
+/// Decides from a node's write backlog ([`Arrears`]) whether its disk keeps up. Only a host that
 /// [coordinates](crate::Coordination::ByHost) runs one itself.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -48,14 +52,16 @@ pub struct DiskRule {
     bounds: Bounds,
     arrears: Arrears,
     pacing: Pacing,
-    /// A full disk has a reason and a remedy of its own, so that time makes no stall.
+    /// The ticks since the disk was last full. Time on a full disk does not count towards a stall,
+    /// because that has its own cause and remedy.
     ticks_with_space: u64,
-    /// Groups whose rounds the disk can finish within the bound on syncs.
+    /// The number of groups whose sync rounds the disk can finish within the bound on unsynced
+    /// data.
     unsynced_groups_max: u64,
 }
 
 impl DiskRule {
-    /// For planes with these settings.
+    /// Returns the rule for planes with these settings.
     pub fn new(limits: &Limits, timers: &Timers, options: &RecoveryOptions) -> Self {
         Self::within(Bounds {
             flush_delay: limits.flush_delay_ticks,
@@ -74,16 +80,19 @@ impl DiskRule {
         }
     }
 
-    /// Takes the files that the disk syncs in a second. The disk is then also behind while more
-    /// groups wait for a sync than it can serve in time. Otherwise one message to each of thousands
-    /// of partitions would leave it minutes of work before any age shows that.
+    /// Sets the number of files that the disk syncs in a second.
+    ///
+    /// The disk then also counts as behind while more groups wait for a sync than it can serve in
+    /// time. Otherwise one message to each of thousands of partitions would create minutes of work
+    /// before the age of any data showed it.
     pub fn set_sync_rate(&mut self, per_second: u64) {
         let bound_micros = self.bounds.of_syncs().saturating_mul(TICK_MICROS);
         let syncs = per_second.saturating_mul(bound_micros) / 1_000_000;
         self.unsynced_groups_max = (syncs / ROUND_SYNCS).max(UNSYNCED_GROUPS_MIN);
     }
 
-    /// The pace for the next tick, by the arrears of all planes after the last one.
+    /// Returns whether the disk keeps up during the next tick, given the write backlog of all
+    /// planes after the last tick.
     pub fn on_tick(&mut self, arrears: Arrears, is_disk_full: bool) -> DiskPace {
         self.pacing
             .on_tick(&self.arrears, &arrears, self.bounds.of_syncs());
@@ -95,12 +104,14 @@ impl DiskRule {
         self.pace()
     }
 
-    /// For [`Conditions::disk_grant`](crate::Conditions::disk_grant) of the same tick.
+    /// Returns the value for [`Conditions::disk_grant`](crate::Conditions::disk_grant) of the same
+    /// tick.
     pub fn grant(&self) -> DiskGrant {
         self.pacing.grant()
     }
 
     fn pace(&self) -> DiskPace {
+        // Add one tick, because the result applies to the next tick.
         let overdue = Option::max(
             (self.arrears.unwritten_ticks + 1).checked_sub(self.bounds.of_writes()),
             (self.arrears.unsynced_ticks + 1).checked_sub(self.bounds.of_syncs()),
@@ -126,7 +137,8 @@ mod tests {
         heartbeat_timeout: 300,
     };
 
-    /// The first ticks at which the disk is behind and stalled, while `grow` says what it lacks.
+    /// Returns the first ticks at which the disk is behind and stalled, while `grow` sets its
+    /// backlog.
     fn turns(grow: impl Fn(&mut Arrears, u64), full_until: u64) -> [Option<u64>; 2] {
         let mut rule = DiskRule::within(BOUNDS);
         let mut arrears = Arrears::default();

@@ -1,4 +1,8 @@
-//! The node's disk as the groups see it: its room, its pace, and what they owe it.
+//! The state of the node's disk as the groups see it: its free space, whether it keeps up, and
+//! their write backlog.
+//!
+//! The plane updates it on each tick. Groups consult it to refuse sends, withhold acknowledgements,
+//! or sync early.
 
 use std::collections::BTreeSet;
 
@@ -9,24 +13,25 @@ use super::pacing::DiskGrant;
 
 #[derive(Default)]
 pub(crate) struct DiskState {
-    /// Sends are refused.
+    /// Whether the disk is too full for messages, so that sends are refused.
     pub(crate) is_full: bool,
-    /// Messages can only be written into the host's reserve, which is too small for all of them.
+    /// Whether only the host's reserve is left, which is too small for all deferred messages.
     pub(crate) is_exhausted: bool,
-    /// The first offset of a consumer is refused.
+    /// Whether inodes are so scarce that a consumer's first offset, which creates a file, is
+    /// refused.
     pub(crate) lacks_inodes: bool,
-    /// It follows from the debts of all planes of the node.
+    /// Whether the disk keeps up with the write backlog of all planes of the node.
     pub(crate) pace: DiskPace,
     pub(crate) debts: Debts,
     grant: DiskGrant,
-    /// The bytes that had joined the backlog when the grant came.
+    /// The total bytes that had entered the backlog when the current grant arrived.
     taken_before: u64,
     preallocating: BTreeSet<GroupId>,
 }
 
 impl DiskState {
-    /// Whether the disk is behind for another reason than a lack of space. A full disk holds back
-    /// only sends: stored offsets and the markers of retention are what frees it.
+    /// Whether the disk is behind for a reason other than a lack of space. A full disk blocks only
+    /// sends, because consumer offsets and drop markers are what frees it.
     pub(crate) fn is_slow(&self) -> bool {
         self.pace != DiskPace::KeepsUp && !self.is_full
     }
@@ -36,19 +41,21 @@ impl DiskState {
         self.taken_before = self.debts.totals().taken_bytes();
     }
 
-    /// Whether acknowledgements of messages wait: for a disk that is behind, or for the next grant.
+    /// Whether acknowledgements of messages are withheld, because the disk is behind or this tick's
+    /// grant is used up.
     pub(crate) fn holds_sends(&self) -> bool {
         let taken = self.debts.totals().taken_bytes();
         self.pace != DiskPace::KeepsUp
             || taken >= self.taken_before.saturating_add(self.grant.bytes)
     }
 
-    /// Whether the groups sync without a pause, in one of so many planes.
+    /// Whether the backlog is so large that groups sync without a pause. Each of the node's
+    /// `planes` has an equal share of the threshold.
     pub(crate) fn is_loaded(&self, planes: usize) -> bool {
         self.debts.totals().backlog() >= self.grant.sync_from / planes as u64
     }
 
-    /// Whether a group reserves the space of a whole segment when that begins.
+    /// Whether a group reserves the space of a whole segment when the segment begins.
     pub(crate) fn preallocates(&self, group: GroupId) -> bool {
         self.preallocating.contains(&group)
     }

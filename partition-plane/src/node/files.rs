@@ -1,4 +1,7 @@
-//! The files that all partitions of a node share, and what is done to them together.
+//! Bundles the files that all partitions of a node share, so that the plane can read, write and
+//! hand them over together.
+//!
+//! Sharing a file lets thousands of partitions share one write and one sync.
 
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
@@ -13,8 +16,11 @@ use crate::recovery::{Recovered, Views};
 
 #[derive(Debug)]
 pub(crate) struct SharedFiles {
+    /// The views of the partitions that have no files.
     pub(crate) dormant: SharedFile<DormantViews>,
+    /// The partitions that have run on this node.
     pub(crate) registry: SharedFile<Known>,
+    /// The latest views and commit points of the partitions that have files.
     pub(crate) views: SharedFile<Views>,
     pub(crate) tail: Tail,
 }
@@ -29,7 +35,7 @@ impl SharedFiles {
         }
     }
 
-    /// Blocks on the disk.
+    /// Reads all the files. Blocks on the disk.
     pub(crate) fn read(identity: NodeIdentity, view: &dyn DiskView) -> Self {
         Self {
             dormant: SharedFile::read(identity, view),
@@ -39,6 +45,7 @@ impl SharedFiles {
         }
     }
 
+    /// Takes over what [`Self::read`] has found.
     pub(crate) fn adopt(&mut self, read: Self) {
         self.dormant.adopt(read.dormant);
         self.registry.adopt(read.registry);
@@ -59,8 +66,9 @@ impl SharedFiles {
         found.into_iter().flatten()
     }
 
-    /// A partition enters the registry before it takes any op. So if it is not there, a folder that
-    /// names no partition is what an interrupted removal or creation has left, and is not opened.
+    /// Marks a folder as stale if it does not identify its partition and the registry lacks that
+    /// partition. A partition is registered before it accepts any op, so such a folder is the
+    /// remains of an interrupted removal or creation.
     pub(crate) fn disown_leftovers(&self, spec: &GroupSpec, found: &mut Recovered) {
         let (group, revision) = (spec.group, spec.created_revision);
         if let (Some(fate), Some(key)) = (found.fate_if_foreign, group.unpack())
@@ -71,7 +79,8 @@ impl SharedFiles {
         }
     }
 
-    /// The partition is gone.
+    /// Removes the rows of a deleted partition, and marks its inherited tail log records as
+    /// obsolete.
     pub(crate) fn remove_rows(&mut self, group: GroupId, revision: u64) {
         self.registry.remove(group, revision);
         self.views.remove(group, revision);
@@ -86,13 +95,15 @@ impl SharedFiles {
         self.dormant.submit_staged(now, out);
     }
 
+    /// Starts the next write of each row file, or retries a failed one.
     pub(crate) fn pump(&mut self, now: u64, out: &mut Outputs) {
         self.dormant.pump(now, out);
         self.registry.pump(now, out);
         self.views.pump(now, out);
     }
 
-    /// This plane writes them for all planes of the node, from [`Self::release`] on.
+    /// Makes this plane write the row files for all planes of the node. It begins at
+    /// [`Self::allow_writes`].
     pub(crate) fn lead(&mut self) {
         self.dormant.lead();
         self.registry.lead();
@@ -105,6 +116,8 @@ impl SharedFiles {
         self.views.release(now, out);
     }
 
+    /// Makes this plane leave its writes to `writer`, and copies the rows of its own groups from
+    /// there.
     pub(crate) fn follow(&mut self, writer: &Self, is_own: impl Fn(GroupId) -> bool) {
         self.dormant.follow(&writer.dormant, &is_own);
         self.registry.follow(&writer.registry, &is_own);

@@ -1,4 +1,6 @@
-//! What the groups have found wrong, until the plane or its host takes it.
+//! Collects the problems that groups detect, such as damage, possible losses and diverged logs.
+//!
+//! A group cannot call the plane or the host, so it leaves its findings here until they fetch them.
 
 use biplane_wire::GroupId;
 
@@ -6,7 +8,8 @@ use super::overreach::Overreach;
 use super::reasons::Divergence;
 use crate::config::options::{Loss, ScrubTotals};
 
-/// Losses kept for a host that does not take them, beyond one per group.
+/// The number of losses, beyond one for each group, that are kept for a host which does not fetch
+/// them.
 const LOSSES_SURPLUS: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -30,7 +33,7 @@ impl Findings {
         std::mem::take(&mut self.losses)
     }
 
-    /// The group is to be quarantined, and opened again without data.
+    /// Asks the plane to quarantine the group's folder, and to open the group again without data.
     pub(crate) fn ask_reset(&mut self, group: GroupId, reason: Divergence) {
         self.resets.push((group, reason));
     }

@@ -1,21 +1,21 @@
-//! What the latest writes of a node's partitions contained.
+//! Remembers a hash of the content of the latest writes to a node's partitions.
 //!
-//! The deduplication window knows request numbers only. A client that uses a number again for other
-//! messages would be told that they are stored.
+//! The deduplication window knows only request numbers. Without these hashes, a client that reused
+//! a number for other messages would be told that they are stored.
 
 use std::collections::VecDeque;
 
 use crate::format::fingerprint::Digest;
 
-/// Requests that a node remembers, over all partitions; 16 bytes each.
+/// The number of requests that a node remembers across all partitions. Each uses 16 bytes.
 pub const REMEMBERED_MAX: usize = 65_536;
 
-/// A hash of what identifies a request.
+/// A hash of the values that identify a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RequestKey(u64);
 
 impl RequestKey {
-    /// `scope` says where the client's numbers count.
+    /// Hashes a client's id and request number with the `scope` in which its numbers are unique.
     pub(crate) fn new(client: u128, number: u64, scope: [u64; 2]) -> Self {
         let mix = |sum: u64, part: u64| {
             (sum ^ part)
@@ -27,20 +27,22 @@ impl RequestKey {
     }
 }
 
-/// The content of the latest requests; `None` where this node cannot know it.
+/// The content hashes of the latest requests. A hash is `None` if this node cannot know the
+/// content.
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
     latest: VecDeque<(RequestKey, Option<Digest>)>,
     histories: u64,
     /// See [`crate::Features::fingerprints`].
     pub(crate) are_logged: bool,
-    /// Tick before which no further refusal is logged.
+    /// The tick before which no further refusal is logged.
     pub(crate) quiet_until: u64,
 }
 
 impl Fingerprints {
-    /// A number for an unbroken run of applied ops, which is no group's id. What a group held
-    /// before it was deleted or replaced by a transfer must confirm nothing.
+    /// Returns a new scope for an unbroken run of applied ops, which differs from every group id.
+    /// Requests that a group applied before it was deleted or replaced by a state transfer must not
+    /// confirm a retry.
     pub(crate) fn begin_history(&mut self) -> u64 {
         self.histories += 1;
         !self.histories
@@ -53,7 +55,7 @@ impl Fingerprints {
         self.latest.push_back((key, content));
     }
 
-    /// All that was noted under a key, newest first.
+    /// Returns all content hashes that were recorded for a key, newest first.
     pub(crate) fn contents(&self, key: RequestKey) -> impl Iterator<Item = Option<Digest>> {
         let latest = self.latest.iter().rev();
         latest.filter_map(move |(noted, content)| (*noted == key).then_some(*content))

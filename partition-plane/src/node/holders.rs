@@ -1,5 +1,8 @@
-//! The groups of a plane that [hold ops](crate::RecoveryOptions::hold_ticks): how many may, and
-//! when each writes its files.
+//! Limits how many groups of a plane [defer their flush](crate::RecoveryOptions::hold_ticks), and
+//! schedules when each one flushes.
+//!
+//! A stop has to write and sync the files of all these groups in time, and the disk must have space
+//! for them. Groups flush in *cohorts* that are due at the same tick, so that they share syncs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,33 +10,37 @@ use biplane_wire::GroupId;
 
 use crate::config::options::RecoveryOptions;
 
-/// Holders are due in cohorts, whose flushes share syncs. All holders fill so many of them.
+/// The number of cohorts that the maximum number of deferring groups fills.
 const FULL_COHORTS: usize = 16;
-/// Cohorts that are due within the longest hold. No hold is shorter than half of that.
+/// The number of cohorts that are due within the longest deferral. A group joins the latest one
+/// with capacity, so no deferral is scheduled for less than half of that time.
 const COHORTS: u64 = 2 * FULL_COHORTS as u64;
-/// Bytes that a holder may have on average: 64 MiB for a node, which a stop has to write.
+/// The bytes that a group may defer on average. That makes 64 MiB for a node, which a stop has to
+/// write.
 pub(crate) const MEAN_BYTES_MAX: usize = 16 << 10;
-/// A flush may take a new block each for segment, index and consumer offset.
+/// The additional disk space of a flush: a new block each for the segment, the index and a consumer
+/// offset.
 const BLOCKS_BYTES: usize = 3 * 4096;
 
+/// The groups of a plane that defer a flush, and their budget.
 #[derive(Debug)]
 pub(crate) struct Holders {
     hold_ticks: u64,
     planes: usize,
     count_max: usize,
-    /// At most `count_max`, and less on a disk whose syncs are slow.
+    /// The current limit on groups. It is below `count_max` on a disk whose syncs are slow.
     limit: usize,
-    /// Four times the space that the holders of all planes may need.
+    /// The free space that deferring requires: four times what the groups of all planes may need.
     room_min: u64,
     has_room: bool,
-    /// By the tick at which they are due. A holder stays until its files are written.
+    /// The groups by the tick at which they are due. A group stays until its files are written.
     cohorts: BTreeMap<u64, BTreeSet<GroupId>>,
     count: usize,
     bytes: usize,
 }
 
 impl Holders {
-    /// Of one of a node's `planes`.
+    /// Returns the share of one of a node's `planes`.
     pub(super) fn new(options: &RecoveryOptions, planes: usize) -> Self {
         let count_max = (options.holders_max / planes).max(1);
         Self {
@@ -49,7 +56,8 @@ impl Holders {
         }
     }
 
-    /// Takes the free bytes of the disk; the groups that must now write their files.
+    /// Sets the free bytes of the disk. Returns the groups that must flush now because space has
+    /// run short.
     pub(crate) fn set_room(&mut self, bytes: u64) -> Vec<GroupId> {
         let had_room = std::mem::replace(&mut self.has_room, bytes >= self.room_min);
         match had_room && !self.has_room {
@@ -58,8 +66,8 @@ impl Holders {
         }
     }
 
-    /// Takes the limit for the whole node. Holders above it stay until they are due, because a
-    /// slow disk could not write them much sooner.
+    /// Sets the limit on groups for the whole node. Groups above the limit stay until they are due,
+    /// because a slow disk could not write them much sooner.
     pub(crate) fn set_limit(&mut self, holders: usize) {
         self.limit = (holders / self.planes).clamp(1, self.count_max);
     }
@@ -68,11 +76,12 @@ impl Holders {
         self.cohorts.values().flatten().copied().collect()
     }
 
+    /// Whether the budget and the disk allow `bytes` more to be deferred.
     pub(crate) fn fits(&self, bytes: usize) -> bool {
         self.has_room && self.bytes + bytes <= self.limit * MEAN_BYTES_MAX
     }
 
-    /// Makes a group a holder, if there is a place; the tick at which it is due.
+    /// Adds a group to a cohort, if the limit allows that. Returns the tick at which it must flush.
     pub(crate) fn join(&mut self, group: GroupId, now: u64) -> Option<u64> {
         if self.count >= self.limit {
             return None;
@@ -101,7 +110,7 @@ impl Holders {
         self.bytes -= bytes;
     }
 
-    /// The disk space that the holders will need.
+    /// Returns the disk space that the deferred flushes will need.
     pub(crate) fn disk_bytes(&self) -> u64 {
         (self.bytes + self.count * BLOCKS_BYTES) as u64
     }

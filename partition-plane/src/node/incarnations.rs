@@ -1,60 +1,60 @@
-//! Frames of another incarnation of a partition, as far as a view can give them away.
+//! Uses view numbers to detect frames that belong to another incarnation of a partition.
 //!
-//! This guards against older peers, which keep no [barriers](super::barriers), and against frames
-//! of a link that has ended.
+//! Frames do not name their incarnation. Suppose that a node is down while a topic is deleted and
+//! created again. It restarts with the old group, and hears from the new one before its metadata
+//! says that they differ. It would acknowledge ops of a log that is not its own, and lose them when
+//! its metadata catches up. Barriers prevent that between current nodes. This guard is for older
+//! peers, which send no barriers, and for frames from a link that has ended.
 //!
-//! Frames of a group do not name its incarnation. A node that was away while a topic was deleted
-//! and created again comes back with the old group, and hears from the new one before its
-//! metadata says that the two are not the same. It would follow a log that is not its own,
-//! acknowledge it, and forget it all when metadata catches up.
+//! After a deletion, a new group starts far above the views of the old one (see `CreatedViews` in
+//! the metadata plane). So a frame from a far higher view is dropped until the host has confirmed
+//! that metadata is up to date. By then a deleted group is closed here too. Peers resend the
+//! dropped frames. Frames from nearby views do not interrupt the wait, or two replicas that share a
+//! view far below the others would keep each other there for ever.
 //!
-//! A new group starts far above the views of the old one when something was deleted before it
-//! (see `CreatedViews` of the metadata plane). So a frame from far above waits until metadata
-//! has been confirmed to be up to date since: by then a group that is gone is gone here too.
-//! What waits is dropped; peers send it again. Frames from near do not interrupt the wait: two
-//! replicas that share a view far below the others would keep each other there for ever.
+//! During the wait the group elects no primary. If the frame was from its own incarnation after
+//! all, the low view would acknowledge writes that the higher view discards.
 //!
-//! Meanwhile the group elects no primary: if the frame was its own after all, a view far below
-//! would acknowledge writes that the higher one discards.
-//!
-//! The other way round the view decides at once: nothing was ever prepared in a group in a view
-//! below its first one.
+//! A prepare from an older incarnation is refused at once: a group never prepared anything in a
+//! view below its first one.
 
 use std::collections::BTreeMap;
 
 use biplane_wire::{GroupId, ReplicaFrame, View};
 
-/// Views between a group and a frame from which on the frame may be of another incarnation: half
-/// of what new groups leave free, since an old one that is cut off climbs meanwhile.
+/// The distance in views from which a frame may belong to another incarnation. It is half of the
+/// gap that a new group leaves, because an old group that is cut off keeps raising its view.
 const FAR: u32 = 32;
-/// Confirmations that must follow: the first ones may have been on their way for long.
+/// The confirmations of metadata that end a wait. One is not enough, because the first ones may
+/// have been in transit for a long time.
 const CONFIRMATIONS: u64 = 3;
 
-/// The groups that heard from far above.
+/// Tracks the groups that have received a frame from a far higher view.
 #[derive(Debug, Default)]
 pub(crate) struct Incarnations {
-    /// Times that metadata was confirmed.
+    /// The number of times that the host has confirmed metadata.
     confirmed: u64,
     waits: BTreeMap<GroupId, Wait>,
 }
 
-/// A group that heard from far above.
+/// The wait of one such group.
 #[derive(Debug, Clone, Copy)]
 struct Wait {
-    /// The view of the frame with which it began. One that is far above this again may be of yet
-    /// another incarnation.
+    /// The view of the frame that began the wait. A frame far above this view may belong to yet
+    /// another incarnation, and begins a new wait.
     view: View,
-    /// The count from which on the group follows what it hears.
+    /// The number of confirmations from which the group accepts these frames.
     due: u64,
 }
 
 impl Incarnations {
-    /// Metadata here includes what was committed when its primary last spoke.
+    /// Counts a confirmation that this node's metadata includes everything that was committed when
+    /// the metadata primary last sent a message.
     pub(crate) fn confirm(&mut self) {
         self.confirmed += 1;
     }
 
-    /// Whether a group in view `own`, which was created in view `first`, may take this frame.
+    /// Whether a group in view `own`, which was created in view `first`, may accept this frame.
     pub(crate) fn admits(
         &mut self,
         group: GroupId,
@@ -73,8 +73,9 @@ impl Incarnations {
         }
     }
 
-    /// Whether a group in view `own` may take a vote or a position from `view`. Those from near
-    /// wait twice as long as those from far, which have to be sent again first.
+    /// Whether a group in view `own` may accept a `DoViewChange` or a position from `view`. During
+    /// a wait, those from nearby views are refused twice as long as those from far views, which
+    /// leaves time for the latter to be resent.
     pub(crate) fn admits_vote(&mut self, group: GroupId, own: View, view: View) -> bool {
         let is_far = view.0 >= own.0.saturating_add(FAR);
         self.admits_view(group, own, view)
@@ -85,12 +86,12 @@ impl Incarnations {
                     .is_none_or(|wait| self.confirmed >= wait.due + CONFIRMATIONS))
     }
 
-    /// Whether a group in view `own` may act on the word that its group has reached `view`.
+    /// Whether a group in view `own` may act on a peer's claim that the group has reached `view`.
     fn admits_view(&mut self, group: GroupId, own: View, view: View) -> bool {
         let known = self.waits.get(&group).copied();
         if view.0 < own.0.saturating_add(FAR) {
-            // To have come near is not enough: the other incarnation may climb as quickly as this
-            // group.
+            // End the wait only when the group has reached that view. Getting close is not enough,
+            // because the other incarnation may raise its view just as quickly.
             let slack = if biplane_vsr::mutated!(WaitEndsNear) {
                 FAR - 1
             } else {
@@ -111,13 +112,13 @@ impl Incarnations {
         self.confirmed >= wait.due
     }
 
-    /// A group ended.
+    /// Forgets the wait of a group that was closed.
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.waits.remove(&group);
     }
 }
 
-/// The view that a frame claims its group has reached.
+/// Returns the view that a frame claims its group has reached.
 fn claimed_view(frame: &ReplicaFrame) -> Option<View> {
     if biplane_vsr::mutated!(FarQuestionHeard) && matches!(frame, ReplicaFrame::RequestStartView(_))
     {
@@ -131,7 +132,7 @@ fn claimed_view(frame: &ReplicaFrame) -> Option<View> {
             | ReplicaFrame::DoViewChange(_)
             | ReplicaFrame::StartView(_)
             | ReplicaFrame::RepairPrepare(_)
-            // Who restarted goes to the view above all those in which it is asked.
+            // A restarted replica moves to a view above all those in which it is probed.
             | ReplicaFrame::RequestStartView(_)
     );
     is_claim.then(|| frame.message().generic().frame.view())

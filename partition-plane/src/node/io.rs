@@ -1,7 +1,7 @@
-//! What goes into the plane and what comes out: plain values, no calls back.
+//! The inputs and outputs of the partition plane. They are plain values, without callbacks.
 //!
-//! Clients are known here only by a token the driver chose; every [`Output`] that answers a
-//! client carries the token of its request and no token is answered twice.
+//! The plane knows a client's request only by a token that the host chose. Every [`Output`] that
+//! answers a client carries the token of its request, and no token is answered twice.
 
 use biplane_journal::{DiskCompletion, DiskRequest};
 use biplane_wire::{FrameBuffer, GroupId, Message, ReplicaFrame, ReplicaId, View};
@@ -12,71 +12,74 @@ use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
 use crate::recovery::Recovered;
 
-/// A poll, resolved: strings hashed or looked up, permissions and group fence checked.
+/// A poll that the host has resolved: names are hashed or looked up, and permissions and consumer
+/// group ownership are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PollQuery {
-    /// Whose stored position Next and auto-commit use.
+    /// The consumer whose stored offset the strategy `Next` and auto-commit use.
     pub key: ConsumerKey,
     /// Where to start.
     pub strategy: Strategy,
-    /// Messages wanted at most.
+    /// The maximum number of messages.
     pub count: u32,
-    /// Whether the position after this poll is stored.
+    /// Whether the consumer's offset is stored after this poll.
     pub auto_commit: bool,
     /// Whether only the primary may answer (command code 104).
     pub primary_only: bool,
 }
 
-/// A cause.
+/// An event that the host passes to the plane.
 #[derive(Debug)]
 pub enum Input {
-    /// 10 ms passed, for a plane of the deprecated constructors. Any other needs
+    /// 10 ms have passed. Only for a plane from the deprecated constructors; any other plane needs
     /// [`PartitionPlane::tick`](crate::PartitionPlane::tick).
     Tick {
         /// Wall clock in microseconds since the epoch.
         wall_micros: u64,
     },
-    /// A frame of a peer whose group is a partition.
+    /// A peer has sent a frame for a partition group.
     Frame {
         /// The authenticated peer it came from.
         from: ReplicaId,
-        /// The frame, typed.
+        /// The decoded frame.
         frame: ReplicaFrame,
     },
     /// The answer to an [`Output::Disk`].
     Disk(DiskCompletion),
-    /// The connection to a peer came or went.
+    /// A peer has connected or disconnected.
     Peer {
         /// The peer.
         replica: ReplicaId,
         /// Whether frames reach it.
         connected: bool,
     },
-    /// Metadata names a partition: materialise it, or bring the options of a running one up to
-    /// date. A running group of another incarnation is closed and removed first.
+    /// Opens a partition that metadata lists, or updates the options of a running one. A running
+    /// group of another incarnation is closed and removed first.
     OpenGroup {
-        /// What metadata says.
+        /// The partition as metadata describes it.
         spec: GroupSpec,
         /// What [`crate::recovery::recover`] found in its folder.
         recovered: Box<Recovered>,
     },
-    /// Metadata no longer names the partition: stop it and remove its folder.
+    /// Stops a partition that metadata no longer lists, and removes its folder.
     CloseGroup {
         /// The group.
         group: GroupId,
     },
-    /// New options, purge generation or deletion watermark of a running partition.
+    /// Gives a running partition new options, a new purge generation, or a new offset up to which
+    /// segments are deleted.
     UpdateGroup(GroupSpec),
-    /// A client operation (160, 161 or 162).
+    /// A client's write: `SendMessages`, `StoreConsumerOffset` or `DeleteConsumerOffset`
+    /// (operations 160 to 162).
     Submit {
         /// Echoed in the answer.
         token: u64,
-        /// The group the driver resolved.
+        /// The group that the host has resolved.
         group: GroupId,
-        /// Routed request header and the client's body, metadata prefix included.
+        /// The routed request header and the client's body, including the metadata prefix.
         request: FrameBuffer,
     },
-    /// A poll.
+    /// A client's read of messages.
     Poll {
         /// Echoed in the answer.
         token: u64,
@@ -85,31 +88,32 @@ pub enum Input {
         /// The resolved query.
         query: PollQuery,
     },
-    /// A read of a stored position.
+    /// A client's read of a stored consumer offset.
     GetOffset {
         /// Echoed in the answer.
         token: u64,
         /// The group.
         group: GroupId,
-        /// Whose position.
+        /// The consumer or consumer group.
         key: ConsumerKey,
     },
-    /// A group or consumer is gone: the primary submits a delete of its stored position.
+    /// A consumer or consumer group is gone, so the primary submits the deletion of its stored
+    /// offset.
     ForgetOffset {
         /// The group.
         group: GroupId,
-        /// Whose position.
+        /// The consumer or consumer group.
         key: ConsumerKey,
     },
-    /// Metadata here includes everything that was committed when its primary last spoke. The
-    /// host repeats it whenever that is known anew.
+    /// This node's metadata includes everything that was committed when the metadata primary last
+    /// sent a message. The host repeats this input each time it learns that again.
     TopologyConfirmed,
-    /// The node is about to stop: flush every committed prefix now. [`crate::PartitionPlane::
-    /// is_flushed`] says when it is done.
+    /// The node is about to stop, so all committed ops are flushed now.
+    /// [`PartitionPlane::is_flushed`](crate::PartitionPlane::is_flushed) says when that is done.
     FlushAll,
 }
 
-/// The answer to a read of a stored position.
+/// The answer to a read of a stored consumer offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OffsetReply {
     /// 0, or a status code.
@@ -118,20 +122,20 @@ pub struct OffsetReply {
     pub body: Option<[u8; 20]>,
 }
 
-/// A transition worth telling.
+/// A change of a group's view, or of this node's role in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RoleChange {
     /// The group.
     pub group: GroupId,
-    /// Its view now.
+    /// The group's new view.
     pub view: View,
     /// The primary of that view.
     pub primary: ReplicaId,
-    /// Whether this node leads it and is in status Normal.
+    /// Whether this node is that primary, and is in status Normal.
     pub is_primary: bool,
 }
 
-/// An effect.
+/// An effect that the host must carry out.
 #[derive(Debug)]
 pub enum Output {
     /// A frame for a peer.
@@ -141,45 +145,45 @@ pub enum Output {
         /// The frame.
         message: Message,
     },
-    /// The answer to a [`Input::Submit`]: a whole Reply frame, refusals included.
+    /// The answer to an [`Input::Submit`]: a complete Reply frame, also for a refusal.
     Reply {
-        /// Token of the request.
+        /// The token of the request.
         token: u64,
-        /// Its status: 0 or a refusal.
+        /// 0, or the status code of a refusal.
         status: u32,
         /// The frame.
         message: Message,
     },
-    /// The answer to a [`Input::Poll`].
+    /// The answer to an [`Input::Poll`].
     PollReply {
-        /// Token of the poll.
+        /// The token of the poll.
         token: u64,
         /// The answer.
         reply: PollReply,
     },
-    /// The answer to a [`Input::GetOffset`].
+    /// The answer to an [`Input::GetOffset`].
     OffsetReply {
-        /// Token of the read.
+        /// The token of the read.
         token: u64,
         /// The answer.
         reply: OffsetReply,
     },
-    /// Work for the disk.
+    /// A disk request. The host must answer it with an [`Input::Disk`].
     Disk(DiskRequest),
     /// A group changed view or role.
     Role(RoleChange),
-    /// A partition whose files cannot be used was set aside or refuses service.
+    /// A partition's files are unusable, so it was quarantined or refuses requests.
     Fenced {
         /// The group.
         group: GroupId,
-        /// Why, for the log.
+        /// The reason, for the host's log.
         reason: String,
     },
     /// The process must stop.
     Halt {
-        /// The group that cannot go on.
+        /// The group that cannot continue.
         group: GroupId,
-        /// Why, for the log.
+        /// The reason, for the host's log.
         reason: String,
     },
 }
@@ -194,5 +198,5 @@ impl Output {
     }
 }
 
-/// Effects of a step, in the order they came about.
+/// The effects of a step, in the order in which they were produced.
 pub type Outputs = Vec<Output>;

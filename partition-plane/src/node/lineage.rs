@@ -1,4 +1,8 @@
-//! What the host has said about where its partitions come from.
+//! Determines what the `owner` file of each partition folder must contain.
+//!
+//! That file names the partition's creation and the cluster's history id. It keeps a node from
+//! opening a folder of another cluster, or of an earlier partition with the same id. The host
+//! supplies both values, and may learn the history id only after folders have opened.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,11 +15,11 @@ use crate::format::owner::Owner;
 #[derive(Debug, Default)]
 pub(crate) struct Lineage {
     pub(crate) history_id: Option<u64>,
-    /// The revision and the time of each creation.
+    /// The revision and the time at which each partition was created.
     creations: BTreeMap<GroupId, (u64, u64)>,
-    /// The partitions whose folders may lack the id, or the whole file `owner`.
+    /// The partitions whose folders may lack the history id, or the whole `owner` file.
     pub(crate) unnamed: VecDeque<GroupId>,
-    /// The partitions that were there before the id, with their revisions.
+    /// The partitions that existed before the host supplied the history id, with their revisions.
     older_than_id: BTreeSet<(GroupId, u64)>,
 }
 
@@ -43,8 +47,11 @@ impl Lineage {
         self.creations.remove(&group);
     }
 
-    /// What the partition's folder must say when it is opened. A node that has lost its id gets a
-    /// new one while it opens its folders, and judges the last of them as it did the first.
+    /// Returns what the partition's `owner` file must say when the folder is opened.
+    ///
+    /// A node that has lost its history id gets a new one while it is still opening folders. The id
+    /// is ignored for the partitions that existed before, so that the last folder is treated like
+    /// the first.
     pub(crate) fn expected_owner(&self, spec: &GroupSpec) -> Option<Owner> {
         let mut owner = self.owner(spec)?;
         if self.older_than_id.contains(&(spec.group, owner.revision)) {
@@ -53,7 +60,8 @@ impl Lineage {
         Some(owner)
     }
 
-    /// What the partition writes into its folder; `None` if the host names no time of creation.
+    /// Returns what the partition writes into its `owner` file, or `None` if the host gave no
+    /// creation time.
     pub(crate) fn owner(&self, spec: &GroupSpec) -> Option<Owner> {
         let (revision, created_at) = *self.creations.get(&spec.group)?;
         (revision == spec.created_revision).then_some(Owner {

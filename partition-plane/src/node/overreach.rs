@@ -1,11 +1,11 @@
-//! Reads from an offset that no message has had yet.
+//! Counts and reports polls from an offset beyond the end of a partition.
 //!
-//! Their consumer has read another history, as before a restore, and will skip the messages that
-//! get the offsets below its position.
+//! Such a consumer got its offset from another cluster history, for example before a restore. It
+//! will skip the new messages that get the offsets below its own, so the operator needs a warning.
 
 use biplane_wire::GroupId;
 
-/// Ticks between two warnings.
+/// The least time between two warnings.
 const WARNING_TICKS: u64 = 6_000;
 
 #[derive(Debug, Default)]

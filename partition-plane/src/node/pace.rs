@@ -1,50 +1,49 @@
-//! How many elections are under way at once.
+//! Limits how many elections run at once, with a window like that of TCP's congestion control.
 //!
-//! A node holds thousands of groups. When all of them lose their primary at once, or are opened
-//! after a restart of all nodes, an election each at the same time is more than the nodes can
-//! carry out before the timers of these elections expire: votes are sent again because of the
-//! crowd alone, the next views begin before the last ones have, and nothing ever ends. So
-//! elections are queued. A window of them is under way, and the next begins when one has
-//! ended, so that a node begins no more than the nodes together complete, whatever they can
-//! carry. The window closes by half when elections last so long that their votes are sent again,
-//! and opens by one with each that was over before.
+//! A node has thousands of groups. They may all lose their primary at once, or all open after a
+//! restart of the cluster. The nodes could not finish so many elections before their timers expire.
+//! They would resend `DoViewChange` messages and begin new views, and no election would ever end.
 //!
-//! The queue is in the order of the groups' ids, which is the same on all nodes, so that those of
-//! one group ask at about the same time. An election that cannot end, because too many of its
-//! replicas are away, must not keep others waiting: after a while it no longer counts. And where
-//! a peer is away, restarted groups ask for so long that nobody answers; questions are cheap, so
-//! then as many begin on each tick.
+//! So elections are queued, and one begins when another has ended. A node thus begins no more
+//! elections than the cluster completes. The window halves when elections last so long that
+//! messages are resent, and grows by one for each election that ends sooner.
+//!
+//! The queue is ordered by group id, so the replicas of a group begin at about the same time on all
+//! nodes. An election that cannot end, because too many replicas are down, stops counting after a
+//! timeout. While a peer is disconnected, restarted groups may probe for their view for a long time
+//! without an answer. Probes are cheap, so they then bypass the window and begin at a fixed rate.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_vsr::Begins;
 use biplane_wire::GroupId;
 
-/// Elections under way: at first and at most, and at least.
+/// The initial and largest window, and the smallest one, in elections for the whole node.
 const WINDOW_MAX: usize = 512;
 const WINDOW_MIN: usize = 64;
-/// Ticks after which votes are about to be sent again: an election that is not over by then
-/// waits for others, not for its own messages.
+/// The time after which `DoViewChange` messages are about to be resent. An election that takes
+/// longer is waiting for other elections, not for its own messages.
 const SLOW_TICKS: u64 = 40;
-/// Ticks after which an election no longer counts.
+/// The time after which an election no longer counts against the window.
 const TIMEOUT_TICKS: u64 = 100;
-/// Groups that ask on one tick where an answer of all is not to be expected.
+/// The number of groups that may begin to probe in one tick while a peer is disconnected.
 const QUESTIONS_PER_TICK: u32 = 48;
 
-/// The queue, and the window.
+/// The window of running elections, and the queue of groups that wait for it.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// Planes of the node; each has an equal part of the bounds.
+    /// The number of planes of the node. Each has an equal share of the limits.
     planes: usize,
     window: usize,
-    /// Groups with an election under way, by the tick on which it began here.
+    /// The groups with a running election, each with the tick at which it began on this node.
     under_way: BTreeMap<GroupId, u64>,
-    /// The same in the order in which they began; what is filed under another tick is over.
+    /// The elections in the order in which they began. An entry is outdated if `under_way` has
+    /// another tick for its group, or none.
     begun: VecDeque<(u64, GroupId)>,
-    /// When the window was made smaller last.
+    /// The tick at which the window was last halved.
     narrowed_at: u64,
     queue: BTreeSet<GroupId>,
-    /// Questions of this tick that are not counted in the window.
+    /// The current tick, and the probes that have bypassed the window in it.
     tick: u64,
     questions: u32,
 }
@@ -63,8 +62,8 @@ impl Pace {
         }
     }
 
-    /// Whether a group may begin now; it is queued otherwise. `is_complete`: all peers are
-    /// connected.
+    /// Returns whether a group may begin an election or a probe now, and queues the group if not.
+    /// `is_complete` says that all peers are connected.
     pub(crate) fn admit(
         &mut self,
         group: GroupId,
@@ -92,7 +91,7 @@ impl Pace {
         true
     }
 
-    /// The group has a primary, as far as this node can tell.
+    /// Records that the group has a primary, as far as this node knows.
     pub(crate) fn ended(&mut self, group: GroupId, now: u64) {
         self.queue.remove(&group);
         let began = self.under_way.remove(&group);
@@ -110,14 +109,14 @@ impl Pace {
         self.queue.contains(&group)
     }
 
-    /// The group is gone, or has no reason to begin any more.
+    /// Forgets a group that is closed, or no longer needs an election.
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.queue.remove(&group);
         self.under_way.remove(&group);
     }
 
-    /// A tick: those at the head of the queue for whom there may be room. They ask again to be
-    /// admitted.
+    /// Begins a tick. Removes and returns the groups at the head of the queue for which there may
+    /// be capacity. Each of them calls [`Self::admit`] again.
     pub(crate) fn next_queued(&mut self, now: u64) -> Vec<GroupId> {
         (self.tick, self.questions) = (now, 0);
         self.expire_slow();
@@ -133,7 +132,7 @@ impl Pace {
         next
     }
 
-    /// Elections that last too long close the window, and at last leave it.
+    /// Halves the window if an election is slow, and stops counting elections that have timed out.
     fn expire_slow(&mut self) {
         while let Some((began, group)) = self.begun.front().copied() {
             let is_over = self.under_way.get(&group) != Some(&began);
@@ -163,7 +162,7 @@ mod tests {
         GroupId::partition(1, 1, u32::try_from(id).expect("small")).expect("a small id")
     }
 
-    /// One tick: those in line ask again.
+    /// Runs one tick, in which the queued groups ask again.
     fn tick(pace: &mut Pace, begins: Begins, is_complete: bool, now: u64) -> Vec<GroupId> {
         let next = pace.next_queued(now);
         let admitted = next.into_iter();
@@ -198,7 +197,7 @@ mod tests {
             pace.next_queued(now);
         }
         assert_eq!(pace.window, WINDOW_MAX);
-        // All of them are slow, and that is one observation.
+        // All elections are slow, but the window halves only once.
         assert!(tick(&mut pace, Begins::Election, true, 1 + SLOW_TICKS).is_empty());
         assert_eq!(pace.window, WINDOW_MAX / 2);
         (0..WINDOW_MAX).for_each(|id| pace.ended(group(id), 50));

@@ -1,39 +1,41 @@
-//! Slows producers evenly to the rate of the disk.
+//! Throttles producers smoothly to the rate of the disk.
 //!
-//! The page cache takes messages faster than any disk. Held back by age alone, producers would hand
-//! it many seconds of work at once and then wait as long. So each tick grants bytes: any number
-//! while the backlog is short, the disk's rate at the target, and less beyond it.
+//! The page cache accepts messages faster than any disk. If only the age of unsynced data limited
+//! producers, they would write many seconds of work at once and then wait just as long. So this is
+//! a token bucket. Each tick grants bytes: any number while the write backlog is short, the disk's
+//! rate when the backlog is at its target, and less beyond that.
 
 use super::arrears::Arrears;
 
-/// Bytes for each tick that a disk is taken to sync until it has shown its rate.
+/// The bytes per tick that a disk is assumed to sync until its rate has been measured.
 const ASSUMED_RATE: u64 = 120_000;
-/// Syncs of fewer bytes show the disk's delay, and not its rate.
+/// The least size of a sync that is measured. Smaller syncs show the disk's latency, not its rate.
 const MEASURED_BYTES_MIN: u64 = 1 << 20;
-/// Busy ticks over which the rate is averaged.
+/// The busy time over which the rate is averaged.
 const RATE_TICKS: u64 = 400;
-/// The backlog up to which nothing waits on any disk.
+/// The backlog up to which producers are never throttled, on any disk.
 const FREE_BYTES_MIN: u64 = 4 << 20;
-/// The backlog from which the groups sync without a pause on any disk. A round counts only when it
-/// ends, so long rounds make the grant jump between too much and nothing. But each group adds
-/// requests to a round, and therefore to this backlog, up to a maximum.
+/// The backlog from which groups sync without a pause, on any disk. A sync round counts only when
+/// it ends, so long rounds make the grant alternate between too much and nothing. But each group
+/// adds requests to a round, so each raises this threshold, up to a maximum.
 const SYNC_BYTES_MIN: u64 = 32 << 20;
 const SYNC_BYTES_PER_GROUP: u64 = 1 << 20;
 const SYNC_BYTES_MAX: u64 = 96 << 20;
-/// A group's round costs some requests whatever its bytes, so the target grows by a tick for so
-/// many groups. Otherwise short rounds would lower the rate, and the lower rate shorten them.
+/// The target grows by one tick for this many groups, because a group's sync round costs several
+/// requests whatever its size. Otherwise short rounds would lower the measured rate, and the lower
+/// rate would shorten the rounds further.
 const GROUPS_PER_TICK: u64 = 5;
-/// Ticks for which an unused grant is kept.
+/// The time for which an unused grant is kept.
 const BURST_TICKS: u64 = 10;
 
-/// How much the planes of a node may acknowledge ahead of its disk during one tick. It comes from
-/// [`DiskRule::grant`](crate::DiskRule::grant); the default has no limit.
+/// How many bytes the planes of a node may acknowledge ahead of its disk during one tick. It comes
+/// from [`DiskRule::grant`](crate::DiskRule::grant). The default has no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskGrant {
-    /// The last batch may overdraw them.
+    /// The granted bytes. The last batch of a tick may exceed them.
     pub(super) bytes: u64,
-    /// The backlog of the node from which its groups sync without a pause.
+    /// The node's write backlog from which its groups sync without a pause.
     pub(super) sync_from: u64,
 }
 
@@ -47,19 +49,19 @@ impl Default for DiskGrant {
 }
 
 impl DiskGrant {
-    /// Whether producers wait during this tick.
+    /// Whether producers must wait during this tick.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 }
 
-/// What the disk has lately synced, and in how many ticks. Only busy ticks count, or a paced disk
-/// would confirm its own low rate for ever.
+/// Measures how many bytes the disk has recently synced, and in how many ticks. Only busy ticks
+/// count, or a throttled disk would confirm its own low rate for ever.
 #[derive(Debug, Default)]
 struct Rate {
     bytes: u64,
     ticks: u64,
-    /// Busy ticks that no completed sync accounts for yet.
+    /// The busy ticks since the last completed sync.
     open_ticks: u64,
 }
 
@@ -83,7 +85,8 @@ impl Rate {
 
     fn bytes_per_tick(&self, now: &Arrears) -> u64 {
         match self.bytes < MEASURED_BYTES_MIN {
-            // A disk that is any faster would have ended the syncs that are under way.
+            // There is no measurement yet, but a faster disk would already have finished the syncs
+            // in flight.
             true if self.open_ticks > 0 => {
                 let most = (self.bytes + now.syncing_bytes) / (self.ticks + self.open_ticks);
                 most.min(ASSUMED_RATE)
@@ -94,16 +97,18 @@ impl Rate {
     }
 }
 
+/// Computes the grant of each tick.
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     rate: Rate,
-    /// Granted bytes that are unused, or overdrawn ones.
+    /// The granted bytes that are unused. It is negative after a batch has exceeded the grant.
     balance: i64,
     grant: DiskGrant,
 }
 
 impl Pacing {
-    /// `sync_bound` is the age in ticks at which the node stops acknowledging.
+    /// Computes the next grant from the backlogs of the last two ticks. `sync_bound` is the age of
+    /// unsynced data, in ticks, at which the node stops acknowledging.
     pub(super) fn on_tick(&mut self, before: &Arrears, now: &Arrears, sync_bound: u64) {
         self.rate.on_tick(before, now);
         let rate = self.rate.bytes_per_tick(now);
@@ -116,7 +121,8 @@ impl Pacing {
             None => {
                 let taken = now.taken_bytes().saturating_sub(before.taken_bytes());
                 let left = self.balance.saturating_sub_unsigned(taken);
-                // A backup takes what the other nodes commit, whatever it has granted.
+                // Limit the deficit: a backup must apply what the other nodes commit, whatever it
+                // has granted.
                 let least = -(backlog - free).cast_signed();
                 let most = (refill * BURST_TICKS).cast_signed();
                 left.saturating_add_unsigned(refill).clamp(least, most)
@@ -134,7 +140,8 @@ impl Pacing {
     }
 }
 
-/// The rate at the target, a quarter of it at twice the target, and never more than twice the rate.
+/// Returns the bytes that one tick adds: the disk's rate at the target backlog, a quarter of it at
+/// twice the target, and never more than twice the rate.
 fn refill(rate: u64, backlog: u64, target: u64) -> u64 {
     let percent = (target.saturating_mul(100) / backlog.max(1)).min(200);
     (rate * percent * percent / 10_000).min(2 * rate)
@@ -159,8 +166,8 @@ mod tests {
         end: u64,
     }
 
-    /// Producers of 1 MB batches take all that is granted. A round takes `delay` ticks more than
-    /// its bytes do.
+    /// Simulates producers of 1 MB batches that use every grant. A sync round takes `delay` ticks
+    /// longer than its bytes need.
     fn under_overload(bytes_per_tick: u64, delay: u64, groups: u64) -> Outcome {
         let mut pacing = Pacing::default();
         let mut outcome = Outcome::default();

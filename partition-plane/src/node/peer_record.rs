@@ -1,40 +1,52 @@
-//! The bookkeeping that spans a node: barriers, the peers' clocks, and which peers reach which.
+//! Records what a node knows about each peer: the barriers on their link, the peer's clock, and the
+//! nodes that the peer cannot reach.
+//!
+//! These facts apply to the whole node, so they exist once, however many planes the node runs.
 
 use biplane_vsr::ReplicaSet;
 use biplane_vsr::constants::TICK_MICROS;
 
-/// What a node knows of one peer. A lone plane keeps these records itself. A host that
-/// [coordinates](crate::Coordination::ByHost) keeps one set for all its planes. `now` is a tick.
+/// What a node knows about one peer.
+///
+/// A plane that is alone on its node keeps these records itself. A host that
+/// [coordinates](crate::Coordination::ByHost) keeps one set for all its planes. In all methods,
+/// `now` is a tick.
+///
+/// A *barrier* is a frame that names the topology revision which its sender has reached. A
+/// partition exchanges frames with a peer only once both have reached the revision that created it.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct PeerRecord {
-    /// The topology revisions of the last barriers on the present link.
+    /// The topology revisions of the last barriers that were sent and received on the current link.
     sent: u64,
     received: u64,
-    /// The tick at which this node repeats its barrier, which a full queue may have dropped.
+    /// The tick at which this node repeats its barrier, because a full queue may have dropped it.
     due: u64,
-    /// The tick at which the peer told its wall clock, and the nodes to which it has no link.
+    /// The tick of the peer's last status, which has its wall clock and the nodes to which it has
+    /// no link.
     heard_at: u64,
     clock: Option<u64>,
     unlinked: ReplicaSet,
 }
 
 impl PeerRecord {
-    /// A link to the peer began or ended. Its barriers end with it; the peer's status stays known.
+    /// Forgets the barriers, because a link to the peer began or ended. The peer's last status is
+    /// kept.
     pub fn reset_link(&mut self) {
         (self.sent, self.received, self.due) = (0, 0, 0);
     }
 
-    /// The peer has sent a barrier with this topology revision.
+    /// Records that the peer has sent a barrier with this topology revision.
     pub fn hear_barrier(&mut self, revision: u64) {
-        // A peer that noticed the new link late has forgotten this node's barrier.
+        // Answer at once: a peer that noticed the new link late has forgotten this node's barrier.
         if self.received == 0 && revision > 0 {
             self.due = 0;
         }
         self.received = self.received.max(revision);
     }
 
-    /// Whether the caller must send a barrier now: for a new revision, and every `beat` ticks.
+    /// Returns whether the caller must send a barrier now, and if so records it as sent. One is due
+    /// for each new revision, and every `interval` ticks.
     pub fn take_due_barrier(&mut self, revision: u64, beat: u64, now: u64) -> bool {
         let is_due = self.sent < revision || self.due <= now;
         if is_due {
@@ -43,28 +55,29 @@ impl PeerRecord {
         is_due
     }
 
-    /// The revision that both ends of the link have reached; `None` until the peer has named one.
+    /// Returns the revision that both ends of the link have reached, or `None` until the peer has
+    /// sent a barrier.
     pub fn shared_revision(&self) -> Option<u64> {
         (self.received > 0).then_some(self.sent.min(self.received))
     }
 
-    /// The peer has told its wall clock, and the nodes to which it has no link.
+    /// Records the peer's wall clock, and the nodes to which it has no link.
     pub fn hear_status(&mut self, wall_micros: u64, unlinked: ReplicaSet, now: u64) {
         (self.clock, self.unlinked, self.heard_at) = (Some(wall_micros), unlinked, now);
     }
 
-    /// The tick of the peer's last status; 0 before the first.
+    /// Returns the tick of the peer's last status, or 0 before the first.
     pub fn heard_at(&self) -> u64 {
         self.heard_at
     }
 
-    /// The wall clock in the peer's last status, advanced by this node's ticks.
+    /// Returns the wall clock of the peer's last status, advanced by this node's ticks since then.
     pub fn clock(&self, now: u64) -> Option<u64> {
         let passed = (now - self.heard_at) * TICK_MICROS;
         self.clock.map(|clock| clock.saturating_add(passed))
     }
 
-    /// The members of `nodes` to which any of the `witnesses` may have a link.
+    /// Returns the members of `nodes` to which at least one of the `peers` may have a link.
     pub fn reached(nodes: ReplicaSet, witnesses: impl IntoIterator<Item = Self>) -> ReplicaSet {
         let add = |reached: ReplicaSet, witness: Self| reached.union(nodes.minus(witness.unlinked));
         witnesses.into_iter().fold(ReplicaSet::EMPTY, add)

@@ -1,23 +1,29 @@
-//! What a plane knows of the other nodes and of the links to them.
+//! What a plane knows about the other nodes: which are connected, and which features they support.
+//!
+//! Groups consult this to stay compatible with older releases, and to choose their timers.
 
 use biplane_vsr::{Delays, ReplicaSet};
 use biplane_wire::ReplicaId;
 
-/// The open fields are as the host last said them, most in its [`Conditions`](crate::Conditions).
+/// The public fields have the values that the host last gave, mostly in its
+/// [`Conditions`](crate::Conditions).
 #[derive(Debug)]
 pub(crate) struct Peers {
-    /// They take the state at the first `RangeEvicted`, and serve several segments at once.
+    /// The peers that begin a state transfer at the first `RangeEvicted`, and serve several
+    /// segments at once.
     pub(crate) eager: ReplicaSet,
-    /// They are disconnected, and may have a link to another node.
+    /// The disconnected peers that may have a link to another node.
     pub(crate) linked_elsewhere: ReplicaSet,
-    /// The nodes whose primaries are known to work.
+    /// The nodes whose primaries are known to be alive, so that their idle groups need few
+    /// heartbeats.
     pub(crate) vouching: ReplicaSet,
     pub(crate) delays: Delays,
-    /// The least depth of a pipeline in the roster.
+    /// The smallest pipeline depth of any node in the cluster.
     pub(crate) depth_max: u16,
-    /// Every replica of the roster understands a jump marker.
+    /// Whether all replicas understand the marker of an offset jump.
     pub(crate) know_jumps: bool,
-    /// None of them needs digests.
+    /// Whether all replicas compare segments by sums of batch checksums, so that none needs a hash
+    /// of the files.
     pub(crate) know_sums: bool,
     absent: ReplicaSet,
     current: ReplicaSet,
@@ -40,17 +46,19 @@ impl Peers {
         }
     }
 
-    /// Those that are not connected.
+    /// Returns the peers that are not connected.
     pub(crate) fn absent(&self) -> ReplicaSet {
         self.absent
     }
 
-    /// Those that have shown on their present link that they keep checkpoints.
+    /// Returns the peers that have shown, on their current link, that their release keeps
+    /// checkpoints.
     pub(crate) fn current(&self) -> ReplicaSet {
         self.current
     }
 
-    /// Those that have shown there that they do not.
+    /// Returns the peers that have shown, on their current link, that their release keeps no
+    /// checkpoints.
     pub(crate) fn older(&self) -> ReplicaSet {
         self.older
     }
@@ -73,7 +81,7 @@ impl Peers {
         } else {
             self.absent.insert(peer);
         }
-        // It may come back as another release.
+        // The peer may come back with another release.
         self.current.remove(peer);
         self.older.remove(peer);
     }

@@ -1,33 +1,37 @@
-//! The disk queues of a group.
+//! Assigns ids to the disk queues of each group.
+//!
+//! The host runs the requests of one queue in order, and different queues in parallel. A queue's id
+//! encodes its group and its purpose, so the plane can route a completion and the host can
+//! prioritise a request without a table.
 
 use biplane_journal::QueueId;
 
-/// Top bit pattern of every disk queue of this plane.
+/// The top bits of every queue id of a partition plane.
 const QUEUE_MARK: u64 = 1 << 62;
-/// Distance between the queues of two groups. Odd, so that drivers that deal queues out to
-/// threads by their number spread the same kind of work of many groups.
+/// The distance between the queue ids of two groups. It is odd, so that a host which assigns queues
+/// to threads by id spreads the same kind of work of many groups.
 const QUEUE_STRIDE: u64 = 13;
 const READ_QUEUES: u64 = 3;
 const SYNC_QUEUES: u64 = 3;
 
-/// What a disk queue is for, so that a driver can keep slow requests out of the way of quick ones.
+/// The purpose of a disk queue, by which a host can keep slow requests from delaying quick ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QueueClass {
-    /// A file that all groups share.
+    /// The queue writes a file that all groups share.
     Shared,
     /// No client waits for its requests, which can take seconds.
     Background,
-    /// Any other queue, also of another plane.
+    /// Any other queue, including those of the metadata plane.
     Ordinary,
 }
 
 impl QueueClass {
-    /// A host of several planes may add a multiple of this to the number of a group's queue, which
-    /// keeps its class.
+    /// A host with several planes may add a multiple of this to the id of a group's queue. The
+    /// queue keeps its class.
     pub const PERIOD: u64 = QUEUE_STRIDE;
 
-    /// The class of `queue`.
+    /// Returns the class of `queue`.
     #[must_use]
     pub fn of(queue: QueueId) -> Self {
         match Queues::owner(queue) {
@@ -43,13 +47,14 @@ impl QueueClass {
         Queues::owner(queue).is_some()
     }
 
-    /// Whether `queue` is that of a prepare log, whose syncs acknowledgements wait for.
+    /// Whether `queue` belongs to a prepare log. Acknowledgements wait for its syncs.
     #[must_use]
     pub fn is_of_prepare_log(queue: QueueId) -> bool {
         Queues::owner(queue).is_some_and(|owner| owner.prepare_log() == queue)
     }
 
-    /// Whether `queue` has only reads that no write waits for: of polls, peers and the scrub.
+    /// Whether `queue` has only reads that no write waits for: those for polls, peers and the
+    /// scrub.
     #[must_use]
     pub fn is_of_readers(queue: QueueId) -> bool {
         let has_it = |owner: Queues| (0..READ_QUEUES).any(|turn| owner.reads(turn) == queue);
@@ -57,22 +62,21 @@ impl QueueClass {
     }
 }
 
-/// The disk queues of one group. Requests of one queue are executed in order, and each queue
-/// has one subject: what must be ordered shares a queue.
+/// The disk queues of one group. Requests that must run in order share a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Queues(u64);
 
 impl Queues {
-    /// The queues of what all groups share.
+    /// The queues of the files that all groups share.
     pub(crate) const SHARED: Self = Self(0);
 
-    /// The queues of the `slot`-th group opened since the node started, counted from 1; slots are
-    /// never reused, so an answer for a closed group finds no owner.
+    /// Returns the queues of the `slot`-th group opened since the node started, counted from 1.
+    /// Slots are never reused, so a completion for a closed group finds no owner.
     pub(crate) fn of_slot(slot: u64) -> Self {
         Self(slot)
     }
 
-    /// Whose queue this is.
+    /// Returns the set that `queue` belongs to, or `None` if no partition plane uses it.
     pub(crate) fn owner(queue: QueueId) -> Option<Self> {
         (queue.0 >> 62 == 1).then_some(Self((queue.0 & !QUEUE_MARK) / QUEUE_STRIDE))
     }
@@ -89,7 +93,7 @@ impl Queues {
         self.queue(1)
     }
 
-    /// Segments, folders and every script that moves files.
+    /// Returns the queue for segments, folders and every I/O sequence that moves files.
     pub(crate) const fn files(self) -> QueueId {
         self.queue(2)
     }
@@ -98,34 +102,34 @@ impl Queues {
         self.queue(3)
     }
 
-    /// One of several queues for reads, which need no order among themselves.
+    /// Returns one of several queues for reads, which need no order among themselves.
     pub(crate) fn reads(self, token: u64) -> QueueId {
         self.queue(4 + token % READ_QUEUES)
     }
 
-    /// Spooling of a state transfer, and syncs that nothing waits for. This queue and the later
-    /// ones are the background queues.
+    /// Returns the queue for the files that a state transfer stages, and for syncs that no client
+    /// waits for. This queue and those below are the background queues.
     pub(crate) const fn spool(self) -> QueueId {
         self.queue(7)
     }
 
-    /// The first sync of a new segment.
+    /// Returns the queue for the early sync of a new segment.
     pub(crate) const fn anchor(self) -> QueueId {
         self.queue(8)
     }
 
-    /// Removing old segments, and freeing the reserved space of sealed ones.
+    /// Returns the queue that removes old segments, and frees the reserved space of sealed ones.
     pub(crate) const fn removal(self) -> QueueId {
         self.queue(9)
     }
 
-    /// One of several queues for the syncs of small files and folders, which need no order.
+    /// Returns one of several queues for the syncs of small files and folders, which need no order.
     pub(crate) fn syncs(self, turn: u64) -> QueueId {
         self.queue(10 + turn % SYNC_QUEUES)
     }
 }
 
-/// Takes `token` out of the requests under way; `false` when it is not among them.
+/// Removes `token` from a list of requests in flight. Returns `false` if it is not in the list.
 pub(crate) fn take_token(tokens: &mut Vec<u64>, token: u64) -> bool {
     let at = tokens.iter().position(|it| *it == token);
     at.map(|at| tokens.swap_remove(at)).is_some()

@@ -1,9 +1,14 @@
-//! Whether the topic options here are the cluster's. The host finds that out in numbered rounds.
+//! Tracks whether this node's topic options are up to date.
+//!
+//! Retention must not delete messages by options that the cluster has since changed. The host
+//! confirms the options in numbered rounds. Each round is a read index as in Raft: the node learns
+//! the metadata commit point, and catches up to it.
 
-/// The rounds of the host's read index, as it has last told them.
+/// The rounds of the host's read index, as the host last reported them.
 #[derive(Debug, Default)]
 pub(crate) struct ReadIndex {
-    /// Equal to `confirmed` for a host without rounds, whose options count as current.
+    /// The number of the next round. It equals `confirmed` for a host without rounds, whose options
+    /// always count as current.
     next: u64,
     confirmed: u64,
     /// The first round after a peer last connected.
@@ -22,17 +27,19 @@ impl ReadIndex {
         std::mem::take(&mut self.is_wanted)
     }
 
-    /// The round that confirms the options as of now.
+    /// Returns the round that will confirm the options as they are now.
     pub(crate) fn next_round(&self) -> u64 {
         self.next
     }
 
-    /// A peer connected, which may know of changes that this node has missed.
+    /// Requires a new round, because a peer has connected that may know of changes which this node
+    /// missed.
     pub(crate) fn note_link(&mut self) {
         self.after_link = self.next;
     }
 
-    /// Whether any round has, since the node started and a peer last connected.
+    /// Whether a round has confirmed the options since the node started and since a peer last
+    /// connected.
     pub(crate) fn has_confirmed(&mut self) -> bool {
         self.confirms(self.after_link.max(self.next.min(1)))
     }

@@ -1,4 +1,6 @@
-//! Why a group halts the node, cannot open, or gives up its history.
+//! The reasons for which a group halts the node, cannot open, or discards its local data.
+//!
+//! Their texts appear in the node's log.
 
 use biplane_vsr as vsr;
 use biplane_wire::{Op, View};
@@ -14,7 +16,7 @@ pub(crate) enum Halt {
     PrepareLog(biplane_journal::WalError),
 }
 
-/// Why a group whose files are in order cannot run.
+/// Why a group cannot run although its files were prepared successfully.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unusable {
     #[error(transparent)]
@@ -23,7 +25,7 @@ pub(crate) enum Unusable {
     Replica(#[from] vsr::OpenError),
 }
 
-/// Proof that this replica's history is not the group's.
+/// Evidence that this replica has applied ops which the rest of its group does not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Divergence {
     #[error("the log of view {view} lacks the locally applied op {applied}")]

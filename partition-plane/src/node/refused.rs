@@ -1,11 +1,11 @@
-//! The latest writes that were not accepted.
+//! Remembers the tokens of the latest writes that the plane did not accept.
 //!
-//! The host may have passed on a client's next send before it learns of a refusal. That send must
-//! be refused too, or it would be stored ahead of the repeat.
+//! The host may pass on a client's next send before it learns that the previous one was refused.
+//! The next send must be refused too, or it would be stored ahead of the retry of the previous one.
 
 use std::collections::{BTreeSet, VecDeque};
 
-/// Refusals that a plane remembers.
+/// The number of refusals that a plane remembers.
 const REFUSALS_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]

@@ -1,4 +1,5 @@
-//! What retention goes by, beside the options of a topic.
+//! The inputs of retention that come from the host and not from a topic's options: the cluster's
+//! time, whether all replicas understand drop markers, and which groups roll segments early.
 
 use std::collections::BTreeSet;
 
@@ -6,24 +7,28 @@ use biplane_wire::GroupId;
 
 #[derive(Debug, Default)]
 pub(crate) struct RetentionPolicy {
-    /// Segments go by a marker in their log. Otherwise each replica decides for itself.
+    /// Whether a drop marker in the log removes segments. Otherwise each replica decides for
+    /// itself.
     pub(crate) is_logged: bool,
     clock_micros: Option<u64>,
+    /// The groups with prompt retention: their segments roll early, so that messages expire on
+    /// time.
     prompt: BTreeSet<GroupId>,
 }
 
 impl RetentionPolicy {
-    /// The time by which messages expire.
+    /// Returns the time by which messages expire: the cluster's time if it is known, or else
+    /// `wall_micros`.
     pub(crate) fn clock_or(&self, wall_micros: u64) -> u64 {
         self.clock_micros.unwrap_or(wall_micros)
     }
 
-    /// The latest time that a majority of the nodes has reached.
+    /// Sets the latest time that a majority of the nodes has reached.
     pub(crate) fn set_clock(&mut self, micros: u64) {
         self.clock_micros = Some(micros);
     }
 
-    /// Whether a group ends segments before they are full, which takes a marker.
+    /// Whether a group rolls segments before they are full, which needs a marker in the log.
     pub(super) fn is_prompt(&self, group: GroupId) -> bool {
         self.is_logged && self.prompt.contains(&group)
     }

@@ -1,4 +1,8 @@
-//! The rows of the three files that all partitions of a node share.
+//! Defines the rows of the three files that have one row for each partition of a node.
+//!
+//! `dormant.superblocks` and `views.superblocks` store views, so that many elections share one
+//! sync. `partitions.known`, the *registry*, lists the partitions that have run here, so that a
+//! restart notices a lost folder.
 
 use biplane_journal::{QueueId, SuperblockRecord};
 use biplane_wire::{Op, View};
@@ -9,19 +13,21 @@ use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;
 use crate::recovery::Views;
 
-/// Path of the registry below the data folder.
+/// The path of the file that lists the partitions which have run on a node, relative to the data
+/// folder.
 pub const REGISTRY_FILE: &str = "partitions.known";
-/// Offsets that a node without peers reserves at once if it has no lease.
+/// The number of offsets that a single node reserves at once if no offset lease is configured.
 const OFFSETS_RESERVED: u64 = 1 << 32;
 
 /// The views of a *dormant* partition: one that was never written to and has no files.
 ///
-/// Folder, first segment and superblock would cost a dozen synced operations per partition when a
-/// topic is created, as many reads at the next start, and a synced write each when all of them
-/// elect. The files are made before the first operation, and then the row is removed.
+/// A folder, a first segment and a superblock would cost each partition a dozen synced operations
+/// when a topic is created, as many reads at the next start, and a synced write in every election.
+/// So the files are created only before the first op, and the row is then removed.
 ///
-/// A damaged file may have said that this node took part in a view change, so its partitions
-/// recover from the peers, and stay closed on a single node (chapter 04 section 5.5.2).
+/// A damaged file may have recorded that this node took part in a view change, which a replica must
+/// not forget (chapter 04 section 5.5.2). So its partitions recover from the peers, and stay closed
+/// on a single node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DormantViews {
     pub(crate) revision: u64,
@@ -64,12 +70,12 @@ impl Row for DormantViews {
 
 /// The latest views of a partition that has files.
 ///
-/// When a node stops or fails, all its groups elect at once, and each replica persists two views on
-/// the way: seconds for a thousand superblocks. So the views go here first, and to the partition's
-/// own superblock within the sync delay. A restart takes whichever says more.
+/// When a node stops or fails, all its groups hold elections at once, and each replica persists two
+/// views. A thousand superblocks would take seconds. So the views go to this file first, and to the
+/// partition's own superblock within the sync delay. A restart uses the later of the two.
 ///
-/// A damaged file may have said that this node took part in a view change, so every replica then
-/// counts as amnesic.
+/// A damaged file may have recorded that this node took part in a view change, so every replica
+/// then counts as amnesic.
 impl Row for Views {
     const NAME: &str = "streams/views.superblocks";
     const MAGIC: &[u8; 8] = b"biplview";
@@ -95,26 +101,29 @@ impl Row for Views {
     }
 }
 
-/// A partition that has run on this node: what tells a lost directory from one that never was.
+/// The registry's row for a partition that has run on this node. It distinguishes a lost folder
+/// from one that never existed.
 ///
-/// The registry lies outside the partitions' directories. A partition is entered after its first
-/// state is durable and before it takes part in anything, so an entry without state means that the
-/// state was lost. Such a replica stays closed until its group has a primary. It is then marked as
-/// amnesic before anything new is written, and stays so until it is refilled. A node without peers
-/// cannot refill, and its entry bounds the offsets that it gave out.
+/// The registry is outside the partition folders. A partition is registered after its first state
+/// is durable and before it takes part in anything, so a row without state means that the state was
+/// lost. Such a replica stays closed until its group has a primary. It is then marked as amnesic
+/// before anything new is written, and stays so until peers have refilled it. A single node cannot
+/// be refilled, so its row bounds the offsets that it has assigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Known {
     pub(crate) revision: u64,
     pub(crate) is_amnesic: bool,
-    /// Without peers: no offset from here on was given out. With peers: [`Known::refills`].
+    /// On a single node, the offset from which none has been assigned. In a cluster, see
+    /// [`Self::refills`].
     pub(crate) reserved: u64,
-    /// The page cache that took the writes under this reservation; 0 for a reservation without a
-    /// lease.
+    /// The id of the page cache that received the writes under this reservation, or 0 if the
+    /// reservation is not a lease.
     cache: u32,
 }
 
 impl Known {
-    /// The entry of a replica that remembers. `next_offset` is there on a node without peers.
+    /// Returns the row of a replica that is not amnesic. `next_offset` is given only on a single
+    /// node.
     pub(crate) fn member(
         spec: &GroupSpec,
         next_offset: Option<u64>,
@@ -128,13 +137,13 @@ impl Known {
         }
     }
 
-    /// With peers: how often the node has replaced a missing folder. The folder has that number
-    /// too, so that an earlier one which comes back does not pass for it.
+    /// Returns how often this node of a cluster has replaced a missing folder. The folder stores
+    /// that number too, so that an earlier folder which reappears is not mistaken for it.
     pub(crate) fn refills(self) -> u64 {
         self.reserved
     }
 
-    /// The entry of a replica with peers whose folder is about to be replaced.
+    /// Returns the row of a replica in a cluster whose folder is about to be replaced.
     pub(crate) fn replacing_folder(self) -> Self {
         Self {
             is_amnesic: true,
@@ -143,8 +152,8 @@ impl Known {
         }
     }
 
-    /// Whether the entry has to be written again: half of the lease is used, a purge has taken the
-    /// offsets back, or the machine has been restarted.
+    /// Whether the row must be written again: half of the lease is used, a purge has reset the
+    /// offsets, or the machine has rebooted.
     pub(crate) fn is_outdated(&self, next_offset: Option<u64>, options: &RecoveryOptions) -> bool {
         let Some(next) = next_offset else {
             return false;
@@ -154,12 +163,12 @@ impl Known {
             || self.cache != cache_of(options)
     }
 
-    /// The end of the lease, if the reservation is one.
+    /// Returns the end of the reservation, if it is a lease.
     pub(crate) fn leased(&self) -> Option<u64> {
         (self.cache != 0).then_some(self.reserved)
     }
 
-    /// Whether writes under this lease that were not synced may be gone.
+    /// Whether unsynced writes under this lease may have been lost with the page cache.
     pub(crate) fn may_have_lost_writes(&self, options: &RecoveryOptions) -> bool {
         let is_same_cache = options.page_cache_id != 0 && self.cache == cache_of(options);
         self.cache != 0 && !is_same_cache && !options.stopped_cleanly

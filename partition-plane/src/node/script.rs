@@ -1,7 +1,8 @@
-//! A list of disk operations executed one after the other, each retried until it succeeds.
+//! Runs an *I/O sequence*: a list of disk operations, one after the other, each retried until it
+//! succeeds.
 //!
-//! Opening, purging, installing and removing a partition are such lists. Steps are idempotent:
-//! a step whose outcome is unknown is simply done again.
+//! Opening, purging, installing and removing a partition are such sequences. The steps are
+//! idempotent, so a step whose outcome is unknown is simply repeated.
 
 use biplane_journal::retry::Steps;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
@@ -12,28 +13,28 @@ use super::queues::Queues;
 use crate::format::removal::{self, Reason};
 use crate::format::{owner, purge_record};
 
-/// What became of a completion handed to a script.
+/// The effect of a disk completion on a sequence.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// The token was not the script's.
+    /// The completion belongs to another request.
     NotMine,
-    /// More steps are to come, or the last one failed and will be retried.
+    /// More steps remain, or this step has failed and will be retried.
     Running,
     /// The last step succeeded.
     Done,
 }
 
-/// The list and where it stands.
+/// The remaining steps of a sequence.
 #[derive(Debug)]
 pub(crate) struct Script {
     queue: QueueId,
     steps: Steps,
-    /// See [`Script::start_removal`].
+    /// See [`Self::start_removal`].
     is_removal: bool,
 }
 
 impl Script {
-    /// A script whose first step is submitted by [`Script::tick`].
+    /// Returns a sequence whose first step is submitted by [`Self::tick`].
     pub(crate) fn new(queues: Queues, steps: Vec<DiskOp>) -> Self {
         Self {
             queue: queues.files(),
@@ -42,15 +43,15 @@ impl Script {
         }
     }
 
-    /// Starts with the first step.
+    /// Returns a sequence whose first step is already submitted.
     pub(crate) fn start(queues: Queues, steps: Vec<DiskOp>, cx: &mut Context) -> Self {
         let mut script = Self::new(queues, steps);
         script.tick(cx);
         script
     }
 
-    /// Starts steps that only remove files and sync their folders. A path that is missing has
-    /// nothing to remove or to sync: a partition may be deleted before its folders were made.
+    /// Starts a sequence that only removes files and syncs their folders. A missing path counts as a
+    /// success, because a partition may be deleted before its folders were created.
     pub(crate) fn start_removal(queues: Queues, steps: Vec<DiskOp>, cx: &mut Context) -> Self {
         Self {
             is_removal: true,
@@ -58,7 +59,7 @@ impl Script {
         }
     }
 
-    /// Whether a step failed and waits to be tried again.
+    /// Whether a step has failed and awaits its retry.
     pub(crate) fn is_failing(&self) -> bool {
         self.steps.is_due()
     }
@@ -67,13 +68,13 @@ impl Script {
         self.steps.awaits(done)
     }
 
-    /// Submits the next step when none is under way and no pause is kept.
+    /// Submits the next step, unless one is in flight or a backoff is running.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         let request = self.steps.submit(self.queue, cx.now, || cx.token());
         cx.out.extend(request.map(Output::Disk));
     }
 
-    /// The answer to a step. `task` names the script in the log.
+    /// Handles a disk completion. `task` names the sequence in the warning about a failed step.
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,
@@ -83,7 +84,7 @@ impl Script {
         if !self.awaits(done) {
             return Progress::NotMine;
         }
-        // A file to be quarantined may be one that was found missing.
+        // A segment that is to be quarantined may be one that recovery found missing.
         let is_quarantine = self
             .steps
             .current()
@@ -93,13 +94,15 @@ impl Script {
         if let (Some(rename), Err(error)) = (renamed, &done.result)
             && error.kind == DiskErrorKind::NoSpace
         {
-            // A new name can need space, and a deletion is what frees a full disk.
+            // A rename can need space, but a deletion must work on a full disk. So remove the
+            // folder in place.
             let in_place = Reason::Deleted.remove_tree(rename.path().clone());
             self.steps.succeed();
             self.steps.precede(in_place);
             self.tick(cx);
             return Progress::Running;
         }
+        // These records are optional, so that a full disk blocks neither a start nor a purge.
         let may_fail = (self.steps.current())
             .is_some_and(|op| owner::is_write(op) || purge_record::is_proof(op));
         if let Err(error) = &done.result

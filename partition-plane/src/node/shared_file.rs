@@ -1,15 +1,16 @@
-//! A file with one small row per partition: one write and one sync for thousands of groups.
+//! A file with one small row for each partition, so that thousands of groups share one write and
+//! one sync.
 //!
 //! ```text
-//!   group: a new row  ─┐
-//!   group: a new row  ─┼─► waiting ─► one batch, one sync ─► every group of it is told
-//!   group: no row now ─┘
+//!   group: put a row    ─┐
+//!   group: put a row    ─┼─► waiting ─► one batch, one sync ─► each of its groups is notified
+//!   group: remove a row ─┘
 //! ```
 //!
-//! The first write of a process replaces the file with all rows there are, later ones are
-//! appended, until the file is mostly old rows and is replaced again. A last batch that a crash
-//! interrupted was never answered. Anything else that does not read back is damage, and then no
-//! row of the file is believed.
+//! The first write of a process replaces the file with all rows. Later batches are appended, until
+//! the file consists mostly of outdated rows and is replaced again. A last batch that a crash
+//! interrupted was never confirmed, and is ignored. Any other unreadable batch is damage, and then
+//! no row of the file is trusted.
 
 mod format;
 mod relay;
@@ -26,33 +27,33 @@ use crate::config::limits::Limits;
 use crate::config::spec::NodeIdentity;
 use crate::format::paths;
 
-/// Largest file that is read.
+/// The size of the largest file that is read.
 const BYTES_MAX: u64 = 1 << 30;
-/// Changes in a file beyond its rows before it is replaced by a shorter one.
+/// The file is replaced once it has this many changes more than twice its number of rows.
 const SURPLUS: usize = 1 << 16;
 
-/// What a file keeps of one group.
+/// What a file stores for one group.
 pub(crate) trait Row: Copy {
-    /// Path of the file.
+    /// The path of the file.
     const NAME: &str;
-    /// What its batches begin with.
+    /// The bytes with which each batch begins.
     const MAGIC: &[u8; 8];
     /// The disk queue of the file.
     const QUEUE: QueueId;
 
-    /// The incarnation: metadata revision that created the partition.
+    /// Returns the metadata revision that created the partition, which identifies its incarnation.
     fn revision(&self) -> u64;
-    /// The rest of the row, in 120 bits.
+    /// Encodes the rest of the row into at most 120 bits.
     fn encode(&self) -> u128;
     fn decode(revision: u64, value: u128) -> Option<Self>;
 }
 
-/// What is to become of a group's row.
+/// A change to a group's row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Change<R> {
     pub(crate) group: GroupId,
     pub(crate) revision: u64,
-    /// `None` takes it out.
+    /// The new row, or `None` to remove it.
     pub(crate) row: Option<R>,
 }
 
@@ -66,7 +67,7 @@ impl<R: Row> Change<R> {
         }
     }
 
-    /// A removal leaves the row of another incarnation alone.
+    /// Applies the change. A removal does not affect the row of another incarnation.
     fn apply(self, rows: &mut BTreeMap<GroupId, R>) {
         if let Some(row) = self.row {
             rows.insert(self.group, row);
@@ -84,26 +85,26 @@ impl<R: Row> Change<R> {
     }
 }
 
-/// The file, and what is on its way there.
+/// The rows of one file, and the changes that are not durable yet.
 #[derive(Debug)]
 pub(crate) struct SharedFile<R> {
     identity: NodeIdentity,
     role: Role<R>,
     is_loaded: bool,
-    /// The start has read the file, and it was intact.
+    /// Whether the file existed and was intact when it was read at the start.
     was_found: bool,
     damage: Option<String>,
-    /// All rows as they were asked for last.
+    /// All rows, including the changes that are not durable yet.
     rows: BTreeMap<GroupId, R>,
-    /// Asked for in this step: a step sees the rows as they were when it began.
+    /// The changes requested in the current step. A step sees the rows as they were when it began.
     staged: Vec<Change<R>>,
     waiting: Vec<Change<R>>,
     writing: Vec<Change<R>>,
-    /// Of the write under way.
+    /// The disk operations of the write in flight.
     steps: Steps,
     token: u64,
-    /// Length of the file, number of its next batch, changes in it; nothing before the first
-    /// write of this process.
+    /// The length of the file, the number of its next batch, and the number of changes in it.
+    /// `None` makes the next write replace the file, as at the start of a process.
     file: Option<(u64, u64, usize)>,
 }
 
@@ -149,23 +150,24 @@ impl<R: Row> SharedFile<R> {
         self.damage = read.damage;
     }
 
-    /// The row of this incarnation of the group, as it was asked for last.
+    /// Returns the row of this incarnation of the group, even if it is not durable yet.
     pub(crate) fn row(&self, group: GroupId, revision: u64) -> Option<R> {
         let row = self.rows.get(&group).copied();
         row.filter(|row| row.revision() == revision)
     }
 
-    /// Whether this incarnation has no row, and no loss of the file can be the cause.
+    /// Whether this incarnation has no row, and that cannot be due to a lost or damaged file.
     pub(crate) fn surely_lacks(&self, group: GroupId, revision: u64) -> bool {
         self.was_found && self.row(group, revision).is_none()
     }
 
-    /// Why the file cannot be believed, if it cannot.
+    /// Returns a description of the damage, if the file cannot be trusted.
     pub(crate) fn damage(&self) -> Option<&str> {
         self.damage.as_deref()
     }
 
-    /// Whether the file was read. One that was not must not be replaced.
+    /// Whether the file has been read. An unread file must not be replaced, or its rows would be
+    /// lost.
     pub(crate) fn is_loaded(&self) -> bool {
         self.is_loaded
     }
@@ -180,23 +182,25 @@ impl<R: Row> SharedFile<R> {
         }
     }
 
-    /// A removal that is written even if there is no such row.
+    /// Requests a removal that causes a write even if the group has no row.
     pub(crate) fn write_without(&mut self, group: GroupId, revision: u64) {
         self.staged.push(Change::removal(group, revision));
     }
 
-    /// Changes all rows. The next write replaces the file, which makes that durable.
+    /// Changes all rows in memory. The next write replaces the file, which makes the change
+    /// durable.
     pub(crate) fn amend_all(&mut self, amend: impl Fn(&mut R)) {
         self.file = None;
         self.rows.values_mut().for_each(amend);
     }
 
-    /// Gives a damaged file up: the next write replaces it.
+    /// Lets the next write replace a damaged file. Returns the description of the damage.
     pub(crate) fn discard_damage(&mut self) -> Option<String> {
         self.damage.take()
     }
 
-    /// Ends a step: its changes take effect, and a write starts. A damaged file stays as it is.
+    /// Ends a step: applies its changes to the rows, and starts a write. While the file is damaged,
+    /// the changes are dropped.
     #[inline]
     pub(crate) fn submit_staged(&mut self, now: u64, out: &mut Outputs) {
         if self.staged.is_empty() {
@@ -209,8 +213,8 @@ impl<R: Row> SharedFile<R> {
         self.pump(now, out);
     }
 
-    /// Starts the next write when none is under way: everything that was asked for meanwhile
-    /// goes into it. Tries again what failed.
+    /// Starts the next write if none is in flight, with all changes that have accumulated. Also
+    /// retries a failed write.
     pub(crate) fn pump(&mut self, now: u64, out: &mut Outputs) {
         if !self.role.may_write() {
             return;
@@ -225,6 +229,7 @@ impl<R: Row> SharedFile<R> {
         out.extend(request.map(Output::Disk));
     }
 
+    /// Prepares an append of the waiting changes, or a replacement of the file.
     fn begin_batch(&mut self) {
         let many = self.waiting.len().min(format::CHANGES_MAX);
         self.writing = self.waiting.drain(..many).collect();
@@ -260,7 +265,8 @@ impl<R: Row> SharedFile<R> {
         self.steps.extend([paths::replace(path(R::NAME), bytes)]);
     }
 
-    /// The answer to a request; the changes that are durable by it. [`Self::pump`] follows.
+    /// Handles a disk completion, and returns the changes that have become durable. The caller then
+    /// calls [`Self::pump`].
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,

@@ -1,12 +1,19 @@
-//! The tail log as one plane sees it.
+//! One plane's interface to the tail log, in which all `replicated` partitions of a node store the
+//! ops whose flush they defer.
+//!
+//! One write and one sync then serve many quiet partitions. The front comment of
+//! `storage/deferral.rs` has a worked example, the invariants and their tests.
+//!
+//! A node may run several planes (shards), but only the first has the writer. The host relays the
+//! messages between them:
 //!
 //! ```text
-//!   group ── record, cover ──► parcel of a tick ──► writer, in the first plane ──► files
-//!   group ◄──────────────────── status ◄────────────┘
+//!   group ── append, cover ──► one batch per tick ──► writer, in the first plane ──► files
+//!   group ◄───────────────────── status ◄─────────────┘
 //! ```
 //!
-//! A record is *covered* once the partition's own files have synced its op, or need it no more.
-//! Until then the writer keeps it, and answers for its age.
+//! A record is *covered* once the partition's own files have synced its op, or no longer need it.
+//! The writer keeps a record until then, and reports it as write backlog until it is synced.
 
 mod file;
 mod inherited;
@@ -31,23 +38,24 @@ use crate::format::checkpoint::OpViews;
 use crate::format::tail::{Incarnation, Record};
 use crate::recovery::{self, Recovered};
 
+/// Collects the requests of a plane's groups for the tail log, and knows the log's last status.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     /// The index of this plane among those of its node.
     plane: usize,
-    /// Of the newest record, at least.
+    /// The last serial number that was assigned. It starts at the highest one found on disk.
     serial: u64,
     parcel: Parcel,
     status: Status,
-    /// Only the first plane has it, once it has read the files.
+    /// Only the first plane has the writer, once it has read the files.
     writer: Option<Writer>,
-    /// What the host has yet to take to the other planes; `None` if there are no others.
+    /// The messages that the host has yet to relay to other planes. `None` if there are no others.
     relayed: Option<Vec<Relayed>>,
     pub(crate) inherited: Inherited,
 }
 
 impl Tail {
-    /// Blocks on the disk.
+    /// Reads the files of the log. Blocks on the disk.
     pub(super) fn read(view: &dyn DiskView) -> Self {
         let found = recovery::tail::read(view);
         let inherited = Inherited::of(&found);
@@ -59,7 +67,7 @@ impl Tail {
         }
     }
 
-    /// Reports what the start has found wrong with the log.
+    /// Reports the damaged and the quarantined files that were found at the start.
     pub(crate) fn report(&self, findings: &mut Findings) {
         for (path, reason) in self.inherited.damage() {
             tracing::error!(%reason, "the tail log is damaged; peers that have its ops send them");
@@ -70,8 +78,10 @@ impl Tail {
         quarantined.for_each(recovery::tail::log_quarantined);
     }
 
-    /// The inherited records that continue a partition. Those that damage keeps from doing so are
-    /// quarantined. A folder that needs the log of another node counts as a possible loss.
+    /// Returns the records from before the restart that continue a partition's checkpoint.
+    ///
+    /// Records that cannot be replayed because of damage are quarantined. A folder that needs the
+    /// tail log of another node counts as a possible loss.
     pub(crate) fn continue_partition(
         &mut self,
         spec: &GroupSpec,
@@ -81,7 +91,8 @@ impl Tail {
     ) -> Vec<Record> {
         let records = self.inherited.get((spec.group, spec.created_revision));
         if records.is_empty() {
-            // A clean stop clears that flag in all folders of its node.
+            // A clean stop clears this flag in all folders of its node, so this folder must be a
+            // copy.
             if let Some(checkpoint) = found.checkpoint.as_ref().filter(|it| it.uses_tail_log)
                 && options.stopped_cleanly
             {
@@ -111,7 +122,8 @@ impl Tail {
         chain
     }
 
-    /// The side of another plane of the node.
+    /// Returns the interface for another plane of the node, with the inherited records of its
+    /// groups.
     pub(crate) fn split_off(&mut self, plane: usize, is_own: impl Fn(GroupId) -> bool) -> Self {
         self.relayed.get_or_insert_default();
         Self {
@@ -127,12 +139,13 @@ impl Tail {
         self.status.intake
     }
 
-    /// A partition has its first small write of this sync delay.
+    /// Counts a partition's first small write in this sync delay. The log accepts records only if
+    /// enough partitions would share it.
     pub(crate) fn note_quiet_partition(&mut self) {
         self.parcel.quiet_partitions += 1;
     }
 
-    /// Returns the serial of the record.
+    /// Queues a record for the next tick's write, and returns its serial number.
     pub(crate) fn append(
         &mut self,
         prepare: Message,
@@ -151,7 +164,7 @@ impl Tail {
         self.serial
     }
 
-    /// The records of a partition up to `serial` may go.
+    /// Lets the log remove the records of a partition up to `serial`.
     pub(crate) fn cover(&mut self, incarnation: Incarnation, serial: u64) {
         self.parcel.covers.push((incarnation, serial));
     }
@@ -161,20 +174,21 @@ impl Tail {
         self.status.synced.get(&self.plane) >= Some(&serial)
     }
 
-    /// The same, and if they are not, the log hastens their sync.
+    /// Like [`Self::has_synced`], but also asks the log to sync now if the records are not synced.
     pub(crate) fn sync_through(&mut self, serial: u64) -> bool {
         let is_synced = self.has_synced(serial);
         self.parcel.wants_sync |= !is_synced;
         is_synced
     }
 
-    /// Whether the log has removed all files that it can, and writes nothing.
+    /// Whether the log has removed all files that it can, and has no disk request in flight.
     pub(crate) fn is_settled(&self) -> bool {
         self.parcel.covers.is_empty()
             && self.parcel.stranded.is_empty()
             && self.writer.as_ref().is_none_or(Writer::is_settled)
     }
 
+    /// Passes this tick's batch to the writer, directly or through the host.
     pub(crate) fn tick(&mut self, around: &mut Surroundings<'_>, debts: &mut Debts) {
         let parcel = std::mem::take(&mut self.parcel);
         if let Some(writer) = &mut self.writer {
@@ -204,6 +218,7 @@ impl Tail {
         }
     }
 
+    /// Updates the status from the writer, and relays it to the other planes if it has changed.
     fn publish(&mut self, around: &Surroundings<'_>, debts: &mut Debts) {
         if let Some(writer) = &mut self.writer
             && writer.report(&mut self.status, around, debts)
@@ -222,12 +237,12 @@ impl Tail {
         self.relayed.as_mut().map_or(Vec::new(), std::mem::take)
     }
 
-    /// Takes what another plane has relayed.
+    /// Handles a message that another plane has relayed.
     pub(crate) fn receive(&mut self, relayed: Relayed, around: &Surroundings<'_>) {
         match (relayed, &mut self.writer) {
             (Relayed::Parcel(plane, parcel), Some(writer)) => writer.take(plane, parcel, around),
             (Relayed::Status(status), None) => self.status = status,
-            // The start could not read the log, or the host has given the writer its own status.
+            // The log was unreadable at the start, or the host has sent the writer its own status.
             (Relayed::Parcel(..), None) | (Relayed::Status(_), Some(_)) => {}
         }
     }

@@ -1,49 +1,59 @@
-//! What a host asks of a client's request beyond its [`Input`](super::io::Input).
+//! The preconditions and limits that a host can attach to a client's request.
+//!
+//! The host knows the client's session and protocol, and the plane does not. So the host states
+//! here how long a request may wait, what must be true for it to run, and how large its reply may
+//! be.
 
-/// For [`PartitionPlane::serve`](crate::PartitionPlane::serve). The default asks nothing.
+/// The preconditions and limits of one request, for
+/// [`PartitionPlane::serve`](crate::PartitionPlane::serve). The name is unrelated to Raft's terms.
+/// The default sets none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Terms {
-    /// Ticks for which the request waits for its group to open.
+    /// The number of ticks for which the request waits for its group to open.
     pub open_ticks: u64,
-    /// Ticks for which a write waits for a place in a full queue. The host bounds the memory of
-    /// such writes, also while their group opens.
+    /// The number of ticks for which a write waits for capacity in a full queue. The host bounds
+    /// the memory of such writes, also while their group opens.
     pub wait_ticks: u64,
-    /// The token of a write that must be stored first. If that one is not accepted, neither is
-    /// this one. A host that says this never uses a token again.
+    /// The token of a write that must be stored first. If that write is not accepted, neither is
+    /// this one. A host that sets this must never reuse a token.
     pub follows: Option<u64>,
-    /// No node has admitted an attempt of this write under its login, so it is executed however far
-    /// the login's later writes have come.
+    /// Whether no node has admitted an attempt of this write under its login. It is then executed
+    /// even if later writes of that login have been.
     pub is_unadmitted: bool,
-    /// The revision that created the partition, and its purge generation. With others the request
-    /// is refused.
+    /// The expected revision that created the partition, and its expected purge generation. The
+    /// request is refused if either differs.
     pub incarnation: Option<(u64, u64)>,
-    /// Only a primary that is not cut off answers.
+    /// Whether only a primary that is in contact with a quorum may answer.
     pub needs_primary: bool,
-    /// For a send of a 0.12 session: a tick before which no node can have seen it. Without one
-    /// it is executed only where a receipt shows that it is new.
+    /// For a send of client protocol 0.12, a tick before which no node can have seen it. Without
+    /// one, the send is executed only if a receipt shows that it is new.
     pub created_after: Option<u64>,
-    /// Bytes of records at which a poll ends, within a batch if need be.
+    /// The most bytes of messages that a poll returns. It ends inside a batch if necessary.
     pub bytes_max: Option<usize>,
-    /// The poll adds to a reply that has messages, so not even its first may exceed `bytes_max`.
+    /// Whether the poll adds to a reply that already has messages, so that not even its first
+    /// message may exceed `bytes_max`.
     pub is_addition: bool,
-    /// Ticks after which a poll is answered with what it has.
+    /// The number of ticks after which a poll is answered with the messages that it has so far.
     pub poll_ticks: Option<u64>,
     /// What the store of a consumer offset may change.
     pub store: StoreMode,
 }
 
-/// How the primary treats the store of a consumer offset. The host chooses by what it knows of the
-/// caller, and the primary compares, since only it knows the stores under way.
+/// How the primary treats the store of a consumer offset. The host chooses the mode by what it
+/// knows about the client. The primary compares the offsets, because only it knows the stores in
+/// flight.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StoreMode {
     /// The store replaces the offset, also with a lower one.
     #[default]
     Overwrite,
-    /// The store never lowers the offset: at or below the committed one it succeeds without an op.
+    /// The store never lowers the offset. At or below the committed offset it succeeds without an
+    /// op.
     Raise,
-    /// The store gets no op. It succeeds at or below the committed offset, and else gets 5009.
+    /// The store creates no op. It succeeds at or below the committed offset, and otherwise fails
+    /// with `NOT_OWNED` (5009).
     Confirm,
     /// The store succeeds without an op.
     Discard,

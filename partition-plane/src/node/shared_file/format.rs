@@ -1,5 +1,8 @@
-//! The bytes of a shared file: batches of changes, one behind the other, each with a
-//! checksum of its own.
+//! Encodes and decodes a shared row file: a series of numbered batches of changes, each with its
+//! own checksum.
+//!
+//! Each batch names its cluster and replica, so that a file from another node is refused.
+//! `docs/protocol/storage.md` has the layout.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +17,10 @@ const TAIL: usize = 8;
 const KEEP: u8 = 1;
 const DROP: u8 = 2;
 
-/// Changes of one batch at most.
+/// The most changes in one batch.
 pub(super) const CHANGES_MAX: usize = 1 << 20;
 
-/// Why a file cannot be believed.
+/// Why a file cannot be trusted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FormatError {
     #[error("batch {batch} at byte {at} is damaged")]
@@ -26,7 +29,7 @@ pub(super) enum FormatError {
     Foreign,
 }
 
-/// One batch.
+/// Encodes one batch, with the number `batch`.
 pub(super) fn encode<R: Row>(identity: NodeIdentity, batch: u64, changes: &[Change<R>]) -> Vec<u8> {
     assert!(changes.len() <= CHANGES_MAX, "a batch has a limit");
     let mut out = Vec::with_capacity(HEAD + changes.len() * ENTRY + TAIL);
@@ -59,7 +62,8 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(*field))
 }
 
-/// The whole batch that `bytes` begin with, its number and its entries.
+/// Returns the number, the header and the entries of the batch at the start of `bytes`, if it is
+/// intact.
 fn whole<R: Row>(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     if !bytes.starts_with(R::MAGIC) {
         return None;
@@ -90,9 +94,11 @@ fn change<R: Row>(entry: &[u8]) -> Option<Change<R>> {
     })
 }
 
-/// Reads a file. A last batch that is not whole was never answered and does not count; one with
-/// a whole batch behind it is damage, and then nothing in the file can be believed: what it
-/// promised may have been said to others.
+/// Decodes a file into its rows.
+///
+/// An incomplete last batch was never confirmed, and is ignored. A bad batch that an intact one
+/// follows is damage. No row can be trusted then, because the node may have told its peers what
+/// that batch recorded.
 pub(super) fn decode<R: Row>(
     bytes: &[u8],
     identity: NodeIdentity,
@@ -103,7 +109,7 @@ pub(super) fn decode<R: Row>(
         let damaged = FormatError::Damaged { batch, at };
         let Some((number, head, entries)) = whole::<R>(&bytes[at..]) else {
             let follows = (at + 1..bytes.len()).any(|next| whole::<R>(&bytes[next..]).is_some());
-            // The first batch replaces its file in one step, so it is never torn.
+            // The first batch replaces the file atomically, so it cannot be torn.
             if follows || batch == 0 {
                 return Err(damaged);
             }

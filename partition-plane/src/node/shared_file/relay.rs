@@ -1,23 +1,26 @@
-//! A shared file on a node with several planes: one of them writes it for all.
+//! Lets the planes (shards) of a node share one row file.
+//!
+//! One plane writes the file for all. The host relays the other planes' changes to it, and relays
+//! the durable changes back.
 
 use biplane_wire::GroupId;
 
 use super::{Change, Row, SharedFile};
 use crate::node::io::Outputs;
 
-/// What a plane does with the changes of a file.
+/// What a plane does with the changes to a file.
 #[derive(Debug)]
 pub(super) enum Role<R> {
-    /// It writes its own.
+    /// The plane is the only one of its node, and writes its own changes.
     Alone,
-    /// It writes those of all planes.
+    /// The plane writes the changes of all planes.
     Writer {
-        /// Not yet.
+        /// Whether it must still wait until all planes have read their folders.
         is_held: bool,
-        /// Durable, and not yet told to the other planes.
+        /// The changes that are durable, and not yet relayed to the other planes.
         written: Vec<Change<R>>,
     },
-    /// It leaves its own to the writer.
+    /// The plane relays its changes to the writer.
     Follower,
 }
 
@@ -34,7 +37,7 @@ impl<R: Row> Role<R> {
 }
 
 impl<R: Row> SharedFile<R> {
-    /// Becomes the writer, from [`Self::release`] on.
+    /// Makes this plane the writer. It writes nothing before [`Self::allow_writes`].
     pub(crate) fn lead(&mut self) {
         self.role = Role::Writer {
             is_held: true,
@@ -49,7 +52,7 @@ impl<R: Row> SharedFile<R> {
         self.pump(now, out);
     }
 
-    /// Takes over what the writer has read of this plane's groups.
+    /// Makes this plane a follower, and copies the rows that the writer has read for its groups.
     pub(crate) fn follow(&mut self, writer: &Self, is_own: impl Fn(GroupId) -> bool) {
         let own = writer.rows.iter().filter(|(group, _)| is_own(**group));
         self.rows = own.map(|(group, row)| (*group, *row)).collect();
@@ -58,7 +61,7 @@ impl<R: Row> SharedFile<R> {
         (self.is_loaded, self.role) = (true, Role::Follower);
     }
 
-    /// The changes that another plane must hear of.
+    /// Returns the changes that the host must relay to other planes.
     #[inline]
     fn relayed(&mut self) -> Option<&mut Vec<Change<R>>> {
         match &mut self.role {
@@ -77,7 +80,7 @@ impl<R: Row> SharedFile<R> {
         self.relayed().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Takes the changes of a follower.
+    /// Accepts the changes of a follower.
     pub(crate) fn stage(&mut self, changes: Vec<Change<R>>) {
         self.staged.extend(changes);
     }

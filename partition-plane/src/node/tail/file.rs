@@ -1,5 +1,9 @@
-//! One file of the tail log: appending, syncing, rewriting it without its covered records, and
-//! removing it. No byte of a file is ever overwritten.
+//! One file of the tail log: appends to it, syncs it, rewrites it without its covered records, and
+//! removes it.
+//!
+//! No byte of a file is overwritten in place, so a torn write cannot damage earlier records. Each
+//! batch names the length that was synced before it, by which a restart distinguishes damage from a
+//! torn write.
 
 use std::collections::BTreeMap;
 
@@ -17,24 +21,27 @@ use crate::node::io::{Output, Outputs};
 use crate::node::queues::Queues;
 use crate::recovery::tail::log_quarantined;
 
-/// No write waits for a sync, and neither waits for a rewrite or a removal.
+/// The log has three queues, so that no write waits for a sync, and neither waits for a rewrite or
+/// a removal.
 const WRITES: QueueId = Queues::SHARED.spool();
 const SYNCS: QueueId = Queues::SHARED.anchor();
 pub(super) const UPKEEP: QueueId = Queues::SHARED.removal();
 pub(super) const QUEUES: [QueueId; 3] = [WRITES, SYNCS, UPKEEP];
 
-/// The synced length of a file that a rewrite may have replaced: it begins with an intact batch.
+/// The length that is guaranteed while a rewrite may have replaced the file. It says only that the
+/// file begins with an intact batch.
 const ANY_LEN: u64 = 1;
 
-/// What the plane lends the log for a call.
+/// The parts of the plane's context that the tail log borrows for one call.
 pub(crate) struct Surroundings<'a> {
     pub(crate) now: u64,
     pub(crate) seed: u64,
     pub(crate) limits: &'a Limits,
     pub(crate) options: &'a RecoveryOptions,
-    /// The node stops or freezes.
+    /// Whether the node is stopping or frozen.
     pub(crate) is_closed: bool,
     pub(crate) is_disk_full: bool,
+    /// Whether the feature level allows the manifest.
     pub(crate) has_file_records: bool,
     pub(crate) tokens: &'a mut u64,
     pub(crate) out: &'a mut Outputs,
@@ -50,29 +57,32 @@ impl Surroundings<'_> {
     }
 }
 
+/// The life cycle of a file. Only an open file accepts records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Open,
     Sealed,
-    /// What was written before can still be synced.
+    /// A write has failed. The earlier writes can still be synced.
     WriteFailed,
-    /// A second sync would succeed, and prove nothing.
+    /// A sync has failed. A second sync would succeed, but would not prove that the data is on
+    /// disk.
     SyncFailed,
     Removed,
 }
 
-/// A place in a file.
+/// A position in a file.
 #[derive(Debug, Clone, Copy, Default)]
 struct Mark {
-    /// How many records this process had appended.
+    /// The number of records that this process had appended at that position.
     records: u64,
     len: u64,
 }
 
+/// A disk request other than an append. A file has at most one in flight.
 #[derive(Debug, Clone, Copy)]
 enum Task {
     Sync(Mark),
-    /// The first sync counts once the name of the file is durable too.
+    /// The sync of the folder. A file's first sync counts only once its name is durable too.
     SyncName(Mark),
     Rewrite {
         record_bytes: u64,
@@ -87,26 +97,27 @@ pub(super) struct File {
     name: Name,
     path: DiskPath,
     condition: Condition,
-    /// An earlier process wrote it, and its removal has not begun.
+    /// Whether an earlier process wrote the file, and its removal has not begun.
     is_inherited: bool,
     damage: Option<Damage>,
-    /// It must stay as it is, even if all its records are covered.
+    /// Whether the file must stay unchanged, even if all its records are covered.
     is_pinned: bool,
-    /// It waits until the manifest names no length that the new content may lack.
+    /// Whether a rewrite waits until the manifest lists no length that the new content may lack.
     is_rewrite_due: bool,
-    /// The tick at which it was begun, rewritten or first seen.
+    /// The tick at which the file was created, rewritten or first seen.
     since: Option<u64>,
     /// The records that are not covered. They share their prepares with the groups.
     live: BTreeMap<Incarnation, Vec<Record>>,
     live_bytes: u64,
-    /// Of all its records.
+    /// The size of all records in the file, including the covered ones.
     bytes: u64,
     /// The encoded records of the next write.
     buffer: Vec<u8>,
     appended: u64,
     written: Mark,
     synced: Mark,
-    /// No batch names the synced length yet, so damage would pass for a torn write.
+    /// Whether a batch must follow, even an empty one, to name the new synced length. Until then,
+    /// damage would be mistaken for a torn write.
     owes_batch: bool,
     /// The tick at which the last write began.
     written_at: u64,
@@ -141,7 +152,7 @@ impl File {
         }
     }
 
-    /// A file of an earlier process.
+    /// Takes over a file that an earlier process wrote, and seals it.
     pub(super) fn found(name: Name, content: Content) -> Self {
         let mut file = Self::new(name);
         content.records.into_iter().for_each(|it| file.keep(it));
@@ -172,7 +183,8 @@ impl File {
         self.has_live_records() || self.is_pinned
     }
 
-    /// The length that the manifest may name. `None` if a crash may leave no file.
+    /// Returns the length that the manifest may list, or `None` if the file may not exist after a
+    /// crash.
     pub(super) fn assured_len(&self) -> Option<u64> {
         Some(self.synced.len).filter(|len| *len > 0 && self.is_needed())
     }
@@ -200,7 +212,8 @@ impl File {
         self.write.is_none() && self.task.is_none()
     }
 
-    /// A file of covered records that the disk does not remove is harmless.
+    /// Whether a stop has nothing to wait for. A file of covered records that cannot be removed is
+    /// harmless. `is_stuck` says that the manifest prevents its removal.
     pub(super) fn is_settled(&self, is_stuck: bool) -> bool {
         self.is_idle() && (self.is_needed() || is_stuck || self.backoff.failures() > 0)
     }
@@ -221,13 +234,13 @@ impl File {
         self.appended
     }
 
-    /// Whether a kill takes none of the first so many records.
+    /// Whether the first `records` records would survive if the process were killed.
     pub(super) fn has_written(&self, records: u64) -> bool {
         self.has_synced(records)
             || self.written.records >= records && self.condition != Condition::SyncFailed
     }
 
-    /// The same for a power cut.
+    /// Whether the first `records` records would survive a power cut, or are no longer needed.
     pub(super) fn has_synced(&self, records: u64) -> bool {
         self.synced.records >= records || self.live.is_empty()
     }
@@ -262,13 +275,14 @@ impl File {
         }
     }
 
-    /// Writes what was appended, or removes a file whose records are all covered. `listed` is its
-    /// length in the manifest.
+    /// Writes the appended records, starts a due rewrite, or removes a file whose records are all
+    /// covered. `listed` is the file's length in the manifest.
     pub(super) fn tick(&mut self, listed: Option<u64>, around: &mut Surroundings<'_>) {
         self.since.get_or_insert(around.now);
         self.is_rewrite_due &= self.has_live_records() && !self.is_pinned;
         if !self.is_needed() {
             self.seal();
+            // The manifest must drop the file first, or a restart would report it as missing.
             if listed.is_none() {
                 self.remove(around);
             }
@@ -298,15 +312,15 @@ impl File {
         self.write = Some((around.submit(WRITES, write), end));
     }
 
-    /// Syncs the written records, unless a sync is under way.
+    /// Syncs the written records, unless a sync is in flight.
     pub(super) fn sync(&mut self, around: &mut Surroundings<'_>) {
         if !self.has_synced(self.written.records) {
             self.begin_sync(around);
         }
     }
 
-    /// The batch behind the last sync has no records. It is synced once the load has ended, so
-    /// that the manifest covers every byte of an idle file.
+    /// Syncs the empty batch that follows the last sync, once the file has been idle for a sync
+    /// delay. The manifest then covers every byte of an idle file.
     fn sync_last_batch(&mut self, around: &mut Surroundings<'_>) {
         if around.has_file_records
             && self.written.len > self.synced.len
@@ -331,7 +345,7 @@ impl File {
         is_finished && may_change && self.is_idle() && self.backoff.is_over(now)
     }
 
-    /// Lowers the assured length. The rewrite follows when the manifest has that.
+    /// Lowers the guaranteed length. The rewrite starts once the manifest lists the lower length.
     pub(super) fn begin_rewrite(&mut self) {
         self.is_rewrite_due = true;
         self.owes_batch = false;
@@ -339,7 +353,7 @@ impl File {
         self.written.len = self.synced.len;
     }
 
-    /// Replaces the file by a synced one that has only the live records.
+    /// Replaces the file with a synced one that has only the uncovered records.
     fn rewrite(&mut self, around: &mut Surroundings<'_>) {
         self.is_rewrite_due = false;
         self.buffer = Vec::new();
@@ -352,16 +366,17 @@ impl File {
         self.task = Some((token, task));
     }
 
-    /// Whether the file is renamed in place of its removal: no reader has seen all of its records.
+    /// Whether the file is renamed instead of removed, because damage has hidden some of its
+    /// records.
     fn needs_quarantine(&self) -> bool {
         !matches!(self.damage, None | Some(Damage::Missing | Damage::Cut(0)))
     }
 
     fn remove(&mut self, around: &mut Surroundings<'_>) {
         if self.is_idle() && self.backoff.is_over(around.now) {
-            // Nothing can pin it from here on, and the manifest must not list it again.
+            // From here on nothing may pin the file, because the manifest must not list it again.
             self.is_inherited = false;
-            // An interrupted rewrite leaves it.
+            // An interrupted rewrite may have left this temporary file.
             let draft = self.path.with_suffix(".tmp").expect("letters and a dot");
             around.submit(UPKEEP, removal::discard(draft));
             let removal = if self.needs_quarantine() {
@@ -373,7 +388,7 @@ impl File {
         }
     }
 
-    /// A completion that may be of this file.
+    /// Handles a disk completion, and ignores it unless it belongs to this file.
     pub(super) fn complete(&mut self, done: &DiskCompletion, around: &mut Surroundings<'_>) {
         if let Some((_, end)) = self.write.take_if(|(token, _)| *token == done.token) {
             match done.result {
@@ -384,7 +399,8 @@ impl File {
         } else if let Some((_, task)) = self.task.take_if(|(token, _)| *token == done.token) {
             match &done.result {
                 Ok(_) => self.finish(task, around),
-                // The rename is repeated when the sync behind it has failed.
+                // The file is already gone if the rename is repeated because the sync after it has
+                // failed.
                 Err(error)
                     if matches!(task, Task::Remove) && error.kind == DiskErrorKind::NotFound =>
                 {
@@ -404,7 +420,7 @@ impl File {
 
     fn fail(&mut self, task: Task, around: &Surroundings<'_>) {
         let is_sync = matches!(task, Task::Sync(_) | Task::SyncName(_));
-        // After a failed rewrite the path may name either file.
+        // After a failed rewrite, the path may name either the old or the new file.
         if is_sync || self.has_failed() {
             self.condition = Condition::SyncFailed;
         }

@@ -1,4 +1,7 @@
-//! The records that a start has found, until their partitions open or turn out to be gone.
+//! Keeps the tail log records that earlier processes have left.
+//!
+//! The log is read once at the start, but partitions open one by one. So each partition's records
+//! wait here until it opens and replays them, or turns out to be deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +14,11 @@ use crate::recovery::tail::Found;
 
 #[derive(Debug, Default)]
 pub(crate) struct Inherited {
-    /// Ascending by serial.
+    /// The records of each partition, in ascending order of their serial numbers.
     records: BTreeMap<Incarnation, Vec<Record>>,
-    /// Those of their partitions that the host no longer has.
+    /// The partitions with records that the host has deleted.
     gone: BTreeSet<Incarnation>,
-    /// The damaged or missing files, each with a text that begins with its path.
+    /// The damaged or missing files, each with a description that begins with its path.
     damage: Vec<(DiskPath, String)>,
     quarantined: Vec<DiskPath>,
     unavailable: Option<String>,
@@ -50,6 +53,7 @@ impl Inherited {
         newest.map(|record| record.serial).max().unwrap_or(0)
     }
 
+    /// Moves the records of another plane's groups into a new value for that plane.
     pub(super) fn split_off(&mut self, is_own: impl Fn(GroupId) -> bool) -> Self {
         let all = std::mem::take(&mut self.records).into_iter();
         let (records, others) = all.partition(|((group, _), _)| is_own(*group));
@@ -66,12 +70,12 @@ impl Inherited {
         &self.damage
     }
 
-    /// The files that earlier processes have quarantined.
+    /// Returns the files that earlier processes have quarantined.
     pub(crate) fn quarantined(&self) -> &[DiskPath] {
         &self.quarantined
     }
 
-    /// Why the log could not be read, which says nothing of its content.
+    /// Returns the error if the log could not be read. Its content is then unknown, not absent.
     pub(crate) fn unavailable(&self) -> Option<&str> {
         self.unavailable.as_deref()
     }
@@ -80,7 +84,8 @@ impl Inherited {
         self.records.get(&incarnation).map_or(&[], Vec::as_slice)
     }
 
-    /// The caller will cover the records of a partition, up to the returned serial.
+    /// Hands over the records of a partition, and returns their highest serial number. The caller
+    /// must cover them later.
     pub(crate) fn take(&mut self, incarnation: Incarnation) -> Option<u64> {
         self.gone.remove(&incarnation);
         Some(self.records.remove(&incarnation)?.last()?.serial)
@@ -100,7 +105,8 @@ impl Inherited {
         self.gone.iter().copied().collect()
     }
 
-    /// The step that leaves the records of a group in its folder, before that is set aside.
+    /// Returns the disk operation that copies a group's records into its folder, before that folder
+    /// is quarantined.
     pub(crate) fn copy_to_folder(&self, group: GroupId, paths: &Paths) -> Option<DiskOp> {
         let own = self.records.range((group, 0)..=(group, u64::MAX));
         let records = own.flat_map(|(_, records)| records);

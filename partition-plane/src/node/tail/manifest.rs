@@ -1,8 +1,9 @@
-//! Keeps the manifest of the tail log up to date, so that a start notices a missing or cut file.
+//! Maintains `tail.manifest`, which lists the files of the tail log and their synced lengths, so
+//! that a restart notices a missing or truncated file.
 //!
-//! The manifest may lag the log, but must never lead it, or a crash would look like damage. So an
-//! entry is written after the sync that it reports, and a file is removed or rewritten only after
-//! its entries are durably gone.
+//! The manifest may lag the log, but must never be ahead of it, or a crash would appear as damage.
+//! So an entry is written after the sync that it reports, and a file is removed or rewritten only
+//! after its entries are durably gone.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
 
@@ -11,6 +12,7 @@ use crate::format::tail::manifest::{self, Lengths};
 use crate::format::tail::{self, Name};
 use crate::format::{paths, removal};
 
+/// The disk request in flight.
 #[derive(Debug)]
 enum Task {
     Append,
@@ -22,25 +24,26 @@ enum Task {
 
 #[derive(Debug, Default)]
 pub(super) struct Manifest {
-    /// The most that a start could read in the file.
+    /// The highest lengths that a restart could read from the manifest.
     listed: Lengths,
-    /// The bytes of the file that can take entries.
+    /// The unused byte range of the manifest, into which entries are appended.
     free: std::ops::Range<u64>,
     task: Option<(u64, Task)>,
     is_behind: bool,
     is_unsynced: bool,
-    /// The first tick for the next sync.
+    /// The earliest tick for the next sync.
     sync_at: u64,
-    /// The file is unreadable or a write has failed. Its removal needs no disk space.
+    /// Whether the manifest must be removed: it is unreadable, has nothing to list, or a write has
+    /// failed. A removal needs no disk space.
     must_go: bool,
-    /// The first tick for the next write after a failure.
+    /// The earliest tick for the next write after a failure.
     write_at: u64,
-    /// The same for a removal that has failed.
+    /// The earliest tick for the next removal after a failed one.
     remove_at: Option<u64>,
 }
 
 impl Manifest {
-    /// `found` is `None` if there is no file.
+    /// Takes over the manifest that a restart has read. `found` is `None` if there is no file.
     pub(super) fn new(found: Option<Lengths>) -> Self {
         Self {
             is_behind: found.is_some(),
@@ -54,7 +57,8 @@ impl Manifest {
         self.listed.get(&name).copied()
     }
 
-    /// Whether the disk refuses to remove the manifest, so that no listed file can go.
+    /// Whether the disk refuses to remove the manifest, so that no listed file can be removed
+    /// either.
     pub(super) fn is_stuck(&self) -> bool {
         self.remove_at.is_some()
     }
@@ -63,11 +67,12 @@ impl Manifest {
         self.task.is_none() && (!self.is_behind || self.is_stuck())
     }
 
-    /// Takes the next step towards a file that lists `wanted`.
+    /// Takes the next step towards a manifest that lists `wanted`.
     pub(super) fn follow(&mut self, wanted: Lengths, around: &mut Surroundings<'_>) {
         if self.task.is_some() {
             return;
         }
+        // An append can only raise a length. Lowering or dropping one needs a new file.
         let is_too_much = |(name, len): (&Name, &u64)| wanted.get(name) < Some(len);
         let must_shrink = self.listed.iter().any(is_too_much);
         self.must_go |= must_shrink && wanted.is_empty();
@@ -77,8 +82,8 @@ impl Manifest {
         } else if must_shrink {
             self.replace(wanted, around);
         } else if self.is_unsynced && around.now >= self.sync_at {
-            // A kill takes no written entry, so only a power cut needs this sync. Two in a sync
-            // delay keep its cost below one device write a second.
+            // Written entries survive a killed process, so only a power cut needs this sync. Two
+            // syncs in each sync delay cost less than one device write a second.
             self.sync_at = around.now + around.options.sync_delay_ticks / 2;
             self.is_unsynced = false;
             let path = manifest::path();
@@ -112,7 +117,7 @@ impl Manifest {
     }
 
     fn replace(&mut self, wanted: Lengths, around: &mut Surroundings<'_>) {
-        // Until the request is done, a crash leaves either file.
+        // Until the request completes, a crash may leave either the old or the new manifest.
         for (name, len) in &wanted {
             let listed = self.listed.entry(*name).or_default();
             *listed = (*len).max(*listed);
@@ -129,14 +134,14 @@ impl Manifest {
     fn remove(&mut self, around: &mut Surroundings<'_>) {
         if self.remove_at.is_none_or(|tick| around.now >= tick) {
             (self.free, self.is_unsynced) = (0..0, false);
-            // An interrupted replacement leaves it.
+            // An interrupted replacement may have left this temporary file.
             let draft = manifest::path().with_suffix(".tmp");
             around.submit(UPKEEP, removal::discard(draft.expect("letters and a dot")));
             self.start(Task::Remove, removal::discard(manifest::path()), around);
         }
     }
 
-    /// A completion that may be of the manifest.
+    /// Handles a disk completion, and ignores it unless it belongs to the manifest.
     pub(super) fn complete(&mut self, done: &DiskCompletion, around: &mut Surroundings<'_>) {
         let Some((_, task)) = self.task.take_if(|(token, _)| *token == done.token) else {
             return;

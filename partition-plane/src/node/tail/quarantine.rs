@@ -1,4 +1,7 @@
-//! Saves the records that a start cannot apply because of damage, before their files go.
+//! Copies tail log records that a restart cannot replay, because of damage, into a `.fenced` file.
+//!
+//! They may be the only copy of lost messages, so their original files stay until the copy is
+//! durable.
 
 use biplane_journal::retry::Backoff;
 use biplane_journal::{DiskCompletion, DiskPath};
@@ -11,7 +14,7 @@ use crate::recovery::tail::log_quarantined;
 #[derive(Debug, Default)]
 pub(super) struct Quarantine {
     waiting: Vec<Record>,
-    /// The request under way, with its file and its number of records.
+    /// The write in flight: its token, its file and its number of records.
     write: Option<(u64, DiskPath, usize)>,
     backoff: Backoff,
 }
@@ -25,7 +28,8 @@ impl Quarantine {
         self.waiting.is_empty()
     }
 
-    /// While the disk refuses the copy, the records stay in the log.
+    /// Whether a stop has nothing to wait for. If the disk refuses the copy, the records stay in
+    /// the log.
     pub(super) fn is_settled(&self) -> bool {
         self.write.is_none() && (self.is_empty() || self.backoff.failures() > 0)
     }
@@ -41,7 +45,7 @@ impl Quarantine {
         }
     }
 
-    /// A completion that may be of the copy.
+    /// Handles a disk completion, and ignores it unless it belongs to the copy.
     pub(super) fn complete(&mut self, done: &DiskCompletion, around: &Surroundings<'_>) {
         let Some((_, path, count)) = self.write.take_if(|(token, ..)| *token == done.token) else {
             return;

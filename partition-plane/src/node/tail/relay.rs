@@ -1,26 +1,33 @@
-//! What the planes of a node and the writer of the tail log tell each other.
+//! The messages between the planes (shards) of a node and the writer of the tail log.
+//!
+//! Planes may run on different threads, so they share no state. The host relays these values
+//! between them.
 
 use std::collections::BTreeMap;
 
 use crate::format::tail::{Incarnation, Record};
 
+/// A message to or from the writer.
 #[derive(Debug, Clone)]
 pub(crate) enum Relayed {
-    /// From the plane with this index.
+    /// A batch for the writer, from the plane with this index.
     Parcel(usize, Parcel),
+    /// The writer's new status, for all other planes.
     Status(Status),
 }
 
-/// What a plane has gathered in one tick.
+/// What the groups of a plane have asked of the tail log in one tick.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Parcel {
     pub(super) records: Vec<Record>,
-    /// The tick at which the first of those was applied.
+    /// The tick at which the op of the first record was applied.
     pub(super) applied_at: Option<u64>,
-    /// Each with the serial of the partition's last covered record.
+    /// Partitions, each with the serial number of its last covered record.
     pub(super) covers: Vec<(Incarnation, u64)>,
-    /// Inherited records that need a copy before they are covered.
+    /// Records from before the restart that damage keeps from being replayed. They must be
+    /// quarantined before they are removed.
     pub(super) stranded: Vec<Record>,
+    /// The number of partitions that had their first small write of this sync delay.
     pub(super) quiet_partitions: usize,
     pub(super) wants_sync: bool,
 }
@@ -35,20 +42,21 @@ impl Parcel {
     }
 }
 
+/// What the writer reports to the planes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Status {
     pub(super) intake: Intake,
-    /// By plane: the serial up to which its records are synced or covered.
+    /// For each plane, the serial number up to which its records are synced or covered.
     pub(super) synced: BTreeMap<usize, u64>,
 }
 
-/// Whether the log takes records.
+/// Whether the log accepts records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Intake {
-    /// Too few partitions would share its writes, or it is full.
+    /// Too few partitions would share its writes, or the log is full.
     #[default]
     Closed,
     Open,
-    /// A write or a sync has failed, so the partitions write what they hold.
+    /// A write or a sync has failed, so the partitions flush their deferred ops.
     Failed,
 }

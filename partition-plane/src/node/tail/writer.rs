@@ -1,5 +1,8 @@
-//! The one writer of a node's tail log: when it takes records, and when its files are synced,
-//! sealed and rewritten.
+//! The single writer of a node's tail log.
+//!
+//! It appends the records of all planes to the newest file, and decides when files are synced,
+//! sealed and rewritten. It also tells the planes whether the log accepts records, and which of
+//! their records are synced.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,27 +19,29 @@ use crate::node::arrears::{Debt, Debts};
 use crate::node::holders::MEAN_BYTES_MAX;
 use crate::recovery::tail::Found;
 
-/// A file is sealed at this share of the log's usual size, or of the longest hold.
+/// A file is sealed when its size reaches the log's usual size divided by the first number, or its
+/// age reaches the longest deferral divided by the second.
 const FILE_BYTES_SHARE: u64 = 16;
 const FILE_TICKS_SHARE: u64 = 4;
 
-/// The size of the log from which half-covered files are rewritten. At twice this it is full.
+/// Returns the size of the log from which half-covered files are rewritten. At twice this size the
+/// log is full.
 fn usual_bytes(options: &RecoveryOptions) -> u64 {
     (options.holders_max * MEAN_BYTES_MAX) as u64
 }
 
-/// The records of one parcel, until they are synced.
+/// The records of one plane's batch, which are tracked until they are synced.
 #[derive(Debug)]
 struct Owed {
     plane: usize,
     serial: u64,
     applied_at: u64,
     file: Name,
-    /// How many records that file had with them.
+    /// The number of records in that file after these were appended.
     records: u64,
 }
 
-/// How many partitions had small writes, in this sync delay and in the one before.
+/// Counts the partitions that had small writes, in this sync delay and in the previous one.
 #[derive(Debug, Default)]
 struct Crowd {
     period: u64,
@@ -58,14 +63,14 @@ pub(super) struct Writer {
     files: BTreeMap<Name, File>,
     manifest: Manifest,
     quarantine: Quarantine,
-    /// Of the newest file.
+    /// The number of the newest file.
     number: u64,
     owed: VecDeque<Owed>,
     wants_sync: bool,
     crowd: Crowd,
-    /// The tick until which a failure keeps the log from taking records.
+    /// The tick until which the log accepts no records, after a failure.
     rests_until: u64,
-    /// As it was last reported.
+    /// The write backlog that the log last reported to the plane.
     debt: Debt,
 }
 
@@ -82,6 +87,7 @@ impl Writer {
         writer
     }
 
+    /// Whether the log has no work left that the disk lets it do.
     pub(super) fn is_settled(&self) -> bool {
         let is_stuck =
             |name: &Name| self.manifest.is_stuck() && self.manifest.listed(*name).is_some();
@@ -95,6 +101,7 @@ impl Writer {
         self.files.values().map(File::bytes).sum()
     }
 
+    /// Accepts one tick's batch from a plane. The records are written on the writer's next tick.
     pub(super) fn take(&mut self, plane: usize, parcel: Parcel, around: &Surroundings<'_>) {
         let period = around.now / around.options.sync_delay_ticks.max(1);
         self.crowd.add(parcel.quiet_partitions, period);
@@ -122,7 +129,7 @@ impl Writer {
         }
     }
 
-    /// Of the file that takes records, which may have to be begun.
+    /// Returns the name of the open file, or a new name if all files are sealed.
     fn open_name(&mut self, seed: u64) -> Name {
         if let Some((name, _)) = self.files.iter().rfind(|(_, file)| file.is_open()) {
             return *name;
@@ -136,7 +143,8 @@ impl Writer {
 
     pub(super) fn tick(&mut self, around: &mut Surroundings<'_>) {
         let options = around.options;
-        // The sync gets the other three quarters.
+        // Start the sync after a quarter of the sync delay, which leaves it three quarters to
+        // finish.
         let is_late = |owed: &Owed| around.now >= owed.applied_at + options.sync_delay_ticks / 4;
         let is_sync_due =
             self.wants_sync || around.is_closed || self.owed.front().is_some_and(is_late);
@@ -153,15 +161,15 @@ impl Writer {
                 file.sync(around);
             }
         }
-        // A rewrite would take messages into the disk's reserve.
+        // On a full disk, a rewrite would copy messages into the reserve.
         if !around.is_disk_full && !self.files.values().any(File::is_rewriting) {
             self.rewrite_one(around);
         }
         self.update_manifest(around);
     }
 
-    /// Keeps the files of earlier processes until their stranded records have a copy. A damaged
-    /// one also stays until all partitions have opened, because it tells the next start that
+    /// Keeps the files of earlier processes until their stranded records are quarantined. A damaged
+    /// file also stays until all partitions have opened, because it tells the next start that
     /// records may be stranded.
     fn pin_inherited(&mut self) {
         let mut inherited = self.files.values().filter(|file| file.is_inherited());
@@ -174,7 +182,7 @@ impl Writer {
     fn update_manifest(&mut self, around: &mut Surroundings<'_>) {
         let entry = |(name, file): (&Name, &File)| {
             let mut len = file.assured_len();
-            // Without the feature, an existing manifest stays true and gets nothing new.
+            // While the feature is off, an existing manifest stays correct but gets no new entries.
             if !around.has_file_records {
                 len = len.min(self.manifest.listed(*name));
             }
@@ -184,7 +192,9 @@ impl Writer {
         self.manifest.follow(wanted, around);
     }
 
-    /// A partition that fails, or stays closed, must keep neither space nor removed messages.
+    /// Starts to rewrite one file without its covered records, if any file needs that. Otherwise
+    /// one failing or closed partition would keep a whole file, with its space and with messages
+    /// that were deleted long ago.
     fn rewrite_one(&mut self, around: &mut Surroundings<'_>) {
         let options = around.options;
         let now = around.now;
@@ -213,7 +223,7 @@ impl Writer {
         self.update_manifest(around);
     }
 
-    /// Brings the plane's debts and `status` up to date; whether the status has changed.
+    /// Updates the plane's write backlog and `status`. Returns whether the status has changed.
     pub(super) fn report(
         &mut self,
         status: &mut Status,
@@ -230,7 +240,7 @@ impl Writer {
             self.owed.pop_front();
             has_changed = true;
         }
-        // Whoever still waits asks again.
+        // A group that still needs a sync will ask for it again.
         self.wants_sync &= !has_changed && !self.owed.is_empty();
         let unwritten = self
             .owed
@@ -249,7 +259,8 @@ impl Writer {
         has_changed | (std::mem::replace(&mut status.intake, intake) != intake)
     }
 
-    /// A file that is gone had only covered records.
+    /// Applies the check `has_records` to the file of a batch. A removed file passes, because it
+    /// had only covered records.
     fn is(&self, has_records: fn(&File, u64) -> bool, owed: &Owed) -> bool {
         let file = self.files.get(&owed.file);
         file.is_none_or(|file| has_records(file, owed.records))
