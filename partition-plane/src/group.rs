@@ -1,9 +1,49 @@
-//! One partition group: a [`Partition`] and the machines that work on it.
+//! One replica of one partition: a [`Partition`] and the state machines that work on it, such as
+//! storage, purge, journal repair and state transfer.
 //!
-//! Every entry point works the same way: the input goes to the machine it is for, then
-//! [`Group::settle`] follows the consequences to their end. A machine changes its own state, the
-//! partition, and the machines of lower parts that it is lent. What it needs of any other machine
-//! it returns, and the group carries that out.
+//! # The problem
+//!
+//! One input often has a chain of consequences. An acknowledgement commits an op, applying the op
+//! frees a slot for a queued send, and the new bytes make a flush due. If the state machines called
+//! each other, the result would depend on which of them saw the input first.
+//!
+//! So every entry point has the same two steps. It gives the input to the one state machine that it
+//! is for. Then [`Group::settle`] runs the others in a fixed order, until none can make progress
+//! without another input. A state machine changes only its own state, the partition, and
+//! lower-layer state machines that are passed to it. It returns any other request, and the group
+//! carries that out. What has to wait for time to pass is scheduled in `group/waking.rs`.
+//!
+//! # Example
+//!
+//! A primary has as many sends in flight as it admits, and one more in its write queue. A
+//! `PrepareOk` completes the quorum for op 7:
+//!
+//! ```text
+//! frame                  the replica commits op 7
+//! settle:
+//!   advance_replica      applies op 7 and replies; admits the queued send
+//!   reshape_segments     deletes an expired segment, because no flush is running
+//!   write_files          op 7 has reached the flush threshold, so a flush starts
+//!   free_memory_..       evicts old flushed prepares; op 7 stays in memory
+//!   report_status        reports op 7 as part of the node's write backlog
+//! ...
+//! on_disk                the flush has completed
+//! settle                 the same phases again; op 7 may now be evicted
+//! ```
+//!
+//! # Invariants
+//!
+//! The tests are in this crate's `tests` folder. Its test cluster calls
+//! `PartitionPlane::check_invariants` after every step.
+//!
+//! - A committed message is on disk or in memory, so eviction never precedes the flush.
+//!   `Partition::check_invariants` asserts that.
+//! - Retention runs between two flushes, and does not delay sends. Test:
+//!   `no_send_waits_while_segments_fill_and_go`.
+//! - Requests that were queued for a state transfer offer are served after it. Test:
+//!   `requests_that_wait_for_an_offer_are_served_after_it`.
+//! - Work that `settle` leaves unfinished is woken by a disk completion, a frame or a scheduled
+//!   tick. `Group::check_skipped_ticks` asserts that for flushes and for applying ops.
 
 mod catch_up;
 mod disk;
@@ -51,25 +91,36 @@ use crate::storage::{Storage, flush};
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::{Pull, Transfer};
 
-/// A running group.
+/// A running group. A new state machine must also be listed in [`Group::next_task_tick`].
 pub(crate) struct Group {
     part: Partition,
     storage: Storage,
+    /// Client writes from their admission to their reply.
     clients: Clients,
+    /// Client writes that wait for admission.
     lines: Lines,
     polls: Polls,
     purge: Purge,
+    /// The receiving side of state transfer.
     transfer: Transfer,
+    /// The serving side of state transfer.
     offers: Offers,
+    /// The checks for following a primary that runs an older release or Apache Iggy.
     older: Older,
+    /// The committed ops that the next view must contain, to detect divergence.
     inheritance: Inheritance,
+    /// Whether this replica is a member or amnesic, as the registry records it.
     membership: Membership,
+    /// Journal repair.
     repair: Repair,
+    /// Segment repair and the scrub. It exists only while it has work.
     healing: Option<Box<Healing>>,
-    /// An offer that waits for the digests of the segments here.
+    /// A peer's state transfer offer that waits until the local segments have their digests.
     held_target: Option<Box<(ReplicaId, Typed<StateTransferTargetHeader>)>>,
+    /// Segments that were quarantined after a torn write, until they can be removed.
     torn_folders: TornFolders,
     clock: Clock,
+    /// What this replica knows of its lag, for read barriers.
     contact: Contact,
 }
 
@@ -80,12 +131,13 @@ impl Group {
             && !self.part.state.lacks_messages()
     }
 
-    /// Whether a client operation has to be parked until the files are made.
+    /// Whether a client's write has to be parked until this dormant partition has created its
+    /// files.
     pub(crate) fn parks_requests(&self) -> bool {
         !self.storage.superblock.has_files() && self.part.replica.is_primary()
     }
 
-    /// A poll. Answered at once when memory or nothing is enough.
+    /// Starts a poll. It is answered at once unless it needs the disk.
     pub(crate) fn poll(&mut self, token: u64, query: PollQuery, terms: &Terms, cx: &mut Context) {
         self.note_overreach(&query, terms, cx);
         let is_elsewhere = query.primary_only && !self.part.replica.is_primary();
@@ -96,6 +148,7 @@ impl Group {
         } else if is_elsewhere || lacks_offset || self.is_unreliable() {
             cx.refuse_poll(token);
         } else if self.purge.is_wanted() {
+            // A purge is committed in metadata, so the messages that are still here are hidden.
             let reply = PollReply::empty(self.part.key.partition, 0);
             cx.out.push(Output::PollReply { token, reply });
         } else if let Some(polled) = self.polls.start(token, query, terms, &self.part, cx) {
@@ -120,7 +173,8 @@ impl Group {
         });
     }
 
-    /// The consumer or consumer group behind `key` is gone: the primary deletes its offset.
+    /// Deletes the offset of a consumer or consumer group that no longer exists. Only the primary
+    /// acts.
     pub(crate) fn forget_offset(&mut self, key: ConsumerKey, cx: &mut Context) {
         let part = &mut self.part;
         let is_stored = part.state.offsets.has(key);
@@ -131,12 +185,13 @@ impl Group {
         }
     }
 
-    /// No member works on what a consumer group was served here any more.
+    /// Forgets what a consumer group was served here, because no member works on it any more.
     pub(crate) fn forget_served(&mut self, consumer_group: u32) {
         self.polls.forget_served(Some(consumer_group));
     }
 
-    /// Whether a frame has to be parked until a dormant group has its files.
+    /// Whether a frame has to be parked until this dormant partition has created its files. Frames
+    /// that bring no ops, such as those of an election with empty logs, pass.
     pub(crate) fn parks_frame(&self, frame: &ReplicaFrame) -> bool {
         match frame {
             _ if self.storage.superblock.has_files() => false,
@@ -154,7 +209,7 @@ impl Group {
         }
     }
 
-    /// A frame of `from` for this group. One arm per kind of frame.
+    /// Handles a frame from the peer `from`.
     pub(crate) fn frame(&mut self, from: ReplicaId, frame: ReplicaFrame, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &self.storage);
         match frame {
@@ -162,12 +217,13 @@ impl Group {
             ReplicaFrame::Commit(ref heartbeat) => {
                 self.contact.hear(heartbeat.header().commit());
                 let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
+                // Most heartbeats change nothing, and an idle group must not pay for `settle`.
                 if stays_idle || cx.scratch.vsr.is_empty() && self.is_quiet(cx) {
                     return;
                 }
             }
-            // As if it had been lost on the way: repair brings it when the disk has caught up. The
-            // primary of a cluster with a slow backup has no other way to tell.
+            // A backup with too much unflushed data drops the prepare, as if it were lost. It has
+            // no other way to slow the primary. Repair fetches it when the disk has caught up.
             ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_)
                 if !part.replica.is_primary() && storage.flusher.is_overfull(cx) => {}
             ReplicaFrame::Prepare(ref it) if !storage.log.fits(it.header(), part, cx) => {}
@@ -223,8 +279,8 @@ impl Group {
         self.settle(cx);
     }
 
-    /// Follows the consequences of an input until nothing more happens. Each phase works on what
-    /// the earlier ones leave.
+    /// Runs the state machines until none can make progress without another input. Each phase works
+    /// on the results of the earlier ones; the module comment has an example.
     fn settle(&mut self, cx: &mut Context) {
         self.advance_replica(cx);
         self.reshape_segments(cx);
@@ -233,8 +289,8 @@ impl Group {
         self.report_standing(cx);
     }
 
-    /// First, because all other phases act on applied ops. Applying also makes room in the pipeline
-    /// for the writes that wait.
+    /// Applies committed ops and advances repair. This comes first because all other phases act on
+    /// applied ops, and because applying frees pipeline slots for queued writes.
     fn advance_replica(&mut self, cx: &mut Context) {
         self.advance_log(cx);
         if !self.lines.is_empty() {
@@ -246,14 +302,14 @@ impl Group {
         self.heal(cx);
     }
 
-    /// Before the next flush starts: under load, retention and shedding get no other moment at
-    /// which no segment is being written.
+    /// Deletes and splits segments. This comes before the next flush starts: under load there is no
+    /// other moment at which no segment is being written.
     fn reshape_segments(&mut self, cx: &mut Context) {
-        // Before retention, whose pass then waits for the flush.
+        // Deferred flushes start first, so that the retention pass waits for them.
         self.advance_held(cx);
         let head = self.part.replica.op_head();
         self.remove_segments(cx);
-        // Without peers a marker commits at once.
+        // Retention has proposed a drop marker. Without peers it commits at once, so apply it now.
         if self.part.replica.op_head() > head {
             self.advance_log(cx);
             self.remove_segments(cx);
@@ -261,7 +317,7 @@ impl Group {
         self.shed_gap_batches(cx);
     }
 
-    /// Writes start before syncs, which cover only what is written.
+    /// Starts the writes that are due, and then the syncs, which cover only what is written.
     fn write_files(&mut self, cx: &mut Context) {
         let is_awaited = self.clients.confirmations.awaits_flush();
         if self.storage.flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
@@ -275,19 +331,21 @@ impl Group {
         self.storage.make_durable(&mut self.part, is_locked, cx);
     }
 
-    /// After the writes, because a checkpoint is made from the ops in memory.
+    /// Evicts prepares and indexes. This comes after the writes, because a checkpoint is made from
+    /// the ops in memory.
     fn free_memory_and_space(&mut self, cx: &mut Context) {
         flush::evict(&mut self.part, self.offers.is_peer_behind(cx), cx);
         self.part.segments.trim_indexes();
         self.remove_torn_folders(cx);
     }
 
-    /// Last, so that the registry, peers, clients and the disk rule learn of the final state.
+    /// Reports to the registry, peers, clients and the node's write backlog. This comes last, so
+    /// that they all see the final state.
     fn report_standing(&mut self, cx: &mut Context) {
         let is_refilled = self.membership.is_amnesic() && self.is_refilled();
         self.membership
             .maintain((is_refilled, self.purge.is_due()), &self.part, cx);
-        // A superblock that need not be written any more made the replica speak again.
+        // If a superblock write has become unnecessary, the replica has produced more outputs.
         self.translate(cx);
         self.clients.follow_disk(&self.part, cx);
         if cx.disk.is_full && self.storage.flusher.failures() > 0 {
@@ -296,6 +354,7 @@ impl Group {
         self.report_debt(cx);
     }
 
+    /// Applies committed ops and prepares queued requests, until neither enables more of the other.
     fn advance_log(&mut self, cx: &mut Context) {
         loop {
             self.apply_committed(cx);
@@ -306,12 +365,13 @@ impl Group {
         }
     }
 
-    /// Turns the replica's outputs into effects of the plane.
+    /// Carries out the replica's outputs: frames, disk writes, replies and role changes.
     fn translate(&mut self, cx: &mut Context) {
         while !cx.scratch.vsr.is_empty() {
             let mut outputs = std::mem::take(&mut cx.scratch.vsr);
             outputs.drain(..).for_each(|it| self.translate_one(it, cx));
-            // Handing an append to the log may have made the replica speak again.
+            // An append to the prepare log may have produced more outputs. If not, reuse the
+            // vector.
             if cx.scratch.vsr.is_empty() {
                 cx.scratch.vsr = outputs;
             }
@@ -351,14 +411,14 @@ impl Group {
         }
     }
 
-    /// Carries out the replica's outputs, then applies what is known committed and held.
+    /// Carries out the replica's outputs, then applies the committed ops that it has in its log.
     fn apply_committed(&mut self, cx: &mut Context) {
         self.translate(cx);
-        // Files and memory are neither the old state nor the new one.
+        // During an install, files and memory are a mix of the old state and the new one.
         if self.transfer.is_installing() {
             return;
         }
-        // A dormant primary has an op if its view began with a jump.
+        // A dormant primary has an op if its view began with an offset jump. It needs files first.
         if !self.storage.superblock.has_files() && self.part.replica.log().last().is_some() {
             return self.create_files(cx);
         }
@@ -366,6 +426,8 @@ impl Group {
             let (header, part) = (*prepare.header::<PrepareHeader>(), &mut self.part);
             let is_unreserved =
                 |it: BatchHeader| it.meta().next_offset() > self.membership.reserved();
+            // A single node must first record its offset reservation durably. Otherwise a crash
+            // could make it assign these offsets again.
             if !cx.is_replicated() && BatchHeader::of_prepare(&prepare).is_some_and(is_unreserved) {
                 return;
             }
@@ -388,8 +450,8 @@ impl Group {
             if header.client().0 == AUTO_COMMIT_CLIENT
                 && let Some(next) = self.clients.next_auto_commit(&header, part)
             {
-                // Rejected only when this node no longer leads: the offset is then lost, as any
-                // that did not commit.
+                // This fails only if this node no longer leads. The offset is then lost, like any
+                // other that did not commit.
                 let may_propose = self.purge.allows_offsets(part);
                 let _ = self.clients.auto_commit(next, may_propose, part, cx);
             }
@@ -410,6 +472,7 @@ impl Group {
         self.publish_role(cx);
     }
 
+    /// Resets the state that depends on the role, and reports the new role to the host.
     fn publish_role(&mut self, cx: &mut Context) {
         let (part, out) = (&mut self.part, &mut cx.scratch.vsr);
         let (group, is_primary) = (part.id(), part.replica.is_primary());
@@ -429,7 +492,7 @@ impl Group {
         }));
     }
 
-    /// The connection to a peer came or went.
+    /// Handles a connection to a peer that came up or went down.
     pub(crate) fn peer(&mut self, replica: ReplicaId, connected: bool, cx: &mut Context) {
         if connected {
             self.storage.retention.note_peer_connected();
@@ -453,20 +516,21 @@ impl Group {
             .set_linked_elsewhere(cx.peers.linked_elsewhere);
     }
 
-    /// Hands the replica an input.
+    /// Passes an input to the replica, and settles.
     pub(crate) fn step(&mut self, input: vsr::Input, cx: &mut Context) {
         self.part.step(input, cx);
         self.settle(cx);
     }
 
-    /// Forwards whether the node is cut off.
+    /// Tells the replica whether the node is cut off from a quorum.
     pub(crate) fn on_cut_off(&mut self, cx: &mut Context) {
         let Partition { replica, state, .. } = &mut self.part;
         replica.set_cut_off(cx.is_cut_off, state, &mut cx.scratch.vsr);
         self.settle(cx);
     }
 
-    /// Passes the lead on; with `is_final` the replica takes it no more.
+    /// Hands the primary role to another replica. With `is_final`, this replica never takes it
+    /// again.
     pub(crate) fn hand_over(&mut self, is_final: bool, to: Option<ReplicaId>, cx: &mut Context) {
         let Partition { replica, state, .. } = &mut self.part;
         match to {
@@ -477,7 +541,8 @@ impl Group {
         self.settle(cx);
     }
 
-    /// Metadata changed options, purge generation or deletion watermark.
+    /// Applies new metadata: options, purge generation or the offset up to which segments are
+    /// deleted.
     pub(crate) fn update(&mut self, spec: GroupSpec, cx: &mut Context) {
         self.purge
             .want(spec.purge_generation, &mut self.part, cx.now);
@@ -488,7 +553,7 @@ impl Group {
         self.settle(cx);
     }
 
-    /// The group ends here: its memory is given back, and every client that waits is answered.
+    /// Closes the group: releases its memory, and answers every client that waits.
     pub(crate) fn close(&mut self, cx: &mut Context) {
         cx.provider.forget(self.part.id());
         self.part.evict_all(cx);

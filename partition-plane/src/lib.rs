@@ -8,22 +8,25 @@
 //!   create, rejoin, .. ─┤    └──────────────────────────────┘ ├───► Role, Fenced
 //!   Submit, Poll, .. ───┘                                     └───► Halt
 //!
-//!   Group:  admission ► vsr::Replica ► commit walk ► resident ► flush ► segments
-//!                       repair, state-transfer       polls ◄──┴─────────┘
+//!   Group:  admission ► vsr::Replica ► apply commits ► in memory ► flush ► segments
+//!                       repair, state-transfer         polls ◄──┴──────────┘
 //! ```
 //!
-//! A group composes one consensus core with what its operations mean: batches get offsets when
-//! they are stamped, become visible when they commit, and go to segment files later; consumer
-//! positions are stored through the same log. One buffer holds a batch from the socket on: the
-//! request is reframed in place into a prepare, and log, chain, segment write and poll reply
-//! share it.
+//! A group combines one consensus core with the meaning of its operations. A batch gets its offsets
+//! when the primary stamps it, becomes visible when it commits, and is written to a segment file
+//! later. Consumer offsets are replicated through the same log.
+//!
+//! The crate keeps a batch in one buffer: it turns the request into a prepare in place, and the
+//! log, replication, the segment write and poll replies share that buffer. The host's disk layer
+//! may still copy it, as the server does for a large direct write.
 //!
 //! # What a host must do
 //!
-//! The host decides which logs exist. It numbers each creation, update and deletion with the next
-//! *revision*, and gives all nodes the same changes in that order. A node may get them late; while
-//! a majority is ahead it takes no sends. After a restart it gets the logs as of the last revision
-//! that it had, or a later one.
+//! The *host* is the program that embeds the plane and does its I/O. It decides which logs exist.
+//! It numbers each creation, update and deletion with the next *revision*, and gives all nodes the
+//! same changes in that order. A node may get them late, and accepts no sends while a majority is
+//! ahead of it. After a restart, a node must get the logs as of the last revision that it had, or a
+//! later one.
 //!
 //! 1. Call [`PartitionPlane::start`], with a seed in the [`Config`] that is new at each start.
 //! 2. Give it each [`Log`]: by [`PartitionPlane::create`] at the moment of its creation, and by
@@ -33,15 +36,15 @@
 //! 3. Carry out the outputs of every call in order. Give the completion of each disk request to
 //!    [`PartitionPlane::step`], failures included. A frame may be dropped, a completion never.
 //! 4. Give it the frames of authenticated peers, in the order of their link, and [`Input::Peer`]
-//!    when a link comes or goes. It takes all peers for connected at the start.
+//!    when a link comes or goes. At the start it assumes that all peers are connected.
 //! 5. Every 10 ms call [`PartitionPlane::recover`], and [`PartitionPlane::tick`] with the
 //!    [`Conditions`], which name the revision that this node has reached.
 //! 6. Submit a [`send_request`] at the primary, which [`PartitionPlane::route`] names, and read a
 //!    poll with [`PollReply::messages`]. The next section says which [`status`] to retry.
 //! 7. Show operators [`PartitionPlane::take_losses`] and [`PartitionPlane::unready`]. Poll no log
 //!    that is unready: its messages may be stale.
-//! 8. Stop at [`Output::Halt`]. The process may also end at any other time, at the price that the
-//!    log's [`DurabilityPolicy`] names. The README has the steps of a clean stop.
+//! 8. Stop at [`Output::Halt`]. The process may also end at any other time. The log's
+//!    [`DurabilityPolicy`] says what can be lost then. The README has the steps of a clean stop.
 //!
 //! The example `partition_node` is such a host, on TCP and real files.
 //!
@@ -129,15 +132,21 @@
 //!
 //! # Scope
 //!
-//! **What this crate does not do.** No sockets, files, clocks or threads: every effect is a
-//! value. It resolves no names and checks no permissions or group membership; the driver does
-//! that before it submits. It holds no key: the host lends it a [`cipher::Cipher`].
+//! **What this crate does not do.** It uses no sockets, files, clocks or threads: every effect is
+//! an output value. It resolves no names and checks no permissions or group membership; the host
+//! does that before it submits a request. It has no encryption key: the host supplies a
+//! [`cipher::Cipher`].
 //!
-//! **Invariants.** No offset of a partition is given to two committed messages, and none is
-//! skipped unless messages were lost. What is visible is committed. What is not on disk is in
-//! memory. A frame of a view leaves only when the view is durable; an operation under a persisted
-//! policy is acknowledged only when it is. Segment bounds depend on committed ops alone, never on
-//! flush timing. Damage is never served, and bytes that have to go are quarantined.
+//! **Invariants.**
+//!
+//! - No offset of a partition is given to two committed messages, and none is skipped unless
+//!   messages were lost.
+//! - Consumers see only committed messages.
+//! - A committed message that is not on disk yet is in memory.
+//! - A replica sends a frame of a view only when that view is durable. Under a `persisted` policy,
+//!   it acknowledges an op only when the op is durable.
+//! - Segment boundaries depend only on committed ops, never on the timing of flushes.
+//! - Damaged data is never served, and data that has to be discarded is quarantined.
 //!
 //! The rules are chapters 03, 04 and 06 of the protocol specification; `docs/protocol` has the
 //! pages on the normal case, storage and state transfer.
@@ -147,9 +156,9 @@
 #[cfg(test)]
 extern crate self as biplane_partition_plane;
 
-// From the bottom up: a part imports only parts that stand before it (`tests/layers.rs`).
+// The modules are layered: each imports only modules declared before it (`tests/layers.rs`).
 
-/// Limits, options and what metadata says of a partition.
+/// Limits, options and the metadata of a partition.
 mod config {
     pub(crate) mod cipher;
     pub(crate) mod history;
@@ -158,7 +167,7 @@ mod config {
     pub(crate) mod options;
     pub(crate) mod spec;
 }
-/// Bytes on the wire and on disk.
+/// Encodings on the wire and on disk.
 mod format {
     pub mod batch;
     pub(crate) mod checkpoint;
@@ -193,7 +202,7 @@ mod format {
     pub(crate) mod walk;
 }
 pub mod recovery;
-/// What all groups of a node share.
+/// State that all groups of a node share.
 mod node {
     pub(crate) mod arrears;
     pub(crate) mod barriers;
@@ -261,7 +270,7 @@ mod clients {
     pub(crate) mod stores;
 }
 mod purge;
-/// State transfer, both sides.
+/// State transfer: the serving side and the receiving side.
 mod transfer {
     pub(crate) mod install;
     mod kept;

@@ -1,9 +1,12 @@
-//! Many groups behind one entry point.
+//! [`PartitionPlane`]: all partition groups of a node behind one entry point.
 //!
-//! The plane routes: a frame by its group, a completion by its queue, a client by the group the
-//! driver resolved. What a group shares with its siblings is the [`Context`].
+//! The plane routes a frame by its group id, a disk completion by its queue, and a client request
+//! by the group that the host has resolved. On a tick it visits only the groups that are due. The
+//! state that groups share is in the [`Context`]. The submodules add the rest of the plane's
+//! methods, by subject.
 
-// Rustdoc lists methods in the order of their modules, and every host needs these two.
+// Rustdoc lists methods in the order of their modules. Every host needs these two, so they come
+// first.
 mod host;
 
 mod health;
@@ -82,38 +85,40 @@ use crate::node::terms::Terms;
 pub struct PartitionPlane {
     cx: Context,
     slots: BTreeMap<GroupId, Slot>,
+    /// The group that owns each set of disk queues.
     owners: BTreeMap<Queues, GroupId>,
-    /// Disk requests without an answer, by group.
+    /// The number of unanswered disk requests for each set of queues.
     outstanding: BTreeMap<Queues, usize>,
     next_slot: u64,
-    /// Groups by the next tick on which they must be called, so that idle ones cost their
-    /// heartbeats and not a visit every 10 ms. An entry under another tick than the one that the
-    /// group remembers is passed over.
+    /// The groups by the tick on which each must be called next, so that an idle group costs only
+    /// its heartbeats. An entry is ignored if the group has been scheduled for another tick since.
     schedule: vsr::WakeWheel<GroupId>,
     /// How often a tick has visited a group since the start.
     #[cfg(test)]
     group_ticks: u64,
     /// Running groups that were not idle when they were called last.
     active: BTreeSet<GroupId>,
-    /// Groups that wait for a recovery job, and those of them that no job has taken yet.
+    /// Groups that wait for a recovery job. `unread` has those that no job has taken yet.
     reading: BTreeSet<GroupId>,
     unread: VecDeque<GroupSpec>,
-    /// For the next job.
+    /// A search for orphaned folders, which the next recovery job runs.
     sweep: Option<Sweep>,
     /// Removes the folders of deleted partitions that a sweep has found.
     resumed_removal: Option<Script>,
-    /// Groups that open or close, and those that close.
+    /// Groups that are opening or closing. `closing` has only the latter.
     unsettled: BTreeSet<GroupId>,
     closing: BTreeSet<GroupId>,
     /// Groups whose files cannot be used.
     refused: BTreeSet<GroupId>,
-    /// Those that a recovery job reads again. They may have been deleted since.
+    /// Refused groups whose folders a recovery job is reading again. They may have been deleted
+    /// since.
     rereading: BTreeSet<GroupId>,
     rereads: Rereads,
-    /// Groups that were closed here: frames of the incarnation that is gone may still arrive,
-    /// and nothing in them says so.
+    /// Groups that were closed here. Frames of the closed incarnation may still arrive, and they
+    /// look like those of a new one.
     retired: BTreeSet<GroupId>,
     parking: Parking,
+    /// Commands for groups that wait for a recovery job.
     deferred: BTreeMap<GroupId, Vec<Deferred>>,
     amnesia: Amnesia,
     handovers: Handovers,
@@ -122,7 +127,7 @@ pub struct PartitionPlane {
     scrub: Scrub,
     watches: Watches,
     read_barriers: ReadBarriers,
-    /// Unless the host coordinates.
+    /// `None` if the host coordinates the nodes itself.
     coordinator: Option<Coordinator>,
 }
 
@@ -161,18 +166,19 @@ impl PartitionPlane {
         }
     }
 
-    /// Who this node is, for [`crate::recovery::recover`].
+    /// Returns this node's identity, for [`crate::recovery::recover`].
     pub fn identity(&self) -> NodeIdentity {
         self.cx.identity
     }
 
-    /// The bounds it runs with.
+    /// Returns the plane's limits.
     pub fn limits(&self) -> &Limits {
         &self.cx.limits
     }
 
-    /// The time for the stamps of messages until the next tick, in microseconds since the epoch.
-    /// No peer outvotes it, so it is for a host that [coordinates](crate::Coordination::ByHost).
+    /// Sets the time for message timestamps until the next tick, in microseconds since the epoch.
+    /// It is not checked against the peers' clocks, so it is for a host that
+    /// [coordinates](crate::Coordination::ByHost).
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.cx.wall_micros = wall_micros;
     }
@@ -182,7 +188,7 @@ impl PartitionPlane {
         Queues::owner(queue).is_some()
     }
 
-    /// Like [`Self::step`], with the terms on which a client's request is served.
+    /// Like [`Self::step`], with preconditions and timeouts for a client's request.
     pub fn serve(&mut self, input: Input, terms: Terms, out: &mut Outputs) {
         let of = |token, kind| Request { token, kind, terms };
         self.load.note(&input);
@@ -216,7 +222,7 @@ impl PartitionPlane {
             Input::TopologyConfirmed => plane.cx.incarnations.confirm(),
             Input::FlushAll => {
                 for group in plane.slots.keys().copied().collect::<Vec<_>>() {
-                    // Released later, they would be applied behind the last sync.
+                    // Refuse parked requests now, or they would be applied after the last sync.
                     if plane.handovers.is_stopping {
                         for parked in plane.parking.take(group) {
                             parked.refuse(&mut plane.cx.out);
@@ -229,8 +235,8 @@ impl PartitionPlane {
         });
     }
 
-    /// Runs `action` with `out` in the context, and then what every change of the groups may leave
-    /// to do.
+    /// Runs `action` with `out` as the context's outputs. It then starts the writes of the shared
+    /// files and advances the closing groups, which any action may have made necessary.
     fn act(&mut self, out: &mut Outputs, action: impl FnOnce(&mut Self)) {
         std::mem::swap(out, &mut self.cx.out);
         let from = self.cx.out.len();
@@ -243,8 +249,8 @@ impl PartitionPlane {
         std::mem::swap(out, &mut self.cx.out);
     }
 
-    /// Starts the writes of the shared files, and notes the disk requests, refusals and elections
-    /// among the outputs from `from` on; how many outputs there are.
+    /// Starts the writes of the shared files, and records the disk requests, refusals and won
+    /// elections among the outputs from index `from` on. Returns the number of outputs.
     fn submit_requests(&mut self, from: usize) -> usize {
         let cx = &mut self.cx;
         cx.files.submit_staged(cx.now, &mut cx.out);
@@ -269,8 +275,9 @@ impl PartitionPlane {
         cx.out.len()
     }
 
-    /// The one way to a running group: it learns the time before and says afterwards when it
-    /// wants to be called. `None` when no such group runs.
+    /// Calls a running group. It advances the group's clock before, and schedules its next tick
+    /// afterwards, so every input except a tick must go through here. Returns `None` if the group
+    /// does not run.
     fn visit<T>(
         &mut self,
         id: GroupId,
@@ -303,7 +310,7 @@ impl PartitionPlane {
         self.slots.get(&group)?.running()
     }
 
-    /// Serves a client's request, or parks it until its group can.
+    /// Serves a client's request, or parks it until its group can serve it.
     fn request(&mut self, id: GroupId, request: Request) {
         let (token, terms, cx) = (request.token, request.terms, &mut self.cx);
         let opened_by = cx.now + terms.open_ticks;
@@ -332,7 +339,7 @@ impl PartitionPlane {
                 opened_by.max((cx.now / pass + 1 + u64::from(cx.limits.park_passes)) * pass)
             }
             _ if terms.open_ticks > 0 => opened_by,
-            // What was recovered is served, not rejected.
+            // The folder may have messages, so the poll waits for the group to open.
             (Some(slot), Kind::Poll(_)) if slot.holds_polls() => NEVER,
             (None, Kind::Poll(query)) if !query.primary_only => {
                 let reply = PollReply::empty(id.unpack().map_or(u32::MAX, |it| it.partition), 0);
@@ -345,7 +352,8 @@ impl PartitionPlane {
                 };
                 return cx.out.push(Output::OffsetReply { token, reply });
             }
-            // A partition that is here and does not run may have messages.
+            // A partition that exists but does not run may have messages, so an empty answer would
+            // be wrong.
             _ => return request.refuse(&mut cx.out),
         };
         if let Err(parked) =
@@ -354,9 +362,11 @@ impl PartitionPlane {
         {
             parked.refuse(&mut cx.out);
         }
+        // A dormant group creates its files now, and then releases what is parked.
         self.visit(id, Group::create_files);
     }
 
+    /// Routes a peer's frame to its group, parks it until the group can handle it, or drops it.
     fn frame(&mut self, from: ReplicaId, frame: ReplicaFrame) {
         let Some(group) = frame.route().filter(|group| group.unpack().is_some()) else {
             return;
@@ -385,7 +395,8 @@ impl PartitionPlane {
                 let Partition { spec, replica, .. } = running.part();
                 let (guard, own) = (&mut self.cx.incarnations, replica.view());
                 let admits = match &frame {
-                    // The replica takes its view from this answer.
+                    // The replica takes its view from this answer, so that view is checked like the
+                    // view of a `DoViewChange`.
                     ReplicaFrame::StateTransferTarget(it) if replica.is_answer(it.header()) => {
                         guard.admits_vote(group, own, it.header().frame.view())
                     }
@@ -403,14 +414,15 @@ impl PartitionPlane {
             _ => matches!(frame, ReplicaFrame::Prepare(_)),
         };
         if parks {
-            // What does not fit is dropped; it is sent again, or repair brings it.
+            // A frame that does not fit is dropped. The peer resends it, or repair fetches it.
             let parked = Parked::Frame { from, frame };
             let _ = self.parking.park(group, parked, &self.cx.limits);
             self.visit(group, Group::create_files);
         }
     }
 
-    /// What waited for the group, in the order of arrival. Some of it may have to wait again.
+    /// Replays what was parked for the group, in the order of arrival. Some of it may be parked
+    /// again.
     fn release_parked(&mut self, group: GroupId) {
         for parked in self.parking.take(group) {
             self.cx.note_loaded(group, parked.footprint());
@@ -464,7 +476,8 @@ impl PartitionPlane {
         for group in self.schedule.take(now) {
             self.tick_group(group);
         }
-        // After the groups: one that is read for must have had this tick.
+        // This comes after the groups' ticks: a group must have had this tick before it is visited
+        // for a read.
         self.tick_serving();
         self.tick_handovers();
         self.cx.findings.bound_losses(self.slots.len());
@@ -482,8 +495,7 @@ impl PartitionPlane {
         self.read_barriers.tick(&mut self.slots, &mut self.cx);
     }
 
-    /// A tick for a group whose turn it may be: it is queued, or was scheduled for this tick and
-    /// not moved forward since.
+    /// Ticks a group if it is in the election queue, or is still scheduled for this tick.
     fn tick_group(&mut self, id: GroupId) {
         if let Some(Slot::Running(group)) = self.slots.get_mut(&id)
             && (group.is_queued() || group.scheduled_at() == self.cx.now)
@@ -514,8 +526,8 @@ impl PartitionPlane {
         }
     }
 
-    /// A quorum has lost its links to `peer`: the groups that it leads elect without waiting for
-    /// the heartbeat timeout. A driver says so once for each loss.
+    /// Reports that a quorum has lost its links to `peer`. The groups that it leads then start an
+    /// election without waiting for the heartbeat timeout. The host calls this once for each loss.
     pub fn note_gone(&mut self, peer: ReplicaId, out: &mut Outputs) {
         self.act(out, |plane| {
             for group in plane.groups().collect::<Vec<_>>() {
@@ -528,7 +540,7 @@ impl PartitionPlane {
         self.cx.disk.set_preallocating(group, is_preallocating);
     }
 
-    /// Forgets what a consumer group was served here: the member that polled it is gone.
+    /// Forgets what a consumer group was served here, because the member that polled is gone.
     pub fn forget_served(&mut self, group: GroupId, consumer_group: u32) {
         if let Some(Slot::Running(running)) = self.slots.get_mut(&group) {
             running.forget_served(consumer_group);

@@ -1,37 +1,41 @@
-//! Where polls have stopped in the segments, so that the next one of each reader needs no index,
-//! and reads nothing twice.
+//! A cache for sequential readers of segment files. A *bookmark* records where a poll stopped and
+//! keeps the bytes that it read beyond that point. The reader's next poll then needs no index
+//! lookup, and reads nothing twice.
 
 use biplane_journal::ReadBytes;
 
 use crate::node::context::NEVER;
 
-/// Readers of one partition that have one.
+/// The number of bookmarks that a partition keeps.
 const BOOKMARKS_MAX: usize = 16;
-/// Ticks for which one is kept.
+/// How long a bookmark is kept.
 pub(super) const BOOKMARK_TICKS: u64 = 1_000;
 
 #[derive(Debug)]
 pub(super) struct Bookmark {
-    /// The first message that the poll has left.
+    /// The offset of the first message that the poll did not return.
     pub(super) offset: u64,
-    /// The epoch of the ledger, and the start of the segment.
+    /// The epoch of the segment manifest, and the segment's start offset. The bookmark is invalid
+    /// once the epoch changes.
     pub(super) segment: (u64, u64),
-    /// Of the batch that has this message. Its length is 0 if that is not known.
+    /// The byte position, base offset and length of the batch that contains that message. The
+    /// length is 0 if it is unknown.
     pub(super) position: u64,
     pub(super) base_offset: u64,
     pub(super) length: u64,
-    /// What was read from there on, if that is a whole batch at least.
+    /// The bytes already read from `position` on, if they contain at least one whole batch.
     pub(super) rest: Option<ReadBytes>,
-    /// The size of the buffer that this keeps.
+    /// The size of the read buffer that `rest` keeps allocated.
     pub(super) memory: usize,
     pub(super) expires: u64,
 }
 
-/// The oldest first.
+/// The bookmarks of one partition, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Bookmarks(Vec<Bookmark>);
 
 impl Bookmarks {
+    /// Returns the tick at which the oldest bookmark expires.
     pub(super) fn wake(&self) -> u64 {
         self.0.first().map_or(NEVER, |oldest| oldest.expires)
     }
@@ -59,7 +63,7 @@ impl Bookmarks {
         self.0.retain(|bookmark| bookmark.expires > now);
     }
 
-    /// Keeps only the places.
+    /// Frees the cached bytes, and keeps the positions.
     pub(super) fn free(&mut self) {
         for bookmark in &mut self.0 {
             bookmark.rest = None;

@@ -1,11 +1,12 @@
-//! The answers to requests that are applied, until they are true.
+//! Delays the replies to applied requests until the promised data is written.
 //!
-//! A group without peers has only its own files to keep an operation, so its answers wait until the
-//! operation is written; for a persisted policy that write is synced (chapter 06 section 7.3). An
-//! answer that comes before the sync also waits while the node's disk is behind its bounds. The
-//! answer to a retry promises the same as the first answer, so it waits for the same.
+//! A single node has only its own files, so it replies once the op is written there, and under a
+//! `persisted` policy synced (chapter 06 section 7.3). On any node, a reply that precedes the sync
+//! also waits while the write backlog is over its limit. The reply to a retry makes the same
+//! promise as the first reply, so it waits for the same write.
 //!
-//! Only an operator frees a full disk, so no send waits for that: its outcome is called uncertain.
+//! Only an operator can free a full disk, so a send does not wait for that. It gets
+//! `NOT_COMMITTED`, which says that its outcome is unknown.
 
 use std::collections::VecDeque;
 
@@ -16,23 +17,25 @@ use crate::format::consumer_offsets::ConsumerKey;
 use crate::node::context::Context;
 use crate::node::io::Output;
 
-/// The write that an answer waits for.
+/// The write that a reply waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wait {
     /// The segments must end at or after this offset.
     Flush(u64),
-    /// The file of this key must be written.
+    /// The offset file of this key must be written.
     Store(ConsumerKey),
-    /// The write of that file with this token is under way.
+    /// That offset file is being written, by the disk request with this token.
     Storing(ConsumerKey, u64),
 }
 
+/// A success reply that has not been sent yet.
 #[derive(Debug)]
 pub(super) struct Confirmation {
     pub(super) token: u64,
     pub(super) request: RoutedRequestHeader,
     pub(super) reply: Message,
-    /// No crash takes back what it confirms.
+    /// Whether the op is synced by the time of the reply, so that the write backlog does not
+    /// matter.
     pub(super) is_durable: bool,
 }
 
@@ -53,14 +56,14 @@ impl Confirmation {
 #[derive(Debug, Default)]
 pub(crate) struct Confirmations {
     waiting: VecDeque<(Wait, Confirmation)>,
-    /// Those that wait for the node's disk to catch up.
+    /// Replies that wait for the node's write backlog to shrink.
     held: VecDeque<Confirmation>,
-    /// The flush of the last send that was called uncertain. Its retry waits for that too.
+    /// The flush for which a send last got `NOT_COMMITTED`. Its retry must wait for that flush too.
     given_up: Option<Wait>,
 }
 
 impl Confirmations {
-    /// Answers once the write is done, if there is one to wait for.
+    /// Sends the reply, or queues it if it has to wait for a write or for the write backlog.
     pub(super) fn confirm(&mut self, wait: Option<Wait>, answer: Confirmation, cx: &mut Context) {
         match wait.or(self.given_up.filter(|_| answer.is_send())) {
             Some(wait) => self.waiting.push_back((wait, answer)),
@@ -69,13 +72,14 @@ impl Confirmations {
         }
     }
 
-    /// The write that the answer to a first attempt waits for.
+    /// Returns the write that the reply to a first attempt waits for, so that its retry can wait
+    /// too.
     pub(super) fn wait_of(&self, is_first: impl Fn(&Confirmation) -> bool) -> Option<Wait> {
         let first = self.waiting.iter().find(|(_, answer)| is_first(answer));
         first.map(|(wait, _)| *wait)
     }
 
-    /// The last write of this key's file that is under way.
+    /// Returns the latest running write of this key's offset file that a reply waits for.
     pub(super) fn storing(&self, key: ConsumerKey) -> Option<Wait> {
         self.waits()
             .rfind(|wait| matches!(wait, Wait::Storing(other, _) if *other == key))
@@ -108,7 +112,8 @@ impl Confirmations {
         self.replace(Wait::Store(key), Wait::Storing(key, token));
     }
 
-    /// After a failed write its answers wait for the next one.
+    /// Handles a completed write of an offset file. If it failed, its replies wait for the next
+    /// write.
     pub(crate) fn on_stored(&mut self, key: ConsumerKey, done: &DiskCompletion, cx: &mut Context) {
         let storing = Wait::Storing(key, done.token);
         match done.result {
@@ -132,7 +137,7 @@ impl Confirmations {
         }
     }
 
-    /// Gives the answers that the disk no longer holds back.
+    /// Sends the replies that no longer have to wait for the write backlog.
     pub(super) fn release_held(&mut self, cx: &mut Context) {
         for _ in 0..self.held.len() {
             if let Some(answer) = self.held.pop_front() {
@@ -145,7 +150,8 @@ impl Confirmations {
         std::mem::take(&mut self.held)
     }
 
-    /// Takes the answers that wait for a flush, which has to reach `end`.
+    /// Removes and returns the replies that wait for a flush. Later sends wait until the flush has
+    /// reached offset `end`.
     pub(super) fn give_up_flush(&mut self, end: u64) -> Vec<Confirmation> {
         let is_flush = |(wait, _): &(Wait, Confirmation)| matches!(wait, Wait::Flush(_));
         let (sends, others): (VecDeque<_>, _) = self.waiting.drain(..).partition(is_flush);

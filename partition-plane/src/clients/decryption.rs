@@ -1,6 +1,6 @@
-//! Decrypts the batches of a poll in pieces, so that the host can serve others in between.
+//! Decrypts the batches of a poll in pieces, so that a large poll does not block the host's thread.
 //!
-//! Each piece replaces the stored batches that it was made from, so a reply is not held twice.
+//! Each decrypted piece replaces its encrypted batches, so a reply is never in memory twice.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::log::state::LogState;
 /// A piece ends with the batch that brings it to this size.
 const PIECE_BYTES: usize = 512 << 10;
 
-/// The batches of one reply.
+/// The encrypted and the decrypted batches of one reply.
 #[derive(Debug, Default)]
 pub(super) struct Decryption {
     stored: VecDeque<BodyPart>,
@@ -41,7 +41,7 @@ impl Decryption {
         while bytes < PIECE_BYTES
             && let Some(part) = self.stored.pop_front()
         {
-            // The header of a batch that is sent in part stays with its messages.
+            // A partly returned batch has two parts, header and messages. Keep them in one piece.
             let is_header = part.as_bytes().len() == BATCH_HEADER;
             let messages = is_header.then(|| self.stored.pop_front()).flatten();
             for part in std::iter::once(part).chain(messages) {
@@ -55,8 +55,8 @@ impl Decryption {
         }
     }
 
-    /// Decrypts all that is left, here and in `reply`, and gives `reply` the plain batches. The
-    /// error is the offset of the first message that does not decrypt.
+    /// Decrypts the remaining batches, including those still in `reply`, and puts all decrypted
+    /// batches into `reply`. The error is the offset of the first message that does not decrypt.
     pub(super) fn finish(
         mut self,
         cipher: &dyn Cipher,
@@ -73,7 +73,7 @@ impl Decryption {
     }
 }
 
-/// Whether `count` messages in memory from `start` on may make more than one piece.
+/// Whether `count` messages in memory, from `start` on, may need more than one piece.
 pub(crate) fn takes_pieces(state: &LogState, start: Start, count: u32) -> bool {
     let mut end = None;
     let mut bytes = 0;

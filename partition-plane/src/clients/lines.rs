@@ -1,7 +1,8 @@
-//! Writes that wait for a place in their group's queue.
+//! Queues the client writes that a primary cannot admit yet, so that overload delays them instead
+//! of refusing them.
 //!
-//! Sends and offset writes each have their own places and their own line, so neither kind starves
-//! the other. The group's own operations, such as markers and auto-commits, need no place.
+//! Sends and consumer offset writes have separate queues and separate admission limits, so neither
+//! kind starves the other. The group's own ops, such as markers and auto-commits, bypass both.
 
 use std::collections::VecDeque;
 
@@ -25,17 +26,17 @@ impl Line {
     }
 }
 
-/// A client's write as it came.
+/// A client's write, unchanged since it arrived.
 #[derive(Debug)]
 pub(crate) struct Write {
     pub(crate) token: u64,
     pub(crate) request: FrameBuffer,
     pub(crate) terms: Terms,
-    /// The tick from which it waits no longer.
+    /// The tick at which it stops waiting.
     pub(crate) deadline: u64,
 }
 
-/// Both lines of a group, oldest first. They take memory only while a write waits.
+/// Both queues of a group, each oldest first. They are allocated only while a write waits.
 #[derive(Debug, Default)]
 pub(crate) struct Lines(Option<Box<[VecDeque<Write>; 2]>>);
 
@@ -52,8 +53,9 @@ impl Lines {
         self.iter().map(|write| write.request.size()).sum()
     }
 
-    /// The line for a new write. A 0.12 session stays in one line, because a write that a higher
-    /// number of its session has passed is refused for good.
+    /// Chooses the queue for a new write. All waiting writes of a session of client protocol 0.12
+    /// share one queue, because a write is refused permanently if a higher request number of its
+    /// session overtakes it.
     pub(crate) fn choose(&self, header: &RoutedRequestHeader) -> Line {
         let own = Line::of(header);
         let other = match own {
@@ -87,7 +89,7 @@ impl Lines {
         write
     }
 
-    /// Takes out the writes that are meant. It asks about those of a line in their order.
+    /// Removes and returns the writes that match. It tests the writes of each queue in order.
     pub(crate) fn extract(&mut self, mut is_meant: impl FnMut(&Write) -> bool) -> Vec<Write> {
         let mut taken = Vec::new();
         for line in self.0.iter_mut().flat_map(|lines| lines.iter_mut()) {
@@ -104,7 +106,8 @@ impl Lines {
         taken
     }
 
-    /// Takes out the writes whose time is over, and those that follow a refused one.
+    /// Removes and returns the writes that have timed out, and those that must follow a refused
+    /// write.
     pub(crate) fn take_lapsed(&mut self, now: u64, refused: &mut Refused) -> Vec<Write> {
         self.extract(|write| {
             let follows = write.terms.follows;

@@ -1,9 +1,10 @@
-//! A poll that needs the disk: chunk by chunk from a segment, then from what is in memory.
+//! Executes one poll. It finds the first message by a bookmark or the index, reads the segments
+//! chunk by chunk, and continues with the batches in memory.
 //!
-//! A job reads only bytes below the flushed end it knew when it asked, and goes on in memory as
-//! soon as memory reaches back far enough, so a flush or an eviction in between cannot open a
-//! hole. Damage, a failing disk or the deadline end the walk: what was collected before is the
-//! answer, and a poll that has nothing is refused.
+//! A job reads only bytes that were flushed when it issued the read, and switches to memory as soon
+//! as memory has its next message. So a flush or an eviction between two reads cannot make it skip
+//! messages. On damage, a disk error or its deadline, the job ends with the messages that it has.
+//! If it has none, the poll is refused.
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
@@ -25,17 +26,17 @@ use crate::recovery::scan;
 
 /// Largest read of a poll, for a batch that does not fit a chunk.
 const READ_BYTES_MAX: u64 = 1 << 30;
-/// Largest first read: an index that is sparser than this is incomplete.
+/// Largest first read. An index with a wider distance between two entries is incomplete.
 const SPAN_BYTES_MAX: u64 = 16 << 20;
-/// Where a [`Read::Pause`] reads: beyond the end of any index file.
+/// The file position of a [`Read::Pause`], which is beyond the end of any index file.
 const PAUSE_POSITION: u64 = 1 << 40;
 
-/// A poll under way.
+/// A poll in progress.
 #[derive(Debug)]
 pub(super) struct PollJob {
     pub(super) token: u64,
     pub(super) query: PollQuery,
-    /// The send for which the group itself reads.
+    /// Set if the job serves no consumer, but reads a stored batch to compare it with this send.
     pub(super) rebuilt: Option<Box<Rebuilt>>,
     pub(super) selection: Selection,
     pub(super) decryption: Decryption,
@@ -43,34 +44,37 @@ pub(super) struct PollJob {
     pub(super) committed: u64,
     /// Tick at which the poll is answered with what it has.
     pub(super) deadline: u64,
-    /// The stored offset, for a poll that is refused if that moves meanwhile.
+    /// The consumer offset at which the poll started, if the poll must be refused when that
+    /// changes.
     pub(super) relies_on: Option<Option<u64>>,
-    /// The next message exists and cannot be read.
+    /// Whether the next message exists but cannot be read.
     pub(super) is_blocked: bool,
-    /// Otherwise only memory can answer.
+    /// Whether the job may read from disk. Otherwise it is answered from memory or not at all.
     pub(super) may_read: bool,
-    /// Where an earlier poll has stopped in front of this one's first message.
+    /// Where an earlier poll stopped, if that is this poll's first message.
     pub(super) bookmark: Option<Bookmark>,
+    /// The bookmark that this poll leaves for the next one.
     pub(super) stopped_at: Option<Bookmark>,
-    /// The entries of the index file around the place of the next read.
+    /// The entries of the index file before and after the position of the next read.
     between: Option<(IndexEntry, IndexEntry)>,
     read: Option<(u64, Read)>,
-    /// What the disk was last asked to find.
+    /// The target of the last seek. It detects a seek that makes no progress.
     sought: Option<Start>,
-    /// Base offset of the next batch on disk; `None` at a place that an index named.
+    /// The base offset that the next batch on disk must have; `None` at a position from an index.
     expected: Option<u64>,
 }
 
 #[derive(Debug)]
 enum Read {
     Index(Box<IndexSearch>),
-    /// So many bytes, of those up to the byte at which the segment ends or a hole begins.
+    /// A segment read: its location, its length, and the position at which the segment ends or a
+    /// damaged range begins.
     Log(Location, u32, u64),
-    /// No bytes. Its completion continues the decryption once the host has served other inputs.
+    /// An empty read that yields the thread. Its completion continues the decryption.
     Pause,
 }
 
-/// What a job wants after a step.
+/// The state of a job after a step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum JobStep {
     /// It waits for the disk.
@@ -116,7 +120,7 @@ impl PollJob {
         }
     }
 
-    /// The token of the read that it waits for.
+    /// Returns the token of the disk read that the job waits for.
     pub(super) fn awaited(&self) -> Option<u64> {
         self.read.as_ref().map(|(token, _)| *token)
     }
@@ -130,7 +134,8 @@ impl PollJob {
         JobStep::Waiting
     }
 
-    /// The cipher that the reply needs. A backup copies what is stored.
+    /// Returns the cipher that decrypts the reply. `biplane backup` gets the batches as they are
+    /// stored.
     pub(super) fn cipher<'a>(&self, cx: &'a Context) -> Option<&'a dyn Cipher> {
         let cipher = cx.options.cipher.as_ref()?;
         (self.query.key != gap::BACKUP).then(|| cipher.get())
@@ -153,7 +158,7 @@ impl PollJob {
         self.submit(pause, Read::Pause, part, cx)
     }
 
-    /// Takes what memory has, and asks the disk for what it lacks.
+    /// Collects messages from memory, or starts a disk read if memory lacks the next one.
     pub(super) fn advance(&mut self, part: &Partition, cx: &mut Context) -> JobStep {
         let (state, segments) = (&part.state, &part.segments);
         while !self.selection.is_full() {
@@ -169,7 +174,7 @@ impl PollJob {
                 Start::Timestamp(wanted) => segments.locate_timestamp(wanted),
             };
             if let Some(location) = location {
-                // Coming back to the same place means that the disk does not have it.
+                // A second seek for the same target means that the disk does not have it.
                 if self.sought.replace(start) == Some(start) {
                     return JobStep::Finished;
                 }
@@ -183,7 +188,8 @@ impl PollJob {
         JobStep::Finished
     }
 
-    /// Goes on from a bookmark, from a place that the index in memory gave, or by the index file.
+    /// Starts to read a segment: at the bookmark, after a search of the index file, or at the
+    /// position from the index in memory.
     fn seek(&mut self, mut location: Location, part: &Partition, cx: &mut Context) -> JobStep {
         let start = location.start;
         if let Some(bookmark) = self.bookmark.take()
@@ -203,6 +209,7 @@ impl PollJob {
         self.ask(location, part, cx)
     }
 
+    /// Issues the next read of an index search, or reads the segment once the search has ended.
     fn search(&mut self, search: Box<IndexSearch>, part: &Partition, cx: &mut Context) -> JobStep {
         let Some(segment) = part.segments.get(search.segment) else {
             return self.on_segment_gone(part, cx);
@@ -221,6 +228,7 @@ impl PollJob {
         self.ask(location, part, cx)
     }
 
+    /// Continues at a bookmark, using its cached bytes first.
     fn resume(
         &mut self,
         bookmark: Bookmark,
@@ -234,7 +242,7 @@ impl PollJob {
         let Some(rest) = bookmark.rest else {
             return self.ask(location, part, cx);
         };
-        // The last poll has verified a batch of which it took some messages.
+        // If the previous poll returned a part of this batch, it has already verified the checksum.
         let verified = if bookmark.base_offset < bookmark.offset {
             bookmark.length
         } else {
@@ -249,7 +257,7 @@ impl PollJob {
                 location.span = wanted;
                 self.continue_at(location, part, cx)
             }
-            // The file may have been repaired since.
+            // The file may have been repaired since these bytes were cached, so read it again.
             Walk::Broken => {
                 self.sought = None;
                 self.advance(part, cx)
@@ -257,7 +265,8 @@ impl PollJob {
         }
     }
 
-    /// Ends the job with a bookmark. `bytes` were read at `location`, and keep so much `memory`.
+    /// Ends the job and leaves a bookmark. `bytes` were read at `location`, and their buffer has
+    /// the size `memory`.
     fn stop(
         &mut self,
         location: Location,
@@ -285,7 +294,8 @@ impl PollJob {
         JobStep::Finished
     }
 
-    /// Retention has taken the segment meanwhile.
+    /// Handles a segment that retention deleted during the poll. A poll without messages starts
+    /// over.
     fn on_segment_gone(&mut self, part: &Partition, cx: &mut Context) -> JobStep {
         self.sought = None;
         match self.selection.count() {
@@ -294,6 +304,8 @@ impl PollJob {
         }
     }
 
+    /// Issues a segment read. It skips damaged ranges before the wanted message, and stops at the
+    /// first one after it.
     fn ask(&mut self, mut location: Location, part: &Partition, cx: &mut Context) -> JobStep {
         let mut end = location.size;
         for hole in part.faults.holes_in(location.start) {
@@ -325,7 +337,7 @@ impl PollJob {
         self.submit(read, Read::Log(location, len, end), part, cx)
     }
 
-    /// From `location` to the index entry behind the last message that the poll wants.
+    /// Returns the distance from `location` to the index entry after the last wanted message.
     fn bytes_needed(&self, location: Location, part: &Partition) -> Option<u64> {
         let segment = part.segments.get(location.start)?;
         if segment
@@ -341,13 +353,13 @@ impl PollJob {
         };
         let missing = self.query.count - self.selection.count();
         let end = segment.position_from(first.saturating_add(missing.into()));
-        // Gap batches and a damaged index put messages further on than their offsets say.
+        // With gap batches or a damaged index, messages lie further on than their offsets suggest.
         end.checked_sub(location.position)
             .filter(|bytes| *bytes >= BATCH_HEADER as u64)
     }
 
-    /// The same where memory lacks the index, by the mean size of the messages around. With the
-    /// header of one more batch, the next read knows its length.
+    /// Estimates [`Self::bytes_needed`] from the mean message size, for a range whose index is not
+    /// in memory. It includes one more batch header, which gives the next read its length.
     fn bytes_estimated(&self, location: Location, segment: &Segment) -> Option<u64> {
         let from = self
             .expected
@@ -376,7 +388,7 @@ impl PollJob {
             INDEX_STRIDE
         };
         let needed = match self.between {
-            // It is the first message of the batch that stands here.
+            // The poll wants only the first message of the batch at this position.
             _ if end.saturating_sub(from) == 1 => least,
             Some((_, behind)) if end <= behind.offset && first > from => bytes,
             _ => estimate.max(least),
@@ -384,7 +396,7 @@ impl PollJob {
         Some(needed.saturating_add(BATCH_HEADER as u64))
     }
 
-    /// The answer to the job's read.
+    /// Handles the completion of the job's read.
     pub(super) fn on_read(
         &mut self,
         result: &Result<DiskReply, DiskError>,
@@ -420,8 +432,8 @@ impl PollJob {
             return self.stop(location, (bytes, bytes.len()), *consumed, part, cx);
         }
         match walk {
-            // A batch longer than what was read is asked for with the length it announces; one
-            // that announces more than the segment has is damage.
+            // If a batch is longer than the read, read again with the length from its header. A
+            // length beyond the end of the segment means damage.
             Walk::Through { consumed, wanted }
                 if consumed > 0 || is_whole && wanted > u64::from(len) && wanted <= left =>
             {
@@ -442,6 +454,7 @@ impl PollJob {
         }
     }
 
+    /// Continues after a read that did not complete the poll: in this segment, the next, or memory.
     fn continue_at(&mut self, location: Location, part: &Partition, cx: &mut Context) -> JobStep {
         if self.selection.count() > 0 {
             return match location.position < location.size {
@@ -452,7 +465,7 @@ impl PollJob {
         if location.position < location.size {
             return self.ask(location, part, cx);
         }
-        // The segment may have grown behind a gap that it ended with.
+        // The segment may have ended with gap batches, and have grown since the read.
         let grown = part.segments.get(location.start).map(|it| it.size);
         let grown = grown.filter(|size| *size > location.size);
         let grown = grown.map(|size| Location { size, ..location });
@@ -476,8 +489,8 @@ impl PollJob {
         next.is_some_and(|next| state.resident_offsets().contains(&next))
     }
 
-    /// Whether a batch is the one that should stand here. A damaged index must not make the poll
-    /// begin behind its message.
+    /// Whether a batch is the one expected at this position. A damaged index must not make the poll
+    /// start after its first message.
     fn is_in_place(&self, header: &BatchHeader) -> bool {
         match (self.expected, self.selection.looking_for()) {
             (Some(expected), _) => header.base_offset == expected,
@@ -487,7 +500,8 @@ impl PollJob {
         }
     }
 
-    /// Offers every whole batch of a read, whose first bytes may be `verified` already.
+    /// Adds the whole batches of a read to the selection. The first `verified` bytes need no
+    /// checksum verification.
     fn take(&mut self, bytes: &ReadBytes, verified: u64, cx: &Context) -> Walk {
         let mut at = 0;
         let mut wanted = 0;
@@ -525,13 +539,15 @@ impl PollJob {
     }
 }
 
+/// The result of scanning the batches of one read.
 enum Walk {
-    /// The selection is complete, and has left no message in front of byte `consumed`.
+    /// The selection is complete. The first message that it did not take is in the batch at byte
+    /// `consumed`.
     Full { consumed: usize },
     /// A batch is damaged.
     Broken,
-    /// Whole batches up to byte `consumed` were offered; the next one announces `wanted` bytes,
-    /// 0 when that is not known.
+    /// The poll needs more than the whole batches up to byte `consumed`. The next batch has
+    /// `wanted` bytes, or 0 if that is unknown.
     Through { consumed: usize, wanted: u64 },
 }
 

@@ -1,4 +1,6 @@
-//! Polls and reads of consumer offsets of a group (chapter 06 sections 10.7, 11 and 12).
+//! Manages the polls of one group: starts them, tracks those that wait for the disk, enforces their
+//! deadlines and sends the replies. It also answers reads of consumer offsets (chapter 06 sections
+//! 10.7, 11 and 12).
 
 use std::collections::BTreeMap;
 
@@ -18,19 +20,19 @@ use crate::node::context::{Context, while_busy};
 use crate::node::io::{Output, PollQuery};
 use crate::node::terms::Terms;
 
-/// Ticks between two warnings of a message that does not decrypt.
+/// The minimum time between two warnings about a message that does not decrypt.
 const DECRYPT_WARNING_TICKS: u64 = 6_000;
-/// With so many reads still queued for polls that are over, a new poll asks for none. Retries would
-/// lengthen the queue until no poll ended in time.
+/// While this many reads of timed-out polls are still queued, a new poll may not read from disk.
+/// Otherwise retries would lengthen the queue until no poll ended in time.
 const OVERDUE_READS_MAX: usize = 8;
-/// Rebuilt batches of a group that may wait for the disk.
+/// The number of possibly duplicate sends per group that may wait for a read of the stored batch.
 const COMPARISONS_MAX: usize = 16;
 
 /// Polls that wait for the disk, and how far consumer groups were served.
 #[derive(Debug, Default)]
 pub(crate) struct Polls {
     jobs: Vec<PollJob>,
-    /// Tokens of the reads that have outlasted their polls.
+    /// The tokens of disk reads whose polls have timed out.
     overdue: Vec<u64>,
     bookmarks: Bookmarks,
     /// Highest offset served to each consumer group, on this node.
@@ -43,12 +45,14 @@ pub(crate) struct Polls {
 pub(crate) struct Polled(PollJob);
 
 impl Polled {
-    /// The send for which the messages were read, if they are for no consumer.
+    /// Returns the possibly duplicate send, if the messages were read for it and not for a
+    /// consumer.
     pub(crate) fn take_rebuilt(&mut self) -> Option<Box<Rebuilt>> {
         self.0.rebuilt.take()
     }
 
-    /// Refuses the poll if the stored offset at which it began has moved, or may have elsewhere.
+    /// Refuses the poll and returns `None` if the consumer offset at which it started has changed,
+    /// or may have changed on a new primary.
     pub(crate) fn unless_overtaken(self, part: &Partition, cx: &mut Context) -> Option<Self> {
         let stored = || part.state.offsets.visible(self.0.query.key);
         let is_deposed = !part.replica.is_primary();
@@ -65,11 +69,12 @@ impl Polled {
 }
 
 impl Polls {
+    /// Returns the next tick that the polls need.
     pub(crate) fn wake(&self) -> u64 {
         while_busy(!self.jobs.is_empty()).min(self.bookmarks.wake())
     }
 
-    /// Bytes that were read and wait for the next polls.
+    /// Returns the bytes that bookmarks cache for later polls.
     pub(crate) fn memory(&self) -> usize {
         self.bookmarks.memory()
     }
@@ -78,7 +83,7 @@ impl Polls {
         self.bookmarks.free();
     }
 
-    /// Starts a poll. `None` when it waits for the disk, or was answered for lack of messages.
+    /// Starts a poll. Returns `None` if it waits for the disk, or was already answered as empty.
     pub(crate) fn start(
         &mut self,
         token: u64,
@@ -108,7 +113,7 @@ impl Polls {
         self.follow(job.advance(part, cx), job, part, cx)
     }
 
-    /// Reads the batch that a send may repeat, also if consumers cannot see it yet.
+    /// Reads the stored batch that a send may duplicate, even if consumers cannot see it yet.
     pub(crate) fn read_original(
         &mut self,
         rebuilt: Box<Rebuilt>,
@@ -126,6 +131,8 @@ impl Polls {
         self.follow(job.advance(part, cx), job, part, cx)
     }
 
+    /// Returns the job if it has its messages and has decrypted them, and otherwise keeps it
+    /// waiting.
     fn follow(
         &mut self,
         step: JobStep,
@@ -145,7 +152,7 @@ impl Polls {
         None
     }
 
-    /// A completion of a read queue.
+    /// Passes a disk completion to the poll that waits for it, if any.
     pub(crate) fn on_read(
         &mut self,
         done: &DiskCompletion,
@@ -159,7 +166,8 @@ impl Polls {
         self.follow(job.on_read(&done.result, part, cx), job, part, cx)
     }
 
-    /// A poll that the disk did not answer in time: it is answered with what it has, or refused.
+    /// Removes and returns a poll that has passed its deadline. It is answered with the messages
+    /// that it has, or refused.
     pub(crate) fn take_late(&mut self, now: u64) -> Option<Polled> {
         self.bookmarks.expire(now);
         let at = self.jobs.iter().position(|job| job.deadline <= now)?;
@@ -169,7 +177,7 @@ impl Polls {
         Some(Polled(job))
     }
 
-    /// The plain messages of a poll, or its refusal.
+    /// Builds the reply of a poll: its decrypted messages, or a refusal.
     pub(crate) fn finish(
         &mut self,
         Polled(job): Polled,
@@ -203,8 +211,8 @@ impl Polls {
         reply
     }
 
-    /// Sends the reply. `commit` stores the offset that an auto-commit poll reached, or says with
-    /// which status the poll is rejected.
+    /// Sends the reply. For an auto-commit poll, `commit` first stores the offset that it reached,
+    /// or returns the status that refuses the poll.
     pub(crate) fn answer(
         &mut self,
         polled: Polled,
@@ -227,7 +235,8 @@ impl Polls {
         cx.out.push(Output::PollReply { token, reply });
     }
 
-    /// The history changed under the polls that wait for the disk.
+    /// Refuses the polls that wait for the disk and drops the bookmarks, because the segments have
+    /// been replaced or the group closes.
     pub(crate) fn abandon(&mut self, part: &Partition, cx: &mut Context) {
         self.bookmarks = Bookmarks::default();
         for job in self.jobs.drain(..) {
@@ -252,14 +261,14 @@ impl Polls {
         }
     }
 
-    /// Whether everything served to a consumer group here has been committed by it.
+    /// Whether a consumer group has committed the offset of every message that this node served it.
     pub(crate) fn is_drained(&self, group: u32, part: &Partition) -> bool {
         part.state.offsets.committed(ConsumerKey::Group(group))
             >= self.last_served.get(&group).copied()
     }
 }
 
-/// The body of the answer to a read of a consumer offset; `None` when nothing is stored.
+/// Encodes the reply to a read of a consumer offset. Returns `None` if no offset is stored.
 pub(crate) fn offset_body(key: ConsumerKey, part: &Partition, cx: &Context) -> Option<[u8; 20]> {
     let stored = part.state.offsets.visible(key)?;
     let mut body = [0; 20];

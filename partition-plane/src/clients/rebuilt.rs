@@ -1,6 +1,7 @@
-//! A producer's batch that may repeat a stored one under new message ids (chapter 12 section 12.4).
+//! Decides whether a send is a retry although its message ids differ from the stored batch.
 //!
-//! The primary reads the stored batch as a poll does, and compares the messages.
+//! An idempotent producer may rebuild a batch for a retry, with new ids (chapter 12 section 12.4).
+//! The primary then reads the stored batch as a poll does, and compares the messages.
 
 use biplane_wire::v12::status::PRODUCER_OUT_OF_ORDER;
 use biplane_wire::{Batch, FrameBuffer, Verify};
@@ -13,11 +14,11 @@ use crate::format::status;
 use crate::log::receipts::Place;
 use crate::node::io::PollQuery;
 
-/// A send that waits for the stored batch with its epoch, sequence and count.
+/// A send that waits for a read of the stored batch with the same epoch, sequence number and count.
 #[derive(Debug)]
 pub(crate) struct Rebuilt {
     pub(super) token: u64,
-    /// Converted, and not encrypted.
+    /// The request, without its routing metadata and not yet encrypted.
     pub(super) request: FrameBuffer,
     pub(super) place: Place,
 }
@@ -31,7 +32,7 @@ impl Rebuilt {
         })
     }
 
-    /// The poll that reads the stored batch. Its consumer plays no part.
+    /// Returns the poll that reads the stored batch. The consumer key in it is not used.
     pub(super) fn query(&self) -> PollQuery {
         PollQuery {
             key: ConsumerKey::Consumer(0),
@@ -42,8 +43,8 @@ impl Rebuilt {
         }
     }
 
-    /// Succeeds if that poll has found the same messages. A batch that cannot be read now is not
-    /// called different, since its producer would then store it again in a new epoch.
+    /// Succeeds if the poll returned the same messages. An unreadable batch gives `NOT_ACCEPTED`:
+    /// if it were reported as different, the producer would send it again in a new epoch.
     pub(super) fn compare(&self, stored: &PollReply) -> Result<(), u32> {
         match &stored.body[..] {
             _ if stored.status != 0 => Err(status::NOT_ACCEPTED),
@@ -55,7 +56,7 @@ impl Rebuilt {
     }
 }
 
-/// The payload and the user headers of each message.
+/// Returns the payload and the user headers of each message.
 fn contents(batch: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     Batch::decode_prefix(batch, Verify::Layout)
         .into_iter()

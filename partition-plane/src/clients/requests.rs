@@ -1,4 +1,8 @@
-//! Clients of a group: their requests on the way to a prepare, and from there to an answer.
+//! The path of a client's write through the primary, from admission to the reply.
+//!
+//! [`Clients::submit`] refuses the request, answers it as a duplicate, or encrypts it and proposes
+//! it to the replica. A proposed request stays in [`Clients`] until it is applied, denied or
+//! canceled by a view change, so that each request gets exactly one reply.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,7 +35,7 @@ use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::terms::Terms;
 
-/// The writes of one [`Line`] that may be prepared or queued, in depths of the pipeline.
+/// Each [`WriteKind`] may have this many times the pipeline's depth of writes prepared or queued.
 const ADMITTED_DEPTHS: usize = 3;
 
 /// What became of a submitted request.
@@ -45,12 +49,13 @@ pub(crate) enum Submitted {
     Rebuilt(Box<Rebuilt>),
 }
 
-/// What the group says of a request before it is checked.
+/// The inputs to admission that come from the group's other state machines.
 pub(crate) struct Gate {
+    /// The status that refuses any request right now, if there is one.
     pub(crate) refusal: Option<u32>,
     pub(crate) space: Option<LogSpace>,
     pub(crate) store: Ruling,
-    /// These two are from its terms.
+    /// This field and the next are copied from the request's [`Terms`].
     pub(crate) created_after: Option<u64>,
     pub(crate) is_unadmitted: bool,
 }
@@ -58,20 +63,20 @@ pub(crate) struct Gate {
 #[derive(Debug)]
 struct Admitted {
     token: u64,
-    /// As the client sent it, which is what a reply echoes.
+    /// The header as the client sent it. The reply echoes it.
     header: RoutedRequestHeader,
-    /// `None` if an earlier login has used its number.
+    /// The digest of the request. `None` if an earlier login has used its number.
     first_content: Option<Digest>,
 }
 
-/// Requests and answers under way.
+/// The admitted requests and the unsent replies of one group.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     admitted: VecDeque<Admitted>,
-    /// How many of those came by each [`Line`].
+    /// The number of admitted requests of each [`WriteKind`].
     places_taken: [usize; 2],
     pub(crate) confirmations: Confirmations,
-    /// Keys with an auto-commit under way, and the newest offset that follows it.
+    /// The keys with an auto-commit in flight, each with the newest offset to store after it.
     auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
     roller: Roller,
 }
@@ -82,7 +87,7 @@ impl Clients {
         self.places_taken[line as usize] < ADMITTED_DEPTHS * depth
     }
 
-    /// The admitted writes by [`Line`]. It counts them anew, so that it can check `has_place`.
+    /// Counts the admitted writes of each [`WriteKind`] from scratch, to check `admitted_counts`.
     pub(crate) fn count_admitted(&self) -> [usize; 2] {
         let mut counts = [0; 2];
         for admitted in &self.admitted {
@@ -91,7 +96,7 @@ impl Clients {
         counts
     }
 
-    /// A client operation.
+    /// Runs admission on a client's write, and then answers or proposes it.
     pub(crate) fn submit(
         &mut self,
         (token, mut request): (u64, FrameBuffer),
@@ -113,7 +118,7 @@ impl Clients {
         let check = match converted.and(gate.refusal.map_or(Ok(()), Err)) {
             Err(status) => Check::Refuse(status),
             Ok(()) if lacks_space || lacks_key => Check::Refuse(status::NOT_ACCEPTED),
-            // Peers would not take the prepare.
+            // Encryption would make the prepare larger than peers accept.
             Ok(()) if growth > 0 && request.size() + growth > cx.limits.message_bytes_max => {
                 Check::Refuse(status::INVALID_MESSAGES_SIZE)
             }
@@ -129,6 +134,7 @@ impl Clients {
                 Ok(None) => admission::check(&part.state, &header, request.body(), space),
             },
         };
+        // A used number is not always a retry: the client may have restarted its numbering.
         let is_used = check == Check::Duplicate;
         let repeat = is_used.then(|| {
             retries::judge(
@@ -144,7 +150,7 @@ impl Clients {
             Some(Repeat::New) => admission::check_new(&part.state, &header, request.body(), space),
             Some(Repeat::Refused(status)) => Check::Refuse(status),
         };
-        // A store that gets no op needs neither a message at its offset nor room for its key.
+        // A store that produces no op need not pass the checks of its offset and of the key limit.
         let is_new = matches!(
             check,
             Check::Admit | Check::Refuse(status::INVALID_OFFSET | status::TOO_MANY_OFFSETS)
@@ -165,7 +171,8 @@ impl Clients {
                 reject(token, &header, status::NOT_ACCEPTED, part, cx);
             }
             Check::Admit => {
-                // Of the plain batch: a retry has the same one, and would get other nonces.
+                // Hash the plaintext. A retry has the same plaintext, but would be encrypted with
+                // other nonces.
                 let fingerprint = retries::stamp(&mut request, cx);
                 let stored = match cx.cipher_for(header.operation()) {
                     Some(cipher) => cipher::encrypt_request(cipher, request, growth),
@@ -198,7 +205,7 @@ impl Clients {
         Submitted::Answered
     }
 
-    /// Where the batch of a 0.12 session is already, if it is.
+    /// Finds the stored copy of a batch from a session of client protocol 0.12, if there is one.
     fn find_copy(
         &self,
         header: &RoutedRequestHeader,
@@ -223,6 +230,8 @@ impl Clients {
         let Some(producer) = producer.filter(|_| copy.is_none() && is_new()) else {
             return Ok(copy);
         };
+        // Sequence numbers are checked against applied batches only. So refuse the send while the
+        // producer has another batch in flight, even one from an earlier primary.
         let logged = unapplied(&part.replica).map(Message::header::<PrepareHeader>);
         let logged = logged.filter(|_| !vsr::mutated!(InheritedProducerForgotten));
         let admitted = self
@@ -245,6 +254,7 @@ impl Clients {
         }
     }
 
+    /// Answers a possibly duplicate send, now that the stored batch has been read.
     pub(crate) fn answer_rebuilt(
         &mut self,
         send: &Rebuilt,
@@ -259,6 +269,7 @@ impl Clients {
         }
     }
 
+    /// Answers a retried send with the offset of its first copy.
     fn confirm_copy(
         &mut self,
         token: u64,
@@ -290,7 +301,7 @@ impl Clients {
         self.confirmations.confirm(wait, answer, cx);
     }
 
-    /// Confirms a store that gets no op.
+    /// Replies with success to an offset store that produces no op.
     fn skip_store(
         &mut self,
         token: u64,
@@ -305,14 +316,14 @@ impl Clients {
             self.confirmations.confirm(None, answer, cx);
             return Submitted::Answered;
         }
-        // The committed offset may be that of an auto-commit, whose file no answer has waited for.
+        // The committed offset may come from an auto-commit, whose file may not be written yet.
         part.state.offsets.mark_dirty(key);
         self.confirmations
             .confirm(Some(Wait::Store(key)), answer, cx);
         Submitted::Proposed
     }
 
-    /// Answers the operation that was just applied, if this node admitted it.
+    /// Answers the op that was just applied, if this node admitted it.
     pub(crate) fn on_applied(
         &mut self,
         prepare: &PrepareHeader,
@@ -348,15 +359,15 @@ impl Clients {
                 self.confirmations.confirm(wait, answer, cx);
             }
             (None, None) => cx.out.push(Output::reply(token, 0, reply)),
-            // It was answered when it left the admitted ones.
+            // The request got its reply when it was removed from `admitted`.
             (Some(_), None) => {}
         }
     }
 
-    /// The write that brings the file of `key` up to date. An operation that changes nothing, as a
-    /// second delete, depends on the write of the one before it.
+    /// Returns the write that brings the offset file of `key` up to date. An op that changes
+    /// nothing, such as a second delete, depends on the write for the op before it.
     fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<Wait> {
-        // The rival's file is removed last.
+        // The file of the key's other stored form is removed last, so wait for that one.
         let keys = || key.rival().into_iter().chain([key]);
         let behind = keys().find(|key| part.state.offsets.is_behind(*key));
         (behind.map(Wait::Store)).or_else(|| keys().find_map(|key| self.confirmations.storing(key)))
@@ -372,7 +383,7 @@ impl Clients {
         Some(admitted)
     }
 
-    /// A queued request will not be executed.
+    /// Rejects a request that the replica had queued and will not execute.
     pub(crate) fn on_denied(
         &mut self,
         (token, request): (u64, &Message),
@@ -393,7 +404,8 @@ impl Clients {
             let sent = self
                 .take_admitted(token)
                 .map_or(*header, |admitted| admitted.header);
-            // The replica calls all outcomes uncertain when it gives way, but this is in no log.
+            // A primary that steps down reports `NOT_COMMITTED` for all requests. This one is in no
+            // log, so it certainly had no effect.
             let status = match status {
                 status::NOT_COMMITTED => status::NOT_ACCEPTED,
                 other => other,
@@ -402,7 +414,7 @@ impl Clients {
         }
     }
 
-    /// A prepared operation may or may not commit in another view.
+    /// Replies `NOT_COMMITTED` to a prepared request, which may or may not commit in another view.
     pub(crate) fn on_canceled(&mut self, token: u64, part: &Partition, cx: &mut Context) {
         if let Some(admitted) = self.take_admitted(token) {
             if let Some(content) = admitted.first_content {
@@ -412,8 +424,8 @@ impl Clients {
         }
     }
 
-    /// A primary answers for what its log holds uncommitted, also if another node admitted it: a
-    /// retry of such a request must not be executed beside it.
+    /// Resets the in-flight state. A new primary marks all unapplied ops of its log as in flight,
+    /// even if another node admitted them, so that their retries are not executed a second time.
     pub(crate) fn on_role_change(&mut self, is_primary: bool, part: &mut Partition) {
         let Partition { replica, state, .. } = part;
         state.dedup.forget_in_flight();
@@ -433,8 +445,9 @@ impl Clients {
         }
     }
 
-    /// Gives the answers that no longer wait for the disk. On a node that is cut off or full the
-    /// others go as uncertain, so that their clients move to the next primary, or learn of it.
+    /// Sends the replies that no longer wait for the write backlog. If the node is cut off or its
+    /// disk is full, the others get `NOT_COMMITTED`, so that their clients retry or find the next
+    /// primary.
     pub(crate) fn follow_disk(&mut self, part: &Partition, cx: &mut Context) {
         self.confirmations.release_held(cx);
         if cx.is_cut_off || cx.disk.is_full {
@@ -442,22 +455,22 @@ impl Clients {
         }
     }
 
-    /// The flush fails on a full disk. Its messages are written when there is space, unless the
-    /// process ends before.
+    /// Replies `NOT_COMMITTED` to the sends whose flush fails on a full disk. Their messages are
+    /// written once there is space, unless the process ends first.
     pub(crate) fn on_flush_without_space(&mut self, part: &Partition, cx: &mut Context) {
         let unwritten = self.confirmations.give_up_flush(part.state.committed_next);
         reject_as_uncertain(unwritten, part, cx);
     }
 
-    /// The files are purged: no answer waits for them any more.
+    /// Sends the replies that waited for writes, because a purge has removed the files.
     pub(crate) fn on_files_gone(&mut self, cx: &mut Context) {
         self.auto_commits.clear();
         self.roller = Roller::default();
         self.confirmations.release(cx, |_| true);
     }
 
-    /// The group ends: every request is answered, also those that were `held` before admission.
-    /// What is not written by now may never be, so it is not confirmed.
+    /// Answers every request because the group closes, including those that were `queued` before
+    /// admission. An op that is not written by now may never be, so it gets `NOT_COMMITTED`.
     pub(crate) fn close(
         &mut self,
         held: Vec<(u64, FrameBuffer, Terms)>,
@@ -475,8 +488,9 @@ impl Clients {
         }
     }
 
-    /// Stores the offset that an auto-commit poll reached, through the log. The error is the status
-    /// that the poll is rejected with; the consumer gets no messages then, so its offset stays.
+    /// Proposes an op that stores the offset which an auto-commit poll has reached. The error is
+    /// the status that refuses the poll. The consumer then gets no messages, so its offset must not
+    /// move.
     pub(crate) fn auto_commit(
         &mut self,
         (key, offset): (ConsumerKey, u64),
@@ -493,7 +507,7 @@ impl Clients {
         }
         if vsr::mutated!(OffsetRaisedBeforeRefusal) {
             part.state.offsets.raise_eager(key, offset);
-            // The true refusals below are too rare for a search to meet.
+            // The real refusals below are too rare for the simulator to hit, so add one.
             if part.replica.status().requests_queued > 0 {
                 return Err(status::NOT_ACCEPTED);
             }
@@ -502,6 +516,7 @@ impl Clients {
             if !may_propose || lacks_file(key, part, cx) {
                 return Err(status::NOT_ACCEPTED);
             }
+            // Keep one op in flight per key, and merge later offsets into the next one.
             if let Some(next) = self.auto_commits.get_mut(&key) {
                 *next = Some(offset).max(*next);
             } else {
@@ -518,7 +533,8 @@ impl Clients {
         !self.auto_commits.is_empty()
     }
 
-    /// A request of the server itself was just applied; the auto-commit of its key that is next.
+    /// Ends the auto-commit that was just applied. Returns the next offset to store for its key, if
+    /// any.
     pub(crate) fn next_auto_commit(
         &mut self,
         prepare: &PrepareHeader,
@@ -543,7 +559,7 @@ fn confirmation(
     }
 }
 
-/// Whether a store of `key` needs a file that the disk has no inode for.
+/// Whether a store of `key` needs a new file, and the disk has no inode for it.
 fn lacks_file(key: ConsumerKey, part: &Partition, cx: &Context) -> bool {
     cx.disk.lacks_inodes && part.state.offsets.committed(key).is_none()
 }
@@ -553,7 +569,7 @@ fn unapplied(replica: &vsr::Replica) -> impl Iterator<Item = &Message> {
     ops.filter_map(|op| replica.log().get(Op(op)))
 }
 
-/// The consumer key of the operation that was applied last.
+/// Returns the consumer key of the op that was applied last.
 fn applied_key(prepare: &PrepareHeader, part: &Partition) -> Option<ConsumerKey> {
     let body = part.state.resident.back()?.message.body();
     Some(OffsetRequest::decode(prepare.operation(), body).ok()?.key)
@@ -568,7 +584,7 @@ fn origin(part: &Partition, cx: &Context) -> Origin {
     }
 }
 
-/// Their operations are committed, and may not last.
+/// Replies `NOT_COMMITTED` to requests whose ops are committed but may not survive a crash.
 fn reject_as_uncertain(
     answers: impl IntoIterator<Item = Confirmation>,
     part: &Partition,
@@ -579,6 +595,8 @@ fn reject_as_uncertain(
     }
 }
 
+/// Sends an error reply. It records a `NOT_ACCEPTED`, so that the writes which must follow this one
+/// are refused too.
 pub(crate) fn reject(
     token: u64,
     header: &RoutedRequestHeader,

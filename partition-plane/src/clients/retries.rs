@@ -1,7 +1,9 @@
-//! Telling a retry from another request under the same number (chapter 06 section 9).
+//! Distinguishes a retry from a different request with the same request number (chapter 06 section
+//! 9).
 //!
-//! A client with a fixed id may repeat a request after a new login, or count from 1 again. Only the
-//! content says which.
+//! After a new login, a client with a fixed id may either retry an old request or restart its
+//! numbers at 1. Only the content shows which. So replicas remember a *fingerprint* of recent
+//! requests: the login that sent the request, and a digest of its content.
 
 use biplane_wire::v12::{self, Producer};
 use biplane_wire::{FrameBuffer, Operation, PrepareHeader, RoutedRequestHeader};
@@ -15,34 +17,35 @@ use crate::log::state::LogState;
 use crate::node::context::Context;
 use crate::node::fingerprints::RequestKey;
 
-/// Ticks between two warnings of a request number that was used again.
+/// The minimum time between two warnings about a reused request number.
 const REUSE_WARNING_TICKS: u64 = 100;
-/// The latest ops among which the first copy of a retried send is looked for.
+/// The number of latest ops that are searched for the first copy of a retried send.
 const SEARCHED_OPS_MAX: usize = 4096;
 
-/// What a request is whose number the deduplication window does not call new.
+/// The decision on a request whose number the deduplication table reports as used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeat {
     Retry,
-    /// A new request of a login that counts anew.
+    /// A new request, from a login that has restarted its numbers.
     New,
     Refused(u32),
 }
 
-/// How a request compares with all that has committed under its number.
+/// How a request compares with the requests that have committed under its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Comparison {
     Same,
     Different,
-    /// It differs from one request, and the replica has never known another.
+    /// It differs from one of them, and the replica never saw the content of another.
     PartlyUnseen,
-    /// The replica has never known the content.
+    /// The replica never saw their content.
     Unseen,
-    /// It remembers no such request.
+    /// The replica remembers no such request.
     Forgotten,
 }
 
-/// The fingerprint of a plain request, which its prepare carries if the cluster allows that.
+/// Computes the fingerprint of an unencrypted request. If the cluster supports that, it also writes
+/// the fingerprint into the header, so that the prepare carries it to the backups.
 pub(super) fn stamp(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
     let mut header = *request.header::<RoutedRequestHeader>();
     let plain = Digest::of_request(header.operation(), request.body());
@@ -51,6 +54,7 @@ pub(super) fn stamp(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
         login: header.session(),
         content: storable.unwrap_or(plain),
     };
+    // An idempotent producer uses the same header field for its id and sequence number.
     let has_room = Producer::unpack(header.request_checksum()).is_none();
     if cx.fingerprints.are_logged && storable.is_some() && has_room {
         header.set_request_checksum(fingerprint.pack());
@@ -59,8 +63,8 @@ pub(super) fn stamp(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
     fingerprint
 }
 
-/// The first request under its number may commit in another view, where this replica does not see
-/// its content. Its own login may still retry it.
+/// Remembers the content of a request that a view change canceled. The request may still commit in
+/// a view in which this replica does not see its content, and its login may then retry it.
 pub(super) fn note_canceled(header: &RoutedRequestHeader, content: Digest, cx: &mut Context) {
     cx.fingerprints.note(canceled_key(header), Some(content));
 }
@@ -70,6 +74,8 @@ fn canceled_key(header: &RoutedRequestHeader) -> RequestKey {
     RequestKey::new(header.client().0, header.request().0, scope)
 }
 
+/// Decides whether a request with a used number is a retry, is new, or must be refused.
+/// `is_unadmitted` says that no node has admitted an earlier attempt of it.
 pub(super) fn judge(
     header: &RoutedRequestHeader,
     body: &[u8],
@@ -82,6 +88,7 @@ pub(super) fn judge(
     let trail = dedup.trail(client);
     let is_in_window = dedup.is_in_window((client, number));
     let is_latest_login = trail.login == Some(header.session());
+    // Whether this login itself has used the number; `None` if that is no longer known.
     let is_own_number = match is_latest_login {
         // A 0.12 session keeps its numbers over all its logins.
         _ if v12::is_key(header.client()) => is_in_window.then_some(true),
@@ -96,17 +103,17 @@ pub(super) fn judge(
             Repeat::Refused(refuse(header, cx))
         }
         (_, Comparison::Same) => Repeat::Retry,
-        // Its first attempt may have been refused.
+        // The first attempt may have been refused, so success cannot be confirmed.
         (None, _) => Repeat::Refused(status::NOT_COMMITTED),
         (Some(true), _) => Repeat::Retry,
         (_, Comparison::Different) => Repeat::New,
-        // No login begins by retrying what lies a whole window back.
+        // A new login does not begin with a retry of a request that is a whole window old.
         (_, Comparison::Forgotten) if !is_in_window => Repeat::New,
         _ => Repeat::Refused(refuse(header, cx)),
     }
 }
 
-/// Where the first copy of a retried send is, if the replica still has it in memory.
+/// Finds the first copy of a retried send, if the replica still has it in memory.
 pub(super) fn place_of(
     header: &RoutedRequestHeader,
     body: &[u8],
@@ -174,7 +181,7 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
     for content in latest.into_iter().chain(remembered) {
         match content {
             Some(known) if is_same(known) => return Comparison::Same,
-            // An older store of the same offset has been overwritten.
+            // Only the latest store counts, because it has overwritten the earlier ones.
             Some(_) if operation != Operation::SendMessages => return Comparison::Different,
             Some(_) => has_other = true,
             None => is_unseen = true,
@@ -191,7 +198,7 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
     }
 }
 
-/// The status for a number that is, or may be, used for other content.
+/// Logs a warning, and returns the status for a number that is or may be used for other content.
 fn refuse(header: &RoutedRequestHeader, cx: &mut Context) -> u32 {
     if cx.now >= cx.fingerprints.quiet_until {
         cx.fingerprints.quiet_until = cx.now + REUSE_WARNING_TICKS;
@@ -224,7 +231,8 @@ mod tests {
     }
 
     impl Primary {
-        /// Login 1 has sent 200 requests, which other writes have pushed out of memory since.
+        /// Returns a primary on which login 1 has sent 200 requests, whose fingerprints other
+        /// writes have evicted since.
         fn busy(logs_fingerprints: bool) -> Self {
             let (part, mut cx) = partition(1);
             cx.fingerprints.are_logged = logs_fingerprints;

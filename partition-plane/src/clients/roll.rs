@@ -1,4 +1,8 @@
-//! When a primary ends the active segment before it is full, so that retention can take it.
+//! Decides when the primary seals the active segment before it is full (a *roll*).
+//!
+//! Retention deletes whole segments, so on a slow topic old messages would outlive their expiry or
+//! size limit. The primary logs a roll marker before a batch, which makes all replicas start a new
+//! segment at the same offset.
 
 use biplane_vsr::constants::TICK_MICROS;
 
@@ -8,12 +12,12 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::storage::retention::rule;
 
-/// No size limit ends a segment below this size.
+/// The topic's size limit causes no roll of a segment smaller than this.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Segments from which on age ends no further one while a consumer offset holds the oldest.
+/// With this many segments, age causes no further roll while a consumer offset pins the oldest.
 const HELD_SEGMENTS_MAX: usize = 8;
 
-/// What a primary has admitted for the active segment, committed or not.
+/// The size and age of the active segment, including admitted batches that have not committed.
 #[derive(Debug, Clone, Copy)]
 struct Filling {
     bytes: u64,
@@ -21,7 +25,7 @@ struct Filling {
 }
 
 impl Filling {
-    /// A segment whose index is not loaded counts as old.
+    /// Measures the active segment. If its index is not loaded, it counts as old.
     fn of(part: &Partition, now_micros: u64) -> Self {
         let active = part.segments.active();
         let first = active.index.first().filter(|entry| entry.position == 0);
@@ -38,6 +42,8 @@ impl Filling {
         }
     }
 
+    /// Whether the segment has reached half of the partition's size limit or half of the expiry
+    /// time.
     fn is_due(&mut self, part: &Partition, cx: &Context) -> bool {
         let options = &part.spec.options;
         let bytes_max = rule::share(options).map(|share| SEGMENT_BYTES_MIN.max(share / 2));
@@ -51,6 +57,7 @@ impl Filling {
         }
         let is_held = part.segments.count() >= HELD_SEGMENTS_MAX
             && rule::count_below(&part.segments, part.unread_from()) == 0;
+        // Retention could not delete the new segment either. Check again after another period.
         if is_held {
             self.began_micros = cx.stamp_micros();
         }
@@ -58,7 +65,7 @@ impl Filling {
     }
 }
 
-/// Of one primary, from its election or the last purge.
+/// The primary's state for rolls. A role change or a purge resets it.
 #[derive(Debug, Default)]
 pub(super) struct Roller {
     filling: Option<Filling>,
@@ -80,7 +87,8 @@ impl Roller {
             return Ok(());
         }
         let next = part.state.next_offset;
-        // A replica that has yet to drop its last segment must not append to it.
+        // Retention is dropping all messages. A replica that has yet to delete its last segment
+        // must not append to it.
         let is_emptied =
             next != self.rolled_at && part.state.drops.highest().max(part.segments.start()) == next;
         let filling = self

@@ -1,4 +1,7 @@
-//! Whether the store of a consumer offset enters the log, by its [`StoreMode`].
+//! Decides whether a request to store a consumer offset produces an op.
+//!
+//! The host chooses a [`StoreMode`], for example to keep a late request from lowering the offset.
+//! The comparison happens here because only the primary knows the stores in flight.
 
 use biplane_wire::{FrameBuffer, RoutedRequestHeader};
 
@@ -8,15 +11,18 @@ use crate::node::terms::StoreMode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ruling {
+    /// The request becomes an op.
     Write,
     /// The store of this key succeeds without an op.
     Skip(ConsumerKey),
     /// The outcome depends on a store that has not committed yet.
     Wait,
+    /// The store would advance the offset, which only the partition's owner in the consumer group
+    /// may do.
     NotOwned,
 }
 
-/// Any request but a store is written.
+/// Decides on a request. Any request other than an offset store gets `Write`.
 pub(crate) fn judge(request: &FrameBuffer, mode: StoreMode, offsets: &ConsumerOffsets) -> Ruling {
     if mode == StoreMode::Overwrite {
         return Ruling::Write;
@@ -29,11 +35,12 @@ pub(crate) fn judge(request: &FrameBuffer, mode: StoreMode, offsets: &ConsumerOf
 }
 
 fn compare(key: ConsumerKey, offset: u64, mode: StoreMode, offsets: &ConsumerOffsets) -> Ruling {
+    // The highest value that the offset can reach through the stores in flight, if there are any.
     let ceiling = offsets.ceiling(key);
     match mode {
         StoreMode::Overwrite => Ruling::Write,
         StoreMode::Discard => Ruling::Skip(key),
-        // Also at the committed offset, which a store under way may be about to lower.
+        // Write even if this equals the committed offset, which a store in flight may be lowering.
         StoreMode::Raise if ceiling == Some(offset) => Ruling::Write,
         _ if Some(offset) <= offsets.committed(key) => Ruling::Skip(key),
         _ if Some(offset) <= ceiling => Ruling::Wait,

@@ -1,4 +1,5 @@
-//! The cipher that a host lends the plane for encryption at rest.
+//! The interface for encryption at rest. The host implements the cipher and owns the keys, so this
+//! crate contains no cryptography.
 
 use std::fmt;
 use std::panic::RefUnwindSafe;
@@ -13,49 +14,51 @@ pub const TAG_BYTES: usize = 16;
 
 /// An authenticated cipher with its key. The planes of one node share it.
 pub trait Cipher: Send + Sync + RefUnwindSafe {
-    /// Encrypts `text` in place, under a nonce that is never used again. `None` on failure.
+    /// Encrypts `text` in place, with a nonce that is never used again. Returns the nonce and the
+    /// tag, or `None` on failure.
     fn encrypt(&self, text: &mut [u8]) -> Option<([u8; NONCE_BYTES], [u8; TAG_BYTES])>;
 
-    /// Decrypts `text` in place. False when the tag does not match.
+    /// Decrypts `text` in place. Returns `false` if the tag does not match.
     fn decrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool;
 
-    /// Further keys, numbered from 0. They only decrypt, and recognise the retries of sends that
-    /// were admitted under them.
+    /// Returns an earlier key, numbered from 0. Earlier keys only decrypt, and recognise retries of
+    /// the sends that were admitted with them.
     fn previous(&self, _number: usize) -> Option<&dyn Cipher> {
         None
     }
 
-    /// False while the key may differ from that of the stored messages. Sends are refused then.
+    /// Returns `false` while the key may differ from the key of the stored messages. The plane
+    /// refuses sends in that state.
     fn is_trusted(&self) -> bool {
         true
     }
 
-    /// A hash of `value` that only holders of the key can compute. Without one, only the node that
-    /// admitted a send can tell its retry from other content.
+    /// Returns a hash of `value` that cannot be computed without the key. If this returns `None`,
+    /// only the node that admitted a send can distinguish its retry from a different request.
     fn keyed_hash(&self, _value: u64) -> Option<u64> {
         None
     }
 
-    /// Room for `len` bytes of decrypted messages. It need not be zeroed.
+    /// Allocates a buffer for `len` bytes of decrypted messages. It need not be zeroed.
     fn buffer(&self, len: usize) -> ReadBuffer {
         ReadBuffer::zeroed(len)
     }
 
-    /// Sees every batch that commits here, so that the host can check its key against it.
+    /// Is called with every batch that commits on this node, so that the host can check its key.
     fn on_committed(&self, _batch: &[u8]) {}
 }
 
-/// The key that encrypts, and then the previous ones.
+/// Returns the key that encrypts, followed by the earlier keys.
 pub(crate) fn all_keys(cipher: &dyn Cipher) -> impl Iterator<Item = &dyn Cipher> {
     std::iter::once(cipher).chain((0..).map_while(|number| cipher.previous(number)))
 }
 
-/// A [`Cipher`] as an option of the plane. Only clones are equal.
+/// A [`Cipher`] in a form that fits into the plane's options. It equals only its own clones.
 #[derive(Clone)]
 pub struct SharedCipher(Arc<dyn Cipher>);
 
 impl SharedCipher {
-    /// Shares `cipher`.
+    /// Wraps `cipher`.
     pub fn new(cipher: Arc<dyn Cipher>) -> Self {
         Self(cipher)
     }

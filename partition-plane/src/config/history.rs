@@ -1,4 +1,5 @@
-//! What tells a cluster from one that has begun again under the same name.
+//! Identifies a cluster's history. A cluster that is wiped or restored keeps its name and reuses
+//! ids and op numbers, so nodes need this to avoid mixing data from before and after.
 
 /// The life of a cluster since its first boot or its restore. Ids, revisions and op numbers repeat
 /// in every history, so they mean the same thing only within one.
@@ -7,29 +8,31 @@
 pub struct History {
     /// A hash of what the cluster was restored from; `None` if it began empty.
     pub origin: Option<u64>,
-    /// Random. `None` until a majority has confirmed it, and in the data of older releases.
+    /// A random id. `None` until a majority has confirmed it, and in the data of older releases.
     pub id: Option<u64>,
 }
 
-/// How two histories compare.
+/// The result of [`History::compare`]: whether two nodes or folders belong to the same history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kinship {
-    /// They are one. The data may still differ, since copies of a folder fork within a history.
+    /// The history is the same. The data may still differ, because copies of a folder can diverge
+    /// within one history.
     Same,
-    /// They are two.
+    /// The histories differ.
     Other,
     /// An id is missing, so the caller needs other evidence.
     Unknown,
 }
 
 impl History {
-    /// The history as a record names it that holds no origin.
+    /// Returns the history for a stored record that has an id field but no origin.
     pub fn with_id(id: Option<u64>) -> Self {
         Self { origin: None, id }
     }
 
-    /// Ids decide. Origins only tell histories apart, since a backup can be restored twice.
+    /// Compares by id if both ids are known. Otherwise different origins prove different histories,
+    /// but equal origins prove nothing, because a backup can be restored twice.
     pub fn compare(self, other: Self) -> Kinship {
         match self.id.zip(other.id) {
             Some((own, theirs)) if own == theirs => Kinship::Same,

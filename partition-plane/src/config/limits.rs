@@ -1,29 +1,30 @@
-//! Every bound of the plane by name, with the defaults of chapter 06 section 20, and the options
-//! of one topic.
+//! The size and time limits of the plane, and the options of one topic. The defaults are those of
+//! the specification (chapter 06 section 20).
 
 use biplane_journal::retry::Pause;
 
-/// Bounds of one node's partition plane. All durations are ticks of 10 ms.
+/// The limits of one node's partition plane. All durations are ticks of 10 ms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
     /// Prepares in flight per group, `1..=127`.
     pub prepare_queue_depth: usize,
     /// Flushed prepares a group keeps in memory for repair and for readers of the tail.
     pub ring_entries: usize,
-    /// Bytes of those.
+    /// The total size of the prepares that `ring_entries` counts.
     pub ring_bytes: usize,
-    /// How many times as much is kept while a peer is behind: it must find what came while it
-    /// took the state.
+    /// The factor by which both ring limits grow while a peer is behind. After a state transfer,
+    /// that peer needs the prepares that committed during the transfer.
     pub ring_stretch: usize,
-    /// Ticks for which a peer counts as behind after it asked for something it lacks.
+    /// Ticks for which a peer counts as behind after it has asked for repair or a state transfer.
     pub peer_behind_ticks: u64,
-    /// Ticks for which requests wait at most until an offer of the state can be made.
+    /// Ticks for which client requests are queued at most, while the primary flushes so that it can
+    /// offer its state to a peer.
     pub offer_wait_ticks: u64,
-    /// Ticks without such a wait after one that was for nothing.
+    /// Ticks for which no requests are queued for an offer, after such a wait has produced none.
     pub offer_rest_ticks: u64,
-    /// Clients of one deduplication table.
+    /// Clients in the deduplication table of one group.
     pub dedup_clients_max: usize,
-    /// Stored positions per kind and group.
+    /// Consumer offsets that a partition stores for each kind of consumer.
     pub consumer_offsets_max: usize,
     /// Bytes of one group's prepare log (persisted policies).
     pub wal_bytes_max: u64,
@@ -37,25 +38,25 @@ pub struct Limits {
     pub transfers_served_max: usize,
     /// Groups that may be pulling a state transfer at once.
     pub transfers_pulled_max: usize,
-    /// Bytes hashed for one state transfer request before it is put off.
+    /// Bytes that are hashed for one state transfer request before the peer has to ask again.
     pub transfer_hash_bytes: u64,
     /// Has no effect.
     #[deprecated(note = "the host's scheduler shares the link")]
     pub transfer_busy_tick_bytes: u64,
     /// Bytes of one state transfer chunk.
     pub transfer_chunk_bytes: u32,
-    /// Bytes of segments read, and written, at once for such chunks.
+    /// Bytes of a segment that a state transfer reads or writes in one disk request.
     pub transfer_block_bytes: u32,
-    /// Reads under way at once for the digests of one group.
+    /// Concurrent reads that compute the segment digests of one group.
     pub transfer_hash_reads: u32,
-    /// Whether segments are hashed before a peer asks for them, while one is away and the node has
-    /// nothing else to do.
+    /// Whether an idle node hashes its segments while a peer is down, before that peer asks for
+    /// them.
     pub transfer_hash_ahead: bool,
-    /// RepairPrepare frames answered to one request.
+    /// `RepairPrepare` frames that are sent in answer to one request.
     pub repair_chunk_max: usize,
     /// Ticks between two requests of a stalled repair or transfer.
     pub repair_retry_ticks: u32,
-    /// Ticks a gap must last before it is repaired.
+    /// Ticks for which a gap in the log must last before repair starts.
     pub repair_gap_debounce_ticks: u32,
     /// Whether batches read from disk are verified in full.
     pub validate_checksum: bool,
@@ -66,32 +67,33 @@ pub struct Limits {
     /// Bytes of one group that may wait for their flush before a primary refuses requests and a
     /// backup drops prepares.
     pub unflushed_bytes_max: u64,
-    /// Bytes of prepares all groups keep in memory; when they have more, each keeps less of what
-    /// is on disk, and takes little more than its disk does.
+    /// Bytes of prepares that all groups together keep in memory. Above this, each group caches
+    /// fewer flushed prepares, and accepts writes little faster than its disk stores them.
     pub resident_bytes_max: usize,
     /// Ticks a poll may wait for the disk.
     pub poll_ticks_max: u64,
-    /// Ticks after which a committed message is flushed whatever the thresholds say.
+    /// Ticks after which a committed message is flushed even if no size threshold is reached.
     pub flush_delay_ticks: u64,
     /// Bytes of one flush; more is flushed by the next.
     pub flush_bytes_max: usize,
-    /// Bodies of one flush.
+    /// Batches of one flush.
     pub flush_batches_max: usize,
-    /// Frames parked per group that is not materialised yet.
+    /// Frames that are parked (buffered) for one group that is not open yet.
     pub park_frames: usize,
     /// Bytes parked per group.
     pub park_bytes_group: usize,
-    /// Bytes parked in all.
+    /// Bytes parked for all groups together.
     pub park_bytes: usize,
-    /// Reconciler passes after which a parked request is refused.
+    /// Periods of `reconcile_ticks` after which a parked write is refused.
     pub park_passes: u32,
-    /// Ticks between two reconciler passes.
+    /// The length in ticks of the periods that `park_passes` counts.
     pub reconcile_ticks: u64,
     /// Ticks between two retention passes of a group.
     pub retention_ticks: u64,
     /// Whether retention runs at all.
     pub retention_enabled: bool,
-    /// Segments one pass may remove. If it does, the next pass follows a tick later.
+    /// Segments that one retention pass may remove. If a pass reaches this limit, the next one
+    /// follows a tick later.
     pub retention_segments_max: usize,
     /// Longest pause between two attempts of a failed write.
     pub disk_retry_ticks_max: u64,
@@ -148,12 +150,12 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Before a failed disk request is repeated.
+    /// Returns the backoff before a failed disk request is retried.
     pub(crate) fn disk_pause(&self) -> Pause {
         Pause::DoublingTo(self.disk_retry_ticks_max)
     }
 
-    /// Small bounds: tests and simulations reach every one of them.
+    /// Returns limits so small that tests and simulations reach every one of them.
     pub fn tiny() -> Self {
         Self {
             prepare_queue_depth: 4,
@@ -197,7 +199,7 @@ impl Limits {
     }
 }
 
-/// When an operation counts as kept (chapter 06 section 7.3).
+/// Where an op must be stored before the client gets its reply (chapter 06 section 7.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DurabilityPolicy {
     /// In the memory of a quorum.
@@ -207,12 +209,12 @@ pub enum DurabilityPolicy {
     Persisted,
 }
 
-/// The options of a topic that its partitions obey.
+/// The options of a topic that apply to its partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicOptions {
-    /// Policy of SendMessages.
+    /// The durability of messages.
     pub durability: DurabilityPolicy,
-    /// Policy of stored positions.
+    /// The durability of consumer offsets.
     pub consumer_offset_durability: DurabilityPolicy,
     /// Unflushed messages that force a flush.
     pub messages_required_to_save: u32,
@@ -220,9 +222,10 @@ pub struct TopicOptions {
     pub size_of_messages_required_to_save: u64,
     /// Bytes at which a segment is sealed.
     pub segment_size: u64,
-    /// Age in microseconds after which messages may go; `u64::MAX` or 0 for never.
+    /// Age in microseconds after which retention may delete messages; `u64::MAX` or 0 for never.
     pub message_expiry: u64,
-    /// Bytes of the topic above which old segments go; `u64::MAX` or 0 for no bound.
+    /// Size of the topic in bytes above which retention deletes old segments; `u64::MAX` or 0 for
+    /// no limit.
     pub max_topic_size: u64,
     /// Partitions that share `max_topic_size`.
     pub partitions_count: u32,
@@ -244,7 +247,8 @@ impl Default for TopicOptions {
 }
 
 impl TopicOptions {
-    /// Whether any operation of the topic needs the prepare log (chapter 06 section 3.3).
+    /// Whether either policy is `Persisted`, so that ops need the prepare log (chapter 06 section
+    /// 3.3).
     pub fn needs_prepare_log(&self) -> bool {
         let persisted = DurabilityPolicy::Persisted;
         self.durability == persisted || self.consumer_offset_durability == persisted

@@ -1,46 +1,53 @@
-//! A log as its host describes it.
+//! [`Log`]: the description of a partition that the host passes to the plane when it creates,
+//! reopens or updates that partition.
 
 use biplane_wire::{GroupId, View};
 
 use super::limits::TopicOptions;
 use super::spec::GroupSpec;
 
-/// One partition. Apart from `has_same_disk`, every node must be given the same.
+/// The description of one partition. Apart from `has_same_disk`, it must be equal on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Log {
     /// The packed stream, topic and partition.
     pub group: GroupId,
-    /// The revision of the topology that created it, from 1. It never changes: a higher one is
-    /// another log with the same id, and deletes the files of this one.
+    /// The topology revision that created the log, from 1. It never changes: a higher value means a
+    /// new log with the same id, which deletes the files of this one.
     pub created_revision: u64,
-    /// When it was created, which tells it from a log with the same id and revision in another
-    /// history. With this the plane opens no folder that another log has written, and deletes one
-    /// only if it is of the same [history](crate::PartitionPlane::set_history).
+    /// The time of creation. It distinguishes this log from one with the same id and revision in
+    /// another cluster history. If it is set, the plane opens no folder that another log has
+    /// written, and deletes such a folder only if it is of the same
+    /// [history](crate::PartitionPlane::set_history).
     pub created_at: Option<u64>,
-    /// The view in which it starts, which names its first primary.
+    /// The view in which the log starts. It determines the first primary.
     pub created_view: View,
     /// Durability, segment size, and retention, which runs every
     /// [`retention_ticks`](crate::Limits::retention_ticks).
     pub options: TopicOptions,
-    /// Raising it purges the log. That is done once a majority has been given the change, and none
-    /// of it [awaits the marker](crate::PartitionPlane::awaits_purge_marker).
+    /// Raising this number purges the log. The purge is complete once a majority of nodes has been
+    /// given the change, and none of them [awaits the
+    /// marker](crate::PartitionPlane::awaits_purge_marker).
     pub purge_generation: u64,
     /// Sealed segments up to this offset are deleted; 0 for none.
     pub deleted_up_to: u64,
-    /// Segments also close by age and by the size limit. Otherwise only full ones expire.
+    /// Whether segments are also sealed by age and by the topic's size limit. Otherwise only full
+    /// segments can expire.
     pub has_prompt_retention: bool,
-    /// Space for a whole segment is reserved when it begins, by an empty write at its end.
+    /// Whether the space for a whole segment is reserved when it begins, by an empty write at its
+    /// end.
     pub is_preallocating: bool,
-    /// It belongs with [its own node](crate::PartitionPlane::preferred_primary).
+    /// Whether the topic's primaries are spread over the nodes, so that this log has [its own
+    /// preferred primary](crate::PartitionPlane::preferred_primary).
     pub is_spread: bool,
-    /// The host knows that this node has lost no disk since the log was created. If the node finds
-    /// no trace of the log, it then votes at once, and needs no refill.
+    /// Whether the host knows that this node has lost no disk since the log was created. A node
+    /// that finds no trace of the log then votes at once, without first recovering it from its
+    /// peers.
     pub has_same_disk: bool,
 }
 
 impl Log {
-    /// With prompt retention, and without the claim of `has_same_disk`.
+    /// Returns a log with `has_prompt_retention` set and the other flags unset.
     pub fn new(group: GroupId, created_revision: u64, options: TopicOptions) -> Self {
         Self {
             group,
@@ -70,7 +77,7 @@ impl Log {
     }
 }
 
-/// Leaves out `is_new`, which the choice between `create` and `rejoin` says.
+/// Drops `is_new`: the host expresses that by calling either `create` or `rejoin`.
 impl From<GroupSpec> for Log {
     fn from(spec: GroupSpec) -> Self {
         Self {

@@ -1,4 +1,5 @@
-//! What the host says about this boot, and what it is told of losses.
+//! The options that a host sets for one start of the node, and the reports of data loss and of
+//! scrub progress that it gets back.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,14 +9,15 @@ use biplane_wire::GroupId;
 
 use super::cipher::SharedCipher;
 
-/// No setting, because all replicas must agree on it, before and after a crash. A request of the
-/// largest size has fewer messages.
+/// The number of offsets that a replica may acknowledge beyond its synced messages, and that an
+/// offset jump skips. It is not a setting, because all replicas must agree on it before and after a
+/// crash. It exceeds the number of messages in the largest request.
 pub(crate) const JUMP_LEASE: u64 = 2_000_000;
 
-/// Partitions of a node that hold ops. A stop writes the files of so many in time, on a volume with
-/// 3,000 operations a second.
+/// The number of partitions per node that may defer their flushes. A graceful stop can write the
+/// files of this many in time, on a volume with 3,000 operations a second.
 const HOLDERS_MAX: usize = 4_096;
-/// Partitions with small writes in one sync delay, from which on they share the tail log.
+/// Partitions use the shared tail log once this many get small writes within one sync delay.
 const TAIL_CROWD: usize = 16;
 
 /// How a node starts; see [`PartitionPlane::start_with`](crate::PartitionPlane::start_with).
@@ -24,41 +26,44 @@ const TAIL_CROWD: usize = 16;
 pub struct RecoveryOptions {
     /// Ticks within which what was written for a `replicated` topic is synced.
     pub sync_delay_ticks: u64,
-    /// The last process wrote and synced everything before it ended.
+    /// Whether the previous process wrote and synced everything before it ended.
     pub stopped_cleanly: bool,
     /// Encrypts what clients send, and decrypts what they poll.
     pub cipher: Option<SharedCipher>,
     /// The groups that an operator has told this node to lead.
     pub force_lead: ForceLead,
-    /// The groups in which an operator accepts the loss of what no connected replica can repair.
+    /// The groups in which an operator accepts the loss of damaged data that no connected replica
+    /// can repair.
     pub accept_damage: ForceLead,
-    /// Names the operating system's cache of the data folder: it stays the same for as long as
-    /// writes that were not synced cannot have been lost. 0 when that is not known.
+    /// Identifies the operating system's page cache for the data folder. It must stay the same only
+    /// while unsynced writes cannot have been lost. 0 means unknown.
     pub page_cache_id: u64,
     /// Offsets that a node without peers reserves ahead, and skips when it may have lost messages.
-    /// With 0 it skips only those that its files still tell of.
+    /// With 0 it skips only the lost offsets of which its files still have a record.
     pub offset_lease: u64,
     /// Bytes of segments that the scrub verifies in a second; 0 for no scrub.
     pub scrub_bytes_per_second: u64,
-    /// Ticks from the start of one pass of the scrub to the start of the next, at least.
+    /// The minimum number of ticks between the starts of two scrub passes.
     pub scrub_interval_ticks: u64,
-    /// The host has a [`biplane_journal::GroupCommit`] between plane and disk. A prepare and its
-    /// row in the witness then share a sync; otherwise they take two.
+    /// Whether the host has a [`biplane_journal::GroupCommit`] between plane and disk. A prepare
+    /// and its entry in the witness file then share one sync; otherwise they need two.
     pub has_group_commit: bool,
-    /// Ticks for which a replica may *hold* applied ops: its prepare log or the node's
-    /// [tail log](crate::Features::tail_log) has them, so it puts off their segment and offset
-    /// files. With 0, the default, it holds none. A host that sets this
-    /// should also set [`disk_room`](crate::Conditions::disk_room), and
-    /// [`is_closed`](crate::Conditions::is_closed) while it waits for the files.
+    /// Ticks for which a replica may defer the flush of applied ops to its segment and offset
+    /// files. Its prepare log or the node's [tail log](crate::Features::tail_log) has the ops
+    /// meanwhile. With 0, the default, nothing is deferred. A host that sets this should also set
+    /// [`disk_room`](crate::Conditions::disk_room), and [`is_closed`](crate::Conditions::is_closed)
+    /// while it waits for the files to be written.
     pub hold_ticks: u64,
-    /// Lets a simulation reach the bounds on held ops, which all follow from this one.
+    /// The number of partitions that may defer flushes. All other limits on deferred ops derive
+    /// from it, so a simulation lowers it to reach them.
     #[doc(hidden)]
     pub holders_max: usize,
-    /// Lets a simulation reach the tail log with few partitions.
+    /// The number of partitions with small writes at which the tail log comes into use. A
+    /// simulation lowers it.
     #[doc(hidden)]
     pub tail_crowd: usize,
-    /// Lets a simulation reach the end of a cluster's lease. It must be the same on all replicas at
-    /// all times, and no batch may have more messages.
+    /// The length of an offset jump, which a simulation lowers. It must be the same on all replicas
+    /// at all times, and no batch may have more messages.
     #[doc(hidden)]
     pub jump_lease: u64,
 }
@@ -85,7 +90,8 @@ impl Default for RecoveryOptions {
 }
 
 impl RecoveryOptions {
-    /// With the server's defaults for what the released default leaves off.
+    /// Returns the default plus the server's settings for the offset lease and the scrub. `Default`
+    /// is released API and leaves both off.
     pub(crate) fn with_all_rules() -> Self {
         Self {
             offset_lease: 1 << 16,
@@ -96,23 +102,24 @@ impl RecoveryOptions {
     }
 }
 
-/// What the scrub and the repair of damage have done since the start.
+/// Counters of the scrub and of segment repair since the node started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScrubTotals {
     /// Bytes that the scrub has read.
     pub bytes: u64,
-    /// Its complete passes over all partitions.
+    /// Complete scrub passes over all partitions.
     pub passes: u64,
     /// Damaged ranges and files that were found, by the scrub or otherwise.
     pub found: u64,
-    /// Those that were repaired.
+    /// Damaged ranges and files that were repaired.
     pub repaired: u64,
 }
 
-/// Groups that this node leads with what it has if they stand still; see
-/// [`biplane_vsr::Replica::force_lead`]. A node without peers accepts the loss of their
-/// directories instead.
+/// A set of groups that an operator command applies to. As `force_lead`, it makes this node lead
+/// those groups with the data that it has if they elect no primary; see
+/// [`biplane_vsr::Replica::force_lead`]. A node without peers accepts the loss of their directories
+/// instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ForceLead {
@@ -121,7 +128,7 @@ pub enum ForceLead {
     None,
     /// Every group.
     All,
-    /// These.
+    /// The listed groups.
     Groups(BTreeSet<GroupId>),
 }
 
@@ -154,13 +161,13 @@ pub struct Loss {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LossCause {
-    /// This replica was elected although no quorum with a log in memory was left.
+    /// This replica was elected although no quorum still had its log in memory.
     QuorumRestarted,
     /// Never reported: see [`LossCause::QuorumRestarted`].
     Standstill,
     /// Never reported: see [`LossCause::Diverged`].
     LogReplaced,
-    /// The group goes on without messages that are stored here.
+    /// The group has continued without messages that this replica has stored.
     Diverged,
     /// An operator accepted the loss of the directory.
     DirectoryLost,
@@ -176,7 +183,7 @@ pub enum LossCause {
 }
 
 impl Loss {
-    /// What a damaged or missing file that all partitions share may have cost.
+    /// Returns the report for a damaged or missing file that all partitions share.
     #[must_use]
     pub fn of_shared_file(path: &DiskPath) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! What the host says about this node, and what metadata says about a partition.
+//! The configuration of a plane, the identity of its node, and the metadata of one partition.
 
 use biplane_journal::Identity;
 use biplane_vsr as vsr;
@@ -6,33 +6,33 @@ use biplane_wire::{ClusterId, GroupId, ReplicaId, View};
 
 use super::limits::{Limits, TopicOptions};
 
-/// What a plane is made from.
+/// The configuration from which a plane is built.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The cluster.
     pub cluster: ClusterId,
     /// This replica.
     pub replica: ReplicaId,
-    /// Replicas in the roster.
+    /// The number of replicas in the cluster.
     pub replica_count: u8,
-    /// Bounds.
+    /// Size and time limits.
     pub limits: Limits,
     /// Timers of the consensus core, in ticks.
     pub timers: vsr::Timers,
-    /// Probes of a restarted replica before it takes part in elections.
+    /// How often a restarted replica asks for the current view before it takes part in elections.
     pub view_probe_attempts_max: u8,
-    /// For all jitter and nonces; another one at every boot.
+    /// The seed for all jitter and nonces. It must differ at every boot.
     pub seed: u64,
 }
 
-/// Who this node is, as its superblocks must say.
+/// The identity of this node. Its superblocks must match it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeIdentity {
     /// The cluster.
     pub cluster: ClusterId,
     /// This replica.
     pub replica: ReplicaId,
-    /// Replicas in the roster.
+    /// The number of replicas in the cluster.
     pub replica_count: u8,
 }
 
@@ -50,23 +50,23 @@ impl NodeIdentity {
     }
 }
 
-/// What metadata says about one partition.
+/// The committed metadata of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupSpec {
     /// The packed stream, topic and partition.
     pub group: GroupId,
-    /// Metadata revision that created the partition: tells incarnations of one id apart.
+    /// The metadata revision that created the partition. It distinguishes incarnations of one id.
     pub created_revision: u64,
-    /// View a fresh group starts in (chapter 06 section 2.1); ignored when files exist.
+    /// The view in which a new group starts (chapter 06 section 2.1); ignored when files exist.
     pub created_view: View,
-    /// Whether the creating operation is being applied right now. After a restart, or when
-    /// metadata came by a transfer, the group may have run for long elsewhere: then a missing
-    /// folder makes the replica ask its peers before it takes part.
+    /// Whether the op that creates the partition is being applied right now. After a restart, or
+    /// when metadata came by state transfer, the group may have run elsewhere for a long time. If
+    /// its folder is missing then, the replica asks its peers before it takes part.
     pub is_new: bool,
     /// Options of the topic.
     pub options: TopicOptions,
     /// Committed purge generation.
     pub purge_generation: u64,
-    /// Committed deletion watermark (chapter 06 section 15.2); 0 for none.
+    /// Sealed segments up to this offset are to be deleted (chapter 06 section 15.2); 0 for none.
     pub deleted_up_to: u64,
 }

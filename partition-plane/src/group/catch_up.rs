@@ -1,4 +1,8 @@
-//! What repair and state transfer ask of each other.
+//! Connects the two ways in which a replica catches up: journal repair, which fetches missing
+//! prepares, and state transfer, which fetches the segments when no peer has those prepares.
+//!
+//! Their state machines never call each other. This file passes results between them, installs a
+//! fetched state, and decides whether this replica can offer its own state to a peer.
 
 use biplane_state_transfer::{Flush, PartitionGate};
 use biplane_vsr::{self as vsr, Plane as _};
@@ -15,7 +19,7 @@ use crate::transfer::naming::Naming;
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::Pull;
 
-/// Failures in a row after which a flush that an offer needs counts as failed.
+/// After this many flush failures in a row, a peer that waits for the flush is told that it failed.
 const FLUSH_FAILURES_MAX: u32 = 3;
 
 impl Group {
@@ -29,6 +33,7 @@ impl Group {
         cx.scratch.repair = outputs;
     }
 
+    /// Carries out what journal repair asks for when it cannot continue.
     pub(super) fn remedy(&mut self, remedy: Option<Remedy>, cx: &mut Context) {
         match remedy {
             Some(Remedy::Transfer(from)) => self.pull(Pull::Start(from), cx),
@@ -37,10 +42,13 @@ impl Group {
         }
     }
 
+    /// Passes a command to the receiving side of state transfer, and starts the install once it
+    /// can.
     pub(super) fn pull(&mut self, command: Pull<'_>, cx: &mut Context) {
         self.transfer.pull(command, &mut self.part, cx);
         self.report_transfers();
-        // The prepare log will go on from what is installed: segments that stay must be synced.
+        // The prepare log will continue from the installed state, so segments that stay must be
+        // synced first.
         let is_synced = !(self.part.state.is_persisted() && self.part.ledger.has_unsynced);
         if self.are_files_idle() && is_synced {
             self.transfer
@@ -50,7 +58,7 @@ impl Group {
         }
     }
 
-    /// Tells the other machines of the transfers that ended.
+    /// Tells journal repair about the state transfers that have ended.
     fn report_transfers(&mut self) {
         while let Some((outcome, peer)) = self.transfer.take_ended() {
             tracing::info!(group = %self.part.id(), ?outcome, "state transfer ended");
@@ -58,7 +66,8 @@ impl Group {
         }
     }
 
-    /// The answer to a query, or to a request for state.
+    /// Handles a `StateTransferTarget` frame, which answers either a peer query or a request for
+    /// state.
     pub(super) fn on_target(
         &mut self,
         from: ReplicaId,
@@ -94,6 +103,7 @@ impl Group {
         }
         self.transfer.finish_install(end.op, part, cx);
         self.report_transfers();
+        // Move the replica to the installed op: by applying ops where possible, else by skipping.
         if self.part.replica.commit_min() < end.op {
             if let Some(prepare) = end.prepare {
                 self.part.ingest(prepare, cx);
@@ -106,7 +116,8 @@ impl Group {
         self.note_loaded(cx);
     }
 
-    /// A peer asks where this replica stands, or for the whole state.
+    /// Answers a `RequestStateTransfer`, which is either a query for this replica's status or a
+    /// request for its whole state.
     pub(super) fn serve_transfer(
         &mut self,
         from: ReplicaId,
@@ -117,6 +128,7 @@ impl Group {
         if vsr::PeerQuery::is_for_positions(request) {
             cx.peers.note_current(from);
         }
+        // No answer keeps the primary from handing over to a replica that is not ready.
         if vsr::PeerQuery::is_for_handover(request) && self.unready().is_some() {
             return;
         }
@@ -124,10 +136,11 @@ impl Group {
             return cx.send(&self.part.spec, from, answer);
         }
         self.offers.note_peer_behind(cx);
+        // An offer lists segments, so deferred ops must be flushed first.
         self.storage.held.release();
         if self.lacks_checkpoint() && self.part.has_applied_log() && self.accepts_requests() {
             let no_op = Marker::NoOp.frame(self.part.id());
-            // Refused, it is proposed again when the peer asks again.
+            // If this is refused, it is proposed again when the peer repeats its request.
             let _ = self.part.propose(OWN_TOKEN, no_op, cx);
         }
         Naming::for_peer(request, &self.part, cx).prepare(&mut self.part);
@@ -138,7 +151,8 @@ impl Group {
         self.offers.answer((from, request), gate, &self.part, cx);
     }
 
-    /// Answers the peers that waited for a flush, then the clients that waited with them.
+    /// Once the flush is done, answers the peers that waited for an offer, and then submits the
+    /// client requests that were queued meanwhile.
     pub(super) fn release_offers(&mut self, cx: &mut Context) {
         if let Some(held) = self.offers.release(&self.part, cx) {
             for (from, request) in &held.peers {
@@ -157,8 +171,9 @@ impl Group {
         }
     }
 
-    /// Whether this primary cannot offer the prepare from which a peer's prepare log goes on: its
-    /// record of the last applied op is damaged or gone. It then commits one more op.
+    /// Whether this primary lacks the prepare of its last applied op, because that record is
+    /// damaged or gone. A peer's prepare log must continue from that prepare, so the primary
+    /// commits one more op.
     fn lacks_checkpoint(&self) -> bool {
         let (replica, applied) = (&self.part.replica, self.part.replica.commit_min());
         self.part.state.is_persisted()
@@ -167,7 +182,7 @@ impl Group {
             && !replica.log().contains(applied)
     }
 
-    /// What decides whether a peer gets an offer.
+    /// Collects the facts that decide whether a peer gets an offer.
     fn gate(
         &self,
         peer: ReplicaId,
@@ -175,7 +190,8 @@ impl Group {
         cx: &Context,
     ) -> PartitionGate {
         let (part, replica) = (&self.part, &self.part.replica);
-        // Also a primary that cannot commit, and a backup for a primary whose files are damaged.
+        // This includes a primary that cannot commit, and a backup that serves a primary whose
+        // files are damaged.
         let may_offer = replica.is_normal()
             && replica.commit_min() == replica.commit_max()
             && replica.transfer_stage() == vsr::TransferStage::Idle
@@ -187,7 +203,8 @@ impl Group {
             view: replica.view(),
             commit_max: replica.commit_max(),
             caught_up_primary: may_offer && is_whole,
-            // An older peer asks every primary with an empty log, until it is refused for good.
+            // An older peer keeps asking a primary with an empty log until it gets a permanent
+            // refusal.
             has_directory: !is_empty || cx.peers.current().contains(peer),
             repairing: self.repair.requester().has_session(),
             purge_deferred: self.is_moving_files(),
@@ -204,16 +221,16 @@ impl Group {
         }
     }
 
-    /// The serving side, for work that the node starts by itself.
+    /// Runs `serve` on the serving side of state transfer, for work that no frame has triggered.
     pub(crate) fn serve(&mut self, serve: impl FnOnce(&mut Offers, &Partition)) {
         serve(&mut self.offers, &self.part);
     }
 
-    /// Whether an amnesic replica has its log, and the messages that the log continues; or was told
-    /// to lead with what it has.
+    /// Whether an amnesic replica has recovered: it has the log and the messages before it, or an
+    /// operator has made it lead with what it has.
     pub(super) fn is_refilled(&self) -> bool {
         let replica = &self.part.replica;
-        // Outside a view it is refilled only where all replicas are empty.
+        // Outside a view, a replica counts as refilled only if all replicas are empty.
         let has_messages = !replica.is_normal() || !self.may_lack_messages();
         replica.is_refilled() && has_messages || replica.is_caught_up_primary()
     }

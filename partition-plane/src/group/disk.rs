@@ -1,4 +1,6 @@
-//! The group and its files: which machine a completion is for, and who may write when.
+//! Coordinates a group's disk work. It routes each disk completion to the state machine that issued
+//! the request, and decides when flushes, retention, purges and installs may touch the files,
+//! because they must not change the same segments at the same time.
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -17,32 +19,36 @@ use crate::storage::shed::Shed;
 use crate::transfer::pull::Pull;
 
 impl Group {
-    /// Whether a purge, an install or the shedding of gap batches moves the files around.
+    /// Whether a purge, an install or the splitting of a segment has exclusive use of the files.
     pub(super) fn is_moving_files(&self) -> bool {
         self.purge.is_running()
             || self.transfer.is_installing()
             || self.storage.shedder.holds_files()
     }
 
-    /// Whether no machine writes or moves segments or consumer offsets.
+    /// Whether no state machine is writing or moving segments or offset files.
     pub(super) fn are_files_idle(&self) -> bool {
         self.storage.is_idle() && !self.is_moving_files()
     }
 
-    /// Begins every call: a backup acknowledges nothing from memory while the disk is behind. A
-    /// primary holds back its answers instead. A dormant replica acknowledges nothing at all.
+    /// Applies the node's conditions; every call of the group begins with this.
+    ///
+    /// A backup whose log is in memory withholds acknowledgements while the write backlog is over
+    /// its limit. A primary delays its replies instead. A dormant replica acknowledges nothing.
     pub(crate) fn heed_node(&mut self, cx: &Context) {
         let state = &mut self.part.state;
         let is_slow = cx.disk.holds_sends() && !cx.disk.is_full;
         let is_behind = is_slow && state.is_in_memory() && !self.part.replica.leads();
         let lacks_files = state.is_in_memory() && !self.storage.superblock.has_files();
         state.acks.hold_if(Obstacle::Disk, is_behind || lacks_files);
+        // A clean stop of a release without checkpoints has lost nothing, so it needs no jump.
         let is_upgrade = self.storage.checkpoints.is_absent() && cx.options.stopped_cleanly;
         state.lease.allow_jumps(cx.peers.know_jumps && !is_upgrade);
     }
 
-    /// Files that an install or a purge is about to replace are owed nothing. Either may wait for
-    /// peers, which do not hear a node whose disk is stalled.
+    /// Reports the group's write backlog to the node. Files that an install or a purge is about to
+    /// replace do not count. Both may wait for peers, and a node whose disk counts as stalled falls
+    /// silent.
     pub(super) fn report_debt(&mut self, cx: &mut Context) {
         match self.transfer.is_installing() || self.purge.is_reached() {
             true => self.storage.cancel_debt(cx),
@@ -50,15 +56,15 @@ impl Group {
         }
     }
 
-    /// Starts to make the files of a dormant group.
+    /// Starts to create the files of a dormant group.
     pub(crate) fn create_files(&mut self, cx: &mut Context) {
         let superblock = &mut self.storage.superblock;
         superblock.create_files(self.purge.applied(), &self.part, cx);
     }
 
-    /// A completion of one of this group's queues. Superblock and prepare log have a queue each,
-    /// and count their own tokens. All other tokens are unique, so a machine ignores those of the
-    /// others that share its queue.
+    /// Handles a completion from one of this group's disk queues. The superblock and the prepare
+    /// log each have their own queue and tokens. All other tokens are unique, so a state machine
+    /// can ignore those of the others on its queue.
     pub(crate) fn on_disk(&mut self, done: DiskCompletion, cx: &mut Context) {
         if done.queue == self.part.queues.files() && self.storage.flusher.takes_early(&done) {
             return;
@@ -152,7 +158,8 @@ impl Group {
         part.step(Views::of(0, &record).persisted(), cx);
     }
 
-    /// The row of a dormant group is removed; whether the group has files from here on.
+    /// Handles the removal of a dormant group's row from the shared file. Returns whether the group
+    /// now has its own files.
     pub(crate) fn on_row_removed(&mut self, cx: &mut Context) -> bool {
         let has_files = self.storage.superblock.on_row_removed(&mut self.part, cx);
         if has_files {
@@ -162,7 +169,7 @@ impl Group {
         has_files
     }
 
-    /// The registry has an entry of a member.
+    /// Handles a durable registry entry that records this replica as a member.
     pub(crate) fn on_registered(&mut self, known: Known, cx: &mut Context) {
         if self.membership.on_registered(known) {
             let part = &mut self.part;
@@ -181,7 +188,8 @@ impl Group {
         }
     }
 
-    /// Holds the op that is applied next, if a log has it or takes it.
+    /// Defers the flush of the op that is applied next, if the prepare log has it or the tail log
+    /// accepts it. Returns whether it did.
     pub(super) fn hold(&mut self, prepare: &Message, cx: &mut Context) -> bool {
         let has_log = match self.part.state.keeping {
             Keeping::Alone => false,
@@ -191,8 +199,8 @@ impl Group {
         has_log && self.may_hold(cx) && self.storage.hold(prepare, &self.part, cx)
     }
 
-    /// Whether a log may stand in for the files. Purges, transfers and the repair of damage go by
-    /// the files alone.
+    /// Whether flushes may be deferred now. Purges, state transfers and segment repair read only
+    /// the partition's files, so those must be complete for them.
     fn may_hold(&self, cx: &Context) -> bool {
         !self.is_moving_files()
             && self.storage.may_hold(cx)
@@ -203,7 +211,7 @@ impl Group {
             && !self.part.faults.is_damaged()
     }
 
-    /// Starts to write the held ops if they cannot wait any more.
+    /// Starts to flush the deferred ops if they cannot wait any longer.
     pub(super) fn advance_held(&mut self, cx: &mut Context) {
         if self.storage.held.is_empty() {
             return;
@@ -225,10 +233,10 @@ impl Group {
         self.settle(cx);
     }
 
-    /// Everything committed goes to disk now, and then a log that is in memory.
+    /// Prepares for a stop: flushes everything committed, and then saves a log that is in memory.
     pub(crate) fn flush_all(&mut self, cx: &mut Context) {
         if self.storage.superblock.has_files() {
-            // An install that began later would take the saved log back.
+            // An install that began after this would invalidate the saved log.
             self.pull(Pull::Cancel, cx);
             self.storage.begin_stop();
         }
@@ -243,13 +251,13 @@ impl Group {
         self.settle(cx);
     }
 
-    /// Whether the files have everything, and are synced if the node is about to stop.
+    /// Whether all committed data is written, and also synced if the node is about to stop.
     pub(crate) fn is_flushed(&self) -> bool {
         self.storage.is_flushed(&self.part) && !self.is_moving_files()
     }
 
     /// Deletes the segments that have expired, or that a client asked to delete. It runs before a
-    /// flush starts: under load the moment between two flushes is the only one that it gets.
+    /// flush starts, because under load it can run only between two flushes.
     pub(super) fn remove_segments(&mut self, cx: &mut Context) {
         if self.is_moving_files() || self.storage.flusher.is_busy() {
             return;
@@ -273,9 +281,9 @@ impl Group {
         }
     }
 
-    /// Removes the segments ahead of a committed purge or deletion, if the disk is full. The
-    /// purge's marker and the folder's removal both wait for the prepare log, which may wait for
-    /// that space.
+    /// On a full disk, removes the segments early for a committed purge or deletion. The purge
+    /// marker and the folder's removal both wait for the prepare log, which may be waiting for that
+    /// space.
     pub(crate) fn free_space(&mut self, reason: Reason, cx: &mut Context) {
         let part = &self.part;
         // An unfinished install may have left messages from after the purge.
@@ -292,7 +300,7 @@ impl Group {
         storage.retention.remove_covered(count, reason, part, cx);
     }
 
-    /// Like retention, it needs the moment between two flushes.
+    /// Splits a segment to remove its gap batches. Like retention, it runs between two flushes.
     pub(super) fn shed_gap_batches(&mut self, cx: &mut Context) {
         if self.storage.shedder.is_due(&self.part, cx) {
             let is_replacing =

@@ -1,4 +1,5 @@
-//! What a replica tells `biplane backup` of its partition.
+//! What a replica reports to `biplane backup`: its view, the range of its committed messages, and
+//! whether they are synced. The tool needs that to copy a consistent state from a running cluster.
 
 use std::ops::Range;
 
@@ -8,13 +9,14 @@ use super::Group;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::node::context::Context;
 
-/// Where a replica stands; see [`PartitionPlane::standing`](crate::PartitionPlane::standing).
+/// The status of a replica, for a backup; see
+/// [`PartitionPlane::standing`](crate::PartitionPlane::standing).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Standing {
-    /// It has taken part in no later view.
+    /// The replica's view. It has taken part in no later one.
     pub view: View,
-    /// Present on a primary that has all messages of the ops it applied.
+    /// The partition's content. Only a primary that has all messages of its applied ops reports it.
     pub extent: Option<Extent>,
 }
 
@@ -51,7 +53,7 @@ pub enum SyncProgress {
 }
 
 impl Group {
-    /// Whether the replica has all messages of the ops that it applied, in this purge generation.
+    /// Whether the replica has all messages of its applied ops, in this purge generation.
     fn is_whole(&self, generation: u64) -> bool {
         !self.is_unreliable()
             && !self.may_lack_messages()
@@ -59,8 +61,8 @@ impl Group {
             && !self.purge.is_running()
     }
 
-    /// Only a replica that still works in `view` confirms. Every later election then finds the op
-    /// in its files.
+    /// Syncs the files up to `op`, and reports the progress. Only a replica that is still in `view`
+    /// confirms, so that every later election finds the op in its files.
     pub(crate) fn sync_through(
         &mut self,
         generation: u64,
@@ -89,7 +91,8 @@ impl Group {
         }
     }
 
-    /// `None` for a replica that may have forgotten a view.
+    /// Returns the status for a backup, or `None` if the replica is amnesic and may have forgotten
+    /// a view.
     pub(crate) fn export_standing(&self, generation: u64, cx: &Context) -> Option<Standing> {
         let part = &self.part;
         let is_complete = part.replica.is_primary()

@@ -1,5 +1,6 @@
-//! The group and its damage: what the other machines allow the healing ones, and the digests that
-//! a state transfer waits for.
+//! Connects segment repair and the scrub to the rest of a group, so that they leave the files alone
+//! while a purge or a state transfer uses them. The same code reads the local segments whose
+//! digests an incoming state transfer needs.
 
 use std::cmp::Ordering;
 
@@ -17,6 +18,7 @@ use crate::node::context::{Context, while_busy};
 use crate::transfer::pull::Pull;
 
 impl Group {
+    /// Describes what the group's other state machines are doing, for segment repair.
     fn standing(&self) -> Standing {
         let (part, purge) = (&self.part, &self.purge);
         Standing {
@@ -28,7 +30,8 @@ impl Group {
         }
     }
 
-    /// Part of every [`Group::settle`]. The machines exist only while they have work.
+    /// Advances segment repair, as part of every [`Group::settle`]. Its state is allocated only
+    /// while it has work.
     pub(super) fn heal(&mut self, cx: &mut Context) {
         if self.healing.is_none() && self.held_target.is_none() && !Healing::is_needed(&self.part) {
             return;
@@ -44,6 +47,7 @@ impl Group {
         }
     }
 
+    /// Returns the next tick that segment repair or a waiting offer needs.
     pub(super) fn healing_wake(&self) -> u64 {
         match &self.healing {
             Some(healing) => healing.wake(&self.part),
@@ -58,18 +62,20 @@ impl Group {
 
     pub(super) fn heal_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame, cx: &mut Context) {
         let (standing, healing) = (self.standing(), self.healing.get_or_insert_default());
+        // A peer may ask for messages whose flush is deferred.
         self.storage.held.release();
         healing.on_frame((from, frame), standing, &mut self.part, &self.storage, cx);
     }
 
-    /// A completion; `false` when it is another machine's.
+    /// Offers a disk completion to segment repair. Returns `false` if it belongs to another state
+    /// machine.
     pub(super) fn heal_disk(&mut self, done: &DiskCompletion, cx: &mut Context) -> bool {
         let standing = self.healing.is_some().then(|| self.standing());
         let machines = self.healing.as_mut().zip(standing);
         machines.is_some_and(|(it, standing)| it.on_disk(done, standing, &mut self.part, cx))
     }
 
-    /// One read of the scrub.
+    /// Performs one read of the scrub.
     pub(crate) fn scrub(&mut self, turn: Turn, cx: &mut Context) -> Scrubbed {
         if self.standing().is_locked {
             return Scrubbed::Waiting;
@@ -82,8 +88,9 @@ impl Group {
         scrubbed
     }
 
-    /// Holds an offer back until the segments here that it may list have their digests: those are
-    /// compared, and not pulled again. Of the last one only what it lacks is pulled.
+    /// Delays a peer's state transfer offer until the local segments that it lists have digests,
+    /// and returns whether it did. Segments with equal digests are not fetched again, and for the
+    /// last segment only the missing end is fetched.
     pub(super) fn awaits_digests(
         &mut self,
         from: ReplicaId,

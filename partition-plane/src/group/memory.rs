@@ -1,4 +1,5 @@
-//! What a group holds in memory, by what keeps it there.
+//! Measures a group's memory by the reason for which it is kept, and frees it on request. The host
+//! uses both to keep all partitions within one memory budget.
 
 use biplane_wire::{Message, Operation, PrepareHeader};
 
@@ -16,34 +17,37 @@ use crate::node::io::PollQuery;
 pub struct MemoryUse {
     /// Writes that [wait](crate::Terms::wait_ticks) for admission.
     pub waiting: usize,
-    /// Not applied yet.
+    /// Prepares that are not applied yet.
     pub uncommitted: usize,
-    /// Applied, and not in the segments yet, without [`Self::held`].
+    /// Applied prepares that are not in the segments yet, without [`Self::held`].
     pub unflushed: usize,
-    /// Applied, and [held](crate::RecoveryOptions::hold_ticks) back from the segments.
+    /// Applied prepares whose flush is [deferred](crate::RecoveryOptions::hold_ticks).
     pub held: usize,
-    /// In the segments, and kept for repair and for readers of the tail.
+    /// Flushed prepares that are cached for journal repair and for polls of recent messages.
     pub cached: usize,
     /// The last applied prepare once it is in the segments. An election needs it, so only a later
     /// op frees it.
     pub last: usize,
     /// Timestamp of the oldest cached prepare, in microseconds.
     pub cached_since: Option<u64>,
-    /// Applied prepares that only the prepare log keeps, and what it knows of its records.
+    /// Applied prepares that are in memory only for the prepare log, and that log's record index.
     pub logged: usize,
-    /// The index of the active segment, and what polls have read beyond their messages.
+    /// The index of the active segment, and the bytes that polls have read ahead.
     pub for_polls: usize,
 }
 
-/// What no eviction frees, but [`release`](crate::PartitionPlane::release) does.
+/// The kinds of memory that eviction cannot free, but [`release`](crate::PartitionPlane::release)
+/// can.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kept {
-    /// [`MemoryUse::logged`], by a checkpoint, or [`MemoryUse::held`] by a flush if that is more.
+    /// Frees [`MemoryUse::logged`] by a checkpoint, or [`MemoryUse::held`] by a flush if that is
+    /// larger.
     Logged,
-    /// [`MemoryUse::last`]. A primary commits a no-op, which makes the batch cache on all replicas.
+    /// Frees [`MemoryUse::last`]. The primary commits a no-op, after which all replicas can evict
+    /// the batch.
     Last,
-    /// [`MemoryUse::for_polls`], at once.
+    /// Frees [`MemoryUse::for_polls`] at once.
     ForPolls,
 }
 
@@ -110,7 +114,7 @@ impl Group {
         self.part.replica.log().get(self.part.replica.commit_min())
     }
 
-    /// After a start or an install.
+    /// Reports to the host the memory that a start or an install has loaded from disk.
     pub(super) fn note_loaded(&self, cx: &mut Context) {
         let held = self.memory_use();
         let bytes = held.uncommitted + held.held + held.last + held.logged + held.for_polls;
@@ -126,7 +130,7 @@ impl Group {
             }
             Kept::Logged => self.storage.log.want_memory(),
             Kept::Last if self.may_displace(cx) => {
-                // Refused, it is proposed again when the host asks again.
+                // If this is refused, it is proposed again when the host asks again.
                 let _ = self
                     .part
                     .admit(OWN_TOKEN, Marker::NoOp.frame(self.part.id()), cx);
@@ -134,7 +138,7 @@ impl Group {
             Kept::Last => return,
             Kept::ForPolls => {
                 self.polls.free_memory();
-                // An index that is being rebuilt takes its newest entries from there.
+                // A rebuild of the index file takes its newest entries from the index in memory.
                 if self.healing.is_none() {
                     let segments = &mut self.part.segments;
                     segments.trim_index(segments.active().start);
@@ -144,7 +148,8 @@ impl Group {
         self.settle(cx);
     }
 
-    /// A no-op follows only a batch: behind a roll marker it would cancel the roll.
+    /// Whether the primary may commit a no-op to free its last prepare. That prepare must be a
+    /// batch, because a no-op after a roll marker would cancel the roll.
     fn may_displace(&self, cx: &Context) -> bool {
         let is_batch =
             |last: &Message| last.header::<PrepareHeader>().operation() == Operation::SendMessages;

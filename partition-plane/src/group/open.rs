@@ -1,5 +1,9 @@
-//! A group put together from what its folder holds (chapter 03 section 9.3, chapter 04 section
-//! 5.3, chapter 06 section 16.3).
+//! Builds a running group from what recovery has read in its folder.
+//!
+//! The replica must restart at exactly the op that its files are the result of, and in no lower
+//! view than it has persisted. The op comes from the superblock, the checkpoint or the tail log,
+//! depending on where the partition keeps its log (chapter 03 section 9.3, chapter 04 section 5.3,
+//! chapter 06 section 16.3).
 
 use std::collections::BTreeMap;
 
@@ -46,7 +50,7 @@ use crate::transfer::offers::Offers;
 use crate::transfer::pull::Transfer;
 
 impl Group {
-    /// Opens the group whose files are in order and which the registry has as `known`.
+    /// Opens a group whose files have been prepared. `known` is its entry in the registry.
     pub(crate) fn open(opening: Opening, known: Known, cx: &mut Context) -> Result<Self, Unusable> {
         let (spec, queues, mut found) = (opening.spec, opening.queues, opening.recovered);
         let (mut wal, mut wal_out) = (None, Vec::new());
@@ -66,6 +70,7 @@ impl Group {
             boot.commit_min = checkpoint.op;
             boot.commit_min_checksum = Some(checkpoint.identity).filter(|it| !it.is_zero());
         }
+        // The tail log may have applied ops after the checkpoint. The replica starts after those.
         let records =
             cx.files
                 .tail
@@ -98,7 +103,8 @@ impl Group {
         let healing = is_accepting.then(|| Box::new(Healing::accepting(&mut part)));
 
         let replica = &mut part.replica;
-        // Otherwise thousands of frames would go at once into queues that drop what does not fit.
+        // Otherwise thousands of groups would send their heartbeats on one tick, and overflow the
+        // queues to the peers.
         replica.stagger_heartbeat(replica.config().seed);
         replica.hear_all_first();
         replica.set_linked_elsewhere(cx.peers.linked_elsewhere);
@@ -114,7 +120,8 @@ impl Group {
         let mut storage = Storage::new(superblock, PrepareLog::new(wal, &part), checkpoints, cx);
         storage.offsets.adopt_tombstones(&found.tombstones);
         storage.replay(&records, &mut part, cx);
-        // What the last process wrote and did not sync looks like the rest.
+        // Unsynced writes of the previous process are readable, but a power cut could still lose
+        // them.
         let is_urgent = part.ledger.lacks_end || part.spec.options.needs_prepare_log();
         if part.ledger.has_unsynced && is_urgent {
             storage.syncer.hasten(cx);
@@ -194,8 +201,8 @@ fn report_damage(found: &Recovered, part: &Partition, cx: &mut Context) {
     cx.findings.scrub.found += (part.faults.lost_offsets.len() + found.lost_files.len()) as u64;
 }
 
-/// Puts a replica whose log is in memory at its position, and has the files of consumer offsets
-/// follow the checkpoint.
+/// Restores the position of a replica whose log is in memory. It also marks the offset files that
+/// differ from the checkpoint, so that they are rewritten.
 fn resume(
     part: &mut Partition,
     found: &mut Recovered,
@@ -209,14 +216,15 @@ fn resume(
         (resume.view, resume.log_view) = (checkpoint.view, checkpoint.log_view);
         resume.applied = checkpoint.header.as_deref().copied();
         resume.prepares.clone_from(&checkpoint.prepares);
-        // No primary repeats the marker if all replicas have restarted.
+        // Finish an interrupted retention. If all replicas restarted, no primary repeats its drop
+        // marker.
         if let Some(below) = checkpoint.dropped_below
             && checkpoint.generation == found.applied_generation
             && rule::count_below(&part.segments, below) > 0
         {
             part.state.drops.applied = below;
         }
-        // The mark of an amnesic replica asks for more than a crash does.
+        // An amnesic replica already recovers by stricter rules than one that has only crashed.
         resume.is_member = checkpoint.is_member || known.is_amnesic;
         let (offsets, lost) = (
             &mut part.state.offsets,
@@ -241,6 +249,7 @@ fn resume(
     Checkpoints::new(checkpoint, found.checkpoints_len, is_unsynced)
 }
 
+/// Returns the state with which the consensus core starts.
 fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> vsr::Boot {
     let (view, record) = (spec.created_view, found.superblock.record);
     let record = record.map(|record| found.views.map_or(record, |it| it.over(record)));
@@ -253,11 +262,11 @@ fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> v
             view_floor: view,
         },
     };
-    // Without a prepare log, or with one that was quarantined, the log of the last view is gone
-    // with the memory it was in.
+    // Without a prepare log, or with one that was quarantined, the log of the last view was lost
+    // with the process.
     let log_lost =
         begin == Begin::Used && (found.has_lost_log() || !spec.options.needs_prepare_log());
-    // What a purge took back need not be applied again.
+    // Ops before a purge need not be applied again.
     let purged = found.purged.filter(|_| !log_lost && cx.is_replicated());
     let purged = purged.map_or(Op::ZERO, |floor| floor.op);
     let timestamps = found.segments.iter().map(|segment| segment.max_timestamp);
@@ -267,8 +276,8 @@ fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> v
         log_view: record.log_view,
         commit_min: record.checkpoint_op.max(purged),
         commit_min_checksum: None,
-        // What the view that wrote the log knew, not what a stray record of another claims. A
-        // log that is gone commits nothing.
+        // Use the commit point recorded with the log's view, not one that a leftover prepare of
+        // another view claims. A lost log commits nothing.
         commit_max: if log_lost {
             Op::ZERO
         } else {
@@ -280,6 +289,7 @@ fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> v
     }
 }
 
+/// Rebuilds the offsets from the segments, the offset files and the unapplied prepares.
 fn state_of(found: &Recovered, applied: Op, keeping: Keeping, cx: &Context) -> LogState {
     let end = found.segments.last().map_or(0, |segment| segment.next);
     let mut state = LogState {
@@ -298,7 +308,7 @@ fn state_of(found: &Recovered, applied: Op, keeping: Keeping, cx: &Context) -> L
     for (key, offset) in found.committed_offsets() {
         state.offsets.restore(key, offset);
     }
-    // What the log holds above what is applied counts as journaled.
+    // Prepares above the applied op have their offsets already, so new batches go after them.
     for prepare in found.unapplied(applied) {
         let header = prepare.header::<PrepareHeader>();
         match BatchHeader::of_prepare(prepare) {

@@ -1,4 +1,8 @@
-//! The group and its place in the log: losing it, and getting one by an election or from a primary.
+//! Handles a replica that loses or regains its position in the group's log.
+//!
+//! A replica *diverges* when the group continues without an op that the replica has applied. It
+//! then detaches, or its files are quarantined. It gets a position again by a state transfer from
+//! the primary, or by winning an election.
 
 use biplane_vsr as vsr;
 use biplane_wire::{Op, ReplicaFrame, StateTransferTargetHeader};
@@ -11,9 +15,10 @@ use crate::restart::older::Verdict;
 use crate::transfer::pull::Pull;
 
 impl Group {
-    /// The announcement of a view, which may lack the applied op.
+    /// Handles a `StartView`, whose log may lack the op that this replica has applied.
     pub(super) fn on_start_view(&mut self, frame: ReplicaFrame, cx: &mut Context) {
-        // A purge counts on the op that it is at. The replica asks for the view again.
+        // A running purge relies on the replica staying at its op. The replica asks for the view
+        // again later.
         if self.part.state.is_in_memory() && self.purge.is_running() {
             return;
         }
@@ -33,8 +38,9 @@ impl Group {
         }
     }
 
-    /// Whether the replica must stay out for now. Without a position it stands by the number of its
-    /// messages, and only current metadata can say that no purge has taken them.
+    /// Whether the replica may have purged messages, and so must ignore frames for now. Without a
+    /// position, an election ranks it by its number of messages. Only current metadata can confirm
+    /// that no purge has removed them.
     pub(crate) fn may_hold_purged(&self, cx: &mut Context) -> bool {
         self.part.replica.commit_min() == Op::ZERO
             && self.part.state.is_in_memory()
@@ -43,12 +49,14 @@ impl Group {
             && !cx.read_index.has_confirmed()
     }
 
-    /// With a reason, this replica's history is not the group's. With a prepare log that takes
-    /// damage, or a quorum of old copies: the files are quarantined, and the replica is refilled.
+    /// Handles a divergence, if there is a reason. A replica whose log is in memory detaches. With
+    /// a prepare log, only damage or a quorum of old copies can cause it: the files are then
+    /// quarantined, and the replica is refilled from its peers.
     pub(super) fn give_up(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         match reason {
             Some(reason) if self.part.state.is_persisted() => {
-                // An operator looks for the lost messages in the quarantined segments.
+                // Flush the deferred ops, because an operator will search the quarantined segments
+                // for the lost messages.
                 self.storage.held.release();
                 cx.findings.ask_reset(self.part.id(), reason)
             }
@@ -57,7 +65,8 @@ impl Group {
         }
     }
 
-    /// While files are moved the reason has to come up again.
+    /// Detaches a replica whose log is in memory. While files are being moved it does nothing, and
+    /// the divergence has to be detected again.
     fn detach(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         if self.part.state.is_in_memory()
             && !self.is_moving_files()
@@ -86,7 +95,7 @@ impl Group {
         cx.provider.forget(group);
     }
 
-    /// After a change of role: what an election by position means for the partition.
+    /// Applies the result of an election by position, after a change of role.
     pub(super) fn on_elected(&mut self, cx: &mut Context) {
         let part = &mut self.part;
         if part.replica.leads() {
@@ -96,7 +105,7 @@ impl Group {
             return;
         };
         part.state.history.confirm();
-        // The clean stop of an older release wrote all that it applied.
+        // The clean stop of an older release wrote all that it had applied, so nothing is lost.
         let is_upgrade = self.storage.checkpoints.is_absent()
             && elected.was_complete
             && cx.options.stopped_cleanly;
@@ -105,8 +114,9 @@ impl Group {
         }
         if elected.may_have_lost && !is_upgrade {
             part.report_loss(LossCause::QuorumRestarted, cx);
-            // Offset files that the crash left empty go with that loss. No peer has a copy for a
-            // new base, and no backup gets this state while it counts as damaged.
+            // Offset files that the crash left empty are part of that loss. No peer has a copy that
+            // fits the new base state, and no backup could fetch that state while it counts as
+            // damaged.
             if elected.has_new_base {
                 for key in std::mem::take(&mut part.faults.lost_offsets) {
                     part.state.offsets.mark_dirty(key);
@@ -115,7 +125,8 @@ impl Group {
         }
     }
 
-    /// Whether a frame answers a query of this group.
+    /// Handles a `StateTransferTarget` if it answers a peer query of this group. Returns whether it
+    /// did.
     pub(super) fn take_answer(
         &mut self,
         header: &StateTransferTargetHeader,
@@ -148,7 +159,8 @@ impl Group {
         true
     }
 
-    /// Takes the state here for that of op 0, once the ops that made it can leave memory.
+    /// Treats the local state as the state at op 0, to follow an older primary. It acts only once
+    /// all applied ops are flushed, because they leave memory.
     fn attach(&mut self, cx: &mut Context) {
         if !self.part.is_flushed() || !self.are_files_idle() || self.is_dormant() {
             return;

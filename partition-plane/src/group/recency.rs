@@ -1,4 +1,8 @@
-//! Whether a replica is recent enough for a read, and the primary's side of a read barrier.
+//! Decides whether a replica is up to date enough to answer a read.
+//!
+//! A backup may lag behind acknowledged writes. A *read barrier* makes the read wait until the
+//! backup has applied the primary's commit point, like Raft's read index. This file also has the
+//! primary's answer to that query; `plane/read_barriers.rs` tracks the waiting reads.
 
 use biplane_vsr::{ReplicaSet, Status};
 use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader};
@@ -10,9 +14,9 @@ use crate::node::context::Context;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Recency {
-    /// Those from before this replica opened. Once it has them, no read waits.
+    /// The writes from before this replica opened. Once it has them, no read waits.
     Start,
-    /// Those from before the read arrived. A backup asks the primary each time.
+    /// The writes from before the read arrived. A backup asks the primary each time.
     Arrival,
 }
 
@@ -37,14 +41,15 @@ impl Contact {
     }
 }
 
-/// A peer that knows no queries is never asked, because it would build an offer each time.
+/// Returns the connected peers that understand queries. Any other peer would mistake each query for
+/// a state transfer request, and build an offer.
 fn answering_peers(cx: &Context) -> ReplicaSet {
     let know_queries = cx.peers.eager.union(cx.peers.current());
     know_queries.minus(cx.peers.absent())
 }
 
 impl Group {
-    /// Whether a read lacks writes, or may, and waiting can help it.
+    /// Whether a read might miss writes, and waiting could change that.
     pub(crate) fn needs_barrier(&self, recency: Recency, cx: &Context) -> bool {
         let replica = &self.part.replica;
         if !cx.is_replicated() || cx.is_cut_off {
@@ -54,7 +59,7 @@ impl Group {
             _ if replica.is_primary() => recency == Recency::Arrival && !replica.has_applied_view(),
             (Recency::Start, Contact::Heard(commit)) => !self.has_reached(commit),
             (Recency::Start, Contact::CaughtUp | Contact::TimedOut) => false,
-            // While the cause lasts, every further read would wait in vain too.
+            // After a timeout, do not make every read wait in vain while the cause lasts.
             (_, Contact::TimedOut) => self.primary_to_ask(cx).is_some() && !self.is_unreliable(),
             _ => true,
         }
@@ -66,8 +71,9 @@ impl Group {
         replica.commit_min() >= op && replica.has_applied_view() && !self.is_unreliable()
     }
 
-    /// A recovering replica asks every peer. The primary answers with a heartbeat, without which
-    /// the first probe would wait for as long as the read does.
+    /// Returns the peers that a read barrier queries. A recovering replica asks all of them. The
+    /// primary then answers with a heartbeat, which saves the wait for the replica's first probe.
+    /// That wait is as long as the read's timeout.
     pub(crate) fn peers_to_ask(&self, cx: &Context) -> ReplicaSet {
         let replica = &self.part.replica;
         match replica.status().status {
@@ -87,7 +93,8 @@ impl Group {
         self.contact = contact;
     }
 
-    /// Names the op that a backup's read waits for, and sends the heartbeat that lets it apply.
+    /// Tells a backup which op its read must wait for, and sends the commit point so that the
+    /// backup can apply it.
     pub(super) fn answer_read_query(
         &mut self,
         from: ReplicaId,
@@ -95,7 +102,8 @@ impl Group {
         cx: &mut Context,
     ) {
         let replica = &mut self.part.replica;
-        // A poll with auto-commit is answered before its store commits.
+        // A poll with auto-commit is answered before its offset store commits, so the read must
+        // wait for the whole log.
         let op = match self.clients.has_auto_commits() {
             true => replica.op_head(),
             false => replica.commit_max(),

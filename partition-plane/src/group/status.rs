@@ -1,4 +1,5 @@
-//! What the plane may read of a group. Nothing here changes anything.
+//! Read-only queries of a group, for the plane: its statistics, consumer offsets, status and
+//! readiness. They hide data that a committed purge is about to remove.
 
 use biplane_vsr::{self as vsr, Unready};
 
@@ -46,19 +47,21 @@ impl Group {
         stored.filter(|_| !self.purge.is_wanted())
     }
 
-    /// A read of a consumer offset, by any replica from its own memory.
+    /// Reads a consumer offset from this replica's memory. The outer `None` means that the replica
+    /// cannot answer, the inner one that no offset is stored.
     pub(crate) fn get_offset(&self, key: ConsumerKey, cx: &Context) -> Option<Option<[u8; 20]>> {
         (!self.is_unreliable() && self.knows_offset(key))
             .then(|| polls::offset_body(key, &self.part, cx).filter(|_| !self.purge.is_wanted()))
     }
 
-    /// Whether this replica has a consumer's offset, and no earlier primary confirmed a later one.
+    /// Whether this replica's value for a consumer offset is current: its file was not lost, and
+    /// the ops of earlier views are applied.
     pub(super) fn knows_offset(&self, key: ConsumerKey) -> bool {
         self.part.replica.has_applied_view() && !self.part.faults.lost_offsets.contains(&key)
     }
 
-    /// What a client is told. A purge counts once it is committed, and a message once it is
-    /// applied, whatever the files say so far.
+    /// Returns the statistics for clients. A purge counts once it is committed, and a message once
+    /// it is applied, even if the files do not reflect that yet.
     pub(crate) fn stats(&self, cx: &Context) -> PartitionStats {
         let segments_count = u32::try_from(self.part.segments_count()).unwrap_or(u32::MAX);
         match self.purge.is_wanted() {
@@ -81,7 +84,7 @@ impl Group {
         }
     }
 
-    /// Whether what is stored here may be incomplete or wrong, so that no read is answered from it.
+    /// Whether the local data may be incomplete or wrong, so that no read is answered from it.
     pub(super) fn is_unreliable(&self) -> bool {
         self.transfer.is_installing() || self.part.needs_state() || !self.part.replica.is_member()
     }
@@ -90,7 +93,8 @@ impl Group {
         self.part.state.lacks_messages() || self.older.may_lack_base()
     }
 
-    /// Why this replica does not have its data and a primary now.
+    /// Returns why this replica is not ready, which means that it lacks data or a primary. Damage
+    /// that needs an operator is reported first, and other damage last.
     pub(crate) fn unready(&self) -> Option<Unready> {
         let damage = self.damage_reason();
         let lasting = damage.filter(|reason| reason.needs_operator());
@@ -121,8 +125,8 @@ impl Group {
         core.or(own.map(|(_, reason)| reason))
     }
 
-    /// Whether a backup has waited too long for its first files. The frames that would tell it how
-    /// far it lags are parked meanwhile.
+    /// Whether a backup has waited too long for its files to be created. The frames that would show
+    /// its lag are parked meanwhile.
     pub(crate) fn lacks_files(&self, now: u64) -> bool {
         now >= self.storage.superblock.late_from() && !self.part.replica.leads()
     }
@@ -154,7 +158,7 @@ impl Group {
         }
     }
 
-    /// What holds between any two steps.
+    /// Asserts the invariants that hold between any two steps.
     pub(crate) fn check_invariants(&self) {
         self.part.check_invariants(self.transfer.is_installing());
         self.storage.held.check_invariants(&self.part);

@@ -1,4 +1,6 @@
-//! Whether a group meets the terms of a request, and what a waiting read would find.
+//! Checks the preconditions that the host attaches to a request ([`Terms`]): the partition's
+//! incarnation and purge generation, and whether this node must be the primary. It also computes
+//! what a long poll would find, so that the host knows when to run it.
 
 use biplane_wire::v12::status::{HISTORY_UNAVAILABLE, NOT_PRIMARY};
 use biplane_wire::{ReplicaId, View};
@@ -10,18 +12,19 @@ use crate::node::context::Context;
 use crate::node::io::PollQuery;
 use crate::node::terms::Terms;
 
-/// What a poll would find now.
+/// The range of offsets that a poll would find now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Prospect {
-    /// The offset at which it would start; 0 for a timestamp.
+    /// The offset at which the poll would start; 0 for a poll by timestamp.
     pub start: u64,
-    /// The offset after the last message. Retention and gaps may leave none below it.
+    /// The offset after the last message. Because of retention and gaps, there may be no message
+    /// between `start` and this.
     pub end: u64,
 }
 
 impl Group {
-    /// The view and its primary, from a replica that can tell.
+    /// Returns the view and its primary, unless this replica's knowledge of them may be stale.
     pub(crate) fn route(&self, cx: &Context) -> Option<(View, ReplicaId)> {
         let replica = &self.part.replica;
         let knows = replica.is_normal() && replica.is_member() && !cx.is_cut_off;
@@ -32,10 +35,10 @@ impl Group {
         terms.needs_primary && (!self.part.replica.is_primary() || cx.is_cut_off)
     }
 
-    /// The error is the status that refuses the request.
+    /// Checks the preconditions of a request. The error is the status that refuses it.
     pub(crate) fn meets(&self, terms: &Terms, cx: &Context) -> Result<(), u32> {
         let (spec, purge) = (&self.part.spec, &self.purge);
-        // The log can bring a purge before metadata does.
+        // A purge can arrive through the partition's log before this node's metadata has it.
         let is_ahead =
             purge.applied() > spec.purge_generation || purge.is_reached() && !purge.is_wanted();
         let own = (spec.created_revision, spec.purge_generation);
@@ -47,7 +50,7 @@ impl Group {
         }
     }
 
-    /// Only a primary knows where the messages end.
+    /// Records a poll that starts beyond the end of the partition. Only the primary knows that end.
     pub(crate) fn note_overreach(&self, query: &PollQuery, terms: &Terms, cx: &mut Context) {
         let end = self.part.state.next_offset;
         if let Strategy::Offset(offset) = query.strategy

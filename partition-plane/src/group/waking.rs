@@ -1,6 +1,47 @@
-//! When a group is called next, and what a tick does. Thousands of groups share one CPU, so a
-//! tick visits only those with a deadline on it, and a heartbeat touches little of a group. Waiting
-//! for the flush delay, for a write or for the primary's commit point takes no ticks.
+//! Decides on which tick a group is called next, and what that tick does.
+//!
+//! # The problem
+//!
+//! A tick is 10 ms, and thousands of groups share one CPU, so a tick cannot visit them all.
+//! Instead, each call of a group ends in [`Group::next_wake`]. It takes the earliest deadline of
+//! the replica and of the group's other state machines, and the plane puts that into a timer wheel.
+//! A state machine that is busy asks for every tick. One that waits for a disk completion or a
+//! frame asks for none. The risk is a forgotten deadline: its work would stall until an unrelated
+//! input arrives.
+//!
+//! # Example
+//!
+//! The primary of a `replicated` topic gets one small send, with the default limits and without
+//! deferred flushes:
+//!
+//! ```text
+//! tick  input       what happens                                    next visit
+//! 100   send        the replica skips the ticks that it missed,     101
+//!                   and prepares; an uncommitted op needs all ticks
+//! 100   PrepareOk   the op commits and the client gets its reply    101 (kept)
+//! 101   tick        nothing is due                                  105
+//! 105   tick        the replica sends its commit point              110
+//! 110   tick        half of the flush delay is over: a flush starts
+//! 110   disk        the flush completes, and the group is idle      heartbeat or sync
+//! ```
+//!
+//! Elections are rate limited. A group that is about to start one may have to wait in the node's
+//! election queue. It has no deadline there, and its replica's timers are paused.
+//!
+//! # Invariants
+//!
+//! - Every state machine of the group is asked for its deadline, or is listed as having none.
+//!   [`Group::next_task_tick`] does not compile otherwise.
+//! - A skipped tick would have had no effect. The replica's timers and
+//!   [`Group::check_skipped_ticks`] assert that. Test:
+//!   `every_replica_writes_a_send_within_half_the_flush_delay` in `plane/tests.rs`.
+//! - Every running group is scheduled for a later tick or is in the election queue.
+//!   `PartitionPlane::check_invariants` asserts that after every step of the test cluster.
+//! - Waiting for the flush delay, for a write or for the primary's commit point costs no ticks.
+//!   Tests: `a_replica_is_visited_for_its_deadlines_and_not_on_every_tick` and
+//!   `deferred_ops_take_no_ticks` in `plane/tests.rs`.
+//! - A group in the election queue gets its turn, and needs only one view change. Test:
+//!   `the_groups_of_a_node_that_dies_elect_each_once` in `tests/crowd.rs`.
 
 use biplane_vsr as vsr;
 
@@ -11,15 +52,16 @@ use crate::node::context::{Context, while_busy};
 use crate::repair::RepairStep;
 use crate::transfer::pull::Pull;
 
-/// The time as one group knows it.
+/// The scheduling state of one group.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
     activity: Activity,
-    /// Tick up to which the replica was told of the time.
+    /// The tick up to which the replica's timers have advanced.
     ticked_at: u64,
-    /// The earliest wake-up of the machines, as of the last call that may have changed it.
+    /// The result of [`Group::next_task_tick`], as of the last call that may have changed it.
     machines_wake: u64,
-    /// The tick on which the group is called next, unless that is over.
+    /// The tick on which the group is called next. A value in the past means that none is
+    /// scheduled.
     scheduled_at: u64,
     lag: vsr::Lag,
 }
@@ -28,12 +70,13 @@ pub(super) struct Clock {
 enum Activity {
     #[default]
     Active,
-    /// It knows who leads, has applied what is committed, and waits for an input or a deadline.
+    /// The group knows its primary, has applied what is committed, and waits for an input or a
+    /// deadline.
     Idle,
-    /// Idle, and the call that is running has changed nothing of that.
+    /// The group was idle, and the current call has not changed that, so its deadlines still hold.
     Unchanged,
-    /// Its next tick would begin an election, or ask who leads, and many others do: its clock
-    /// stands still until its turn.
+    /// The next tick would start an election or a probe for the primary, and too many other groups
+    /// are doing that. The replica's timers are paused until its turn.
     Queued,
 }
 
@@ -47,10 +90,11 @@ impl Clock {
 }
 
 impl Group {
-    /// The next tick that a machine needs; any past one if some machine is busy.
+    /// Returns the next tick that a state machine other than the replica needs. A tick in the past
+    /// means that one is busy and needs every tick.
     fn machines_wake(&self, cx: &Context) -> u64 {
         let now = cx.now;
-        // Under load the log or the storage is busy, and the others need not be asked.
+        // Under load the log or the storage is busy, so checking them first skips the others.
         if self.is_log_busy() {
             return 0;
         }
@@ -69,17 +113,18 @@ impl Group {
             .min(self.healing_wake())
     }
 
-    /// Whether ticks count for the log: a primary watches for late backups, and a backup times its
-    /// gaps and its lag.
+    /// Whether the log needs every tick: a primary watches for late backups, and a backup measures
+    /// how long its gaps and its lag last.
     fn is_log_busy(&self) -> bool {
         !self.part.has_applied_log() && (!self.part.only_awaits_commit() || self.is_behind())
     }
 
-    /// Whether a tick can change nothing here beyond what the replica itself did.
+    /// Whether only the replica can have work on this tick, so that `settle` can be skipped.
     pub(super) fn is_quiet(&self, cx: &Context) -> bool {
         self.machines_wake(cx) > cx.now && !self.awaits_peers()
     }
 
+    /// Whether the replica still needs data or an answer from its peers. Such a group is not idle.
     fn awaits_peers(&self) -> bool {
         self.older.may_lack_base() && self.part.replica.is_normal()
             || self.transfer.is_busy()
@@ -91,7 +136,7 @@ impl Group {
         self.clock.activity == Activity::Idle
     }
 
-    /// Whether its clock stands still until it may begin what its next tick begins.
+    /// Whether the group waits in the node's election queue, with its timers paused.
     pub(crate) fn is_queued(&self) -> bool {
         self.clock.activity == Activity::Queued
     }
@@ -104,8 +149,10 @@ impl Group {
         self.clock.lag.is_behind()
     }
 
-    /// Begins every call but a tick. A primary with recent sends learns what the last tick would
-    /// have told it: the routes for its prepares, and the time by which it judges late backups.
+    /// Advances the replica's timers to the present. Every call except a tick begins with this.
+    ///
+    /// A primary with unflushed sends runs the last tick in full. That gives it the current link
+    /// delays, by which it routes prepares, and the time by which it detects late backups.
     pub(crate) fn make_up_ticks(&mut self, cx: &mut Context) {
         let has_missed_news = self.clock.ticked_at < cx.now
             && self.part.replica.leads()
@@ -122,7 +169,7 @@ impl Group {
         self.part.step(vsr::Input::Tick { wall_micros }, cx);
     }
 
-    /// An idle group skips no tick that would flush, apply or repair.
+    /// Asserts that an idle group skips no tick on which it would flush, apply or repair.
     pub(crate) fn check_skipped_ticks(&self, cx: &Context) {
         if !self.is_idle() || self.scheduled_at() <= cx.now + 1 {
             return;
@@ -135,8 +182,8 @@ impl Group {
         assert!(!self.is_log_busy(), "a busy log has a tick");
     }
 
-    /// Lets the replica see the ticks up to `now` that passed without this group being called:
-    /// none of them could have had an effect.
+    /// Advances the replica's timers over the ticks up to `now` on which the group was not called.
+    /// None of those ticks could have had an effect.
     fn skip_to(&mut self, now: u64) {
         let ticks = now.wrapping_sub(std::mem::replace(&mut self.clock.ticked_at, now));
         if !self.is_queued() {
@@ -144,15 +191,15 @@ impl Group {
         }
     }
 
-    /// Ends every call. The tick on which the group is to be called; `None` when it will be called
-    /// early enough, or is queued.
+    /// Returns the tick for which the plane must schedule the group. Every call ends with this.
+    /// `None` means that it is already scheduled early enough, or is in the election queue.
     pub(crate) fn next_wake(&mut self, cx: &mut Context) -> Option<u64> {
         let (replica, now) = (&self.part.replica, cx.now);
         if self.is_queued() {
             if replica.begins_next_tick().is_some() {
                 return None;
             }
-            // The primary was heard meanwhile, or a peer has begun.
+            // No election is needed now: the primary was heard, or a peer has started one.
             cx.budgets.elections.forget(self.part.id());
         }
         let mut is_idle = self.clock.activity == Activity::Unchanged;
@@ -174,8 +221,8 @@ impl Group {
                 .min(now + replica.ticks_to_wake())
                 .max(wake);
         }
-        // A call that comes earlier than it must only schedules the next: every heartbeat puts off
-        // the deadline of a backup, and most of these need not be scheduled.
+        // Keep an earlier entry: an early visit only schedules the next one. Every heartbeat
+        // postpones a backup's deadline, and this saves most updates of the timer wheel.
         if (now + 1..=wake).contains(&clock.scheduled_at) {
             return None;
         }
@@ -183,9 +230,11 @@ impl Group {
         Some(wake)
     }
 
-    /// Hands the replica a heartbeat or a tick; whether the group was idle and nothing came of it.
-    /// Fast path: with thousands of idle groups their state is not in the CPU cache, so it touches
-    /// as few fields as possible.
+    /// Passes a heartbeat or a tick to the replica. Returns whether the group was idle and still
+    /// is.
+    ///
+    /// This is the fast path. The state of thousands of idle groups does not fit the CPU cache, so
+    /// it touches as few fields as possible.
     pub(super) fn stays_idle(&mut self, input: vsr::Input, cx: &mut Context) -> bool {
         self.part.step(input, cx);
         let stays = self.is_idle()
@@ -200,12 +249,14 @@ impl Group {
         stays
     }
 
-    /// Ten milliseconds passed. A replica that is about to elect, or to ask who leads, waits for
-    /// its turn. Its clock stands still meanwhile: should the primary be heard, nothing was missed.
+    /// Handles a tick. A replica that is about to start an election or a probe may have to wait in
+    /// the election queue. Its timers are paused there, so it loses nothing if the primary is heard
+    /// again.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.skip_to(cx.now - 1);
         self.heed_node(cx);
         (self.clock.scheduled_at, self.clock.ticked_at) = (0, cx.now);
+        // The reports of the primary's node count as its heartbeats.
         if cx.peers.vouching.contains(self.part.replica.primary()) && !self.is_queued() {
             self.part.replica.postpone_heartbeat();
         }
@@ -233,7 +284,7 @@ impl Group {
             return;
         }
         if self.is_quiet(cx) {
-            // A heartbeat, and nothing that comes of it.
+            // The replica may have a heartbeat to send. If nothing else follows, skip `settle`.
             self.translate(cx);
             if self.is_quiet(cx) {
                 return;
@@ -248,7 +299,8 @@ impl Group {
         self.tick_lines(cx);
     }
 
-    /// The primary's node last vouched for it `age` ticks ago.
+    /// Returns to heartbeats per partition. The primary's node last sent a coalesced heartbeat
+    /// `age` ticks ago.
     pub(crate) fn resume_heartbeats(&mut self, age: u32) {
         let seed = self.part.jitter(u64::MAX);
         self.part.replica.resume_heartbeats(age, seed);
@@ -269,6 +321,7 @@ impl Group {
         }
     }
 
+    /// Runs the timers of journal repair and state transfer.
     fn tick_catch_up(&mut self, cx: &mut Context) {
         self.step_repair(RepairStep::Tick, cx);
         self.advance_install(cx);
@@ -283,7 +336,8 @@ impl Group {
             .repair
             .tick_refusals(&mut self.part, &self.transfer, cx);
         self.remedy(remedy, cx);
-        // Of a primary without a log, a detached replica first asks whether it is an older one.
+        // If the primary's log is empty, a detached replica first asks whether it runs an older
+        // release.
         let replica = &self.part.replica;
         let may_pull = replica.is_partial() || replica.commit_max() > Op::ZERO;
         if self.part.needs_state() && replica.is_normal() && may_pull {

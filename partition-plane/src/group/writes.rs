@@ -1,4 +1,7 @@
-//! Whether a client's write is admitted now, waits its turn, or is refused.
+//! Decides whether a client's write is admitted now, queued, or refused.
+//!
+//! A write is queued only if load is the sole obstacle, such as a full pipeline or a flush that is
+//! behind. If waiting cannot help, it is refused at once, so that its client can try another node.
 
 use biplane_wire::FrameBuffer;
 
@@ -12,7 +15,7 @@ use crate::node::context::Context;
 use crate::node::terms::Terms;
 use crate::storage::retention::rule;
 
-/// The writes of clients that one group has yet to answer, for checks of their limits.
+/// Counts of the client writes that one group has yet to answer. Tests check their limits with it.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct QueueUse {
@@ -20,16 +23,16 @@ pub struct QueueUse {
     pub sends: usize,
     /// Admitted stores and deletes of offsets.
     pub offset_writes: usize,
-    /// Writes in the lines that may wait beyond this tick.
+    /// Queued writes that may wait beyond this tick.
     pub waiting: usize,
-    /// The longest wait among those, in ticks.
+    /// The longest time that a queued write has waited, in ticks.
     pub waited_ticks: u64,
-    /// Those that have waited for longer than their terms allow.
+    /// Queued writes that have passed their deadline.
     pub overdue: usize,
 }
 
 impl Group {
-    /// A client operation.
+    /// Admits, queues or refuses a client's write.
     pub(crate) fn submit(
         &mut self,
         token: u64,
@@ -37,7 +40,8 @@ impl Group {
         terms: Terms,
         cx: &mut Context,
     ) {
-        // As it came: what is converted cannot be converted again.
+        // While a peer waits for an offer, no new ops are made. Queue the request unconverted,
+        // because it is submitted again later.
         if let Some(held) = self.offers.held() {
             return held.requests.push((token, request, terms));
         }
@@ -48,6 +52,7 @@ impl Group {
             terms,
             deadline: cx.now.saturating_add(terms.wait_ticks),
         };
+        // A write must not overtake those that are already queued.
         if self.lines.first(line).is_some() || self.must_wait(&write, cx) {
             self.lines.push(line, write);
         } else if self.decide(write, cx) {
@@ -55,7 +60,7 @@ impl Group {
         }
     }
 
-    /// Admits or refuses the writes that need not wait any more.
+    /// Admits or refuses the queued writes that need not wait any more.
     pub(super) fn advance_lines(&mut self, cx: &mut Context) {
         for line in [Line::Offsets, Line::Sends] {
             while (self.lines.first(line)).is_some_and(|first| !self.must_wait(first, cx))
@@ -73,9 +78,9 @@ impl Group {
         }
     }
 
-    /// Refuses the waiting writes whose tokens are meant.
+    /// Refuses the queued writes whose tokens match.
     pub(crate) fn withdraw(&mut self, is_meant: impl Fn(u64) -> bool, cx: &mut Context) {
-        // A held write must not begin to wait when the hold ends.
+        // A write that is queued for an offer must not move to the write queue afterwards.
         if let Some(held) = self.offers.held() {
             for (.., terms) in held
                 .requests
@@ -90,7 +95,8 @@ impl Group {
         }
     }
 
-    /// The time of a write may end before that of the writes ahead of it.
+    /// Refuses the queued writes that have timed out. They can be anywhere in a queue, because
+    /// timeouts differ.
     pub(super) fn tick_lines(&mut self, cx: &mut Context) {
         for write in self.lines.take_lapsed(cx.now, &mut cx.refused) {
             self.turn_away(&write, cx);
@@ -111,7 +117,7 @@ impl Group {
         stores::judge(&write.request, write.terms.store, &self.part.state.offsets)
     }
 
-    /// Whether load is all that keeps a write out.
+    /// Whether load is the only reason that a write cannot be admitted, and it may still wait.
     fn must_wait(&self, write: &Write, cx: &Context) -> bool {
         let line = Line::of(write.request.header());
         let size = write.request.size();
@@ -129,7 +135,7 @@ impl Group {
             && self.refusal(&write.terms, cx).is_none()
     }
 
-    /// Whether the node means to go on with such writes.
+    /// Whether the node expects to accept this kind of write again, so that waiting makes sense.
     pub(crate) fn expects_room(&self, line: Line, cx: &Context) -> bool {
         !cx.is_closed
             && !self.part.replica.is_handing_over()
@@ -137,12 +143,14 @@ impl Group {
             && (line == Line::Offsets || !cx.disk.is_full)
     }
 
-    /// The status of a write that no wait would help.
+    /// Returns the status that refuses a write which no wait would help.
     pub(crate) fn refusal(&self, terms: &Terms, cx: &Context) -> Option<u32> {
-        // Also the replay of a request that cannot commit here: only a refusal moves its client.
+        // This also refuses the retry of a request that cannot commit here, because only a refusal
+        // makes its client try another node.
         let is_stalled =
             cx.disk.pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
-        // Nothing commits before a peer is heard, and a slow clock would stamp it as expired.
+        // Until a peer has confirmed the clock, a slow clock could stamp messages as already
+        // expired. Nothing can commit before a peer is heard anyway.
         let lacks_time = cx.clock.is_unchecked() && rule::expiry(&self.part.spec.options).is_some();
         let accepts = self.accepts_requests()
             && !lacks_time
@@ -155,7 +163,7 @@ impl Group {
         unmet.or((!accepts).then_some(NOT_ACCEPTED))
     }
 
-    /// Admits or answers a write; true if the group has to settle then.
+    /// Admits or answers a write. Returns whether the group has to settle afterwards.
     fn decide(&mut self, write: Write, cx: &mut Context) -> bool {
         let overfull = self.storage.flusher.is_overfull(cx).then_some(NOT_ACCEPTED);
         let gate = Gate {
@@ -165,7 +173,8 @@ impl Group {
             created_after: write.terms.created_after,
             is_unadmitted: write.terms.is_unadmitted,
         };
-        // A malformed send gets another status, and its followers must still be refused.
+        // Record the refusal here: a malformed send gets another status, but the writes that follow
+        // it must still be refused.
         if gate.refusal == Some(NOT_ACCEPTED) {
             cx.refused.note(write.token);
         }

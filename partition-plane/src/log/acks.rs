@@ -1,17 +1,20 @@
-//! What keeps a replica from acknowledging any op.
+//! The reasons for which a replica withholds all acknowledgements (`PrepareOk`).
+//!
+//! Several state machines of a group can need this at the same time. Each has its own bit, so that
+//! one cannot resume acknowledgements while another still has to withhold them.
 
-/// Each is set and lifted by one machine of the group.
+/// A reason to withhold acknowledgements. Exactly one state machine sets and clears each.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Obstacle {
-    /// What the prepare log held at the start is not yet synced and witnessed.
+    /// The prepares that the prepare log had at the start are not yet synced and in its witness.
     OpeningLog,
     /// A committed purge is being applied.
     Purge,
-    /// The node's disk is behind its bounds, or the group has no files yet.
+    /// The node's write backlog is over its limit, or the group has no files yet.
     Disk,
 }
 
-/// The obstacles that stand, a bit for each.
+/// The reasons that currently apply, one bit for each.
 #[derive(Debug, Default)]
 pub(crate) struct Acks(u8);
 

@@ -1,7 +1,9 @@
-//! What a primary checks before a request becomes a prepare (chapter 06 sections 4.2 and 4.3).
+//! The checks that a primary makes before a client request becomes a prepare: its format, its size,
+//! whether it is a retry, and whether the prepare log has space for it.
 //!
-//! The order of the checks is the order of the chapter. Where the chapter leaves a request
-//! without a reply, this server answers with the status that says what is wrong.
+//! A request that fails several checks gets the status of the first, so their order follows the
+//! specification (chapter 06 sections 4.2 and 4.3). Where that leaves a request without a reply,
+//! this server answers with a status that says what is wrong.
 
 use biplane_wire::{FrameBuffer, HEADER_SIZE, Operation, PartitionKey, RoutedRequestHeader};
 
@@ -13,20 +15,20 @@ use crate::format::status;
 use crate::log::dedup::Verdict;
 use crate::log::state::LogState;
 
-/// What admission makes of a request.
+/// The result of the admission checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Check {
-    /// Prepare it.
+    /// The request may become a prepare.
     Admit,
-    /// Its number has committed before.
+    /// A request with this number has already committed.
     Duplicate,
-    /// Refuse it with this status.
+    /// The request is refused with this status.
     Refuse(u32),
 }
 
-/// Turns the body of a client's SendMessages into the body of its prepare, in place: metadata
-/// is cut off the front, the partition id is written, nothing is copied. Bodies of other
-/// operations stay as they are.
+/// Turns the body of a client's `SendMessages` into the body of its prepare, without a copy. It
+/// cuts the routing metadata off the front and writes the partition id into the batch. Bodies of
+/// other operations stay as they are.
 ///
 /// # Errors
 ///
@@ -58,17 +60,18 @@ pub fn convert(request: &mut FrameBuffer, partition: PartitionKey) -> Result<(),
     Ok(())
 }
 
-/// A body without metadata that is a batch of this very partition: it went through here before.
+/// Whether the body is a bare batch of this partition, as an earlier [`convert`] leaves it.
 fn is_converted(body: &[u8], partition: u64) -> bool {
     let header = BatchHeader::read(body);
     let fits = |header: BatchHeader| {
         header.partition_id == partition && header.length == body.len() as u64
     };
-    // A metadata length that happens to look like a partition id does not also tile the body.
+    // The length field of routing metadata can equal the partition id by chance, so also check that
+    // the body does not parse as metadata.
     header.is_some_and(fits) && split_metadata(body).is_none() && batch::verify(body).is_ok()
 }
 
-/// Bytes in front of the batch and the message count they announce.
+/// Returns the length of the routing metadata in front of the batch, and the message count in it.
 fn split_metadata(body: &[u8]) -> Option<(usize, u32)> {
     let (length, rest) = body.split_first_chunk::<4>()?;
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
@@ -80,6 +83,7 @@ fn split_metadata(body: &[u8]) -> Option<(usize, u32)> {
     Some((4 + length, u32::from_le_bytes(*count)))
 }
 
+/// Skips a stream or topic identifier: a number (kind 1) or a name (kind 2).
 fn skip_identifier(bytes: &[u8]) -> Option<&[u8]> {
     let ([kind, len], rest) = bytes.split_first_chunk::<2>()?;
     let (value, rest) = rest.split_at_checked(usize::from(*len))?;
@@ -90,6 +94,7 @@ fn skip_identifier(bytes: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// Skips the partitioning: balanced (kind 1), a partition id (2) or a message key (3).
 fn skip_partitioning(bytes: &[u8]) -> Option<&[u8]> {
     let ([kind, len], rest) = bytes.split_first_chunk::<2>()?;
     let (value, rest) = rest.split_at_checked(usize::from(*len))?;
@@ -99,17 +104,17 @@ fn skip_partitioning(bytes: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Room in the prepare log, as far as admission must know it.
+/// The limits of the prepare log that admission has to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogSpace {
-    /// Largest prepare it takes.
+    /// The size of the largest prepare that the log accepts.
     pub(crate) frame_bytes_max: usize,
-    /// Bytes it can still take.
+    /// The free space in the log.
     pub(crate) free_bytes: u64,
 }
 
 impl LogSpace {
-    /// The room for a request that will grow by so many bytes.
+    /// Returns the limits for a request that encryption will enlarge by `growth` bytes.
     pub(crate) fn less(self, growth: usize) -> Self {
         Self {
             frame_bytes_max: self.frame_bytes_max.saturating_sub(growth),
@@ -118,7 +123,9 @@ impl LogSpace {
     }
 }
 
-/// Checks c to h and l of section 4.3 on a converted request, for a primary that is in charge.
+/// Checks a converted request for its size, its format and duplicates, and then calls [`check_new`]
+/// (checks c to h and l of section 4.3). The caller has verified that this replica is the primary
+/// and accepts requests.
 pub(crate) fn check(
     state: &LogState,
     header: &RoutedRequestHeader,
@@ -140,7 +147,8 @@ pub(crate) fn check(
     }
 }
 
-/// Those of the checks that a retry is spared.
+/// Runs the checks that apply only to a new request. A retry must get its answer even if the log is
+/// full.
 pub(crate) fn check_new(
     state: &LogState,
     header: &RoutedRequestHeader,
@@ -157,12 +165,12 @@ pub(crate) fn check_new(
     }
 }
 
-/// The key under which a request stores a consumer offset, if it does.
+/// Returns the key under which a request stores a consumer offset, if it does.
 pub(crate) fn stored_key(operation: Operation, body: &[u8]) -> Option<ConsumerKey> {
     stored(operation, body).map(|(key, _)| key)
 }
 
-/// The key and the consumer offset that a request stores, if it does.
+/// Returns the key and the consumer offset that a request stores, if it does.
 pub(crate) fn stored(operation: Operation, body: &[u8]) -> Option<(ConsumerKey, u64)> {
     let request = OffsetRequest::of(operation, body).ok()??;
     Some((request.key, request.offset?))

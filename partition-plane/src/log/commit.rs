@@ -1,4 +1,9 @@
-//! Applying committed operations, in op order, on every replica alike (chapter 06 section 7.4).
+//! Applies committed ops to a partition's state in memory: its messages, consumer offsets and
+//! deduplication table.
+//!
+//! Every replica applies the same ops in op order, so all reach the same state (chapter 06 section
+//! 7.4). [`Partition::check_committed`] first verifies that an op continues what this replica has.
+//! That catches a replica whose data differs from the group's before it serves any.
 
 use biplane_wire::{Message, Op, Operation, PrepareHeader, v12};
 
@@ -16,34 +21,36 @@ use crate::format::segments::BatchMeta;
 use crate::node::context::Context;
 use crate::node::reasons::Divergence;
 
-/// Ticks within which backups learn of a commit. Until then they cannot write it.
+/// The time within which backups learn of a commit. Until then they cannot flush the op.
 const COMMIT_NOTICE_TICKS: u32 = 5;
 
-/// What is to be done with the next committed operation.
+/// What the group must do with the next committed op.
 pub(crate) enum Next {
     Apply,
-    /// It cannot be applied now. Only a state transfer fills a hole in the offsets.
+    /// The op cannot be applied now. Only a state transfer can supply missing offsets.
     Wait,
-    /// The purge marker of this generation: the purge comes first.
+    /// The op is the purge marker of this generation, so the purge must run first.
     Purge(u64),
-    /// A batch at offset 0 from a primary that writes no marker: the purge comes first.
+    /// The op is a batch at offset 0 from a primary that purges without a marker, so the purge must
+    /// run first.
     OffsetsRestart,
+    /// The op contradicts this replica's log or messages.
     Diverged(Divergence),
 }
 
-/// What applying an operation did.
+/// The result of applying an op.
 pub(crate) struct Applied {
-    /// The token it was admitted with, if this node admitted it.
+    /// The token of the client request, if this node admitted it.
     pub(crate) token: Option<u64>,
-    /// Offset of its first message, unless it has none or an install has covered it.
+    /// The offset of the op's first message, unless it has none or a state transfer included it.
     pub(crate) base_offset: Option<u64>,
-    /// Bytes that the segments have to take.
+    /// Bytes that now have to be flushed to the segments.
     pub(crate) new_bytes: u64,
 }
 
 impl Partition {
-    /// Decides on a committed operation: it must follow the op and the messages that this replica
-    /// has.
+    /// Decides whether a committed op can be applied. It must continue both this replica's hash
+    /// chain and its message offsets.
     pub(crate) fn check_committed(&mut self, prepare: &Message, cx: &Context) -> Next {
         let header = prepare.header::<PrepareHeader>();
         let op = header.op();
@@ -66,13 +73,14 @@ impl Partition {
         let (from, next) = (batch.base_offset, batch.meta().next_offset());
         let state = &mut self.state;
         let expected = state.committed_next;
-        // A batch is on disk whole or not at all: one that ends beyond what is here and begins
-        // before it is another history, as is one that differs from what is here.
+        // After a restart or a state transfer, the segments may already have the batch. A batch is
+        // stored whole or not at all. So one that straddles the end of the segments, or differs
+        // from the stored batch, means that this replica has diverged.
         if from < expected && next <= expected && state.replay.repeats(&batch) {
             return Next::Apply;
         }
-        // An unfinished install may have left the messages of a later purge generation. Beside
-        // those, the first batch of the replica's own log would look like a purge.
+        // An unfinished state transfer may have left the messages of a later purge generation. Next
+        // to those, the first batch of the replica's own log would look like a purge.
         let may_be_later = expected > 0 && state.history.is_incomplete();
         if from == 0
             && state.owes_purge
@@ -83,11 +91,12 @@ impl Partition {
         }
         if from == expected {
             state.replay = Replay::Over;
-            // What was refused beside a hole has come by repair, and does continue the messages.
+            // A batch that was refused because of a gap in the log has now come by repair, and does
+            // continue the offsets.
             state.refused_stamp.take_if(|refused| refused.op <= op);
             return Next::Apply;
         }
-        // At offset 0 metadata may yet tell of a purge.
+        // A batch at offset 0 may follow a purge that this node's metadata does not have yet.
         if from > expected || from == 0 && state.replay.is_over() {
             state.refuse_stamp(op, from, expected);
             return Next::Wait;
@@ -98,6 +107,7 @@ impl Partition {
         }
     }
 
+    /// Checks that this replica has all messages before the offsets that a jump skips.
     fn check_jump(&mut self, op: Op, to: u64) -> Next {
         let from = self.state.lease.skipped(to).start;
         if from <= self.state.committed_next {
@@ -107,7 +117,8 @@ impl Partition {
         Next::Wait
     }
 
-    /// Whether a header of the group's log contradicts the applied op.
+    /// Returns the divergence if a header from the group's log contradicts the applied op's
+    /// identity.
     pub(crate) fn broken_chain(&self, header: &PrepareHeader) -> Option<Divergence> {
         let (op, applied) = (header.op(), self.replica.commit_min());
         let ours = self.replica.applied_identity()?;
@@ -126,12 +137,12 @@ impl Partition {
             && BatchHeader::of_prepare(prepare).is_some_and(is_new)
     }
 
-    /// Whether the applied op is a roll marker.
+    /// Whether the last applied op is a roll marker, so that a batch after it begins a new segment.
     pub(crate) fn is_at_roll(&self) -> bool {
         self.replica.applied_header().is_some_and(Marker::is_roll)
     }
 
-    /// Applies the next committed operation, which stays in memory as the newest resident one.
+    /// Applies the next committed op, and keeps its prepare in memory as the newest resident op.
     pub(crate) fn apply(
         &mut self,
         header: &PrepareHeader,
@@ -146,13 +157,15 @@ impl Partition {
         self.take_effect(header, prepare, begins_segment, token, cx)
     }
 
-    /// Applies an op of the tail log again. The replica has started behind it.
+    /// Applies an op from the tail log after a restart. The consensus core has started after this
+    /// op, so it is not informed.
     pub(crate) fn replay(&mut self, prepare: &Message, cx: &mut Context) -> Applied {
         let applied = self.take_effect(prepare.header(), prepare.clone(), false, None, cx);
         self.state.follow_log();
         applied
     }
 
+    /// Changes the state as the op demands, and appends the op to the resident ones.
     fn take_effect(
         &mut self,
         header: &PrepareHeader,
@@ -205,7 +218,8 @@ impl Partition {
         }
     }
 
-    /// Remembers a client's request, so that only its retry is confirmed.
+    /// Records a client's request for deduplication. A digest of its content is recorded too, so
+    /// that a different request with the same number is not confirmed as a retry.
     fn note_request(
         &mut self,
         header: &PrepareHeader,
@@ -222,8 +236,9 @@ impl Partition {
             .or_else(|| was_admitted_here.then(|| dedup.admitted(client.0, header.request().0))?);
         let content = match fingerprint {
             Some(fingerprint) => Some(fingerprint.content),
+            // The digest is of the plaintext, and this replica has only the encrypted batch.
             None if cx.cipher_for(header.operation()).is_some() => None,
-            // A 0.12 session never counts anew, so its batches are not read for this.
+            // A 0.12 session never restarts its request numbers, so hashing is not needed.
             None if v12::is_key(client) => None,
             None => Digest::recomputed(header.operation(), body),
         };
@@ -231,6 +246,7 @@ impl Partition {
         dedup.commit_prepare(header, login, content, &mut cx.fingerprints);
     }
 
+    /// Makes a batch visible. Returns its size, or 0 if the replica already has its messages.
     fn apply_batch(&mut self, entry: &mut Resident, meta: BatchMeta) -> u64 {
         let (state, next) = (&mut self.state, meta.next_offset());
         let is_new = next > state.committed_next;
@@ -246,8 +262,8 @@ impl Partition {
             "offsets have no hole"
         );
         if !follows {
-            // What is in memory are the first operations of a log that is shorter than the
-            // segments: the messages between are on disk alone.
+            // The ops in memory are the start of a log that is shorter than the segments. The
+            // messages between them and this batch are only on disk.
             state.leave_to_disk(meta.base_offset);
         }
         state.committed_next = next;
@@ -256,7 +272,8 @@ impl Partition {
         meta.len
     }
 
-    /// The bytes that stand for the jump until it is written.
+    /// Applies an offset jump. Returns the size of its body, which counts as unflushed data until
+    /// the jump is written, or 0 if the replica is already past it.
     fn apply_jump(&mut self, entry: &mut Resident, to: u64) -> u64 {
         let state = &mut self.state;
         if to <= state.committed_next {
@@ -271,8 +288,8 @@ impl Partition {
         entry.message.body().len() as u64
     }
 
-    /// The first offset that some consumer with a stored offset has not read. An offset that is
-    /// being repaired may be anywhere.
+    /// Returns the first offset that some consumer with a stored offset has not read. While an
+    /// offset file is being repaired, its value is unknown, so this returns 0.
     pub(crate) fn unread_from(&self) -> u64 {
         if !self.faults.lost_offsets.is_empty() {
             return 0;
@@ -280,6 +297,7 @@ impl Partition {
         self.state.offsets.held_from().unwrap_or(u64::MAX)
     }
 
+    /// Applies a drop marker: allows retention to delete below `below`, except for unread messages.
     fn apply_drop(&mut self, below: u64) {
         let unread = self.unread_from();
         let drops = &mut self.state.drops;
@@ -291,6 +309,7 @@ impl Partition {
         let Ok(request) = OffsetRequest::decode(header.operation(), body) else {
             unreachable!("a journaled offset request was decoded");
         };
+        // A consumer group's position has two stored forms, and changing one deletes the other.
         if let Some(key) = request.key.rival()
             && (self.state.offsets.visible(key).is_some()
                 || self.faults.lost_offsets.contains(&key))
@@ -312,6 +331,7 @@ impl Partition {
             Some(offset) => offsets.store(request.key, offset),
             None => offsets.delete(request.key),
         }
+        // A checkpoint needs the consumer offsets as of its op, so keep the changes by op.
         if self.state.is_in_memory() {
             let (op, key) = (header.op(), request.key);
             let offset = self.state.offsets.committed(key);

@@ -1,8 +1,9 @@
-//! The deduplication window of one partition group (chapter 06 section 9).
+//! The deduplication table of one partition, which keeps a retried request from being executed
+//! twice (chapter 06 section 9).
 //!
-//! One entry per client: the highest committed request number and a 128-bit window below it. The
-//! table changes only when an operation commits, so every replica holds the same one; requests
-//! that are prepared or queued and not yet committed are remembered apart, on the primary alone.
+//! Each client has one entry: its highest committed request number, and a 128-bit window of the
+//! numbers below it. The table changes only when an op commits, so it is equal on all replicas. The
+//! primary separately tracks the requests that are prepared or queued and not yet committed.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::node::fingerprints::{Fingerprints, RequestKey};
 /// Width of the window of one client, in request numbers.
 pub const WINDOW_BITS: u64 = 128;
 
-/// One client's row, as the CONSUMER_OFFSETS artifact ships it (chapter 04 section 4.4).
+/// One client's entry, as a state transfer sends it in the `CONSUMER_OFFSETS` artifact (chapter 04
+/// section 4.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
     /// User the session belongs to; another user under the same client id is a new client.
@@ -28,12 +30,12 @@ pub struct Entry {
     pub latest_commit: u64,
 }
 
-/// What the window says about a request.
+/// The result of looking up a request number in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Not seen: execute it.
+    /// The number is unused: execute the request.
     New,
-    /// The same request is prepared or queued: answer 57.
+    /// The same request is prepared or queued: reply `NOT_COMMITTED`.
     InFlight,
     /// Already committed, or too old to tell: do not execute it.
     Duplicate,
@@ -44,14 +46,16 @@ pub enum Verdict {
 pub struct Dedup {
     entries: BTreeMap<u128, (Entry, Trail)>,
     capacity: usize,
-    /// With the fingerprints of those that this node admitted.
+    /// Client id and request number of each request in flight, with its fingerprint if this node
+    /// admitted it.
     in_flight: Vec<((u128, u64), Option<Fingerprint>)>,
-    /// See [`Fingerprints::begin_history`].
+    /// Scopes this table's keys in the node's fingerprint cache. A state transfer resets it, which
+    /// invalidates those keys. See [`Fingerprints::begin_history`].
     history: Option<u64>,
 }
 
 impl Dedup {
-    /// An empty table for at most `capacity` clients.
+    /// Returns an empty table for at most `capacity` clients.
     pub fn new(capacity: usize) -> Self {
         Self {
             entries: BTreeMap::new(),
@@ -61,12 +65,13 @@ impl Dedup {
         }
     }
 
-    /// Clients the table holds at most.
+    /// The maximum number of clients in the table.
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Judges request `request` of `client` as `user_id`; `u128::MAX` (auto-commit) is always new.
+    /// Looks up request number `request` of `client`, logged in as `user_id`. The client
+    /// `u128::MAX` stands for auto-commits, whose requests are always new.
     pub fn check(&self, client: u128, user_id: u32, request: u64) -> Verdict {
         if client == u128::MAX {
             return Verdict::New;
@@ -93,7 +98,7 @@ impl Dedup {
         row.map(|(_, trail)| *trail).unwrap_or_default()
     }
 
-    /// Under which the node remembers the content of a committed request.
+    /// Returns the key under which the node caches the content digest of a committed request.
     pub(crate) fn key(&self, client: u128, user_id: u32, request: u64) -> Option<RequestKey> {
         Some(RequestKey::new(
             client,
@@ -108,13 +113,14 @@ impl Dedup {
             .position(|(name, _)| *name == (client, request))
     }
 
-    /// Whether the window still tells if this request of a known client has committed.
+    /// Whether the client is known and this number is recent enough for its window to say if it has
+    /// committed.
     pub(crate) fn is_in_window(&self, (client, request): (u128, u64)) -> bool {
         let entry = self.entry(client);
         entry.is_some_and(|entry| entry.watermark.saturating_sub(request) < WINDOW_BITS)
     }
 
-    /// The highest number of a client that is committed or in flight.
+    /// Returns the highest request number of a client that is committed or in flight.
     pub(crate) fn highest(&self, client: u128) -> Option<u64> {
         let names = self.in_flight.iter().map(|(name, _)| name);
         let in_flight = names.filter(|name| name.0 == client);
@@ -129,7 +135,7 @@ impl Dedup {
         }
     }
 
-    /// This node has admitted a request that is in flight now.
+    /// Attaches the fingerprint to an in-flight request that this node has admitted.
     pub(crate) fn note_admitted(&mut self, client: u128, request: u64, fingerprint: Fingerprint) {
         if let Some(at) = self.find_in_flight(client, request) {
             self.in_flight[at].1 = Some(fingerprint);
@@ -140,7 +146,8 @@ impl Dedup {
         self.in_flight[self.find_in_flight(client, request)?].1
     }
 
-    /// Forgets a request that will not commit here (denied on promotion).
+    /// Forgets an in-flight request that will not commit here, such as one that was denied when it
+    /// left the request queue.
     pub fn ended(&mut self, client: u128, request: u64) {
         if let Some(at) = self.find_in_flight(client, request) {
             self.in_flight.swap_remove(at);
@@ -157,7 +164,8 @@ impl Dedup {
         self.record((client, request), user_id, op, None, None);
     }
 
-    /// The same for a client's prepare, with what this replica knows of its request.
+    /// Records the commit of a client's prepare, with its login and content digest if this replica
+    /// knows them.
     pub(super) fn commit_prepare(
         &mut self,
         header: &PrepareHeader,
@@ -217,6 +225,7 @@ impl Dedup {
         }
     }
 
+    /// Evicts the clients with the oldest last commit until the table can take one more.
     fn make_room(&mut self) {
         while self.entries.len() >= self.capacity {
             let oldest = self
@@ -228,14 +237,15 @@ impl Dedup {
         }
     }
 
-    /// The rows in ascending client order.
+    /// Returns the entries in ascending client order.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = (u128, Entry)> + '_ {
         self.entries
             .iter()
             .map(|(client, (entry, _))| (*client, *entry))
     }
 
-    /// Replaces the table by transferred rows, keeping the newest commits when over capacity.
+    /// Replaces the table with the entries from a state transfer. If they exceed the capacity, the
+    /// clients with the newest commits stay.
     pub fn install(&mut self, rows: impl IntoIterator<Item = (u128, Entry)>) {
         self.entries = rows
             .into_iter()

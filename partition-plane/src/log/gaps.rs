@@ -1,6 +1,8 @@
-//! Offsets that no message has, because the partition went on behind a possible loss.
+//! Finds the gaps in a partition's offsets, so that polls and statistics can skip them.
 //!
-//! On disk an empty segment begins each gap. A jump that is not written yet is a resident op.
+//! A gap is a range of offsets without messages, which an offset jump leaves after a possible loss.
+//! On disk, an empty segment begins each gap. A jump that is not flushed yet is an op in memory. A
+//! gap can also be stored as *gap batches*: placeholders that consumers never see.
 
 use std::ops::Range;
 
@@ -11,13 +13,13 @@ use crate::format::poll::{self, Start, Strategy};
 use crate::node::io::PollQuery;
 
 impl Partition {
-    /// Those that begin at or behind the oldest segment, ascending.
+    /// Returns the gaps left by jumps that begin at or after the oldest segment, ascending.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
         let unwritten = self.unwritten_ops().filter_map(Resident::skipped);
         self.segments.gaps().chain(unwritten)
     }
 
-    /// The figures without gap batches.
+    /// Returns the statistics without the gap batches.
     pub(crate) fn message_stats(&self) -> PartitionStats {
         let mut stats = self.stats;
         self.segments
@@ -27,7 +29,7 @@ impl Partition {
         stats
     }
 
-    /// Where a poll begins that may see the offsets up to `last`.
+    /// Returns where a poll starts, given that it may see the offsets up to `last`.
     pub(crate) fn poll_start(&self, query: &PollQuery, last: Option<u64>) -> Start {
         let stored = self.state.offsets.visible(query.key);
         let start = poll::resolve(query.strategy, query.count, last, stored);
@@ -35,7 +37,7 @@ impl Partition {
         else {
             return start;
         };
-        // The poll counts messages, so it begins earlier by each gap that it reaches into.
+        // A poll for the last N messages must start earlier by the length of each gap in its range.
         let filled = self.segments.gap_runs.iter().map(|run| run.offsets.clone());
         let mut gaps: Vec<_> = self.gaps().chain(filled).collect();
         gaps.sort_unstable_by_key(|gap| gap.start);
@@ -47,7 +49,7 @@ impl Partition {
         Start::Offset(first)
     }
 
-    /// Where messages go on, if `offset` is skipped; otherwise itself.
+    /// Returns the offset after the gap if `offset` lies in one, and otherwise `offset`.
     pub(crate) fn behind_gaps(&self, mut offset: u64) -> u64 {
         let resident = &self.state.resident;
         let in_memory = |offset: u64| {
@@ -65,8 +67,9 @@ impl Partition {
         offset
     }
 
-    /// Offset of the last committed message. Without one it is the last offset that was used or
-    /// skipped, since a transfer does not tell where a gap in front of all messages began.
+    /// Returns the offset of the last committed message. If there is none, it returns the last
+    /// offset that was used or skipped, because a state transfer does not say where a gap before
+    /// all messages began.
     pub(crate) fn last_committed(&self) -> Option<u64> {
         let mut unwritten = self.unwritten_ops().rev();
         let batch = unwritten.find(|entry| entry.count() > 0);
@@ -77,7 +80,7 @@ impl Partition {
             .checked_sub(1)
     }
 
-    /// The jump that the next flush has to write.
+    /// Returns the skipped offsets if the next thing to flush is a jump.
     pub(crate) fn next_jump(&self) -> Option<Range<u64>> {
         let mut unwritten = self.unwritten_ops();
         unwritten

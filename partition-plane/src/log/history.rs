@@ -1,9 +1,13 @@
-//! How the messages that a replica has stored relate to its group's log.
+//! Tracks whether the messages that a replica has stored match its group's log.
+//!
+//! They may not after an interrupted state transfer, or after the group has lost ops that this
+//! replica had applied. Elections and state transfers must then not rely on them.
 
 use crate::format::batch::BatchHeader;
 use crate::recovery::scan::BatchMark;
 
-/// What elections and installs have shown of the messages. The three facts are independent.
+/// What elections and state transfers have shown about the stored messages. The three flags are
+/// independent.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     is_incomplete: bool,
@@ -19,27 +23,30 @@ impl History {
         }
     }
 
-    /// An install was cut short, so the messages are only a part of some state.
+    /// Whether the install of a state transfer was interrupted, so that only some messages are
+    /// here.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.is_incomplete
     }
 
-    /// The messages are not the group's: those that an install replaces are quarantined.
+    /// Whether the messages differ from the group's. A state transfer then quarantines the segments
+    /// that it replaces.
     pub(crate) fn is_diverged(&self) -> bool {
         self.is_diverged
     }
 
-    /// The state at op 0 was not empty: the log continues that of an older primary.
+    /// Whether the partition already had messages at op 0. That happens when the log continues that
+    /// of an older primary, which restarts its log at op 0.
     pub(crate) fn has_base(&self) -> bool {
         self.has_base
     }
 
-    /// The replica has given up its position.
+    /// Records that the replica is detached: it has given up its position in the log.
     pub(crate) fn on_detached(&mut self, is_diverged: bool) {
         self.is_diverged = is_diverged;
     }
 
-    /// The replica takes its messages for the state at op 0.
+    /// Records that the replica now treats its messages as the state at op 0.
     pub(crate) fn on_attached(&mut self) {
         self.is_diverged = false;
         self.note_base();
@@ -49,19 +56,21 @@ impl History {
         self.has_base = true;
     }
 
-    /// The messages are the group's now, by an election or a whole install.
+    /// Records that the messages are the group's, after an election or a complete state transfer.
     pub(crate) fn confirm(&mut self) {
         self.is_incomplete = false;
         self.is_diverged = false;
     }
 }
 
-/// Whether committed batches may repeat what the segments had at a start or an install.
+/// Whether committed batches may repeat batches that the segments already had after a restart or a
+/// state transfer.
 #[derive(Debug)]
 pub(crate) enum Replay {
+    /// The log has passed the end of the segments, so every batch must be new.
     Over,
-    /// With base offset and checksum of the last batches on disk: what is delivered again must be
-    /// the same.
+    /// Batches may repeat. These are the base offsets and checksums of the last batches on disk,
+    /// which a repeated batch must match.
     Against(Vec<BatchMark>),
 }
 
@@ -70,14 +79,14 @@ impl Replay {
         matches!(self, Self::Over)
     }
 
-    /// Whether a committed batch below the end of the segments may be the one that is there.
+    /// Whether a committed batch below the end of the segments may equal the stored one.
     pub(super) fn repeats(&self, batch: &BatchHeader) -> bool {
         let Self::Against(marks) = self else {
             return false;
         };
         match marks.binary_search_by_key(&batch.base_offset, |mark| mark.0) {
             Ok(at) => marks[at].1 == batch.checksum,
-            // Nothing is known of what lies before the first mark.
+            // Batches before the first recorded one cannot be compared, so they pass.
             Err(0) => marks
                 .first()
                 .is_none_or(|first| first.0 >= batch.meta().next_offset()),

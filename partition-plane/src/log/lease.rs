@@ -1,8 +1,10 @@
-//! The offsets that a replica may acknowledge before it has synced them, and the jump over them.
+//! Bounds the offsets that a replica acknowledges before it has synced them, so that the offsets of
+//! lost messages are never assigned again.
 //!
-//! A replica acknowledges no offset that lies a whole lease above what it has synced. Every
-//! committed offset is therefore within a lease of the synced end of a majority, and so of the log
-//! of whoever wins the next election. That primary jumps by a lease.
+//! The *lease* is a number of offsets. A replica acknowledges no offset that is more than one lease
+//! above its synced messages. Every committed offset is therefore within one lease of the synced
+//! end of a majority, and so of the log of any replica that wins the next election. If that new
+//! primary may have lost messages, it skips one lease of offsets (an offset jump).
 
 use std::ops::Range;
 
@@ -15,6 +17,7 @@ pub(crate) struct Lease {
     start: u64,
     /// [`JUMP_LEASE`], or less in a simulation.
     length: u64,
+    /// Whether offset jumps are enabled. All peers must understand them.
     may_jump: bool,
 }
 
@@ -33,7 +36,7 @@ impl Lease {
         }
     }
 
-    /// The segments are synced up to this offset.
+    /// Records that the segments are synced up to this offset.
     pub(crate) fn renew(&mut self, synced_next: u64) {
         self.start = synced_next;
     }
@@ -46,18 +49,21 @@ impl Lease {
         next_offset.saturating_sub(self.start) > self.length / 2
     }
 
+    /// Whether the replica may acknowledge a batch with these offsets.
     pub(super) fn covers(&self, batch: Range<u64>) -> bool {
-        // One that is larger than a lease could never go otherwise.
+        // The second condition lets a batch that is larger than a lease pass once everything before
+        // it is synced.
         batch.end <= self.start.saturating_add(self.length) || batch.start <= self.start
     }
 
-    /// What a view that may have lost ops begins with.
+    /// Returns the jump with which a view begins if it may have lost ops, unless jumps are
+    /// disabled.
     pub(super) fn jump_from(&self, next_offset: u64) -> Option<Marker> {
         let to = next_offset.saturating_add(self.length);
         self.may_jump.then_some(Marker::Jump { to })
     }
 
-    /// The offsets that a jump to `to` skips.
+    /// Returns the offsets that a jump to `to` skips.
     pub(crate) fn skipped(&self, to: u64) -> Range<u64> {
         to.saturating_sub(self.length)..to
     }

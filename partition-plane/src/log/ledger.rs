@@ -1,4 +1,8 @@
-//! What a running partition writes into its ledger files.
+//! Builds the updates of a running partition's segment manifest.
+//!
+//! The manifest is two files. The *end file* says how far the segments are written and synced, and
+//! the *table* summarises the sealed segments. With them, a start need not read the segments, and
+//! can distinguish damage from a write that never reached the disk.
 
 use std::collections::BTreeSet;
 
@@ -12,16 +16,19 @@ use crate::format::segments::Segment;
 use crate::node::context::Context;
 
 impl Partition {
-    /// Whether the end file is synced before a flush counts: without peers and without a prepare
-    /// log, nothing else tells an acknowledged `persisted` message from a torn write.
+    /// Whether a flush completes only once the end file is synced. A single node has neither peers
+    /// nor a prepare log, so nothing else distinguishes an acknowledged `persisted` message from a
+    /// torn write.
     pub(crate) fn witnesses_flushes(&self, cx: &Context) -> bool {
         !cx.is_replicated() && self.spec.options.needs_prepare_log()
     }
 
-    /// The next write of the end file. They all go through the files' queue.
+    /// Returns the next write of the end file. All such writes go through the partition's file
+    /// queue.
     pub(crate) fn write_end(&mut self, sync: bool, cx: &Context) -> DiskOp {
         let ledger = &mut self.ledger;
-        // The same slot again, so that a power cut cannot tear both.
+        // The file has two slots, chosen by the sequence number. While one is unsynced, overwrite
+        // that same slot, so that a power cut cannot tear both.
         ledger.sequence += if ledger.is_end_unsynced { 2 } else { 1 };
         ledger.written = ledger.written.max(self.segments.next_offset());
         ledger.is_end_unsynced = cx.is_replicated() && !sync;
@@ -42,7 +49,7 @@ impl Partition {
         self.table_of(|_| true)
     }
 
-    /// The table with only some of the sealed segments.
+    /// Returns the table with only the sealed segments whose start offset `is_listed` accepts.
     pub(crate) fn table_of(&self, is_listed: impl Fn(u64) -> bool) -> Table {
         let sealed = self.segments.iter().take(self.segments.count() - 1);
         let sealed = sealed.filter(|segment| {
@@ -59,7 +66,7 @@ impl Partition {
         }
     }
 
-    /// The table without its segments.
+    /// Returns the table without segment summaries: gap batches, damaged segments and offset files.
     pub(crate) fn table_notes(&self) -> Table {
         let keys = Vec::from_iter(self.ledger.offset_files.iter().copied());
         // One segment without gap batches needs no table.
@@ -73,16 +80,18 @@ impl Partition {
         }
     }
 
-    /// The steps after which a start reads one segment anew, until the next background sync.
+    /// Returns the disk operations that remove one segment from the manifest. A start then reads
+    /// that segment in full, until the next background sync lists it again.
     pub(crate) fn unlist(&mut self, start: u64, cx: &Context) -> [DiskOp; 3] {
         let synced = self.ledger.synced.clone();
         let table = self.table_of(|other| other != start && other < synced.start);
         let bytes = table.encode(self.spec.created_revision);
-        // No table has this fingerprint: the write may or may not succeed.
+        // The write may or may not succeed, so record a fingerprint that matches no table.
         self.ledger.table = u64::MAX;
         if synced.start == start {
             self.ledger.synced = Segment::empty(start);
         }
+        // The end file is written twice, to replace both of its slots.
         let steps = [
             paths::replace(self.paths.file(ledger::TABLE_NAME), bytes),
             self.write_end(true, cx),
@@ -92,8 +101,8 @@ impl Partition {
         steps
     }
 
-    /// Forgets what is known of the files, except for damage in the segments that `stay`. The
-    /// returned steps have to come before any that removes a segment.
+    /// Resets the manifest and the known damage, except for damage in the segments that `stay`. The
+    /// returned operations must run before any that removes a segment.
     pub(crate) fn reset_ledger(&mut self, stay: impl Fn(u64) -> bool) -> [DiskOp; 2] {
         self.ledger.reset();
         self.faults.retain(stay);
@@ -101,7 +110,8 @@ impl Partition {
         ledger::reset(&self.paths)
     }
 
-    /// The consumer offsets that may have a file. The caller removes or replaces all those files.
+    /// Returns the consumer offsets that may have a file. The caller must remove or replace all
+    /// those files.
     pub(crate) fn take_offset_files(&mut self) -> BTreeSet<ConsumerKey> {
         let mut keys = std::mem::take(&mut self.ledger.offset_files);
         keys.extend(self.state.offsets.keys());
@@ -109,8 +119,9 @@ impl Partition {
         keys
     }
 
-    /// Offset of the last message that a poll may return. Without peers a message is visible only
-    /// once it is written: after a kill its offset would go to another one.
+    /// Returns the offset of the last message that a poll may return. On a single node a message is
+    /// visible only once it is written, because after a kill its offset would go to another
+    /// message.
     pub(crate) fn last_visible(&self, cx: &Context) -> Option<u64> {
         match cx.is_replicated() {
             true => self.last_committed(),

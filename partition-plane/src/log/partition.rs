@@ -1,5 +1,5 @@
-//! What every machine of a group works on: the consensus core, the meaning of its log, and the
-//! index of the segments.
+//! [`Partition`]: the state that all state machines of a group share. It consists of the consensus
+//! core, the state that results from its log, and the index of the segment files.
 
 use biplane_state_transfer::SegmentPrefix;
 use biplane_vsr as vsr;
@@ -27,15 +27,19 @@ const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 pub(crate) struct Partition {
     pub(crate) spec: GroupSpec,
     pub(crate) key: PartitionKey,
+    /// The names of the partition's files.
     pub(crate) paths: Paths,
+    /// The partition's disk queues.
     pub(crate) queues: Queues,
     pub(crate) replica: vsr::Replica,
     pub(crate) state: LogState,
     pub(crate) segments: Segments,
     pub(crate) stats: PartitionStats,
+    /// The state of the segment manifest.
     pub(crate) ledger: Ledger,
+    /// Known and suspected damage in the partition's files.
     pub(crate) faults: Faults,
-    /// The digest of the last segment as it was verified, which a transfer can continue.
+    /// The digest of the last segment as it was verified. A state transfer can continue from it.
     pub(crate) prefix: Option<Box<SegmentPrefix>>,
 }
 
@@ -60,13 +64,14 @@ impl Partition {
             single_in_flight: false,
             limits: vsr::Limits {
                 prepare_queue: depth,
-                // Clients have few places in it, and each consumer has one auto-commit at most.
+                // Admission already limits the client writes in this queue, and each consumer has
+                // at most one auto-commit in it.
                 request_queue: u16::MAX,
                 view_probe_attempts_max: cx.view_probe_attempts_max,
                 ..vsr::Limits::default()
             },
             timers: cx.timers,
-            // It marks the answers to this start's probes. Other replicas draw their own.
+            // It marks the answers to this start's probes. Other kinds of replica pick their own.
             incarnation: match is_member && state.is_persisted() {
                 true => u128::from(seed) << 1 | 1,
                 false => 0,
@@ -104,18 +109,21 @@ impl Partition {
         (self.id(), self.spec.created_revision)
     }
 
-    /// A number below `range` that differs between groups, so that they do not all act at once.
+    /// Returns a number below `range` that differs between groups, so that they do not all act at
+    /// once.
     pub(crate) fn jitter(&self, range: u64) -> u64 {
         (self.id().0.wrapping_mul(SPREAD) >> 32) % range
     }
 
-    /// Hands the replica an input. Its outputs wait in the scratch space for the group.
+    /// Passes an input to the replica. Its outputs stay in `cx.scratch` until the group handles
+    /// them.
     pub(crate) fn step(&mut self, input: vsr::Input, cx: &mut Context) {
         self.replica
             .step(input, &mut self.state, &mut cx.scratch.vsr);
     }
 
-    /// Hands a request to the replica. The error is the status that it is rejected with.
+    /// Passes a request to the replica and records it as in flight. The error is the status that
+    /// rejects it.
     pub(crate) fn propose(
         &mut self,
         token: u64,
@@ -136,7 +144,7 @@ impl Partition {
         Ok(())
     }
 
-    /// The same, without counting the request as in flight.
+    /// Passes a request to the replica without recording it as in flight.
     pub(crate) fn admit(
         &mut self,
         token: u64,
@@ -149,13 +157,14 @@ impl Partition {
             .admit(request, token, stamp, &mut self.state, out)
     }
 
-    /// Advances `commit_min` to `op`, whose state was installed.
+    /// Advances `commit_min` to `op`, after a state transfer has installed the state as of that op.
     pub(crate) fn skip_to(&mut self, op: Op, checksum: Option<Checksum>, cx: &mut Context) {
         let (commit_max, out) = (self.replica.commit_max(), &mut cx.scratch.vsr);
         self.replica
             .install_floor(op, checksum, commit_max, &mut self.state, out);
     }
 
+    /// Passes a prepare from repair or a state transfer to the replica.
     pub(crate) fn ingest(&mut self, prepare: Message, cx: &mut Context) -> vsr::Ingest {
         self.replica
             .ingest_repaired(prepare, &mut self.state, &mut cx.scratch.vsr)
@@ -172,8 +181,9 @@ impl Partition {
         applied == self.replica.commit_max() && applied == self.replica.op_head()
     }
 
-    /// Whether this is a backup that lacks nothing, so that only its primary can move it on. Under
-    /// light load a backup holds its last prepare until the next frame says that it is committed.
+    /// Whether this is a backup that lacks nothing and only waits for its primary. Under light
+    /// load, a backup's last prepare stays unapplied until the next frame says that it is
+    /// committed.
     pub(crate) fn only_awaits_commit(&self) -> bool {
         let replica = &self.replica;
         !replica.leads()
@@ -189,19 +199,19 @@ impl Partition {
         entry.is_some_and(|entry| entry.op == op && entry.next_offset > self.segments.next_offset())
     }
 
-    /// The applied ops from the first one whose offsets the segments lack.
+    /// Returns the applied ops, starting at the first one whose offsets the segments lack.
     pub(crate) fn unwritten_ops(&self) -> impl DoubleEndedIterator<Item = &Resident> + Clone {
         self.state.resident.range(self.resident_on_disk()..)
     }
 
-    /// The committed batches that continue the segments.
+    /// Returns the committed batches that are not flushed yet, up to the next offset jump.
     pub(crate) fn unwritten(&self) -> impl Iterator<Item = &Resident> + Clone {
         let rest = self.unwritten_ops();
         let rest = rest.take_while(|entry| entry.skipped().is_none());
         rest.filter(|entry| entry.count() > 0)
     }
 
-    /// Where the first of those go.
+    /// Decides into which segments these unflushed batches go.
     pub(crate) fn plan_flush<'a>(
         &self,
         batches: impl Iterator<Item = &'a Resident> + Clone,
@@ -215,7 +225,7 @@ impl Partition {
             .plan_with_rolls(batches.map(Resident::meta).collect(), &rolls)
     }
 
-    /// Last offsets of the sealed segments, as they will be once all that is committed is written.
+    /// Returns the last offset of each sealed segment, as it will be after all pending flushes.
     pub(crate) fn sealed_ends(&self) -> Vec<u64> {
         let planned = self.plan_flush(self.unwritten()).parts;
         let created = planned
@@ -229,13 +239,14 @@ impl Partition {
             .collect()
     }
 
-    /// How many segments there will be then.
+    /// Returns the number of segments that there will be after all pending flushes.
     pub(crate) fn segments_count(&self) -> usize {
         let planned = self.plan_flush(self.unwritten()).parts;
         self.segments.count() + planned.iter().filter(|part| part.creates).count()
     }
 
-    /// Tells the messages of the segments from those at any other time: timestamps only rise.
+    /// Returns a hash that identifies the current content of the segments. It does not repeat after
+    /// a purge, because timestamps only increase.
     pub(crate) fn messages_identity(&self) -> u64 {
         let fields = [
             self.spec.created_revision,
@@ -245,12 +256,12 @@ impl Partition {
         biplane_wire::xxh3(fields.map(u64::to_le_bytes).as_flattened())
     }
 
-    /// Segments with messages.
+    /// Returns the segments that are not empty.
     pub(crate) fn stored_segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
         self.segments.iter().filter(|segment| segment.size > 0)
     }
 
-    /// That digest, while the last segment has not changed.
+    /// Returns `prefix` if the last segment has not changed since it was verified.
     pub(crate) fn current_prefix(&self) -> Option<&SegmentPrefix> {
         let digest = self.stored_segments().next_back()?.digest;
         self.prefix
@@ -258,10 +269,11 @@ impl Partition {
             .filter(|it| Some(it.digest()) == digest)
     }
 
-    /// How many of the operations in memory have their messages in the segments.
+    /// Returns how many of the ops in memory have their messages in the segments.
     pub(crate) fn resident_on_disk(&self) -> usize {
         let (resident, on_disk) = (&self.state.resident, self.segments.next_offset());
-        // From the end: a flush mostly leaves none, and a search would miss the CPU's cache.
+        // Try the last two ops first. A flush usually leaves none unwritten, and a binary search
+        // would miss the CPU cache.
         match resident
             .iter()
             .rev()
@@ -273,7 +285,7 @@ impl Partition {
         }
     }
 
-    /// Drops the oldest operation from memory, if the segments have its messages.
+    /// Drops the oldest op from memory, if the segments have its messages.
     pub(crate) fn evict_oldest(&mut self, cx: &mut Context) -> Option<Op> {
         if self.state.resident.front()?.next_offset > self.segments.next_offset() {
             return None;
@@ -289,7 +301,8 @@ impl Partition {
         cx.resident_total -= std::mem::take(&mut self.state.resident_bytes);
     }
 
-    /// The source of a state transfer: the primary or, for the primary, the next connected peer.
+    /// Returns the source for a state transfer: the primary or, on the primary, the next connected
+    /// peer.
     pub(crate) fn transfer_source(&self, cx: &Context) -> ReplicaId {
         let (primary, count) = (self.replica.primary(), cx.identity.replica_count);
         if primary != cx.identity.replica {
@@ -301,7 +314,7 @@ impl Partition {
             .unwrap_or(primary)
     }
 
-    /// Whether the state has to be replaced by the primary's before any op applies to it.
+    /// Whether the state must be replaced by the primary's before any op can be applied.
     pub(crate) fn needs_state(&self) -> bool {
         self.replica.is_partial() || self.replica.is_detached()
     }
@@ -315,7 +328,8 @@ impl Partition {
         });
     }
 
-    /// What holds between any two steps, given whether an install is replacing the segments.
+    /// Asserts the invariants between two steps. `is_installing` says that a state transfer is
+    /// replacing the segments.
     pub(crate) fn check_invariants(&self, is_installing: bool) {
         self.replica.check_invariants();
         let state = &self.state;

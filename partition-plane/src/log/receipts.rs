@@ -1,9 +1,10 @@
-//! What a replica knows of the sends of 0.12 sessions and of idempotent producers (chapter 12
+//! Exactly-once sends for sessions of client protocol 0.12 and for idempotent producers (chapter 12
 //! section 12).
 //!
-//! The deduplication window proves that a request was executed, never that it was not. A receipt
-//! does: it is of a batch that this replica appended, and the replica has applied every op since.
-//! Nothing here is transferred, and only a stop [saves](saved) it.
+//! The deduplication table can prove that a request was executed, but never that it was not,
+//! because it evicts clients. A *receipt* can: it records the last batch that this replica applied
+//! for a session, and the replica has applied every op since. Receipts are not part of a state
+//! transfer, and only a graceful stop [saves](saved) them.
 
 mod saved;
 
@@ -21,10 +22,11 @@ use super::dedup::{Dedup, Verdict};
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::status;
 
-/// The latest batches of a producer whose repeats are recognised. Kafka's has as many in flight.
+/// The number of a producer's latest batches whose retries are recognised. A Kafka producer has at
+/// most this many in flight.
 const BATCHES_MAX: usize = 5;
 
-/// Where a batch went.
+/// The op and the first offset of a stored batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) op: Op,
@@ -34,14 +36,17 @@ pub(crate) struct Place {
 /// A stored batch that a request repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Original {
+    /// The request is a retry of this batch.
     Certain(Place),
-    /// Its message ids differ, so only its messages can tell.
+    /// The message ids differ, so only a comparison of the messages can decide.
     Possible(Place),
 }
 
-/// The earlier copy, `None` to go on with the request, or the status that refuses it.
+/// The result of a duplicate check: the earlier copy, `None` to go on with the request, or the
+/// status that refuses it.
 pub(crate) type Judgement = Result<Option<Original>, u32>;
 
+/// The last send of a session that this replica has applied, and the tick at which it did.
 #[derive(Debug)]
 struct Receipt {
     request: u64,
@@ -49,7 +54,7 @@ struct Receipt {
     tick: u64,
 }
 
-/// Tells a batch from another that its producer sent with the same sequence.
+/// Distinguishes a batch from another one that its producer sent with the same sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Content {
     count: u32,
@@ -70,15 +75,16 @@ impl Content {
 struct StoredBatch {
     sequence: u32,
     content: Content,
-    /// As it is stored. The file of an older build does not say.
+    /// The stored size. It is unknown if the row came from a file of an older build.
     bytes: Option<NonZeroU32>,
     place: Place,
 }
 
 impl StoredBatch {
-    /// Judges a batch of the same epoch and sequence, which would be stored in so many `bytes`.
+    /// Compares this batch with a new one of the same epoch and sequence number, whose stored size
+    /// would be `bytes`.
     fn judge(&self, content: Content, bytes: usize) -> Judgement {
-        // So a small request causes no large read.
+        // Comparing the sizes first keeps a small request from causing a large read.
         let has_same_size = self.bytes.is_none_or(|own| own.get() as usize == bytes);
         if content == self.content {
             Ok(Some(Original::Certain(self.place)))
@@ -93,21 +99,21 @@ impl StoredBatch {
 #[derive(Debug)]
 struct ProducerRow {
     producer: Producer,
-    /// The batch with sequence 0 of its epoch.
+    /// The batch with sequence number 0 in the producer's epoch.
     first: Option<Content>,
-    /// The latest batches of its epoch, oldest first.
+    /// The latest batches of that epoch, oldest first.
     recent: Vec<StoredBatch>,
     tick: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
-    /// Of each table.
+    /// The maximum number of rows in each of the two tables.
     capacity: usize,
     sessions: BTreeMap<ClientId, Receipt>,
-    /// By producer id and user.
+    /// The producers, by producer id and user.
     producers: BTreeMap<(u64, u32), ProducerRow>,
-    /// The first tick since which no send is forgotten.
+    /// No send that was applied at or after this tick has been forgotten.
     horizon: u64,
 }
 
@@ -119,19 +125,19 @@ impl Receipts {
         }
     }
 
-    /// The replica has the result of ops that it did not apply.
+    /// Drops everything, because the replica has received the result of ops without applying them.
     pub(crate) fn forget(&mut self, now: u64) {
         self.sessions.clear();
         self.producers.clear();
         self.horizon = now + 1;
     }
 
-    /// A purge has taken the batches that the rows name.
+    /// Drops the producers, because a purge has removed the batches that their rows refer to.
     pub(crate) fn forget_producers(&mut self) {
         self.producers.clear();
     }
 
-    /// The replica has appended this batch.
+    /// Records a batch that the replica has applied, if it came from a 0.12 session.
     pub(super) fn note(&mut self, header: &PrepareHeader, batch: &[u8], place: Place, tick: u64) {
         let (client, request) = (header.client(), header.request().0);
         if !v12::is_key(client) {
@@ -186,7 +192,8 @@ impl Receipts {
         self.producers.insert(key, row);
     }
 
-    /// Judges the write of a 0.12 session by its number. What the window knows is left to it.
+    /// Checks the write of a 0.12 session by its request number. If the deduplication table knows
+    /// that number, this returns `Ok(None)` and leaves the answer to the table.
     pub(crate) fn judge(
         &self,
         header: &RoutedRequestHeader,
@@ -210,14 +217,16 @@ impl Receipts {
             _ if is_known => Ok(None),
             _ if highest > Some(request) => Err(REQUEST_TOO_OLD),
             _ if !is_send || has_seen_all || mutated!(HorizonIgnored) => Ok(None),
+            // Without a receipt, the send is provably new only if it was created after the last
+            // time that this replica forgot a send.
             None => Err(LIFECYCLE_BUSY),
             Some(tick) if tick < self.horizon => Err(status::BEFORE_HORIZON),
             Some(_) => Ok(None),
         }
     }
 
-    /// Judges a new request by its producer, of which no other batch is in flight. Encryption
-    /// would add `growth` bytes to it.
+    /// Checks a new request by its producer's epoch and sequence number. No other batch of that
+    /// producer may be in flight. Encryption would add `growth` bytes to the batch.
     pub(crate) fn judge_producer(
         &mut self,
         user: u32,
@@ -230,7 +239,8 @@ impl Receipts {
             if mutated!(UnknownProducerAccepted) && producer.sequence == 0 {
                 return Ok(None);
             }
-            // Even a first batch may be a forgotten one. The client knows, and raises the epoch.
+            // Even a batch with sequence 0 may be the retry of one that was forgotten. The client
+            // knows whether it is, and raises the epoch.
             self.put(
                 user,
                 ProducerRow {
@@ -273,7 +283,7 @@ impl Receipts {
     }
 }
 
-/// Takes the oldest row out of a full table that lacks `key`.
+/// Evicts and returns the oldest row if the table is full and lacks `key`.
 fn make_room<K: Ord + Copy, R>(
     rows: &mut BTreeMap<K, R>,
     key: K,

@@ -1,5 +1,5 @@
-//! One applied operation that is still in memory: what flushes, the tail of polls and repair
-//! share.
+//! An applied op that is still in memory. Flushes, polls of recent messages and journal repair all
+//! use this one copy of the prepare.
 
 use std::ops::Range;
 
@@ -9,8 +9,9 @@ use crate::format::poll::BatchSource;
 use crate::format::poll_reply::BodyPart;
 use crate::format::segments::BatchMeta;
 
-/// An applied prepare. A jump has the offsets that it skips. For other operations without messages
-/// both are the partition's next one, so that the offsets of a run of entries never decrease.
+/// An applied prepare and its range of offsets. For an offset jump, the range is the skipped
+/// offsets. For any other op without messages, both ends are the partition's next offset, so that a
+/// sequence of entries can be searched by offset.
 #[derive(Debug, Clone)]
 pub(crate) struct Resident {
     /// Its op.
@@ -21,14 +22,14 @@ pub(crate) struct Resident {
     pub(crate) next_offset: u64,
     /// Timestamp of the prepare, in microseconds.
     pub(crate) timestamp: u64,
-    /// It follows a roll marker.
+    /// Whether it follows a roll marker, and so starts a new segment.
     pub(crate) begins_segment: bool,
     /// The prepare.
     pub(crate) message: Message,
 }
 
 impl Resident {
-    /// Messages in it.
+    /// The number of its messages.
     pub(crate) fn count(&self) -> u64 {
         match self.skipped() {
             Some(_) => 0,
@@ -36,7 +37,7 @@ impl Resident {
         }
     }
 
-    /// The offsets that it skips, if it is a jump.
+    /// Returns the offsets that it skips, if it is a jump.
     pub(crate) fn skipped(&self) -> Option<Range<u64>> {
         let is_batch =
             || self.message.header::<PrepareHeader>().operation() == Operation::SendMessages;
@@ -44,7 +45,7 @@ impl Resident {
             .then_some(self.base_offset..self.next_offset)
     }
 
-    /// The batch it holds.
+    /// Describes its batch.
     pub(crate) fn meta(&self) -> BatchMeta {
         BatchMeta {
             base_offset: self.base_offset,

@@ -1,9 +1,10 @@
-//! What a group's log means: which offset is assigned or expected next, which messages are
-//! visible, which committed operations are still in memory (chapter 06 sections 3, 5, 6).
+//! The state that results from a partition's log: the next offset, the visible messages, the
+//! consumer offsets, and the applied ops that are still in memory (chapter 06 sections 3, 5, 6).
 //!
-//! This is the side of a group that vsr asks while it orders prepares: stamping on the primary,
-//! the checks of a backup, rewinding when a suffix is dropped. Every rule that moves the next
-//! offset is the same function on every replica, or a backup could never acknowledge again.
+//! [`LogState`] implements the callbacks of the consensus core: it assigns offsets on the primary,
+//! checks them on a backup, and rewinds them when the log is truncated. All replicas compute the
+//! next offset with the same function. A backup that computed another one would refuse every later
+//! batch.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -27,61 +28,62 @@ use crate::log::receipts::Receipts;
 use crate::log::resident::{MessageSource, Resident};
 use crate::log::unapplied::Unapplied;
 
-/// Counters of one group's log, and its committed operations in memory.
+/// The offsets of one partition's log, and its applied ops in memory.
 #[derive(Debug)]
 pub(crate) struct LogState {
-    /// Offset the next message gets, uncommitted ones included: where the log's last batch or
-    /// purge marker leaves it.
+    /// The offset that the next message gets. It counts uncommitted batches, jumps and purges too.
     pub(crate) next_offset: u64,
     /// Operations above the applied one that move the next offset.
     pub(crate) unapplied: Unapplied,
     /// Offset after the last committed message; 0 while the partition is empty.
     pub(crate) committed_next: u64,
-    /// Messages below this were removed with their segments; those still in memory are for
-    /// repair alone.
+    /// Retention has deleted the messages below this offset. Any that are still in memory serve
+    /// only journal repair.
     pub(crate) retained_from: u64,
     pub(crate) drops: Drops,
-    /// The state includes the ops up to here, by a purge or an install, before they are applied.
+    /// A purge or a state transfer has already produced the state as of this op, so applying the
+    /// ops up to it changes no messages or consumer offsets.
     pub(crate) void_through: Op,
-    /// Metadata has committed a purge that the log has not brought yet.
+    /// Whether metadata has committed a purge that this log has not reached yet.
     pub(crate) owes_purge: bool,
     pub(crate) keeping: Keeping,
     pub(crate) history: History,
     pub(crate) replay: Replay,
     pub(crate) acks: Acks,
     pub(crate) lease: Lease,
-    /// A live batch was refused because its offset is not the one expected here.
+    /// Set when a batch was refused because its base offset is not the one that this replica
+    /// expects.
     pub(crate) refused_stamp: Option<StampRefusal>,
     /// Applied operations that are kept in memory, ascending.
     pub(crate) resident: VecDeque<Resident>,
-    /// Their bytes.
+    /// The total size of `resident`.
     pub(crate) resident_bytes: usize,
     /// Requests committed before, and those in flight.
     pub(crate) dedup: Dedup,
     pub(crate) receipts: Receipts,
     /// Consumer offsets.
     pub(crate) offsets: ConsumerOffsets,
-    /// Their changes above the checkpoint, ascending.
+    /// The changes of consumer offsets after the checkpoint, ascending by op.
     pub(crate) offset_changes: VecDeque<OffsetChange>,
 }
 
 /// Where a replica keeps the ops that it has acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keeping {
-    /// It has no peers, and its files are all that a restart needs.
+    /// The replica has no peers. A restart needs only its segment and offset files.
     Alone,
-    /// In memory. It restarts at a checkpoint.
+    /// The log is in memory. The replica restarts from a checkpoint.
     Memory,
-    /// Acknowledging an op promises that it is on disk.
+    /// The log is on disk, and the replica acknowledges an op only once it is synced there.
     PrepareLog,
 }
 
-/// The offsets of drop markers since the last start, purge or install.
+/// The offsets named by drop markers since the last start, purge or state transfer.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Drops {
-    /// The highest that was applied, as far as no consumer offset held it.
+    /// The highest applied offset, lowered to the first message that a consumer had not read.
     pub(crate) applied: u64,
-    /// That of one which this primary has under way, or 0.
+    /// The offset of the marker that this primary has in flight, or 0.
     pub(crate) proposed: u64,
 }
 
@@ -91,7 +93,7 @@ impl Drops {
     }
 }
 
-/// A consumer offset as an op left it.
+/// The value of a consumer offset after an op. `None` means deleted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OffsetChange {
     pub(crate) op: Op,
@@ -111,7 +113,7 @@ pub(crate) struct StampRefusal {
 }
 
 impl LogState {
-    /// The state of an empty partition.
+    /// Returns the state of an empty partition.
     pub(crate) fn new(dedup_clients_max: usize, consumer_offsets_max: usize) -> Self {
         Self {
             next_offset: 0,
@@ -144,7 +146,8 @@ impl LogState {
         self.keeping == Keeping::PrepareLog
     }
 
-    /// Starts over at `next`, after a purge or an install that covers the ops through `op`.
+    /// Restarts the offsets at `next`, after a purge or a state transfer that covers the ops up to
+    /// `op`.
     pub(crate) fn reset(&mut self, next: u64, op: Op) {
         (self.committed_next, self.void_through) = (next, op);
         (self.retained_from, self.refused_stamp) = (0, None);
@@ -154,18 +157,20 @@ impl LogState {
         self.follow_log();
     }
 
-    /// Whether the log continues messages that are not here. Such a primary could confirm nothing,
-    /// and the offsets it assigned might contradict the one peer that has them.
+    /// Whether the log continues after messages that this replica does not have. As a primary it
+    /// could confirm nothing, and its offsets might contradict the one peer that has those
+    /// messages.
     pub(crate) fn lacks_messages(&self) -> bool {
         self.unapplied.begins_beyond(self.committed_next)
     }
 
-    /// Whether half of the lease is used, so that only a sync keeps acknowledgements going.
+    /// Whether half of the offset lease is used. A sync must start then, or acknowledgements will
+    /// stop.
     pub(crate) fn is_lease_short(&self) -> bool {
         self.is_in_memory() && self.lease.is_half_used(self.next_offset)
     }
 
-    /// Notes a marker that moves the next offset.
+    /// Records the op if it is a marker that moves the next offset: a purge or a jump.
     pub(crate) fn note_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
         match Marker::of(header, body) {
             Some(Marker::Purge { .. }) => self.unapplied.purge(header.op()),
@@ -184,13 +189,14 @@ impl LogState {
         });
     }
 
-    /// The checks of admission that are made again when a request leaves the queue: a purge or a
-    /// commit may have come between.
+    /// Runs the admission checks on consumer offsets. They run again when a request leaves the
+    /// replica's queue, because a purge or a commit may have happened meanwhile.
     pub(crate) fn recheck(&self, header: &RoutedRequestHeader, body: &[u8]) -> Result<(), u32> {
         let Some(request) = OffsetRequest::of(header.operation(), body)? else {
             return Ok(());
         };
         let Some(offset) = request.offset else {
+            // Markers are encoded as deletes of keys that never exist.
             if let Some(Marker::Purge { .. } | Marker::Drop { .. } | Marker::Roll) =
                 Marker::of_request(header, body)
             {
@@ -213,24 +219,25 @@ impl LogState {
         self.committed_next.checked_sub(1)
     }
 
-    /// The offsets of the committed messages in memory that a poll may return. Usually the tail
-    /// of the log; while a restarted replica applies again what its segments have, a window in
-    /// the middle.
+    /// Returns the offsets of the committed messages in memory that a poll may return. They are
+    /// usually the end of the partition. While a restarted replica replays ops that its segments
+    /// already have, they are a range in the middle.
     pub(crate) fn resident_offsets(&self) -> Range<u64> {
         let first = self.resident.front().map_or(0, |entry| entry.base_offset);
         let next = self.resident.back().map_or(0, |entry| entry.next_offset);
         first.max(self.retained_from)..next
     }
 
-    /// Nothing in memory is read or flushed from there any more; a batch at `offset` follows.
+    /// Empties the offset ranges of all ops in memory, so that polls and flushes ignore them. The
+    /// next batch starts at `offset`.
     pub(crate) fn leave_to_disk(&mut self, offset: u64) {
         for entry in &mut self.resident {
             (entry.base_offset, entry.next_offset) = (offset, offset);
         }
     }
 
-    /// Whether the first batch of at least this broker time is in memory, if it exists at all:
-    /// something older is in memory as well, and nothing newer is missing.
+    /// Whether a search for the first batch at or after `timestamp` can be answered from memory.
+    /// That needs an older op in memory, and no newer batch that is only on disk.
     pub(crate) fn is_time_resident(&self, timestamp: u64) -> bool {
         let (Some(oldest), Some(newest)) = (self.resident.front(), self.resident.back()) else {
             return false;
@@ -239,7 +246,7 @@ impl LogState {
         oldest.timestamp < timestamp && oldest.base_offset >= self.retained_from && reaches
     }
 
-    /// The batches in memory that a poll may return, from entry `index` on.
+    /// Returns the batches in memory that a poll may return, from entry `index` on.
     fn readable_from(&self, index: usize) -> impl Iterator<Item = &Resident> {
         let retained = |entry: &Resident| entry.next_offset <= self.retained_from;
         let first = self.resident.partition_point(retained).max(index);
@@ -248,7 +255,7 @@ impl LogState {
             .filter(|entry| entry.count() > 0)
     }
 
-    /// The batches in memory that a poll from `start` finds.
+    /// Returns the batches in memory for a poll from `start`.
     pub(crate) fn batches_from(&self, start: Start) -> impl Iterator<Item = &Resident> {
         let first = match start {
             Start::Nothing => self.resident.len(),
@@ -262,7 +269,7 @@ impl LogState {
         self.readable_from(first)
     }
 
-    /// Offers every batch in memory from where the selection looks.
+    /// Adds batches from memory to a poll's selection until it is complete.
     pub(crate) fn select(&self, selection: &mut Selection) {
         for entry in self.batches_from(selection.looking_for()) {
             let source = MessageSource(&entry.message);
@@ -272,6 +279,8 @@ impl LogState {
         }
     }
 
+    /// Validates a batch before it enters the log. A batch that the primary has just sent must also
+    /// continue this replica's offsets.
     fn accept_batch(
         &mut self,
         header: &PrepareHeader,
@@ -289,7 +298,8 @@ impl LogState {
             return Err("the offsets of the batch overflow");
         };
         let op = header.op();
-        // Below a repaired batch the next offset says nothing. Applying checks the offsets.
+        // A repaired or restored batch, or one below such a batch, may lie next to a gap in the
+        // log. So `next_offset` cannot check it; its offsets are checked when it is applied.
         if source != vsr::Source::Live || self.unapplied.has_above(op) {
             if op > self.void_through {
                 self.unapplied.batch(op, stamped.base_offset, next);
@@ -311,13 +321,13 @@ impl LogState {
         Ok(())
     }
 
-    /// Whether a purge stands among the unapplied ops, perhaps in a hole.
+    /// Whether the unapplied ops include a purge, possibly in a gap of the log.
     pub(crate) fn starts_over(&self) -> bool {
         self.unapplied.has_purge() || self.owes_purge && self.unapplied.starts_over()
     }
 
-    /// The next offset is where the log leaves it. What is committed here is never below it,
-    /// unless a purge stands in between.
+    /// Recomputes `next_offset` from the last unapplied op. It is never below `committed_next`,
+    /// unless a purge lies in between.
     pub(crate) fn follow_log(&mut self) {
         self.next_offset = match self.unapplied.last_next() {
             Some(next) if self.starts_over() => next,
@@ -326,7 +336,7 @@ impl LogState {
         };
     }
 
-    /// Operations up to `op` are applied, or their effect is here.
+    /// Forgets the unapplied ops up to `op`, because the state now includes them.
     pub(crate) fn forget_through(&mut self, op: Op) {
         if self.unapplied.forget_through(op) {
             self.follow_log();
@@ -336,8 +346,8 @@ impl LogState {
 
 impl vsr::Plane for LogState {
     fn durability(&self, _prepare: &PrepareHeader) -> vsr::Durability {
-        // With a prepare log every operation goes through it: an acknowledgement covers the
-        // history below the op as well.
+        // If there is a prepare log, all ops go through it, even those with a weaker policy. An
+        // acknowledgement also covers all earlier ops.
         if self.is_persisted() {
             vsr::Durability::Disk
         } else {
@@ -407,6 +417,8 @@ impl vsr::Plane for LogState {
     }
 
     fn extent(&self) -> u64 {
+        // Elections compare this number, so messages that are about to be purged or are only part
+        // of a state must not count.
         match self.owes_purge || self.history.is_incomplete() {
             true => 0,
             false => self.committed_next,

@@ -1,4 +1,5 @@
-//! Figures of one partition (chapter 06 section 17) and the picture of its group.
+//! The values that the plane reports about one partition: its statistics (chapter 06 section 17),
+//! the status of its replica, and the end of its sealed segments.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -19,12 +20,13 @@ pub struct PartitionStats {
 }
 
 impl PartitionStats {
+    /// Subtracts a run of gap batches, which contain no real messages.
     pub(crate) fn leave_out(&mut self, run: &Run) {
         self.messages_count = self.messages_count.saturating_sub(run.count());
         self.size_bytes = self.size_bytes.saturating_sub(run.size());
     }
 
-    /// What the segments alone say.
+    /// Returns the statistics of the segments, without unflushed messages.
     pub(crate) fn of(segments: &Segments) -> Self {
         Self {
             messages_count: segments.messages(),
@@ -63,15 +65,15 @@ pub struct GroupStatus {
     pub purge_generation: u64,
 }
 
-/// What the end of the oldest sealed segments is, for a request to delete them (chapter 06
-/// section 15.2).
+/// The offset to which a request to delete the oldest sealed segments resolves (chapter 06 section
+/// 15.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SealedEnd {
-    /// Everything up to this offset goes.
+    /// The segments up to this offset are deleted.
     UpTo(u64),
     /// Nothing is sealed: the request is a no-op.
     Nothing,
-    /// Nothing is sealed here, but this replica lags: answer 58.
+    /// Nothing is sealed here, but this replica lags: reply `NOT_ACCEPTED`.
     Lagging,
     /// The partition is not served here.
     Unknown,

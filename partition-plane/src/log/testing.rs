@@ -1,4 +1,5 @@
-//! A partition without a group around it, for the tests of single machines.
+//! Test helpers that build a bare [`Partition`] and requests for it, so that unit tests can drive
+//! one state machine without a whole group.
 
 use biplane_journal::{DiskCompletion, DiskError, DiskErrorKind, DiskReply, DiskRequest, DiskVerb};
 use biplane_vsr as vsr;
@@ -19,7 +20,7 @@ use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::queues::Queues;
 
-/// Replica 0 of a new, empty partition, which it leads.
+/// Returns replica 0 of a new, empty partition, which it leads.
 pub(crate) fn partition(replica_count: u8) -> (Partition, Context) {
     let config = Config {
         cluster: ClusterId(1),
@@ -68,7 +69,7 @@ pub(crate) fn complete(cx: &mut Context, error: Option<DiskErrorKind>) -> Vec<Di
     cx.out.drain(..).filter_map(answer).collect()
 }
 
-/// A converted `SendMessages` of one message.
+/// Returns a converted `SendMessages` of one message.
 pub(crate) fn batch_request(number: u64) -> FrameBuffer {
     let mut batch = producer_batch(&[0], 1);
     batch[..4].copy_from_slice(&PARTITION.partition.to_le_bytes());
@@ -96,7 +97,7 @@ pub(crate) fn request(operation: Operation, number: u64, body: &[u8]) -> FrameBu
     FrameBuffer::from_parts(&header, body)
 }
 
-/// Commits one message on a node without peers; the bytes of its batch.
+/// Commits one message on a node without peers, and returns the size of its batch.
 pub(crate) fn commit_batch(part: &mut Partition, cx: &mut Context) -> u64 {
     let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
     let _ = part.replica.admit(batch_request(1), 1, 1, state, out);

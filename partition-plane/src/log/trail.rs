@@ -1,20 +1,25 @@
-//! What one replica has seen of a client's writes, beyond the numbers in its deduplication window.
+//! Tracks which request numbers a client's latest login has used.
+//!
+//! The deduplication table records numbers per client id. A client with a fixed id may start again
+//! at 1 after a new login, so a used number alone does not prove that a request is a retry.
 
 use crate::format::fingerprint::Digest;
 
-/// The numbers that a client's latest login has used. It is neither stored nor transferred.
+/// The request numbers that a client's latest login has committed, as one replica saw them. It is
+/// neither stored nor transferred.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Trail {
-    /// Numbers up to this one came by a transfer, without their content.
+    /// Numbers up to this one came by state transfer, so their content is unknown.
     pub(crate) unseen_through: u64,
-    /// `None` if the latest write did not say.
+    /// The session of that login. `None` if the latest write did not carry it.
     pub(crate) login: Option<u64>,
-    /// The login has committed a number that an earlier one had passed.
+    /// Whether the login has committed a number that an earlier login had already used or passed.
     pub(crate) counts_anew: bool,
     highest: u64,
     /// Bit `k` stands for `highest - k`.
     window: u128,
-    /// Of `highest`: the one request that a client repeats if it waits for each reply.
+    /// The digest of request `highest`. A client that waits for each reply retries only that
+    /// request.
     content: Option<Digest>,
 }
 
@@ -26,7 +31,8 @@ impl Trail {
         }
     }
 
-    /// `was_used` is what the deduplication window said of the number before this commit.
+    /// Records a commit. `was_used` says whether the deduplication table already covered the
+    /// number.
     pub(super) fn record(
         &mut self,
         number: u64,

@@ -1,16 +1,16 @@
-//! Operations of the log above the applied one that move the offset the next message gets:
-//! batches, jumps, and markers of a purge.
+//! Tracks the unapplied ops of the log that change the next offset: batches, offset jumps and purge
+//! markers.
 //!
-//! Operations may be entered out of order (repair) and leave from above (truncation) or from
-//! below (they are applied), so the next offset is never kept by adding and subtracting: it is
-//! read from the last entry that is left.
+//! Repair inserts ops out of order, truncation removes the newest, and applying removes the oldest.
+//! A counter would be hard to keep right through all that, so the next offset is always read from
+//! the last remaining entry.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use biplane_wire::Op;
 
-/// One such operation.
+/// One unapplied op and its offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Entry {
     op: Op,
@@ -28,7 +28,7 @@ enum Kind {
     Purge,
 }
 
-/// The operations, ascending.
+/// The unapplied ops that change the next offset, ascending by op.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Unapplied {
     entries: VecDeque<Entry>,
@@ -36,37 +36,37 @@ pub(crate) struct Unapplied {
 }
 
 impl Unapplied {
-    /// Whether a purge is among them.
+    /// Whether any entry is a purge.
     pub(crate) fn has_purge(&self) -> bool {
         self.purges > 0
     }
 
-    /// Whether one of them lies above `op`.
+    /// Whether any entry lies above `op`.
     pub(crate) fn has_above(&self, op: Op) -> bool {
         self.entries.back().is_some_and(|entry| entry.op > op)
     }
 
-    /// The offset after the last of them.
+    /// Returns the next offset after the last entry.
     pub(crate) fn last_next(&self) -> Option<u64> {
         self.entries.back().map(|entry| entry.next)
     }
 
-    /// The highest offset that any of them leaves, whatever purges follow it.
+    /// Returns the highest next offset of any entry, even if a purge follows it.
     pub(crate) fn highest_next(&self) -> u64 {
         self.entries.iter().map(|it| it.next).max().unwrap_or(0)
     }
 
-    /// Whether the first of them continues messages beyond `next`.
+    /// Whether the first entry starts above offset `next`, so that messages before it are missing.
     pub(crate) fn begins_beyond(&self, next: u64) -> bool {
         self.entries.front().is_some_and(|entry| entry.base > next)
     }
 
-    /// Whether there is one from which on offsets start over.
+    /// Whether the offsets restart at 0 at some entry.
     pub(crate) fn starts_over(&self) -> bool {
         self.has_purge() || self.entries.iter().any(|entry| entry.base == 0)
     }
 
-    /// Takes a batch of messages in.
+    /// Adds a batch of messages.
     pub(crate) fn batch(&mut self, op: Op, base: u64, next: u64) {
         self.insert(Entry {
             op,
@@ -76,7 +76,7 @@ impl Unapplied {
         });
     }
 
-    /// Takes a jump over these offsets in.
+    /// Adds a jump over these offsets.
     pub(crate) fn jump(&mut self, op: Op, skipped: Range<u64>) {
         self.insert(Entry {
             op,
@@ -86,14 +86,14 @@ impl Unapplied {
         });
     }
 
-    /// The offsets of the batch at `op`.
+    /// Returns the offsets of the batch at `op`.
     pub(crate) fn batch_at(&self, op: Op) -> Option<Range<u64>> {
         let at = self.entries.binary_search_by_key(&op, |entry| entry.op);
         let entry = &self.entries[at.ok()?];
         (entry.kind == Kind::Batch).then_some(entry.base..entry.next)
     }
 
-    /// Takes a marker of a purge in.
+    /// Adds a purge marker.
     pub(crate) fn purge(&mut self, op: Op) {
         self.insert(Entry {
             op,
@@ -103,7 +103,7 @@ impl Unapplied {
         });
     }
 
-    /// In the place of the one that was known for its op.
+    /// Inserts an entry in op order, replacing any entry with the same op.
     fn insert(&mut self, entry: Entry) {
         let op = entry.op;
         self.purges += usize::from(entry.kind == Kind::Purge);
@@ -120,7 +120,7 @@ impl Unapplied {
         }
     }
 
-    /// Operations up to `op` are applied. Whether anything changed.
+    /// Removes the entries up to `op`, which are applied. Returns whether there were any.
     pub(crate) fn forget_through(&mut self, op: Op) -> bool {
         let before = self.entries.len();
         while let Some(entry) = self.entries.front().filter(|entry| entry.op <= op) {
@@ -130,7 +130,7 @@ impl Unapplied {
         self.entries.len() < before
     }
 
-    /// Operations from `from` on left the log.
+    /// Removes the entries from op `from` on, which the log has dropped.
     pub(crate) fn truncate(&mut self, from: Op) {
         while let Some(entry) = self.entries.back().filter(|entry| entry.op >= from) {
             self.purges -= usize::from(entry.kind == Kind::Purge);

@@ -1,4 +1,7 @@
-//! All that a host tells the plane about its node and the cluster, as one value for each tick.
+//! [`Conditions`]: everything that the host tells the plane about its node and the cluster.
+//!
+//! It is one value that comes with every tick, so a host cannot forget a setter or leave a stale
+//! value behind.
 
 use biplane_vsr::{Delays, ReplicaSet};
 
@@ -14,47 +17,52 @@ use crate::node::pacing::DiskGrant;
 pub struct Conditions {
     /// This node's wall clock, in microseconds since the epoch.
     pub wall_micros: u64,
-    /// Who keeps the nodes in step.
+    /// Whether the plane or the host coordinates with the other nodes.
     pub coordination: Coordination,
     /// What the other replicas understand.
     pub features: Features,
     /// The disk is too full for messages, so sends are refused.
     pub is_disk_full: bool,
-    /// Bytes that messages may still take on the disk. Well before they run out, the plane stops
-    /// [holding ops](crate::RecoveryOptions::hold_ticks). With 0 on a full disk, it writes held
-    /// messages only if a later op could not be stored without them.
+    /// The free disk space for messages, in bytes. Well before it runs out, the plane stops
+    /// [deferring flushes](crate::RecoveryOptions::hold_ticks). With 0 on a full disk, it writes
+    /// deferred messages only if a later op could not be stored without them.
     pub disk_room: u64,
-    /// Partitions of the node whose files a stop can sync in time. No more than these begin to
-    /// hold ops.
+    /// The number of partitions of the node that may begin to defer flushes. It should be the
+    /// number whose files a graceful stop can sync in time.
     pub holders_max: usize,
-    /// The host takes no more writes, so those that [wait](crate::Terms::wait_ticks) are refused.
+    /// The host accepts no more writes, so those that [wait](crate::Terms::wait_ticks) are refused.
     pub is_closed: bool,
-    /// From the [`DiskRule`](crate::DiskRule) of a host that [coordinates](Coordination::ByHost).
+    /// How many bytes the plane may add to the write backlog. A host that
+    /// [coordinates](Coordination::ByHost) gets it from its [`DiskRule`](crate::DiskRule).
     pub disk_grant: DiskGrant,
     /// So few inodes are left that the first offset of a consumer is refused.
     pub lacks_inodes: bool,
-    /// Where the groups that this node leads belong. With `None` they only leave a full disk.
+    /// Which node should take over the groups that this node leads. With `None`, they move only
+    /// when this node's disk is full.
     pub lead: Option<Lead>,
-    /// The peers that are given their spread logs under [`Lead::Gather`].
+    /// The peers that may lead their share of the spread logs under [`Lead::Gather`].
     pub spread_hosts: ReplicaSet,
-    /// What the host has measured of the links. Only timers follow from it.
+    /// The delays that the host has measured on the links. They only adjust timers and the route of
+    /// prepares.
     pub delays: Delays,
-    /// The least `prepare_queue_depth` of the roster, if nodes differ in it.
+    /// The smallest `prepare_queue_depth` in the cluster, if nodes differ in it.
     pub pipeline_depth: u16,
-    /// The nodes whose primaries the host knows to work; idle groups that they lead need few
-    /// heartbeats. This node may be among them only if its peers are told so too.
+    /// The nodes that send coalesced heartbeats: the host knows that their primaries work, so their
+    /// idle groups need few heartbeats of their own. This node may be listed only if its peers are
+    /// told so too.
     pub vouching: ReplicaSet,
-    /// Ticks since the nodes that have just left `vouching` last vouched.
+    /// Ticks since the last coalesced heartbeat of the nodes that have just left `vouching`.
     pub vouching_age: u32,
-    /// Other planes of the node that scrub now: the configured rate is the node's.
+    /// The number of other planes of the node that are scrubbing. They all share the configured
+    /// rate.
     pub others_scrubbing: u64,
-    /// No log created after this revision has run here before this start, so damage that the start
-    /// found in the shared files does not concern it.
+    /// A revision such that no log created after it has run here before this start. Damage that the
+    /// start found in the shared files cannot affect those logs.
     pub past_revision: Option<u64>,
 }
 
 impl Conditions {
-    /// The conditions of a healthy node.
+    /// Returns the conditions of a healthy node.
     pub fn new(wall_micros: u64, coordination: Coordination) -> Self {
         Self {
             wall_micros,
@@ -78,24 +86,28 @@ impl Conditions {
     }
 }
 
-/// Who applies the rules that span a whole node. All nodes of a cluster must choose alike.
+/// Whether the plane or the host applies the rules that span a whole node. All nodes of a cluster
+/// must make the same choice.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum Coordination {
-    /// The plane, which is the only one of its node. It exchanges clocks and revisions with its
-    /// peers, and watches its disk.
+    /// The plane applies them, and is the only plane of its node. It exchanges clocks and revisions
+    /// with its peers, and monitors its disk.
     ByPlane {
         /// The plane has been given every creation, update and deletion of a log up to this one.
-        /// A log talks to a peer once both have reached the revision that created it.
+        /// A log exchanges frames with a peer once both nodes have reached the revision that
+        /// created it.
         topology_revision: u64,
     },
-    /// The host, which has several planes or peers of other software. It also calls
-    /// [`set_shared_revision`](crate::PartitionPlane::set_shared_revision), without which no frame
-    /// passes, and gives [`Input::TopologyConfirmed`](crate::Input::TopologyConfirmed).
+    /// The host applies them, because it has several planes or peers that run other software. It
+    /// also calls [`set_shared_revision`](crate::PartitionPlane::set_shared_revision), without
+    /// which no frame passes, and gives
+    /// [`Input::TopologyConfirmed`](crate::Input::TopologyConfirmed).
     ByHost {
         /// The time by this node's clock and [those of its peers](crate::PeerRecord::clock).
         clock: MajorityClock,
-        /// From one [`DiskRule`](crate::DiskRule) for all planes of the node.
+        /// Whether the disk keeps up, from one [`DiskRule`](crate::DiskRule) for all planes of the
+        /// node.
         disk_pace: DiskPace,
         /// The node has heard no quorum for a heartbeat timeout. Its primaries fall silent and
         /// refuse requests, so that the other nodes elect.
@@ -105,35 +117,38 @@ pub enum Coordination {
         /// The next round of the host's read index, by which retention learns that its options are
         /// current. See [`wants_round`](crate::PartitionPlane::wants_round).
         next_round: u64,
-        /// The last round whose changes the plane has been given.
+        /// The last round whose metadata changes the plane has been given.
         confirmed_round: u64,
     },
 }
 
-/// What older replicas would misread. A host turns one off only while it has such a peer.
+/// The features that older replicas would misread. A host turns one off only while it has such a
+/// peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Features {
-    /// Segments go by an op of their log. Otherwise each replica removes full ones by itself.
+    /// Retention deletes segments through a drop marker in the log. Otherwise each replica deletes
+    /// full segments on its own.
     pub retention_markers: bool,
     /// A view that may have lost messages skips their offsets. Otherwise it uses them again.
     pub jumps: bool,
     /// A prepare says which login sent its request, with a hash of the content. Otherwise replicas
     /// compute that hash themselves, which they cannot for encrypted messages.
     pub fingerprints: bool,
-    /// The peers that take the state at the first `RangeEvicted`, and serve several segments at
-    /// once; `None` for all.
+    /// The peers that start a state transfer at the first `RangeEvicted`, and serve several
+    /// segments at once; `None` for all.
     pub eager_peers: Option<ReplicaSet>,
-    /// A transfer compares segments by sums that are known without a read. Otherwise both sides
-    /// hash them, and a primary does so ahead while a peer is down.
+    /// A state transfer compares segments by the sums of their batch checksums, which need no read.
+    /// Otherwise both sides hash the segments, and a primary does that in advance while a peer is
+    /// down.
     pub segment_sums: bool,
-    /// Quiet partitions without a prepare log may [hold ops](crate::RecoveryOptions::hold_ticks) in
-    /// a log that they share. Builds up to 0.4.0 do not read it, so this is off while the node
-    /// may go back to one.
+    /// Partitions with few writes and no prepare log may [defer their
+    /// flushes](crate::RecoveryOptions::hold_ticks) through the shared tail log. Builds up to 0.4.0
+    /// do not read it, so this is off while the node may be downgraded to one.
     pub tail_log: bool,
     /// The plane records which files must exist, so that a start notices a missing or shortened
     /// one. Builds up to 0.5.0 would leave those records stale, so this is off while the node may
-    /// go back to one. A record that exists stays true after a host has turned this off again.
+    /// be downgraded to one. Existing records stay correct after a host turns this off again.
     pub file_records: bool,
 }
 

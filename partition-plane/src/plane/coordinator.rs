@@ -1,8 +1,10 @@
-//! Stands in for a coordinating host: feeds a lone plane's [`PeerRecord`]s and [`DiskRule`].
+//! Applies the node-wide rules for a host that leaves coordination to the plane. It feeds the
+//! [`PeerRecord`]s and the [`DiskRule`], as a coordinating host would.
 //!
-//! Each beat the planes send each other a barrier. Its body has the sender's clock, and a byte for
-//! each peer to which it has no link. That tells which logs may use a link, what time a majority
-//! has, whether this node's options are current, and who is down.
+//! Once per report interval, the planes send each other a *barrier* frame with their topology
+//! revision. Its body has the sender's clock, and one byte for each peer to which the sender has no
+//! link. From these, a plane learns which logs may use a link, the majority's time, whether its own
+//! topic options are current, and which nodes are down.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,8 @@ struct Peer {
     record: PeerRecord,
     /// The topology revision in the peer's last barrier, on this link or an earlier link.
     revision: u64,
-    /// The tick of the peer's last frame of any kind: a barrier may wait behind many prepares.
+    /// The tick of the peer's last frame of any kind. Barriers alone would not do, because one may
+    /// be queued behind many prepares.
     active_at: u64,
 }
 
@@ -31,7 +34,7 @@ struct Peer {
 pub(super) struct Coordinator {
     peers: BTreeMap<ReplicaId, Peer>,
     disk: DiskRule,
-    /// The tick at which the disk last answered, or had nothing to do.
+    /// The tick at which the disk last completed a request, or had none.
     disk_moved_at: u64,
     unready: Option<Unready>,
 }
@@ -55,7 +58,7 @@ impl Coordinator {
         }
     }
 
-    /// What keeps all groups of the node from being relied on.
+    /// Returns the reason, if any, for which all groups of the node are not ready.
     pub(super) fn unready(&self) -> Option<Unready> {
         self.unready
     }
@@ -64,7 +67,7 @@ impl Coordinator {
         self.disk_moved_at = now;
     }
 
-    /// A link began or ended.
+    /// Handles a link that came up or went down. The peer has to announce its revision again.
     pub(super) fn on_link(&mut self, id: ReplicaId, cx: &mut Context) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.record.reset_link();
@@ -109,21 +112,25 @@ impl Coordinator {
         cx.disk.renew_grant(self.disk.grant());
         let is_ahead = |peer: &&Peer| peer.revision > revision;
         let ahead = self.peers.values().filter(is_ahead).count();
-        // A `persisted` log acknowledges nothing ahead of its disk, so it has no arrears.
+        // A `persisted` log acknowledges only what is synced, so it has no write backlog. Only the
+        // time since the last disk completion shows that its disk hangs.
         let patience = cx.options.sync_delay_ticks + u64::from(cx.timers.heartbeat);
         self.unready = match disk_pace {
             _ if cx.now - self.disk_moved_at > patience => Some(Unready::DiskStalled),
             DiskPace::Stalled => Some(Unready::DiskStalled),
-            // The node may lack a purge or a deletion, which would take what it acknowledges now.
+            // The node may have missed a purge or a deletion, which would remove what it
+            // acknowledges now.
             _ if ahead > peers_needed => Some(Unready::Lagging),
             _ => (!has_quorum).then_some(Unready::NoQuorum),
         };
-        // Barriers keep incarnations apart on every link, so a far view is the group's own.
+        // Barriers keep incarnations apart on every link. So a frame with a much higher view is of
+        // this incarnation, and can be accepted.
         if cx.now.is_multiple_of(cx.timers.beat()) {
             cx.incarnations.confirm();
         }
         let records = || self.peers.values().map(|peer| &peer.record);
-        // A round is a tick. A quorum that was heard since then confirms it, if no peer is ahead.
+        // Each tick is a round of the read index. It is confirmed once a quorum has been heard
+        // since that tick, and no peer has a higher revision.
         let heard_since = |tick| records().filter(|record| record.heard_at() >= tick).count();
         let is_confirmed = |tick: &u64| ahead == 0 && heard_since(*tick) >= peers_needed;
         let confirmed = records().map(PeerRecord::heard_at).filter(is_confirmed);

@@ -1,4 +1,6 @@
-//! Reads for `biplane backup`: how far a partition reaches, and its batches as they are stored.
+//! The plane's methods for `biplane backup`, which copies partitions from a running cluster. They
+//! report how far a partition reaches, sync it up to there, and read its batches as they are
+//! stored.
 
 use biplane_wire::{GroupId, Op, View};
 
@@ -11,8 +13,9 @@ use crate::node::io::{Outputs, PollQuery};
 use crate::node::terms::Terms;
 
 impl PartitionPlane {
-    /// Where this replica of a partition stands, given the revision that created the partition and
-    /// its purge generation. `None` when it does not run here, or may have forgotten a view.
+    /// Returns this replica's view and, on the primary, the partition's committed content. The
+    /// partition is named by the revision that created it and by its purge generation. Returns
+    /// `None` if it does not run here, or the replica may have forgotten a view.
     pub fn standing(
         &mut self,
         group: GroupId,
@@ -30,9 +33,9 @@ impl PartitionPlane {
         standing.flatten()
     }
 
-    /// Hastens the write and the sync of a partition up to `goal`: the view, the applied op and the
-    /// end from a primary's [standing](Self::standing). The host repeats the call until it is done.
-    /// `None` when the partition does not run here.
+    /// Writes and syncs a partition without delay up to `goal`: the view, the applied op and the
+    /// end offset from a primary's [`standing`](Self::standing). The host repeats the call until it
+    /// is done. Returns `None` if the partition does not run here.
     pub fn sync_through(
         &mut self,
         group: GroupId,
@@ -57,8 +60,8 @@ impl PartitionPlane {
         self.running(group).is_some_and(Group::is_only_damaged)
     }
 
-    /// Writes and syncs all that is committed without the usual delays, for a node that goes on
-    /// running. [`Self::is_flushed`] says when it is done.
+    /// Writes and syncs all committed data without the usual delays, on a node that keeps running.
+    /// [`Self::is_flushed`] says when it is done.
     #[doc(hidden)]
     pub fn sync_all(&mut self, out: &mut Outputs) {
         self.act(out, |plane| {
@@ -70,7 +73,7 @@ impl PartitionPlane {
 
     /// Polls whole batches from offset `from` until they have `bytes_max` bytes, and changes no
     /// consumer offset. The poll is refused unless this replica leads `view` in that purge
-    /// generation, so that all reads of one view show one history.
+    /// generation, so that all reads of one view see the same messages.
     pub fn read_batches(
         &mut self,
         (token, group): (u64, GroupId),
@@ -91,7 +94,8 @@ impl PartitionPlane {
             if !is_same {
                 return plane.cx.refuse_poll(token);
             }
-            // A poll takes its limit when it starts.
+            // A poll copies this limit when it starts, so the limit can be restored right
+            // afterwards.
             let limit = std::mem::replace(&mut plane.cx.limits.poll_bytes_max, bytes_max.max(1));
             plane.visit(group, |group, cx| {
                 group.poll(token, query, &Terms::default(), cx)

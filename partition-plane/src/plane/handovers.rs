@@ -1,9 +1,10 @@
-//! Passing the lead of groups to the node that the host names.
+//! Leadership transfer: moves the primary role of groups to the node that the host names, a limited
+//! number of groups at a time.
 //!
-//! Only a group's primary acts. Groups are queued when the host's wish changes and when they elect
-//! this node; none is polled. Unless the node stops, the primary first asks the group whether the
-//! successor could lead at once. A partition of a spread topic goes to its preferred node instead,
-//! while the host allows that.
+//! Only a group's primary acts. Groups are queued when the host names another node, and when they
+//! elect this node, so nothing scans all groups on a tick. Unless the node is stopping, the primary
+//! first asks its peers whether the successor could lead at once. A partition of a spread topic
+//! goes to its preferred primary instead, while the host allows that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +16,17 @@ use super::recovery_job::Deferred;
 use crate::group::Group;
 use crate::node::io::Outputs;
 
-/// Handovers under way at once: their frames must fit the queues to the peers. The other groups go
-/// on serving until their turn.
+/// The maximum number of concurrent handovers. Their frames must fit the queues to the peers. The
+/// other groups keep serving until their turn.
 const WINDOW: usize = 512;
-/// The same for groups with files while nothing is urgent: each refuses writes for a moment.
+/// The lower maximum for groups with files when the move is not urgent, because each handover
+/// refuses writes for a moment.
 const GATHER_WINDOW: usize = 64;
-/// Ticks between the queries of one attempt, and for all of them.
+/// The interval between the queries of one attempt, and the duration of the attempt.
 const ASK_TICKS: u64 = 8;
 const ATTEMPT_TICKS: u64 = 4 * ASK_TICKS;
-/// Waits in beats: after an attempt that found the successor unready, and after a handover before
-/// the next one of that group to the same node. The latter doubles.
+/// Delays, counted in report intervals: before the retry of an attempt that found the successor not
+/// ready, and between two handovers of one group to the same node. The latter doubles each time.
 const RETRY_BEATS: u64 = 2;
 const REST_BEATS: u64 = 5;
 const REST_BEATS_MAX: u64 = 600;
@@ -33,12 +35,13 @@ const REST_BEATS_MAX: u64 = 600;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lead {
-    /// They stay where they are.
+    /// The groups stay where they are.
     #[default]
     Keep,
-    /// This node, which may be the own one. They move a few at a time, after all elections.
+    /// The groups move to the given node, which may be this one. They move a few at a time, once no
+    /// election is queued.
     Gather(ReplicaId),
-    /// This peer, or the next connected one, and soon.
+    /// The groups move urgently, to the given peer or else to the next connected one.
     Leave(Option<ReplicaId>),
 }
 
@@ -52,26 +55,26 @@ impl Lead {
     }
 }
 
-/// The question before a handover.
+/// A query of the peers before a handover, to check that the successor can be elected at once.
 #[derive(Debug)]
 struct Attempt {
     query: PeerQuery,
     began: u64,
-    /// What the successor has to have.
+    /// The commit point and the end offset that the successor must have reached.
     commit: Op,
     extent: u64,
     /// The peers that would vote.
     ready: ReplicaSet,
 }
 
-/// A group that was handed over, and must not be again at once.
+/// The time for which a group that was handed over may not be handed over again.
 #[derive(Clone, Copy, Debug)]
 struct Rest {
     until: u64,
     beats: u64,
 }
 
-/// A group in the queue. Those with files come first.
+/// A group in the queue. Among those that are due on one tick, groups with files come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Turn {
     due: u64,
@@ -79,23 +82,24 @@ struct Turn {
     group: GroupId,
 }
 
-/// Groups whose lead is being passed on.
+/// The planned and the running handovers of a plane.
 #[derive(Debug, Default)]
 pub(super) struct Handovers {
     lead: Lead,
-    /// The host names the successor itself.
+    /// Whether the host names the successor itself.
     is_steered: bool,
     pub(super) is_stopping: bool,
     /// Groups that have elected this node since the last tick.
     elected: Vec<GroupId>,
     queue: BTreeSet<Turn>,
     queued: BTreeSet<GroupId>,
-    /// With the attempt while the group is asked, without once it hands over.
+    /// The running handovers. The value is `Some` while the peers are queried, and `None` once the
+    /// replica hands over.
     under_way: BTreeMap<GroupId, Option<Attempt>>,
-    /// Of handovers to the node `rests_for`.
+    /// The backoffs of handovers to the node `backoffs_for`.
     rests: BTreeMap<GroupId, Rest>,
     rests_for: Option<ReplicaId>,
-    /// The partitions of spread topics, and the peers that take theirs.
+    /// The partitions of spread topics. `hosts` has the peers that may lead their share of them.
     spread: BTreeSet<GroupId>,
     hosts: ReplicaSet,
 }
@@ -112,7 +116,7 @@ impl Handovers {
         }
     }
 
-    /// Handovers that have begun go on.
+    /// Drops the queue and the running queries. Handovers that have begun continue.
     fn forget_plans(&mut self) {
         self.queue.clear();
         self.queued.clear();
@@ -150,7 +154,8 @@ impl PartitionPlane {
         Some(ReplicaId(((key.topic + key.partition) % count) as u8))
     }
 
-    /// A node keeps its own spread partitions until it leaves, so a metadata election moves none.
+    /// Returns the node that should lead a group. A node keeps its own spread partitions until it
+    /// leaves, so a metadata election moves none of them.
     fn successor(&self, group: GroupId) -> Option<ReplicaId> {
         let Handovers {
             lead,
@@ -201,7 +206,7 @@ impl PartitionPlane {
         }
     }
 
-    /// The node is about to stop: it hands over the groups it leads, and takes no others.
+    /// Begins a graceful stop: the node hands over the groups that it leads, and leads no others.
     pub fn begin_stop(&mut self, out: &mut Outputs) {
         self.act(out, |plane| {
             plane.handovers.is_stopping = true;
@@ -218,7 +223,7 @@ impl PartitionPlane {
         });
     }
 
-    /// The same, with another lead than that of the last tick.
+    /// Like [`Self::begin_stop`], with a different successor than the last tick named.
     pub fn begin_stop_toward(&mut self, lead: Lead, out: &mut Outputs) {
         self.steer(Some(lead));
         self.begin_stop(out);
@@ -237,7 +242,7 @@ impl PartitionPlane {
         self.groups().filter(|it| self.leads(*it)).collect()
     }
 
-    /// Queues a group that this node leads, for the tick `from` or the end of its rest.
+    /// Queues a group that this node leads, for the tick `from` or the end of its backoff.
     fn enqueue(&mut self, group: GroupId, from: u64) {
         let is_dormant = self.running(group).is_some_and(Group::is_dormant);
         let is_new = self.leads(group) && !self.handovers.under_way.contains_key(&group);
@@ -326,7 +331,7 @@ impl PartitionPlane {
         }
     }
 
-    /// Sends the query if that is due; whether the attempt goes on.
+    /// Sends the attempt's query if it is due. Returns whether the attempt continues.
     fn ask_again(&mut self, group: GroupId, attempt: &Attempt) -> bool {
         let age = self.cx.now - attempt.began;
         let part = self
@@ -339,7 +344,7 @@ impl PartitionPlane {
         let config = part.replica.config();
         if age.is_multiple_of(ASK_TICKS) {
             let request = attempt.query.request(config);
-            // An older peer would build an offer for each query.
+            // An older peer would mistake each query for a state transfer request.
             let peers = ReplicaSet::all(config.replica_count).without(config.replica);
             for peer in peers
                 .minus(self.cx.peers.absent())
@@ -352,7 +357,8 @@ impl PartitionPlane {
         true
     }
 
-    /// Whether a frame answers the question before a handover.
+    /// Handles a frame if it answers the query of an attempt, and returns whether it did. The
+    /// handover starts once the successor has caught up and a quorum would vote.
     pub(super) fn take_handover_answer(
         &mut self,
         group: GroupId,

@@ -1,5 +1,6 @@
-//! What the host needs to run a node safely: which groups cannot be relied on, what was lost, and
-//! what the host knows of the other nodes.
+//! The health of the node, in both directions. The plane reports unready groups, data loss and its
+//! write backlog to the host. And it passes changes in the host's view of the peers on to the
+//! groups, because idle groups are not visited and would not notice them.
 
 use biplane_vsr::{ReplicaSet, Unready};
 use biplane_wire::{GroupId, ReplicaId};
@@ -12,9 +13,9 @@ use crate::node::arrears::Arrears;
 use crate::node::io::Outputs;
 
 impl PartitionPlane {
-    /// The groups that do not have their data and a primary now, and why. Costs what is under way,
-    /// not a visit to thousands of idle groups. A host that
-    /// [coordinates](crate::Coordination::ByHost) adds what it knows of its disk and its links.
+    /// Returns the groups that lack their data or a primary, each with the reason. It does not
+    /// visit idle groups. A host that [coordinates](crate::Coordination::ByHost) adds what it knows
+    /// of its disk and its links.
     pub fn unready(&self) -> impl Iterator<Item = (GroupId, Unready)> + '_ {
         let of_node = self.coordinator.as_ref().and_then(Coordinator::unready);
         let all = of_node.map(|reason| self.groups().map(move |id| (id, reason)));
@@ -25,7 +26,7 @@ impl PartitionPlane {
         each.chain(all.into_iter().flatten())
     }
 
-    /// The losses since the last call, for the host to log and count.
+    /// Returns the losses since the last call, for the host to log and count.
     #[inline]
     pub fn take_losses(&mut self) -> Vec<Loss> {
         self.cx.findings.take_losses()
@@ -39,11 +40,13 @@ impl PartitionPlane {
         }
     }
 
-    /// What the plane has acknowledged and a crash would take.
+    /// Returns the write backlog: the data that the plane has acknowledged and a crash would lose.
     pub fn arrears(&self) -> Arrears {
         self.cx.disk.debts.arrears(self.cx.now)
     }
 
+    /// Sets the nodes that send coalesced heartbeats. The groups led by a node that has stopped
+    /// doing so return to their own heartbeats.
     pub(super) fn change_vouching(&mut self, nodes: ReplicaSet, age: u32) {
         let lapsed = std::mem::replace(&mut self.cx.peers.vouching, nodes).minus(nodes);
         if lapsed.is_empty() {
@@ -80,13 +83,16 @@ impl PartitionPlane {
         }
     }
 
-    /// Lets a simulated plane without groups begin where a real one is after years.
+    /// Sets the tick counter of a plane without groups, so that a simulation can start with the
+    /// value that a real node has after years.
     #[doc(hidden)]
     pub fn set_first_tick(&mut self, tick: u64) {
         self.cx.now = tick;
         self.schedule.take(tick);
     }
 
+    /// Turns offset jumps on or off. That changes how a state transfer sends gaps, so the offers of
+    /// groups with gaps are dropped.
     pub(super) fn change_jumps(&mut self, is_known_to_all: bool) {
         if std::mem::replace(&mut self.cx.peers.know_jumps, is_known_to_all) == is_known_to_all {
             return;
@@ -102,16 +108,16 @@ impl PartitionPlane {
         self.cx.retention.set_prompt(group, is_prompt);
     }
 
-    /// Only groups created up to `revision` exchange frames with `peer`; with `None` all do. The
-    /// host names a revision that each end has announced on this link behind all frames of the
-    /// partitions that were deleted by then.
+    /// Allows only groups created up to `revision` to exchange frames with `peer`; `None` allows
+    /// all. Both nodes must have announced that revision on this link, after their last frames for
+    /// the partitions that were deleted by then.
     pub fn set_shared_revision(
         &mut self,
         peer: ReplicaId,
         revision: Option<u64>,
         out: &mut Outputs,
     ) {
-        // This host coordinates, though it may not have said so by a tick yet.
+        // Only a coordinating host calls this, and it may do so before its first tick.
         self.coordinator = None;
         self.cx.barriers.set(peer, revision, out);
     }

@@ -1,4 +1,5 @@
-//! The contract with a host: starting the plane, giving it logs, and the tick.
+//! The methods that every host (the program that embeds the plane) needs: starting the plane,
+//! giving it logs and inputs, and the tick. The crate's front page lists them in order.
 
 use biplane_journal::DiskView;
 use biplane_wire::marks::Mark;
@@ -16,12 +17,13 @@ use crate::node::io::{Input, Outputs};
 use crate::node::terms::Terms;
 
 impl PartitionPlane {
-    /// A plane without logs, with every rule on. The time is in microseconds since the epoch.
+    /// Returns a plane without logs, with all safety rules enabled. The time is in microseconds
+    /// since the epoch.
     pub fn start(config: Config, wall_micros: u64) -> Self {
         Self::start_with(config, wall_micros, |_| {})
     }
 
-    /// Starts a plane whose host knows something about this boot. `adjust` is given the options of
+    /// Like [`Self::start`], but `adjust` may change the options first. It gets the options of
     /// [`Self::start`], which add an offset lease and a daily scrub to the type's default.
     pub fn start_with(
         config: Config,
@@ -66,7 +68,7 @@ impl PartitionPlane {
         self.queue_open(log.into_spec(false), out);
     }
 
-    /// New options, purge generation or deletion watermark of a log that the plane has.
+    /// Updates an existing log: its options, purge generation, or `deleted_up_to`.
     pub fn update(&mut self, log: Log, out: &mut Outputs) {
         if self.slots.contains_key(&log.group) {
             self.note_habits(&log);
@@ -74,16 +76,17 @@ impl PartitionPlane {
         }
     }
 
-    /// Takes one input and appends what follows.
+    /// Handles one input, and appends the resulting outputs to `out`.
     pub fn step(&mut self, input: Input, out: &mut Outputs) {
         self.serve(input, Terms::default(), out);
     }
 
-    /// A group's view and primary, unless the replica is electing, amnesic or cut off.
+    /// Returns a group's view and primary, unless the replica is electing, amnesic or cut off.
     pub fn route(&self, group: GroupId) -> Option<(View, ReplicaId)> {
         self.running(group)?.route(&self.cx)
     }
 
+    /// Records the settings of a log that its `GroupSpec` does not carry.
     fn note_habits(&mut self, log: &Log) {
         self.cx.lineage.note(log);
         self.mark_preallocating(log.group, log.is_preallocating);
@@ -91,8 +94,9 @@ impl PartitionPlane {
         self.mark_spread(log.group, log.is_spread);
     }
 
-    /// Reads the folders of the logs that wait for that. It blocks on the disk, and costs nothing
-    /// while none waits. [`Self::take_recovery_job`] does the same on another thread.
+    /// Reads the folders of the logs that wait to be opened. It blocks on the disk, and costs
+    /// nothing while none waits. With [`Self::take_recovery_job`], another thread can do the
+    /// reading.
     pub fn recover(&mut self, disk: &dyn DiskView, out: &mut Outputs) {
         self.retry_unavailable();
         while let Some(job) = self.take_recovery_job() {
@@ -107,7 +111,7 @@ impl PartitionPlane {
         is_partition || Mark::of(frame.message().header_bytes()) == Some(Mark::Barrier)
     }
 
-    /// Ten milliseconds have passed.
+    /// Advances time by one tick of 10 ms, under the given conditions.
     pub fn tick(&mut self, conditions: &Conditions, out: &mut Outputs) {
         self.act(out, |plane| plane.tick_under(conditions));
     }
@@ -122,7 +126,8 @@ impl PartitionPlane {
         self.advance_time(self.cx.wall_micros);
     }
 
-    /// A plane that coordinates keeps its rules. It knows no revision, so no log meets a peer.
+    /// Handles `Input::Tick`. A plane that coordinates still applies its rules, but with revision
+    /// 0, so no log exchanges frames with a peer.
     pub(super) fn tick_without_conditions(&mut self, wall_micros: u64) {
         let coordination = Coordination::ByPlane {
             topology_revision: 0,
@@ -139,6 +144,7 @@ impl PartitionPlane {
         self.cx.read_index.take_wanted()
     }
 
+    /// Copies the conditions into the context, and informs the groups that a change affects.
     fn heed(&mut self, conditions: &Conditions) {
         let features = conditions.features;
         self.cx.retention.is_logged = features.retention_markers;
@@ -178,6 +184,7 @@ impl PartitionPlane {
                 if self.outstanding.is_empty() {
                     coordinator.note_disk_moved(cx.now);
                 }
+                // The coordinator returns `ByHost`, so both modes share the arm below.
                 let found = coordinator.tick(topology_revision, own_micros, cx);
                 self.coordinate(found, own_micros);
             }

@@ -1,15 +1,16 @@
-//! Whether clients keep this node busy: it then hashes nothing that nobody has asked for.
+//! Measures whether clients keep this node busy. A busy node does not hash segments in advance for
+//! state transfers, so that this background work does not slow clients down.
 
 use biplane_wire::ReplicaFrame;
 
 use crate::node::io::Input;
 
-/// Ticks between two samples, and the requests in between from which on a node is busy: a hundred
-/// a second.
+/// The sampling interval, and the number of requests in one interval that makes a node busy.
+/// Together they are 100 requests a second.
 const SAMPLE_TICKS: u64 = 10;
 const BUSY: u64 = 10;
 
-/// Work that clients brought, here or at a primary elsewhere.
+/// Counts client requests, including those that arrive as prepares from a primary.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     seen: u64,
@@ -17,7 +18,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Counts an input that comes of a client's request.
+    /// Counts an input if a client's request has caused it.
     pub(crate) fn note(&mut self, input: &Input) {
         let is_work = match input {
             Input::Submit { .. } | Input::Poll { .. } => true,
@@ -27,7 +28,7 @@ impl Load {
         self.seen += u64::from(is_work);
     }
 
-    /// Whether the node is busy; called in every tick.
+    /// Returns whether the node is busy. It must be called on every tick.
     pub(crate) fn sample(&mut self, now: u64) -> bool {
         if now.is_multiple_of(SAMPLE_TICKS) {
             self.is_busy = std::mem::take(&mut self.seen) >= BUSY;

@@ -1,4 +1,5 @@
-//! What a host with a memory budget needs: what each group holds, and a way to shrink its cache.
+//! The methods for a host with a memory budget. The plane reports what each group keeps in memory,
+//! and the host chooses which group has to free some.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +11,12 @@ use crate::group::{Kept, MemoryUse, PollSource, QueueUse};
 use crate::node::io::{Outputs, PollQuery};
 
 impl PartitionPlane {
-    /// What a running group holds in memory.
+    /// Returns the memory that a running group uses.
     pub fn memory_use(&self, group: GroupId) -> Option<MemoryUse> {
         Some(self.running(group)?.memory_use())
     }
 
-    /// The unanswered writes of each running group.
+    /// Returns the counts of unanswered writes for each running group.
     #[doc(hidden)]
     pub fn queue_uses(&self) -> impl Iterator<Item = (GroupId, QueueUse)> {
         self.slots
@@ -23,13 +24,13 @@ impl PartitionPlane {
             .filter_map(|(id, slot)| Some((*id, slot.running()?.queue_use(self.cx.now))))
     }
 
-    /// The disk space that the files will need for the ops that all groups
-    /// [hold](crate::RecoveryOptions::hold_ticks).
+    /// Returns the disk space that all [deferred flushes](crate::RecoveryOptions::hold_ticks) will
+    /// need.
     pub fn held_disk_bytes(&self) -> u64 {
         self.cx.holders.disk_bytes()
     }
 
-    /// Where this poll would find its messages now.
+    /// Returns where this poll would find its messages now.
     pub fn poll_source(&self, group: GroupId, query: &PollQuery) -> PollSource {
         let running = self.running(group);
         running.map_or(PollSource::Disk, |running| {
@@ -37,13 +38,15 @@ impl PartitionPlane {
         })
     }
 
-    /// The groups that have taken bytes from the disk, or requests and frames that were parked,
-    /// since the last call, and how many at most. All other memory comes with an input.
+    /// Returns the groups whose memory has grown since the last call by disk reads or by parked
+    /// requests and frames, with an upper bound in bytes. All other memory arrives with an input,
+    /// where the host can count it.
     pub fn take_loaded(&mut self) -> BTreeMap<GroupId, usize> {
         std::mem::take(&mut self.cx.loaded)
     }
 
-    /// Begins to free what a group keeps, if it can now. The host repeats it while memory is short.
+    /// Starts to free one kind of a group's memory, if that is possible now. The host repeats the
+    /// call while memory is short.
     pub fn release(&mut self, group: GroupId, kept: Kept, out: &mut Outputs) {
         self.act(out, |plane| {
             plane.visit(group, |group, cx| group.release(kept, cx));

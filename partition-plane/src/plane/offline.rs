@@ -1,5 +1,6 @@
-//! Partitions without a running node: reading those of a stopped one, and the files with which a
-//! restored one starts.
+//! Works on partitions without a running node, for the backup and restore tools. [`StoppedNode`]
+//! verifies and reads the partitions in a data folder. [`restored_files`] and [`summary_files`]
+//! build the files with which a restored partition starts.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -34,11 +35,11 @@ use crate::recovery::{self, Recovered, Verdict};
 
 /// Bytes of a segment that are read at once.
 const READ_BYTES: u64 = 4 << 20;
-/// The op at which the log of a restored partition begins. Op 1 is in no log, so a replica
-/// that starts empty cannot get by on repair, and fetches the segments.
+/// The op at which the log of a restored partition begins. No log has op 1, so an empty replica
+/// cannot catch up by journal repair, and has to fetch the segments.
 const RESTORED_OP: Op = Op(2);
 
-/// What a partition holds beside its batches.
+/// The state of a partition other than its batches.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Contents {
@@ -49,23 +50,23 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Of a partition that ends at `end`.
+    /// Returns the contents of a partition that ends at `end`.
     pub fn new(end: u64, offsets: impl IntoIterator<Item = (ConsumerKey, u64)>) -> Self {
         let offsets = offsets.into_iter().collect();
         Self { end, offsets }
     }
 
-    /// The consumer offsets, of which none lies beyond the messages.
+    /// Returns the consumer offsets, clamped to the last message.
     fn clamped(&self) -> impl Iterator<Item = (ConsumerKey, u64)> + Clone {
         let offsets = self.offsets.iter();
         offsets.filter_map(|(key, offset)| Some((*key, key.within(*offset, self.end)?)))
     }
 }
 
-/// Takes a verified batch, and says whether to go on.
+/// A callback that receives a verified batch, and returns whether to continue.
 pub type Sink<'a> = dyn FnMut(&BatchHeader, &[u8]) -> ControlFlow<()> + 'a;
 
-/// Why a stopped node does not have all of a partition, although no file is damaged.
+/// Why a stopped node has only a part of a partition, although no file is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lack {
@@ -89,7 +90,7 @@ pub fn uses_tail_log(group: GroupId, created_revision: u64, view: &dyn DiskView)
     last.is_some_and(|last| last.checkpoint.uses_tail_log && last.end == bytes.len() as u64)
 }
 
-/// The partitions of a stopped node. Nothing here writes.
+/// Read-only access to the partitions of a stopped node.
 pub struct StoppedNode<'a> {
     identity: NodeIdentity,
     view: &'a dyn DiskView,
@@ -107,19 +108,19 @@ impl<'a> StoppedNode<'a> {
         }
     }
 
-    /// What is wrong with the shared files; each text begins with the file's name.
+    /// Describes the damage in the shared files. Each text begins with the file's name.
     pub fn shared_damage(&self) -> impl Iterator<Item = &str> {
         self.shared.damage()
     }
 
-    /// What is wrong with the tail log, which may have the newest ops of any partition.
+    /// Describes the damage in the tail log, which may have the newest ops of any partition.
     pub fn tail_damage(&self) -> impl Iterator<Item = &str> {
         let inherited = &self.shared.tail.inherited;
         let damage = inherited.damage().iter().map(|(_, text)| text.as_str());
         damage.chain(inherited.unavailable())
     }
 
-    /// The ops that only the tail log has.
+    /// Returns the partition's ops that only the tail log has.
     fn tail_of(&self, spec: &GroupSpec, found: &mut Recovered) -> Vec<Record> {
         let inherited = &self.shared.tail.inherited;
         let records = inherited.get((spec.group, spec.created_revision));
@@ -128,7 +129,7 @@ impl<'a> StoppedNode<'a> {
         chain
     }
 
-    /// What the node lacks of this partition.
+    /// Returns why the node has only a part of this partition, if that is so.
     pub fn lack(&self, spec: &GroupSpec, stopped_cleanly: bool) -> Option<Lack> {
         let SharedFiles {
             dormant, registry, ..
@@ -149,14 +150,16 @@ impl<'a> StoppedNode<'a> {
         let is_empty = |path: &DiskPath| self.view.list(path).is_ok_and(|it| it.is_empty());
         let has_no_row = dormant.row(spec.group, spec.created_revision).is_none();
         let is_gone = is_empty(paths.dir()) && is_empty(&paths.successor());
-        // Commit 4cede9d opens all partitions, and writes no registry and no mark of a clean stop.
+        // The earliest build opens all partitions, and writes neither a registry nor the mark of a
+        // clean stop.
         let registry = DiskPath::new(REGISTRY_FILE).ok()?;
         let has_run = known.is_some() || !stopped_cleanly && self.view.len(&registry) == Ok(None);
         (has_run && dormant.damage().is_none() && has_no_row && is_gone).then_some(Lack::Directory)
     }
 
-    /// As [`recovery::verify`]. An unreadable end of an earlier release's segments is damage too,
-    /// and so are lost checkpoints. The offsets of both end at `u64::MAX`.
+    /// Verifies a partition like [`recovery::verify`]. It also reports lost checkpoints, and an
+    /// unreadable end in the segments of an earlier release. The offset ranges of both end at
+    /// `u64::MAX`.
     ///
     /// # Errors
     ///
@@ -196,7 +199,7 @@ impl<'a> StoppedNode<'a> {
             progress(held.length);
             end = held.meta().next_offset();
         }
-        // Everything up to there can still be read.
+        // With lost checkpoints, the messages up to `end` are still readable.
         let is_of_end = |it: &&mut Damage| it.file == CHECKPOINTS_FILE && !it.is_redundant;
         if let Some(lost) = damage.iter_mut().find(is_of_end) {
             lost.offsets = Some(end..u64::MAX);
@@ -204,8 +207,9 @@ impl<'a> StoppedNode<'a> {
         Ok(damage)
     }
 
-    /// Damage to the last write of a prepare log looks like an unfinished write, and no segment has
-    /// a held op. Only the recorded commit point tells that the op was acknowledged.
+    /// Whether the prepare log ends below the recorded commit point. Damage to its last write looks
+    /// like a torn write, and no segment has an op whose flush was deferred. So only the commit
+    /// point shows that the op was acknowledged.
     fn lacks_committed_ops(&self, spec: &GroupSpec, found: &Recovered) -> bool {
         let has_log = spec.options.durability == DurabilityPolicy::Persisted
             && self.identity.replica_count > 1
@@ -218,8 +222,9 @@ impl<'a> StoppedNode<'a> {
         has_log && recorded.is_some_and(|views| views.commit_max > head)
     }
 
-    /// Earlier releases did not record how far the segments were written, so recovery takes an
-    /// unreadable end for an unfinished write. After a stop it is damage.
+    /// Finds damage at the end of segments that an earlier release wrote. Those releases did not
+    /// record how far they had written, so recovery treats an unreadable end as a torn write. After
+    /// a stop, it is damage.
     fn damaged_tail(
         &self,
         spec: &GroupSpec,
@@ -253,17 +258,17 @@ impl<'a> StoppedNode<'a> {
         }))
     }
 
-    /// Gives `sink` the batches of a partition in order: those of the segments, then those that
-    /// only a log or the last stop has. Ops that the node does not know to be committed
-    /// are included, since its primary may have acknowledged them. They are all that the node had
-    /// only if [`StoppedNode::verify`] finds no damage.
+    /// Passes the batches of a partition to `sink` in order: first those in the segments, then
+    /// those that are only in a log or were saved by the last stop. It includes ops that the node
+    /// does not know to be committed, because the primary may have acknowledged them. The result is
+    /// complete only if [`StoppedNode::verify`] finds no damage.
     ///
     /// # Errors
     ///
     /// Why the files cannot be read to their end.
     pub fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, String> {
-        // This keeps the messages that only a clean stop proves newer than the last purge. After a
-        // crash, `verify` has reported them.
+        // Assuming a clean stop keeps the messages that only a clean stop proves to be newer than
+        // the last purge. After a crash, `verify` has reported them.
         let options = RecoveryOptions {
             stopped_cleanly: true,
             ..RecoveryOptions::default()
@@ -336,6 +341,7 @@ impl<'a> StoppedNode<'a> {
                 (position, next) = (position + header.length, header.meta().next_offset());
             }
             if position == start {
+                // No whole batch was read. It is either longer than the buffer or damaged.
                 let is_longer = batch::verify_first(rest) == Err(BatchError::Incomplete);
                 let lengths = wanted + 1..=biplane_wire::FRAME_SIZE_MAX_LIMIT.into();
                 let length = BatchHeader::read(rest).map(|header| header.length);
@@ -347,7 +353,7 @@ impl<'a> StoppedNode<'a> {
     }
 }
 
-/// Applies a prepare whose effect the files may have already.
+/// Applies a prepare to `contents`, unless the files already have its batch.
 fn replay(
     prepare: &Message,
     contents: &mut Contents,
@@ -386,8 +392,9 @@ fn replay(
     Ok(ControlFlow::Continue(()))
 }
 
-/// All files of a restored partition but its segments, by their paths in its directory. Replicas
-/// that get the same `contents` start as a group that was stopped with nothing in flight.
+/// Returns all files of a restored partition except its segments, each with its path in the
+/// partition's directory. Replicas that get the same `contents` start like a group that was stopped
+/// with nothing in flight.
 pub fn restored_files(
     node: NodeIdentity,
     spec: &GroupSpec,
@@ -442,9 +449,10 @@ pub fn restored_files(
     files
 }
 
-/// The files that spare the first start of a restored partition from reading its `segments`. Those
-/// ascend, are synced with their indexes, and have no gap batches. Each comes with the wrapping sum
-/// of its batches' checksums. The scrub counts from `verified_at`, in microseconds since the epoch.
+/// Returns the segment manifest of a restored partition, which saves its first start from reading
+/// the `segments`. The segments must be ascending, synced with their indexes, and free of gap
+/// batches. Each comes with the wrapping sum of its batches' checksums. The scrub interval counts
+/// from `verified_at`, in microseconds since the epoch.
 pub fn summary_files(
     spec: &GroupSpec,
     contents: &Contents,
@@ -481,7 +489,8 @@ pub fn summary_files(
     ]
 }
 
-/// The prepare that view changes and the next op name as the checkpoint. It is never applied.
+/// Builds the prepare at the restored checkpoint. View changes and the next op refer to it, but it
+/// is never applied.
 fn checkpoint_prepare(node: NodeIdentity, spec: &GroupSpec, view: View, end: u64) -> Message {
     let request = Marker::NoOp.frame(spec.group);
     let mut header = PrepareHeader::for_request(request.header::<RoutedRequestHeader>());

@@ -1,5 +1,6 @@
-//! What the host may read of its groups: their state, which are settled, which lag behind, and how
-//! far those that catch up have come. Nothing here changes anything.
+//! Read-only queries for the host: which groups exist, their status and statistics, which of them
+//! lag, and the progress of journal repair and state transfer. The host builds its metrics, its
+//! readiness and its answers to clients from them.
 
 use biplane_journal::DiskError;
 use biplane_state_transfer as transfer;
@@ -13,54 +14,55 @@ use crate::group::Group;
 use crate::log::stats::{GroupStatus, PartitionStats, SealedEnd};
 
 impl PartitionPlane {
-    /// Every group that runs here.
+    /// Returns every group that runs here.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
         let slots = self.slots.iter();
         slots.filter_map(|(group, slot)| slot.running().map(|_| *group))
     }
 
-    /// Every group that was opened and not closed: those that run, those that wait for a recovery
-    /// job or whose files are still being brought in order, and those that were refused. What
-    /// metadata no longer names of them is to be closed.
+    /// Returns every group that was opened and not closed: those that run, those that are still
+    /// opening, and those that were refused. The host must close any of them that metadata no
+    /// longer has.
     pub fn opened_groups(&self) -> impl Iterator<Item = GroupId> + '_ {
         let slots = self.slots.iter();
         slots.filter_map(|(group, slot)| slot.spec().map(|_| *group))
     }
 
-    /// The state of a group; `None` when it does not run here.
+    /// Returns the status of a group, or `None` if it does not run here.
     pub fn status(&self, group: GroupId) -> Option<GroupStatus> {
         self.running(group).map(Group::status)
     }
 
-    /// Statistics of a partition; `None` when it does not run here.
+    /// Returns the statistics of a partition, or `None` if it does not run here.
     pub fn stats(&self, group: GroupId) -> Option<PartitionStats> {
         Some(self.running(group)?.stats(&self.cx))
     }
 
-    /// The consensus core of a group, for oracles and metrics.
+    /// Returns the consensus core of a group, for metrics and for the simulator's checks.
     pub fn replica(&self, group: GroupId) -> Option<&vsr::Replica> {
         Some(&self.running(group)?.part().replica)
     }
 
-    /// Committed consumer offsets of a group, ascending.
+    /// Returns the committed consumer offsets of a group, ascending by key.
     pub fn stored_offsets(&self, group: GroupId) -> Vec<(ConsumerKey, u64)> {
         self.running(group).map_or(Vec::new(), |running| {
             running.part().state.offsets.committed_all()
         })
     }
 
-    /// The committed offset of one consumer or consumer group, unless a purge is about to take it.
+    /// Returns the committed offset of one consumer or consumer group, unless a purge is about to
+    /// remove it.
     pub fn stored_offset(&self, group: GroupId, key: ConsumerKey) -> Option<u64> {
         self.running(group)?.stored_offset(key)
     }
 
-    /// Whether this node does not know yet that the last purge has its place in the group's log.
-    /// Until then a primary may take a send that the purge will remove.
+    /// Whether this node has yet to see the marker of the last purge in the group's log. Until
+    /// then, the primary may accept a send that the purge will remove.
     pub fn awaits_purge_marker(&self, group: GroupId) -> bool {
         self.running(group).is_none_or(Group::awaits_purge_marker)
     }
 
-    /// Resolves a number of segments to delete into the offset up to which they go.
+    /// Converts a number of oldest segments to delete into the last offset that they contain.
     pub fn sealed_end(&self, group: GroupId, segments_count: u32) -> SealedEnd {
         let Some(running) = self.running(group) else {
             return SealedEnd::Unknown;
@@ -92,31 +94,30 @@ impl PartitionPlane {
         self.reading.is_empty() && active.all(vsr::Replica::is_normal)
     }
 
-    /// The groups that run here and have not applied everything they know to be committed, or
-    /// are busy with a repair or a transfer. Costs what is under way, not a visit to thousands of
-    /// idle groups.
+    /// Returns the running groups that have not applied all ops which they know to be committed, or
+    /// are in a repair or a state transfer. It does not visit idle groups.
     pub fn lagging(&self) -> impl Iterator<Item = GroupId> + '_ {
         let lags = |group: &GroupId| self.running(*group).is_some_and(Group::is_lagging);
         self.active.iter().copied().filter(lags)
     }
 
-    /// How far the journal repair of a group is; `None` when there is none.
+    /// Returns the progress of a group's journal repair, or `None` if none is running.
     pub fn repair_progress(&self, group: GroupId) -> Option<biplane_repair::Progress> {
         self.running(group)?.repair().requester().progress()
     }
 
-    /// How far the state transfer to a group here is; `None` when there is none.
+    /// Returns the progress of a state transfer to this node, or `None` if none is running.
     pub fn transfer_progress(&self, group: GroupId) -> Option<transfer::Progress> {
         self.running(group)?.transfer().puller().progress()
     }
 
-    /// What the disk has no room for, while the prepare log of a group waits for some: this node
-    /// acknowledges nothing of the group meanwhile.
+    /// Returns the disk error while a group's prepare log waits for free space. This node
+    /// acknowledges no op of the group meanwhile.
     pub fn no_room(&self, group: GroupId) -> Option<&DiskError> {
         self.running(group)?.storage().log.no_room()
     }
 
-    /// How the last attempt of a group to catch up ended, where it did not succeed.
+    /// Returns why the last attempt of a group to catch up failed, if it did.
     pub fn trouble(&self, group: GroupId) -> Option<&str> {
         self.running(group)?.repair().trouble()
     }
@@ -128,17 +129,17 @@ impl PartitionPlane {
         groups.all(Group::is_flushed) && self.cx.files.tail.is_settled()
     }
 
-    /// How many groups keep [`Self::is_flushed`] false.
+    /// Returns the number of groups that keep [`Self::is_flushed`] false.
     pub fn unflushed_groups(&self) -> usize {
         let groups = self.slots.values().filter_map(Slot::running);
         groups.filter(|group| !group.is_flushed()).count()
     }
 
-    /// What holds between any two steps.
+    /// Checks the invariants that hold between any two steps.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// If an invariant is violated.
     pub fn check_invariants(&self) {
         for (id, slot) in &self.slots {
             if let Slot::Running(group) = slot {

@@ -1,9 +1,9 @@
-//! Frames and requests for partitions that are not materialised here yet (chapter 03 section 13,
-//! chapter 06 section 2.3).
+//! *Parking* buffers the frames and requests for a partition that is not open on this node yet
+//! (chapter 03 section 13, chapter 06 section 2.3).
 //!
-//! Nodes apply the creation of a partition at different times, so a primary may prepare before a
-//! backup has the group. What arrives early waits within budgets: a refused prepare is dropped
-//! and repaired later, a refused request is answered.
+//! Nodes apply the creation of a partition at different times, so a primary may send a prepare
+//! before a backup has the group. The buffers are limited. A prepare that does not fit is dropped
+//! and later repaired. A request that does not fit, or waits too long, gets `NOT_ACCEPTED`.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +17,10 @@ use crate::node::context::NEVER;
 use crate::node::io::{OffsetReply, Output, Outputs, PollQuery};
 use crate::node::terms::Terms;
 
-/// Granularity in which a parked frame counts against the budgets.
+/// A parked frame counts against the limits with its size rounded up to a multiple of this.
 const FOOTPRINT: usize = 4096;
 
-/// Something that waits for its group.
+/// A frame or request that waits for its group.
 #[derive(Debug)]
 pub(crate) enum Parked {
     /// A frame of a peer.
@@ -32,7 +32,7 @@ pub(crate) enum Parked {
     Request(Box<Request>, u64),
 }
 
-/// A client's request of one group.
+/// A client's request to one group.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) token: u64,
@@ -48,7 +48,7 @@ pub(crate) enum Kind {
 }
 
 impl Request {
-    /// Answers a request whose group is not there to do it.
+    /// Replies `NOT_ACCEPTED`, for a request that no group can handle.
     pub(crate) fn refuse(self, out: &mut Outputs) {
         let (token, status) = (self.token, status::NOT_ACCEPTED);
         out.push(match self.kind {
@@ -70,7 +70,7 @@ impl Request {
 }
 
 impl Parked {
-    /// It will not reach its group: a request is answered, a frame dropped.
+    /// Discards this item: a request gets `NOT_ACCEPTED`, and a frame is dropped.
     pub(crate) fn refuse(self, out: &mut Outputs) {
         if let Self::Request(request, _) = self {
             request.refuse(out);
@@ -84,7 +84,8 @@ impl Parked {
         }
     }
 
-    /// A read holds no frame, and a connection has one at a time.
+    /// Returns the bytes that count against the limits. A read counts as 0, because it has no frame
+    /// and a connection has only one at a time.
     pub(super) fn footprint(&self) -> usize {
         let size = match self {
             Self::Frame { frame, .. } => frame.message().size(),
@@ -97,6 +98,7 @@ impl Parked {
     }
 }
 
+/// Everything parked for one group.
 #[derive(Debug, Default)]
 struct Lot {
     parked: Vec<Parked>,
@@ -114,8 +116,8 @@ pub(crate) struct Parking {
 }
 
 impl Parking {
-    /// Parks something for `group`, or gives it back when a budget is spent. A group without
-    /// anything parked always has room for one, however large.
+    /// Parks an item for `group`, or returns it if a limit is reached. The limits per group always
+    /// allow one item, however large.
     pub(crate) fn park(
         &mut self,
         group: GroupId,
@@ -135,7 +137,7 @@ impl Parking {
         Ok(())
     }
 
-    /// Parks what has passed the budgets before.
+    /// Parks items that have passed the limits before, without checking them again.
     pub(crate) fn put_back(&mut self, group: GroupId, all: impl IntoIterator<Item = Parked>) {
         for parked in all {
             let lot = self.lots.entry(group).or_default();
@@ -175,7 +177,7 @@ impl Parking {
         }
     }
 
-    /// Bytes parked in all.
+    /// Returns the total of parked bytes.
     #[cfg(test)]
     pub(crate) fn bytes(&self) -> usize {
         self.bytes

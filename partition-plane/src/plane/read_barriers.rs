@@ -1,8 +1,10 @@
-//! Read barriers: before a backup answers a read, it asks the primary for its commit point and
-//! applies that op (chapter 06 section 10.7).
+//! Read barriers keep a backup from answering with stale data. Like Raft's read index, the backup
+//! asks the primary for its commit point, and the read waits until that op is applied (chapter 06
+//! section 10.7).
 //!
-//! A query counts only for the reads that arrived before it was first sent. Later reads share the
-//! next query. A barrier holds no memory for a reply: the host sends the read once it has ended.
+//! An answer is valid only for the reads that arrived before its query was first sent. Later reads
+//! share the next query. A barrier reserves no memory for a reply, because the host submits the
+//! read only after the barrier has ended.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +18,18 @@ use crate::group::recency::{Contact, Recency};
 use crate::node::context::Context;
 use crate::node::io::Outputs;
 
-/// Ticks that a read waits for its group to open, and then for the primary's answer.
+/// How long a read waits for its group to open, and then again for the primary's answer.
 const ANSWER_TICKS: u64 = 100;
-/// Ticks that a read waits in all, once the primary has answered.
+/// How long a read waits in total if the primary has answered.
 const CATCH_UP_TICKS: u64 = 300;
-/// Ticks after which a query is sent again.
+/// The interval at which an unanswered query is sent again.
 const RESEND_TICKS: u64 = 10;
 
-/// The end of a barrier: the replica is as recent as it can get in time.
+/// Reports that a barrier has ended: the replica is up to date, or the time limit has passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BarrierEnd {
-    /// That of [`PartitionPlane::begin_read_barrier`].
+    /// The token given to [`PartitionPlane::begin_read_barrier`].
     pub token: u64,
     /// The partition.
     pub group: GroupId,
@@ -37,23 +39,26 @@ pub struct BarrierEnd {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
+    /// The group does not run yet.
     Opening,
+    /// The read waits for the next query.
     Unasked,
+    /// The read waits for the answer to the current query.
     Asked,
-    /// The primary of this view has named this op.
+    /// The primary of this view has answered with this op, which the replica must apply.
     Applying(View, Op),
 }
 
 struct Barrier {
     token: u64,
     recency: Recency,
-    /// The tick of its arrival, and then of the group's opening.
+    /// The tick at which the read arrived, or at which the group opened if that was later.
     since: u64,
     stage: Stage,
 }
 
 impl Barrier {
-    /// Whether it has ended.
+    /// Updates the stage, and returns whether the barrier has ended.
     fn advance(&mut self, group: &mut Group, cx: &Context) -> bool {
         let view = group.part().replica.view();
         match self.stage {
@@ -138,7 +143,7 @@ impl ReadBarriers {
         }
     }
 
-    /// Reviews the barriers of a group, and sends the query that is due.
+    /// Ends the finished barriers of a group, and sends a query if one is due.
     fn advance(&mut self, id: GroupId, slots: &mut Slots, cx: &mut Context) {
         self.review(id, slots, cx);
         if let Some(waiting) = self.waiting.get_mut(&id)
@@ -202,8 +207,9 @@ impl PartitionPlane {
             .is_none_or(|running| running.needs_barrier(recency, &self.cx))
     }
 
-    /// Brings a replica up to date for a read. [`PartitionPlane::take_barrier_ends`] tells when
-    /// that is done, or has failed for 1 s without an answer of the primary, or for 3 s in all.
+    /// Brings a replica up to date for a read. [`PartitionPlane::take_barrier_ends`] reports when
+    /// that is done or has timed out: after 1 s without an answer from the primary, or after 3 s in
+    /// total.
     pub fn begin_read_barrier(
         &mut self,
         token: u64,
@@ -224,7 +230,7 @@ impl PartitionPlane {
         });
     }
 
-    /// The read barriers that have ended since the last call.
+    /// Returns the read barriers that have ended since the last call.
     #[inline]
     pub fn take_barrier_ends(&mut self) -> Vec<BarrierEnd> {
         std::mem::take(&mut self.read_barriers.ended)

@@ -1,8 +1,8 @@
-//! Opening groups without blocking: the plane hands out jobs that read partition folders, and the
-//! host runs them where it may block.
+//! Opens groups without blocking the plane. It hands out jobs that read partition folders, and the
+//! host runs them on a thread that may block.
 //!
-//! A job only reads folders of groups that have no other slot, so the plane has no disk work
-//! there. It starts none until the result is back: even the removal of a closed group waits.
+//! A job reads only the folders of groups that are not running, so no write can race with it. The
+//! plane starts no disk work on such a folder until the result is back, not even its removal.
 
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
@@ -21,8 +21,8 @@ use crate::node::io::Outputs;
 use crate::recovery::fenced::Survey;
 use crate::recovery::{self, Recovered, Verdict};
 
-/// Groups in one [`RecoveryJob`] at most: many partitions cost few thread hops, and the first of
-/// them start early.
+/// The maximum number of groups in one [`RecoveryJob`]. Batching saves thread switches, and the
+/// limit lets the first groups start early.
 pub const RECOVERY_JOB_GROUPS_MAX: usize = 256;
 
 /// The reads that a batch of groups needs before it can open.
@@ -45,7 +45,7 @@ pub struct RecoveryResult {
     seed: u64,
     shared_files: Option<Box<SharedFiles>>,
     folders: Vec<(GroupSpec, Recovered)>,
-    /// `None` without a sweep.
+    /// The orphaned folders, if the job searched for them.
     swept: Option<Swept>,
 }
 
@@ -73,7 +73,7 @@ impl RecoveryJob {
     }
 }
 
-/// A command that is kept for a group until it runs.
+/// A command that is kept while its group waits for a recovery job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Deferred {
     ForgetOffset(ConsumerKey),
@@ -106,8 +106,8 @@ impl PartitionPlane {
         self.unread.push_back(spec);
     }
 
-    /// The next batch of folders to read. Jobs may run at the same time and finish in any order;
-    /// the host must finish each one.
+    /// Returns the next batch of folders to read. Jobs may run concurrently and finish in any
+    /// order, but the host must finish each one.
     pub fn take_recovery_job(&mut self) -> Option<RecoveryJob> {
         let count = self.unread.len().min(RECOVERY_JOB_GROUPS_MAX);
         let with_owner = |spec| {
@@ -160,7 +160,8 @@ impl PartitionPlane {
             self.begin_closing(group, (None, is_absent), reading.spec, None);
             return self.set_fate(group, recovered.fate);
         }
-        // Held back until the update is applied: a purge must not take what was sent after it.
+        // Keep parked requests aside until the update is applied. Otherwise a purge in the update
+        // would remove messages that were sent after it.
         let (parked, deferred) = (self.parking.take(group), self.deferred.remove(&group));
         let update = reading.spec.filter(|latest| *latest != spec);
         recovered.refilled_revision = Some(reading.refilled_revision);
@@ -175,7 +176,8 @@ impl PartitionPlane {
         }
     }
 
-    /// Hands a group that runs, or was refused, the commands, requests and frames that waited.
+    /// Replays the commands, requests and frames that waited for a group which now runs or was
+    /// refused.
     pub(super) fn release_waiting(&mut self, group: GroupId) {
         for command in self.deferred.remove(&group).unwrap_or_default() {
             self.command(group, command);
@@ -190,7 +192,7 @@ impl PartitionPlane {
         self.deferred.remove(&group);
     }
 
-    /// Carries a command out, or keeps it if the group waits for its job.
+    /// Executes a command, or keeps it if the group waits for its recovery job.
     pub(super) fn command(&mut self, id: GroupId, command: Deferred) {
         match command {
             _ if self.reading.contains(&id) => {

@@ -1,7 +1,9 @@
-//! Groups that stay closed and leave their files as they are, and what opens them again.
+//! Handles *refused* groups: those that do not open because their folder is unusable, unreadable or
+//! missing.
 //!
-//! Nothing is written for such a group, so mending the cause is enough. An unavailable folder is
-//! read again. A missing one is refilled once the group has a primary, which has its data.
+//! The plane writes nothing for such a group, so an operator only has to fix the cause. An
+//! unreadable folder is read again periodically. A missing one is refilled from the peers once the
+//! group has a primary, because that shows that the data exists elsewhere.
 
 use biplane_vsr::PeerQuery;
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId};
@@ -12,10 +14,11 @@ use crate::config::spec::GroupSpec;
 use crate::recovery::strays::Fate;
 use crate::recovery::{Recovered, Verdict};
 
-/// Ticks between two attempts to read the folders that are unavailable.
+/// The interval between two attempts to read the unavailable folders.
 const RETRY_TICKS: u64 = 200;
 
-/// Whether the host reads folders that it has not opened just before.
+/// Whether the host calls `retry_unavailable`, and so runs recovery jobs that it did not start by
+/// opening a log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rereads {
     Never,
@@ -38,7 +41,8 @@ impl PartitionPlane {
         self.refuse_waiting(group);
     }
 
-    /// A frame for a group that does not run.
+    /// Handles a frame for a group whose folder is missing. It answers peer queries, and starts a
+    /// refill once a primary has been heard for a whole heartbeat timeout.
     pub(super) fn on_refused_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame) {
         let Some(Slot::Refused(refused)) = self.slots.get_mut(&frame.group()) else {
             return;
@@ -57,7 +61,8 @@ impl PartitionPlane {
                 }
             }
             ReplicaFrame::Commit(_) | ReplicaFrame::Prepare(_) | ReplicaFrame::StartView(_) => {
-                // A primary that is about to restart with the same slip must not start a refill.
+                // Wait, because the primary may be about to restart with the same operator error,
+                // and must not trigger a refill.
                 let timeout = u64::from(cx.timers.heartbeat);
                 let unbroken = refused.heard.filter(|(_, last)| cx.now - last < timeout);
                 let since = unbroken.map_or(cx.now, |(first, _)| first);
@@ -73,7 +78,8 @@ impl PartitionPlane {
         }
     }
 
-    /// The folder may have come back since it was read, so a host with jobs reads it again.
+    /// Opens a group that is now durably marked as amnesic. Its folder may have come back since it
+    /// was read, so it is read again if the host runs such jobs.
     pub(super) fn on_marked_for_refill(&mut self, group: GroupId) {
         let Some(Slot::Refused(refused)) = self.slots.get(&group) else {
             return;
@@ -101,13 +107,14 @@ impl PartitionPlane {
             })
     }
 
-    /// The path and the error of the first group that is [`biplane_vsr::Unready::Unavailable`].
+    /// Returns the path and the error of the first group that is
+    /// [`biplane_vsr::Unready::Unavailable`].
     pub fn unavailable_cause(&self) -> Option<&str> {
         self.unavailable().next().map(|(_, cause)| cause)
     }
 
-    /// The groups that are [`biplane_vsr::Unready::DirectoryMissing`] because a folder of another
-    /// history or partition has the place of theirs.
+    /// Returns the groups that are [`biplane_vsr::Unready::DirectoryMissing`] because the folder at
+    /// their path belongs to another cluster history or partition.
     pub fn foreign_folders(&self) -> impl Iterator<Item = GroupId> + '_ {
         self.refused.iter().copied().filter(|group| {
             matches!(self.slots.get(group), Some(Slot::Refused(refused))
@@ -116,9 +123,9 @@ impl PartitionPlane {
         })
     }
 
-    /// Now and then queues closed groups for [`PartitionPlane::take_recovery_job`]; whether any
-    /// wait. The host calls it after each tick on which no such job is queued or running, and
-    /// finishes its jobs in order.
+    /// Periodically queues the unavailable groups for [`PartitionPlane::take_recovery_job`].
+    /// Returns whether any group waits for a job. The host calls it after each tick on which no
+    /// such job is queued or running, and finishes its jobs in order.
     pub fn retry_unavailable(&mut self) -> bool {
         self.rereads = Rereads::AfterTicks;
         if !self.cx.now.is_multiple_of(RETRY_TICKS) || self.handovers.is_stopping {
@@ -130,7 +137,7 @@ impl PartitionPlane {
         !self.unread.is_empty()
     }
 
-    /// Takes what a job has read of a refused group.
+    /// Handles the result of reading a refused group's folder again.
     pub(super) fn finish_retry(&mut self, read: &GroupSpec, recovered: Recovered) {
         let Some(Slot::Refused(refused)) = self.slots.get_mut(&read.group) else {
             return;
@@ -145,7 +152,8 @@ impl PartitionPlane {
         }
     }
 
-    /// The group has run elsewhere meanwhile, so it is no longer new.
+    /// Removes a refused group's slot and returns its spec. The group may have run elsewhere
+    /// meanwhile, so it is no longer new.
     fn end_refusal(&mut self, group: GroupId) -> GroupSpec {
         self.refused.remove(&group);
         let Some(Slot::Refused(refused)) = self.slots.remove(&group) else {

@@ -1,4 +1,8 @@
-//! The constructors and setters of 0.2.0 and before, under which each rule is off until it is set.
+//! The deprecated constructors and setters of release 0.2.0 and earlier, kept for programs that
+//! still call them.
+//!
+//! With this API each safety rule is off until the host calls its setter. [`PartitionPlane::start`]
+//! and [`PartitionPlane::tick`] replace it, and enable all rules.
 
 use biplane_journal::DiskView;
 use biplane_vsr::{Delays, ReplicaSet};
@@ -14,7 +18,7 @@ use crate::node::io::Outputs;
 use crate::recovery;
 
 impl PartitionPlane {
-    /// A plane without groups.
+    /// Returns a plane without groups.
     #[doc(hidden)]
     #[deprecated(note = "use `start`, on all nodes at once: \
                          this leaves off barriers, offset jumps and leases, logged \
@@ -23,7 +27,7 @@ impl PartitionPlane {
         Self::without_rules(config, RecoveryOptions::default())
     }
 
-    /// The same, with what the host knows about this boot.
+    /// Returns a plane without groups, with the options for this start.
     #[doc(hidden)]
     #[deprecated(note = "use `start_with`, on all nodes at once: \
                          this leaves off barriers, offset jumps, logged \
@@ -59,42 +63,44 @@ impl PartitionPlane {
         self.queue_open(spec, out);
     }
 
-    /// Partitions created up to this revision may have run here before the node lost its data.
+    /// Declares that partitions created up to this revision may have run here before the node lost
+    /// its data.
     #[doc(hidden)]
     #[deprecated(note = "use `rejoin`; without either a wiped replica votes")]
     pub fn set_refilled_revision(&mut self, revision: u64) {
         self.amnesia.note_refilled(revision);
     }
 
-    /// Whether the segments of a group also close by age and by the topic's size limit.
+    /// Sets whether the segments of a group are also sealed by age and by the topic's size limit.
     #[doc(hidden)]
     #[deprecated(note = "use `Log::has_prompt_retention`; unset, only full segments expire")]
     pub fn set_prompt_retention(&mut self, group: GroupId, is_prompt: bool) {
         self.mark_prompt(group, is_prompt);
     }
 
-    /// Whether space for a whole segment of a group is reserved when that segment begins.
+    /// Sets whether a group reserves the space for a whole segment when that segment begins.
     #[doc(hidden)]
     #[deprecated(note = "use `Log::is_preallocating`")]
     pub fn set_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
         self.mark_preallocating(group, is_preallocating);
     }
 
-    /// Whether a partition's topic has spread primaries.
+    /// Sets whether a partition's topic spreads its primaries over the nodes.
     #[doc(hidden)]
     #[deprecated(note = "use `Log::is_spread`")]
     pub fn set_spread(&mut self, group: GroupId, is_spread: bool) {
         self.mark_spread(group, is_spread);
     }
 
-    /// Whether the node has heard no quorum for the heartbeat timeout.
+    /// Sets whether the node has heard no quorum for the heartbeat timeout.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, a primary that cannot receive is not replaced")]
     pub fn set_cut_off(&mut self, is_cut_off: bool, out: &mut Outputs) {
         self.act(out, |plane| plane.change_cut_off(is_cut_off));
     }
 
-    /// What the host makes of the [arrears](Self::arrears).
+    /// Sets whether the disk keeps up, as the host concludes from the [write
+    /// backlog](Self::arrears).
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, sends are acknowledged while the disk hangs")]
     pub fn set_disk_pace(&mut self, pace: DiskPace) {
@@ -108,15 +114,15 @@ impl PartitionPlane {
         self.change_linked_elsewhere(peers);
     }
 
-    /// The time by which messages expire, in microseconds since the epoch.
+    /// Sets the time by which messages expire, in microseconds since the epoch.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, one wrong clock deletes messages")]
     pub fn set_retention_clock(&mut self, micros: u64) {
         self.cx.retention.set_clock(micros);
     }
 
-    /// The `next` round of the host's read index, and the last one whose changes it has passed on.
-    /// Returns whether it should start a round.
+    /// Sets the `next` round of the host's read index, and the last round whose changes the host
+    /// has passed on. Returns whether the host should start a round.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, retention goes by options that may be outdated")]
     #[must_use]
@@ -127,44 +133,44 @@ impl PartitionPlane {
         self.wants_round()
     }
 
-    /// Whether every replica of the roster knows retention's markers.
+    /// Sets whether every replica in the cluster understands the markers of retention.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, each replica deletes on its own belief")]
     pub fn set_logs_retention(&mut self, is_known_to_all: bool) {
         self.cx.retention.is_logged = is_known_to_all;
     }
 
-    /// Whether every replica of the roster knows jumps.
+    /// Sets whether every replica in the cluster understands offset jumps.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, the offsets of lost messages are given out again")]
     pub fn set_logs_jumps(&mut self, is_known_to_all: bool) {
         self.change_jumps(is_known_to_all);
     }
 
-    /// Whether the disk is too full for messages. Unless the host names a lead, the groups led
-    /// here are handed over too.
+    /// Sets whether the disk is too full for messages. Unless the host names a successor itself, a
+    /// full disk also makes this node hand over the groups that it leads.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::is_disk_full`")]
     pub fn set_disk_full(&mut self, is_full: bool, out: &mut Outputs) {
         self.act(out, |plane| plane.change_disk_full(is_full));
     }
 
-    /// Whether the disk has so few inodes left that the first offset of a consumer is refused.
+    /// Sets whether the disk has so few inodes left that the first offset of a consumer is refused.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::lacks_inodes`")]
     pub fn set_lacks_inodes(&mut self, lacks_inodes: bool) {
         self.cx.disk.lacks_inodes = lacks_inodes;
     }
 
-    /// The nodes whose primaries the host knows to work. Those that are no longer among them last
-    /// vouched `age` ticks ago.
+    /// Sets the nodes that send coalesced heartbeats. Those that are no longer listed sent their
+    /// last one `age` ticks ago.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::vouching`")]
     pub fn set_vouching(&mut self, nodes: ReplicaSet, age: u32) {
         self.change_vouching(nodes, age);
     }
 
-    /// What the host has measured of the links.
+    /// Sets the delays that the host has measured on the links.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::delays`")]
     pub fn heed_delays(&mut self, delays: &Delays) {
@@ -178,21 +184,21 @@ impl PartitionPlane {
         self.change_pipelines(depth);
     }
 
-    /// Where the groups that this node leads belong.
+    /// Sets which node should take over the groups that this node leads.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::lead`")]
     pub fn set_lead(&mut self, lead: Lead) {
         self.steer(Some(lead));
     }
 
-    /// The peers that are given their partitions of spread topics under [`Lead::Gather`].
+    /// Sets the peers that may lead their share of the spread topics under [`Lead::Gather`].
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::spread_hosts`")]
     pub fn set_spread_hosts(&mut self, hosts: ReplicaSet) {
         self.change_spread_hosts(hosts);
     }
 
-    /// How many other planes of the node scrub now.
+    /// Sets how many other planes of the node are scrubbing.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::others_scrubbing`")]
     pub fn share_scrub(&mut self, others: u64) {

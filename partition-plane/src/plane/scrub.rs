@@ -1,8 +1,10 @@
-//! The background scrub: all segments of all groups are verified, one read at a time, at a
-//! configured rate. And what the host may read of damage.
+//! Schedules the scrub, which finds damage before a consumer does. A *pass* verifies all segments
+//! of all groups, one read at a time and at a configured rate. This file also reports damage to the
+//! host.
 //!
-//! Each partition records when its last pass began and how far that came. The first pass after a
-//! start takes up what is unfinished or due, and the next one keeps the time of the others.
+//! Each partition records when its last pass began and how far it got, so restarts neither repeat
+//! nor postpone the work. The first pass after a start covers the partitions that are unfinished or
+//! due. The second begins when the earliest of the others is due.
 
 use std::cmp::Reverse;
 
@@ -18,9 +20,9 @@ use crate::recovery::ledger::Damage;
 
 const TICKS_PER_SECOND: u64 = 1_000 / biplane_vsr::constants::TICK_MILLIS;
 const MICROS_PER_TICK: u64 = 10_000;
-/// Tick of the first pass: the start has the disk to itself.
+/// The tick of the first pass. The delay leaves the disk to the node's start.
 const FIRST_TICK: u64 = TICKS_PER_SECOND;
-/// Ticks for which a pass waits for groups that are being opened.
+/// How long a pass waits for groups that are being opened.
 const OPENING_TICKS: u64 = 60 * TICKS_PER_SECOND;
 /// Groups visited in one tick at most.
 const VISITS_MAX: usize = 64;
@@ -31,32 +33,34 @@ const READ_BYTES_MIN: u64 = 16 << 10;
 pub(super) struct Scrub {
     /// The groups that the pass has yet to finish, the current one last.
     pass: Option<Vec<GroupId>>,
-    /// Of the current one.
+    /// How the current group is scrubbed.
     turn: Option<Turn>,
     /// Tick at which the next pass begins, once the first has.
     due: Option<u64>,
-    /// When the last one began, in microseconds since the epoch.
+    /// When the last pass began, in microseconds since the epoch.
     began: u64,
-    /// Until the second pass: bytes that may still be read of groups that are not due. It begins
-    /// with those of one second, so a small folder is verified at each start.
+    /// During the first pass: the bytes that may still be read from groups that are not due. It
+    /// starts at one second's worth, so a small data folder is verified at each start.
     allowance: Option<u64>,
-    /// Bytes that were read ahead of the rate, times the ticks of a second.
+    /// The bytes read ahead of the rate, multiplied by the ticks per second. Each tick subtracts
+    /// the rate, and the next read waits for 0.
     debt: u64,
     /// Other planes of the node with a pass under way.
     others: u64,
     coverage: Coverage,
 }
 
-/// What a pass has met so far, and so whether it counts as one.
+/// What a pass has covered so far, which decides whether it counts as a complete pass.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Coverage {
+    /// The pass counts: it has skipped no group.
     #[default]
     NoneLeftOut,
-    /// It does not: it only finds that it is not due.
+    /// The pass does not count: it has skipped groups, and found none that was due.
     LeftOut,
-    /// It completes what was due.
+    /// The pass counts: it completes what was due.
     Due,
-    /// It does not: its groups came after the pass had ended.
+    /// The pass does not count: it only has groups that opened after the previous pass had ended.
     Addendum,
 }
 
@@ -65,8 +69,8 @@ impl Scrub {
         self.others = others;
     }
 
-    /// A group opened on stored messages. A node that starts may learn of it only after the first
-    /// pass began, and the next is a whole interval away.
+    /// Adds a group that has opened with stored messages. A starting node may open it after the
+    /// first pass began, and the next pass is a whole interval away.
     pub(super) fn note_opened(&mut self, group: GroupId) {
         if self.due.is_some() {
             if self.pass.is_none() {
@@ -76,7 +80,7 @@ impl Scrub {
         }
     }
 
-    /// What the pass does with the next group.
+    /// Decides where the scrub of a group starts. Returns `None` to skip the group.
     fn turn_of(&mut self, part: &Partition, cx: &Context) -> Option<Turn> {
         let anew = ScrubPlace {
             began: self.began,
@@ -103,6 +107,7 @@ impl Scrub {
         });
         let rest = allowance.checked_sub(part.segments.bytes().max(READ_BYTES_MIN));
         let (turn, coverage) = match (left, rest) {
+            // State transfers need each segment's checksum sum, which the scrub computes.
             _ if lacks_sum => (Some(Turn::From(anew)), Coverage::Due),
             (_, None) if !place.is_finished() => {
                 let began = left.map_or(self.began, |_| place.began);
@@ -125,14 +130,13 @@ impl Scrub {
 }
 
 impl PartitionPlane {
-    /// The damage that is known and not repaired yet. Costs what is under way, not a visit to
-    /// thousands of idle groups.
+    /// Returns the damage that is known and not repaired yet. It does not visit idle groups.
     pub fn damage(&self) -> impl Iterator<Item = Damage> + '_ {
         let groups = self.active.iter().filter_map(|id| self.running(*id));
         groups.flat_map(|group| group.part().faults.damage(group.part().id()))
     }
 
-    /// What the scrub and the repair of damage have done since the start.
+    /// Returns the counters of the scrub and of segment repair since the start.
     pub fn scrub_totals(&self) -> ScrubTotals {
         self.cx.findings.scrub
     }
@@ -200,7 +204,8 @@ impl PartitionPlane {
         self.scrub.due = Some(now.saturating_add(interval));
         self.scrub.began = self.cx.wall_micros;
         let mut groups: Vec<GroupId> = self.groups().collect();
-        // A node that restarts often still gets to all of them.
+        // Unfinished groups go first, then the oldest, so that a node that restarts often still
+        // reaches all of them.
         groups.sort_by_cached_key(|id| {
             let place = self.running(*id).map(|group| group.part().ledger.scrubbed);
             Reverse(place.map(|place| (place.is_finished(), place.began)))

@@ -1,10 +1,10 @@
-//! What a node does for peers that are behind, or will be: reads for those it serves, and digests
-//! for those that are down.
+//! The node-wide part of serving state transfers: it runs the provider's tick, and hashes segments
+//! in advance.
 //!
-//! Before an older peer can be offered the segments of a partition, each must have been read once.
-//! A peer that is down comes back with little or nothing, so its primaries hash what they hold
-//! while they have nothing else to do, group by group: then the peer is served from its first
-//! request on.
+//! An offer to a peer of an older release needs a digest of each segment, which means reading it
+//! once. A peer that is down may come back with little or no data. So while the node is idle, it
+//! hashes the segments of the groups that it leads, one group at a time. The peer's first request
+//! can then be answered at once.
 
 use std::ops::Bound;
 
@@ -18,24 +18,24 @@ use crate::node::io::Output;
 
 /// Groups checked in one tick.
 const CHECKED_MAX: usize = 64;
-/// Ticks between two searches through all groups.
+/// The pause between two scans of all groups.
 const REST_TICKS: u64 = 3_000;
-/// Ticks for which a peer that came back counts as down: by then it has asked for what it lacks.
+/// How long a peer that came back still counts as down. By then it has asked for what it lacks.
 const BACK_TICKS: u64 = 1_000;
 
-/// The search for groups with segments whose digests are not known.
+/// The scan for groups with segments whose digests are not known.
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
-    /// It goes on behind this group.
+    /// The scan continues after this group.
     cursor: Option<GroupId>,
-    /// Tick before which it does not begin again.
+    /// The tick before which no new scan begins.
     rest: u64,
-    /// Tick until which it goes on when all peers are there.
+    /// The tick until which the scan continues although all peers are connected.
     until: u64,
 }
 
 impl Ahead {
-    /// A peer came or went.
+    /// Handles a peer that connected or disconnected.
     pub(super) fn note_peer(&mut self, connected: bool, now: u64) {
         match connected {
             true => self.until = now.saturating_add(BACK_TICKS),
@@ -45,14 +45,14 @@ impl Ahead {
 }
 
 impl PartitionPlane {
-    /// A tick of what peers are served.
+    /// Runs one tick of the state transfer provider, and of hashing in advance.
     pub(super) fn tick_serving(&mut self) {
         let mut effects = Vec::new();
         let is_busy = self.load.sample(self.cx.now);
         self.cx.provider.tick(is_busy.then_some(0), &mut effects);
         for effect in effects {
             match effect {
-                // It answers a request that has passed the barrier.
+                // No revision check is needed: the request that this answers has passed it.
                 ProvideOutput::Send { to, message } => {
                     self.cx.out.push(Output::Send { to, message })
                 }

@@ -1,5 +1,9 @@
-//! The files that all partitions share (see [`crate::node::rows`]): what they say about a folder
-//! that was read.
+//! Detects a replica that has lost data, by comparing its folder with the files that all partitions
+//! share (see [`crate::node::rows`]).
+//!
+//! A missing folder alone looks like a new partition. The shared *registry* lists the partitions
+//! that have run on this node, so it shows the difference. A replica that may have lost data is
+//! durably marked as amnesic before it opens, and does not vote until its peers have refilled it.
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskView};
 use biplane_wire::{Op, View};
@@ -14,26 +18,28 @@ use crate::node::shared_file::{self, Change, Row as _};
 use crate::recovery::scan::is_medium_error;
 use crate::recovery::{Recovered, Verdict, Views, tail};
 
-/// What this node may have forgotten.
+/// What this node knows about data that it may have lost.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Amnesia {
     /// Partitions created up to this revision may have run here before the node lost its data.
     pub(super) refilled_revision: u64,
-    /// This start found damage, so a partition of the past may have run here without a row.
+    /// Whether this start found a shared file damaged. A partition may then have run here although
+    /// the registry has no row for it.
     doubts_past: bool,
     /// See [`crate::Conditions::past_revision`].
     pub(super) past_revision: Option<u64>,
-    /// The views are lost, and the marks that say so are not durable yet.
+    /// Whether the file of views was damaged, and the resulting amnesia marks are not durable yet.
     owes_marks: bool,
 }
 
-/// Whether a replica remembers what it did.
+/// The result of comparing a partition's folder with the shared files.
 pub(super) enum Memory {
-    /// It does, or the registry says that it may not, or an operator accepted the loss.
+    /// The group may open: nothing is lost, it is already marked as amnesic, or an operator has
+    /// accepted the loss.
     Intact,
-    /// It may not. It is opened when that mark is durable.
+    /// The replica may have lost data. It opens once its amnesia mark is durable.
     Marking,
-    /// It has run here, and its files are gone.
+    /// The partition has run here, and its files are gone.
     DirectoryMissing,
 }
 
@@ -42,7 +48,8 @@ impl Amnesia {
         self.refilled_revision = self.refilled_revision.max(revision);
     }
 
-    /// Takes over the files, unless that was done before.
+    /// Loads the shared files into the context, unless they are loaded, and handles any damage in
+    /// them.
     pub(super) fn adopt(&mut self, files: SharedFiles, cx: &mut Context) {
         if cx.files.is_loaded() {
             return;
@@ -50,7 +57,7 @@ impl Amnesia {
         cx.files.adopt(files);
         cx.files.tail.report(&mut cx.findings);
         if let Some(reason) = cx.files.registry.discard_damage() {
-            // Any partition may have been marked in it.
+            // Any partition may have been marked as amnesic in it.
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
             self.doubts_past = true;
         }
@@ -58,22 +65,23 @@ impl Amnesia {
             tracing::error!(%reason, "view state is lost; partitions recover from the peers");
             self.doubts_past = true;
             if cx.is_replicated() {
-                // All in one write, also those that metadata has yet to name.
+                // Mark all partitions in one write, even those that the host has not opened yet.
                 cx.files.registry.amend_all(|known| known.is_amnesic = true);
                 self.owes_marks = true;
             }
         }
-        // A single node has no peer that knows those views, so it waits for an operator's order.
+        // A single node has no peer that knows those views, so it waits for an operator command.
         if (cx.is_replicated() || !matches!(cx.options.force_lead, ForceLead::None))
             && let Some(reason) = cx.files.dormant.discard_damage()
         {
-            // The registry tells which partitions lack their state now.
+            // The registry still shows which partitions have lost their state by this.
             tracing::error!(%reason, "partitions without files have lost their state");
         }
     }
 
-    /// A change of the registry is durable, and so are all marks. Only now may the damaged views
-    /// go, and they must: the next start would mark every partition again.
+    /// Handles a durable change of the registry, which includes all amnesia marks. Only now may the
+    /// damaged file of views be replaced. It must be, or the next start would mark every partition
+    /// again.
     pub(super) fn on_registered(&mut self, change: &Change<Known>, cx: &mut Context) {
         if std::mem::take(&mut self.owes_marks) {
             cx.files.views.write_without(change.group, change.revision);
@@ -108,8 +116,8 @@ impl Amnesia {
             *found = Recovered::empty(Verdict::Refused { reason });
             return Memory::Intact;
         }
-        // A partition without files may have persisted a view in the file that cannot be read. One
-        // that is created right now has not.
+        // A partition without files may have persisted a view in the damaged shared file. One that
+        // is being created right now has not.
         if let Some(reason) = cx
             .files
             .dormant
@@ -169,14 +177,14 @@ impl Amnesia {
     }
 }
 
-/// A node without peers goes on above every offset that it may have given out and lost.
+/// Makes a node without peers continue above every offset that it may have assigned and lost.
 fn skip_lost_offsets(
     spec: &GroupSpec,
     known: Option<Known>,
     found: &mut Recovered,
     cx: &mut Context,
 ) {
-    // With a persisted policy the files tell of every message that was acknowledged or polled.
+    // With a `persisted` policy, the files record every message that was acknowledged or polled.
     let is_in_doubt = !spec.options.needs_prepare_log()
         && !biplane_vsr::mutated!(LeaseNotSkipped)
         && (found.superblock.record.is_some() || found.segments.iter().any(|it| it.size > 0))
@@ -197,7 +205,7 @@ fn skip_lost_offsets(
     }
 }
 
-/// Adds to what a folder holds the views that its superblock does not have yet.
+/// Adds to `found` the views from the shared file that are newer than the folder's superblock.
 fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
     let row = cx.files.views.row(spec.group, spec.created_revision);
     let has_lost_log = found.has_lost_log();
@@ -205,7 +213,7 @@ fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
         return;
     };
     if has_lost_log {
-        // The view stays, the log that is given up does not.
+        // Keep the view, but claim no log view or commit point for a log that is lost.
         record.view = record.view.max(row.view);
         (row.view, row.log_view, row.commit_max) = (record.view, View(0), Op::ZERO);
         cx.files.views.put(spec.group, row);
@@ -216,8 +224,8 @@ fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
 }
 
 impl PartitionPlane {
-    /// Checks, before a plane opens, that the files which all partitions share are available. The
-    /// plane takes one that it cannot read for damaged, and replaces it. Blocks on the disk.
+    /// Checks that the files which all partitions share can be read. Call it before a plane opens,
+    /// because the plane treats an unreadable one as damaged and replaces it. Blocks on the disk.
     ///
     /// # Errors
     ///

@@ -1,7 +1,8 @@
-//! Several planes on one node, each with some of its groups.
+//! Lets a node run several planes, each with a share of its groups, so that it can use several
+//! threads.
 //!
-//! The files that all partitions share have one writer, the first plane, so what is on disk does
-//! not depend on the number of planes.
+//! The files that all partitions share have one writer, the first plane, so the layout on disk does
+//! not depend on the number of planes. The host carries the changed rows between the planes:
 //!
 //! ```text
 //!   other plane ── rows to write ──► first plane ──► one batch, one sync
@@ -21,8 +22,8 @@ use crate::node::shared_file::Change;
 use crate::node::tail::Relayed;
 use crate::recovery::Views;
 
-/// Changes of the shared files on their way from one plane to another. The host must keep their
-/// order.
+/// Changes of the shared files on their way from one plane to another. The host must deliver them
+/// in order.
 #[derive(Debug, Default)]
 pub struct Rows {
     dormant: Vec<Change<DormantViews>>,
@@ -45,7 +46,8 @@ impl Rows {
         (!is_empty).then_some(self)
     }
 
-    /// Those of the groups that `is_wanted` names and those for all planes, if there are any.
+    /// Returns the changes for the groups that `is_wanted` accepts and those for all planes, if
+    /// there are any.
     pub fn of(&self, is_wanted: impl Fn(GroupId) -> bool) -> Option<Self> {
         fn pick<R: Copy>(all: &[Change<R>], is_wanted: impl Fn(GroupId) -> bool) -> Vec<Change<R>> {
             let wanted = all.iter().filter(|change| is_wanted(change.group));
@@ -62,11 +64,11 @@ impl Rows {
 }
 
 impl PartitionPlane {
-    /// Makes new planes the planes of one node. `owner` gives the index of a group's plane. They
-    /// divide the node's elections, handovers, repairs and transfers among them.
+    /// Joins newly started planes into one node. `owner` returns the index of a group's plane. The
+    /// planes divide the node's limits on elections, handovers, repairs and transfers among them.
     ///
-    /// Reads the shared files, so it blocks on the disk. They are not written before
-    /// [`PartitionPlane::release_rows`]. One plane alone stays as it is.
+    /// This reads the shared files, so it blocks on the disk. They are not written before
+    /// [`PartitionPlane::release_rows`]. With only one plane, it does nothing.
     pub fn join(planes: &mut [Self], owner: impl Fn(GroupId) -> usize, view: &dyn DiskView) {
         let count = planes.len();
         let [first, others @ ..] = planes else {
@@ -98,8 +100,9 @@ impl PartitionPlane {
         });
     }
 
-    /// Of the first plane: the rows that have become durable, for the planes of their groups. Of
-    /// any other: the rows to write, for the first. The host asks after every step.
+    /// Returns the rows that the host must carry to other planes; it asks after every step. The
+    /// first plane returns rows that have become durable, for the planes of their groups. Any other
+    /// plane returns rows for the first plane to write.
     #[inline]
     pub fn take_rows(&mut self) -> Option<Rows> {
         let files = &mut self.cx.files;
@@ -115,7 +118,7 @@ impl PartitionPlane {
         })
     }
 
-    /// For the first plane: writes the rows of another one.
+    /// Makes the first plane write the rows of another plane.
     pub fn write_rows(&mut self, rows: Rows, out: &mut Outputs) {
         self.act(out, |plane| {
             plane.cx.files.dormant.stage(rows.dormant);
@@ -125,7 +128,7 @@ impl PartitionPlane {
         });
     }
 
-    /// For any other plane: these rows of its groups are durable.
+    /// Tells a plane other than the first that these rows of its groups are durable.
     pub fn note_rows_written(&mut self, rows: Rows, out: &mut Outputs) {
         self.act(out, |plane| {
             rows.dormant.into_iter().for_each(|it| plane.on_dormant(it));

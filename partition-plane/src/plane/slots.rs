@@ -1,8 +1,13 @@
-//! Committed topology against the groups that run here: open, bring up to date, close, open
-//! again under another incarnation (chapter 06 sections 2.2 and 2.4).
+//! The life cycle of a group on this node: opening, updating, closing, and opening again as another
+//! incarnation (chapter 06 sections 2.2 and 2.4). Each group has a [`Slot`] that names its phase.
 //!
-//! A group that ends leaves requests at the disk behind. Its folder is moved or removed only
-//! after the last of them is answered: a late write must not land in the folder of the next
+//! ```text
+//! Reading ─► (Marking) ─► Opening ─► (Registering) ─► Running ─► Closing
+//!    └─► Refused                                                    └─► next incarnation
+//! ```
+//!
+//! A group that closes may still have disk requests in flight. Its folder is moved or removed only
+//! after the last of them completes, so that a late write cannot land in the folder of the next
 //! incarnation.
 
 use biplane_journal::{DiskCompletion, DiskOp};
@@ -26,41 +31,41 @@ use crate::recovery::strays::Fate;
 use crate::recovery::{Recovered, Verdict, Views};
 use crate::storage::opening::Opening;
 
-/// A group in one of its phases. Small: there are tens of thousands, and they are looked up all
-/// the time.
+/// A group in one of its phases. The variants are boxed, because there are tens of thousands of
+/// slots and every input looks one up.
 pub(super) enum Slot {
     /// A recovery job reads its folder, or will.
     Reading(Box<Reading>),
-    /// It may have forgotten; nothing is written for it before the registry says so.
+    /// It may have lost data. Nothing is written for it until the registry marks it as amnesic.
     Marking(Box<(GroupSpec, Recovered)>),
-    /// Its files are being brought in order.
+    /// Its files are being created or cleaned up.
     Opening(Box<Opening>),
-    /// They are, and it waits for its entry in the registry.
+    /// Its files are ready, and it waits for its entry in the registry to be durable.
     Registering(Box<Opening>),
-    /// It takes part.
+    /// It takes part in replication.
     Running(Box<Group>),
     /// Its files cannot be used: requests are refused, files stay as they are.
     Refused(Box<Refused>),
-    /// It ended, and waits until its disk requests are answered.
+    /// It has been closed, and waits for its disk requests and then for its folder's removal.
     Closing(Box<Closing>),
 }
 
-/// A group that waits for its job.
+/// A group that waits for its recovery job.
 pub(super) struct Reading {
     /// What metadata says now; `None` once the partition is deleted.
     pub(super) spec: Option<GroupSpec>,
     /// The incarnation that the job reads was closed: its folder is removed, not opened.
     pub(super) is_closed: bool,
     pub(super) is_new: bool,
-    /// Tick of `queue_open`.
+    /// The tick at which it was queued.
     pub(super) began: u64,
-    /// As of `queue_open`: a later refill says nothing about this folder.
+    /// The node's `refilled_revision` at that time. A later value says nothing about this folder.
     pub(super) refilled_revision: u64,
 }
 
 impl Reading {
-    /// Heartbeats of established groups repeat anyway, and at boot they would use up the parking
-    /// budget.
+    /// Whether to park a frame. Heartbeats of existing groups are dropped: they repeat anyway, and
+    /// at boot they would use up the parking limits.
     pub(super) fn parks(&self, frame: &ReplicaFrame) -> bool {
         self.is_new || !matches!(frame, ReplicaFrame::Commit(_))
     }
@@ -72,7 +77,8 @@ pub(super) enum Refusal {
     /// With the path and the error.
     Unavailable(String),
     DirectoryMissing,
-    /// The directory was missing. The replica is being marked, and the folder read once more.
+    /// The directory was missing. The replica is being marked as amnesic, and the folder is then
+    /// read once more.
     Refilling,
 }
 
@@ -80,8 +86,10 @@ pub(super) enum Refusal {
 pub(super) struct Refused {
     pub(super) spec: GroupSpec,
     pub(super) refusal: Refusal,
-    /// The ticks at which a primary was first and last heard, with no timeout between two frames.
+    /// The first and last tick of the period in which a primary was heard without a heartbeat
+    /// timeout.
     pub(super) heard: Option<(u64, u64)>,
+    /// Whether the folder is removed or quarantined if the group is closed.
     pub(super) fate: Fate,
 }
 
@@ -96,26 +104,27 @@ impl Refused {
     }
 }
 
-/// A group that ended.
+/// A group that is closing.
 pub(super) struct Closing {
     queues: Queues,
     /// The group had no files of its own.
     was_dormant: bool,
-    /// What is opened afterwards, if anything.
+    /// The incarnation that is opened afterwards, if any.
     next: Option<GroupSpec>,
-    /// With this the folder stays, or is quarantined; without, it meets its `fate`.
+    /// If set, the group opens again with this recovery result, which keeps or quarantines the
+    /// folder. Otherwise `fate` says whether the folder is removed or quarantined.
     reopens: Option<Recovered>,
     fate: Fate,
     removal: Option<Script>,
 }
 
 impl Closing {
-    /// The disk work by which the folder meets its fate.
+    /// Returns the disk operations that remove or quarantine the folder.
     fn steps(&self, group: GroupId, paths: &Paths, cx: &Context) -> Vec<DiskOp> {
         let dir = paths.dir().clone();
         let mut steps = Vec::new();
         match self.fate {
-            // At most an attempt to make its files is left, without views or messages in it.
+            // The folder has at most some half-created files, without views or messages.
             Fate::Remove if self.was_dormant => return vec![Reason::Deleted.remove_tree(dir)],
             Fate::Remove => steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number())),
             Fate::SetAside(number) => {
@@ -141,7 +150,7 @@ impl Slot {
         }
     }
 
-    /// What metadata says of the partition; `None` when it is gone for good.
+    /// Returns the partition's metadata, or `None` if it is deleted and has no successor.
     pub(super) fn spec(&self) -> Option<&GroupSpec> {
         match self {
             Self::Reading(reading) => reading.spec.as_ref(),
@@ -153,7 +162,8 @@ impl Slot {
         }
     }
 
-    /// The incarnation that the folder belongs to, unless it is being removed.
+    /// Returns the revision of the incarnation that owns the folder, unless the folder is being
+    /// removed.
     pub(super) fn revision(&self) -> Option<u64> {
         match self {
             Self::Closing(closing) if closing.reopens.is_none() => None,
@@ -161,6 +171,7 @@ impl Slot {
         }
     }
 
+    /// Whether polls wait for this group to open.
     pub(super) fn holds_polls(&self) -> bool {
         match self {
             Self::Reading(reading) => !reading.is_closed,
@@ -168,7 +179,7 @@ impl Slot {
         }
     }
 
-    /// Why the group cannot be relied on. Creating or deleting a topic does not make a node
+    /// Returns why the group is not ready. Creating or deleting a topic does not make a node
     /// unready, unless the disk takes longer for it than a heartbeat timeout.
     pub(super) fn unready(&self, cx: &Context) -> Option<Unready> {
         let is_recent = |began: u64| cx.now - began <= u64::from(cx.timers.heartbeat);
@@ -188,7 +199,7 @@ impl Slot {
         }
     }
 
-    /// Ten milliseconds passed for a group that opens or closes.
+    /// Handles a tick for a group that is opening or closing.
     pub(super) fn tick(&mut self, cx: &mut Context) {
         match self {
             Self::Opening(opening) => opening.tick(cx),
@@ -199,14 +210,15 @@ impl Slot {
 }
 
 impl PartitionPlane {
-    /// Metadata names a partition.
+    /// Opens or updates the partition that `spec` describes, or replaces its previous incarnation.
     pub(super) fn open(&mut self, spec: GroupSpec, recovered: Recovered) {
         let revision = |slot: &Slot| slot.spec().map(|known| known.created_revision);
         match self.slots.get(&spec.group).map(revision) {
             _ if spec.group.unpack().is_none() => {}
             None => self.begin_opening(spec, recovered),
             Some(Some(known)) if known == spec.created_revision => self.update_spec(spec),
-            // The folder that was read is the one that goes: the group starts without it.
+            // `recovered` describes the old incarnation's folder, which is removed. The new one
+            // starts empty.
             Some(_) => self.close(spec.group, Some(spec)),
         }
     }
@@ -215,7 +227,7 @@ impl PartitionPlane {
         let (group, cx) = (spec.group, &mut self.cx);
         cx.files.disown_leftovers(&spec, &mut recovered);
         if spec.is_new && recovered.verdict == Verdict::Stale {
-            // Rows of the same revision describe the other partition's folder.
+            // Any rows with this revision describe the stale folder of another partition.
             cx.files.remove_rows(group, spec.created_revision);
             cx.files.submit_staged(cx.now, &mut cx.out);
         }
@@ -276,7 +288,7 @@ impl PartitionPlane {
         queues
     }
 
-    /// The files are in order: the group takes part from here on, or once the registry has it.
+    /// Starts a group whose files are ready, or first writes its entry in the registry.
     pub(super) fn run(&mut self, group: GroupId) {
         let Some(Slot::Opening(opening) | Slot::Registering(opening)) = self.slots.remove(&group)
         else {
@@ -315,13 +327,13 @@ impl PartitionPlane {
             self.visit(group, |group, cx| group.peer(replica, false, cx));
         }
         self.release_waiting(group);
-        // What the last stop saved must not pass for what this one did.
+        // Otherwise the files that the previous stop saved would count as saved by this one.
         if self.handovers.is_stopping {
             self.visit(group, Group::flush_all);
         }
     }
 
-    /// New options, purge generation or deletion watermark.
+    /// Applies new metadata to a group in any phase.
     pub(super) fn update_spec(&mut self, spec: GroupSpec) {
         match self.slots.get_mut(&spec.group) {
             Some(Slot::Running(_)) => {
@@ -336,10 +348,10 @@ impl PartitionPlane {
         }
     }
 
-    /// The partition is gone, or is another incarnation now.
+    /// Closes a group because its partition was deleted, or replaced by the incarnation `next`.
     pub(super) fn close(&mut self, group: GroupId, next: Option<GroupSpec>) {
-        // What is parked may be of either incarnation: requests are asked for again, prepares
-        // are repaired.
+        // Parked items may belong to either incarnation, so drop them. Clients retry their
+        // requests, and repair fetches the prepares.
         self.refuse_waiting(group);
         self.cx.incarnations.forget(group);
         self.cx.barriers.forget(group);
@@ -415,7 +427,7 @@ impl PartitionPlane {
         }
     }
 
-    /// A completion for a group that opens or closes.
+    /// Handles a disk completion for a group that is opening or closing.
     pub(super) fn on_slot_disk(&mut self, group: GroupId, queues: Queues, done: &DiskCompletion) {
         let cx = &mut self.cx;
         match self.slots.get_mut(&group) {
@@ -437,7 +449,7 @@ impl PartitionPlane {
         }
     }
 
-    /// The answer to a write of a shared file: the groups that waited for it go on.
+    /// Handles a completed write of a shared file, and resumes the groups that waited for it.
     pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
         let now = self.cx.now;
         if done.queue == Known::QUEUE {
@@ -458,7 +470,7 @@ impl PartitionPlane {
         }
     }
 
-    /// The slot of the incarnation that a change was for.
+    /// Returns the slot of the incarnation that a change was for.
     fn slot_of<R>(&self, change: &Change<R>) -> Option<&Slot> {
         let slot = self.slots.get(&change.group);
         slot.filter(|slot| slot.revision() == Some(change.revision))
@@ -496,7 +508,7 @@ impl PartitionPlane {
         match (self.slot_of(&change), change.row) {
             (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => self.run(group),
             (Some(Slot::Running(_)), Some(row)) => {
-                // A row has no commit point, and its group no log in a file.
+                // A dormant group has no log on disk, so its row has no commit point.
                 let persisted = vsr::Input::ViewPersisted {
                     view: row.view,
                     log_view: row.log_view,
@@ -514,8 +526,9 @@ impl PartitionPlane {
         }
     }
 
-    /// Takes groups down that asked to be reset. On a tick, not in the step that found
-    /// the reason: what that step sent was true when it was sent.
+    /// Closes the diverged groups, to quarantine their folders and open them again. This runs on a
+    /// tick and not in the step that found the divergence, whose frames were correct when it sent
+    /// them.
     pub(super) fn take_resets(&mut self) {
         for (group, reason) in self.cx.findings.take_resets() {
             if let Some(Slot::Running(running)) = self.slots.get(&group) {
@@ -530,7 +543,7 @@ impl PartitionPlane {
         }
     }
 
-    /// Takes a running group down, to be opened again when the disk is quiet.
+    /// Closes a running group, and opens it again once its disk requests have completed.
     fn reopen(&mut self, group: GroupId, recovered: Recovered) {
         if let Some(Slot::Running(running)) = self.slots.get_mut(&group) {
             running.close(&mut self.cx);
@@ -540,7 +553,7 @@ impl PartitionPlane {
         }
     }
 
-    /// Moves closing groups on whose disk requests are all answered.
+    /// Advances the closing groups whose disk requests have all completed.
     pub(super) fn advance_closing(&mut self) {
         let is_quiet = |group: &GroupId| match self.slots.get(group) {
             Some(Slot::Closing(it)) => {
@@ -575,7 +588,7 @@ impl PartitionPlane {
     }
 }
 
-/// Brings up to date what is opened next, if anything. Whether it is new stays as it was.
+/// Updates the spec that is opened next, if any, but keeps its `is_new`.
 fn update_next(next: &mut Option<GroupSpec>, spec: GroupSpec) {
     if let Some(next) = next {
         let is_new = next.is_new;

@@ -1,5 +1,9 @@
-//! The search for folders that no log of the host accounts for, as after a crash during a deletion
-//! or a return to an old copy.
+//! The *sweep* finds orphaned partition folders, which belong to no log of the host, and removes or
+//! quarantines them. A crash during a deletion leaves such folders, and so does a start from an old
+//! copy of the data folder.
+//!
+//! Only a folder of this cluster's history may be removed, so this file also writes the history id
+//! into the folders that lack it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,10 +24,10 @@ use crate::node::script::{Progress, Script};
 use crate::recovery::fenced;
 use crate::recovery::strays::{self, Fate, Stray};
 
-/// Folders that get the id of their history in one tick, at most.
+/// The maximum number of folders into which the history id is written in one tick.
 const NAMED_PER_TICK: usize = 4;
 
-/// The part of a recovery job that searches.
+/// The part of a recovery job that searches for orphaned folders.
 pub(super) struct Sweep {
     history_id: Option<u64>,
     revision: u64,
@@ -49,7 +53,7 @@ impl Sweep {
     pub(super) fn run(self, node: NodeIdentity, view: &dyn DiskView) -> Swept {
         let listing = strays::list(view);
         for (group, path) in &listing.fenced {
-            // The recovery of a partition's folder has judged the directories beside it.
+            // The recovery of a partition has already dealt with its quarantined directories.
             let is_judged = self.known.contains(group) && listing.groups.contains(group);
             if (self.is_own)(*group) && !is_judged {
                 fenced::log_kept(path);
@@ -69,13 +73,15 @@ impl Sweep {
 }
 
 impl PartitionPlane {
-    /// The history of the host's topology. A log with a [`created_at`](crate::Log::created_at)
-    /// records it in its folder, and opens no folder of another history.
+    /// Sets the cluster history of the host's topology. A log with a
+    /// [`created_at`](crate::Log::created_at) records it in its folder, and opens no folder of
+    /// another history.
     pub fn set_history(&mut self, history: History) {
         self.cx.lineage.set_history_id(history.id);
     }
 
-    /// Adds the id to the folders that opened without it, as all do after an upgrade or a restore.
+    /// Writes the history id into the folders that opened without it, as all do after an upgrade or
+    /// a restore.
     pub(super) fn name_history_in_folders(&mut self) {
         let cx = &mut self.cx;
         if cx.disk.is_full {
@@ -96,7 +102,7 @@ impl PartitionPlane {
                 Some(Slot::Running(_) | Slot::Opening(_) | Slot::Registering(_)) => {
                     cx.lineage.unnamed.push_back(group);
                 }
-                // Its opening is yet to come, and writes the id.
+                // The group writes the id itself when it opens.
                 _ => {}
             }
         }
@@ -107,8 +113,8 @@ impl PartitionPlane {
     /// [history](Self::set_history) created before `revision`, and quarantines any other. It also
     /// finishes the removals that a crash has interrupted.
     ///
-    /// The host has given the plane all logs of that revision, and knows that the node has never
-    /// been at a later one.
+    /// The host must have given the plane all logs of that revision, and must know that the node
+    /// has never been at a later one.
     pub fn sweep(
         &mut self,
         revision: u64,
@@ -132,7 +138,8 @@ impl PartitionPlane {
             folders = deleted.len(),
             "finishing the removal of deleted partitions"
         );
-        // This process may have renamed a folder just now, and has yet to sync that name.
+        // This process may have just renamed a folder, so sync the parents before removing
+        // anything.
         let parents: BTreeSet<_> = deleted.iter().filter_map(DiskPath::parent).collect();
         let syncs = parents.into_iter().map(paths::sync_dir);
         let removals = deleted
@@ -143,7 +150,7 @@ impl PartitionPlane {
         self.resumed_removal = Some(Script::start_removal(queues, steps.collect(), &mut self.cx));
     }
 
-    /// A completion that no group waits for.
+    /// Handles a disk completion that belongs to no group, and so may be of a resumed removal.
     pub(super) fn on_resumed_removal(&mut self, done: &DiskCompletion) {
         let cx = &mut self.cx;
         self.resumed_removal

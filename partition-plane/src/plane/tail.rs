@@ -1,5 +1,6 @@
-//! Where the tail log meets the plane's groups: those that are gone, and those that hold ops when
-//! the log fails.
+//! Connects the node's tail log to the plane's groups. When that log fails, the groups flush the
+//! ops that they had deferred. When a partition is deleted, its records are released so that the
+//! log can drop them.
 
 use biplane_vsr::mutated;
 
@@ -10,7 +11,8 @@ use crate::node::arrears::Debts;
 use crate::node::tail::{Intake, Relayed, Surroundings, Tail};
 
 impl PartitionPlane {
-    /// The one way to change the status of the log.
+    /// Runs a step of the tail log. Every step must go through here, so that the deferring groups
+    /// flush if the log fails.
     pub(super) fn step_tail(
         &mut self,
         step: impl FnOnce(&mut Tail, &mut Surroundings<'_>, &mut Debts),
@@ -33,7 +35,7 @@ impl PartitionPlane {
     pub(super) fn tick_tail(&mut self) {
         let tail = &mut self.cx.files.tail;
         for incarnation @ (group, _) in tail.inherited.gone() {
-            // A folder that is being set aside takes its records with it.
+            // A closing group may still copy its records into its quarantined folder.
             if !self.closing.contains(&group)
                 && let Some(serial) = tail.inherited.take(incarnation)
             {
@@ -43,13 +45,15 @@ impl PartitionPlane {
         self.step_tail(Tail::tick);
     }
 
-    /// After a [sweep](Self::sweep), a record without a log is of a deleted partition.
+    /// Marks the records of deleted partitions. After a [sweep](Self::sweep), those are all records
+    /// that have no log.
     pub(super) fn sweep_tail(&mut self) {
         let inherited = &mut self.cx.files.tail.inherited;
         for incarnation @ (group, revision) in inherited.incarnations() {
             let is_kept = match self.slots.get(&group) {
                 Some(Slot::Refused(_)) if mutated!(UnopenedRecordsVoided) => false,
-                // Its folder may be that of the records, under another partition's name.
+                // The records may belong to the refused folder, although another partition now has
+                // its name.
                 Some(Slot::Refused(_)) => true,
                 slot => slot.and_then(Slot::revision) == Some(revision),
             };

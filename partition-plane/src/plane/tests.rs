@@ -1,4 +1,5 @@
-//! What ticks cost partitions that get ten sends a second, and that their deadlines hold.
+//! Tests the scheduling of groups. A partition with ten sends a second must be visited on few
+//! ticks, and must still meet its flush deadline.
 
 #[path = "../../tests/support/mod.rs"]
 mod support;
@@ -13,7 +14,7 @@ use crate::format::consumer_offsets::ConsumerKey;
 const TICKS_PER_SEND: u64 = 10;
 const SENDS: u64 = 50;
 
-/// A partition that has its files, and nothing left to write.
+/// Returns a cluster whose partition has its files, and nothing left to write.
 fn rested(nodes: usize) -> World {
     let spec = spec(TopicOptions::default());
     let mut world = World::with_timers(
@@ -34,7 +35,7 @@ fn group_ticks(world: &World) -> Vec<u64> {
     planes.map(|plane| plane.group_ticks).collect()
 }
 
-/// The visits of ticks on each node during [`SENDS`] sends.
+/// Returns how often ticks visit the group on each node during [`SENDS`] sends.
 fn visits_under_load(nodes: usize) -> Vec<u64> {
     let mut world = rested(nodes);
     let before = group_ticks(&world);

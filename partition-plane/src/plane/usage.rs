@@ -1,5 +1,6 @@
-//! What a partition retains, and what its consumer offsets keep from being deleted. Nothing here
-//! changes anything.
+//! Read-only queries about the data that partitions retain: its timestamps, its gaps, and the
+//! consumer offsets that keep retention from deleting segments. They let an operator find out why a
+//! topic does not shrink.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -11,7 +12,8 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::storage::retention::rule::{self, Pass};
 
-/// A stored offset that keeps segments which retention or a request would have deleted.
+/// A consumer offset that pins segments which retention or a delete request would otherwise have
+/// removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hold {
@@ -19,21 +21,22 @@ pub struct Hold {
     pub group: GroupId,
     /// The consumer or consumer group.
     pub key: ConsumerKey,
-    /// Its offset; 0 too if it has read nothing yet.
+    /// Its offset. It is also 0 if the consumer has read nothing yet.
     pub offset: u64,
-    /// The size of those segments.
+    /// The size of the pinned segments.
     pub bytes: u64,
 }
 
 impl PartitionPlane {
-    /// Whether the group runs here and is not being refilled, so that its figures mean something.
+    /// Whether the group runs here and is not being refilled, so that its statistics are
+    /// meaningful.
     pub fn has_data(&self, group: GroupId) -> bool {
         let part = self.running(group).map(|it| it.part());
         part.is_some_and(|part| part.replica.is_member() && !part.needs_state())
     }
 
-    /// Bounds for the timestamps of the messages that a group retains; `None` if it has none. The
-    /// lower bound may be far too low, since this reads no file.
+    /// Returns bounds for the timestamps of the messages that a group retains, or `None` if it has
+    /// none. The lower bound may be far too low, because this reads no file.
     pub fn retained_timestamps(&self, group: GroupId) -> Option<RangeInclusive<u64>> {
         let part = self.running(group)?.part();
         let mut unflushed = (part.state.resident.iter())
@@ -44,13 +47,14 @@ impl PartitionPlane {
         Some(oldest..=newest.unwrap_or(part.segments.max_timestamp()))
     }
 
-    /// How many polls and watches have begun beyond the end of a partition that is led here.
+    /// Returns how many polls and watches have started beyond the end of a partition that this node
+    /// leads.
     pub fn polls_beyond_end(&self) -> u64 {
         self.cx.findings.overreach.count
     }
 
-    /// The offsets of a group that were skipped after a possible loss, or that gap batches have,
-    /// ascending.
+    /// Returns the offset ranges without messages, ascending: those skipped after a possible loss,
+    /// and those filled with gap batches.
     pub fn gaps(&self, group: GroupId) -> Vec<Range<u64>> {
         let Some(part) = self.running(group).map(|group| group.part()) else {
             return Vec::new();
@@ -61,7 +65,7 @@ impl PartitionPlane {
         gaps
     }
 
-    /// The offsets that block retention. It visits every group.
+    /// Returns the consumer offsets that block retention. It visits every group.
     pub fn holds(&self) -> Vec<Hold> {
         let mut holds = Vec::new();
         for group in self.slots.values().filter_map(|slot| slot.running()) {
@@ -93,7 +97,7 @@ fn add_holds(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
     }
 }
 
-/// How many of the oldest segments would go if no offset were stored.
+/// Returns how many of the oldest segments would be deleted if no consumer offset were stored.
 fn count_due(part: &Partition, cx: &Context) -> usize {
     let expired = match cx.limits.retention_enabled {
         true => Pass::of(part, cx).due_below(&part.segments),

@@ -1,6 +1,7 @@
-//! Watches: a host learns when a read that waits would find something else (chapter 12 section 13).
+//! Watches support long polls: the host registers a poll, and the plane reports whenever the range
+//! of offsets that it would find changes (chapter 12 section 13).
 //!
-//! A watch is looked at when its group was called anyway, so it keeps no group awake.
+//! A watch is checked only when its group is called for another reason, so it causes no ticks.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +14,15 @@ use crate::group::terms::Prospect;
 use crate::node::io::PollQuery;
 use crate::node::terms::Terms;
 
-/// News of a watch.
+/// The first or a changed result of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WatchReport {
-    /// That of [`PartitionPlane::watch`].
+    /// The token given to [`PartitionPlane::watch`].
     pub token: u64,
     /// The partition.
     pub group: GroupId,
-    /// The error is the status of a fetch target.
+    /// What the poll would find, or the status with which a fetch from this partition is refused.
     pub found: Result<Prospect, u32>,
 }
 
@@ -57,7 +58,7 @@ impl PartitionPlane {
         self.watches.all.remove(&(group, token));
     }
 
-    /// The reports since the last call.
+    /// Returns the reports since the last call.
     #[inline]
     pub fn take_watch_reports(&mut self) -> impl Iterator<Item = WatchReport> {
         let reports = &mut self.watches.reports;
@@ -65,7 +66,7 @@ impl PartitionPlane {
         any.into_iter().flatten()
     }
 
-    /// Watches that have not ended.
+    /// Returns the number of active watches.
     pub fn watch_count(&self) -> usize {
         self.watches.all.len()
     }
@@ -76,6 +77,7 @@ impl PartitionPlane {
         }
     }
 
+    /// Reports the changed results among a group's watches with the tokens `first..=last`.
     fn report(&mut self, group: GroupId, first: u64, last: u64) {
         let running = self.slots.get(&group).and_then(Slot::running);
         for (&(_, token), watch) in self.watches.all.range_mut((group, first)..=(group, last)) {

@@ -1,4 +1,6 @@
-//! What a host needs whose writes [wait](Terms::wait_ticks) or [follow](Terms::follows) each other.
+//! The methods for a host that lets writes [wait](Terms::wait_ticks) in a queue, or makes them
+//! [follow](Terms::follows) each other to keep a connection's order. Such a host must learn when
+//! waiting is pointless, and must report its own refusals and closed connections.
 
 use biplane_wire::GroupId;
 
@@ -22,13 +24,15 @@ impl PartitionPlane {
         }
     }
 
-    /// The host itself has refused this write, so the plane refuses those that follow it.
+    /// Records that the host itself has refused this write, so that the plane refuses the writes
+    /// that follow it.
     pub fn note_refused(&mut self, token: u64) {
         self.cx.refused.note(token);
     }
 
-    /// The client of these writes is gone, so the host bounds their memory no more. They are
-    /// refused unless they are admitted, or fit the limits for a group that opens.
+    /// Withdraws the writes of a client that has disconnected, because the host no longer bounds
+    /// their memory. They are refused, unless they are already admitted or fit the parking limits
+    /// of a group that is opening.
     pub fn withdraw(&mut self, group: GroupId, tokens: &[u64], out: &mut Outputs) {
         let is_meant = |token| tokens.contains(&token);
         self.act(out, |plane| {

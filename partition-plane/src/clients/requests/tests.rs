@@ -1,4 +1,5 @@
-//! When requests are answered, and with what.
+//! Tests when a write gets its reply and with which status, above all while the disk is slow or
+//! full and when the group closes.
 
 use super::*;
 use crate::config::cipher::Cipher;
@@ -98,7 +99,7 @@ fn a_close_confirms_nothing_that_is_not_written() {
     assert!(matches!(cx.out[..], [Output::Reply { status, .. }] if status == unknown));
 }
 
-/// Fails at everything.
+/// A cipher that fails every operation.
 struct Broken {
     is_trusted: bool,
 }

@@ -1,4 +1,5 @@
-//! The admission table of chapter 06 sections 4.2 and 4.3.
+//! Tests that each malformed or unacceptable request gets the status that the specification gives
+//! it (chapter 06 sections 4.2 and 4.3), and that a send is converted without a copy.
 
 use biplane_wire::ClientId;
 

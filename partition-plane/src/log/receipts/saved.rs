@@ -1,7 +1,9 @@
-//! The file in which a stop keeps the receipts, so that a retry after the start is recognised.
+//! The file in which a graceful stop saves the receipts (the last sends of each session and
+//! producer), so that the partition recognises a retry after the restart.
 //!
-//! It is not synced and never removed. It counts only while the partition has exactly the messages
-//! that it had at that stop.
+//! The file is not synced and never removed. Its checksum is seeded with a hash of the partition's
+//! state, so it is valid only while the partition has exactly the messages that it had at that
+//! stop. The numbers below are field sizes in bytes.
 //!
 //! ```text
 //! sessions 4 | producers 4 | rows | XXH3 8, seeded with the messages' identity
@@ -79,7 +81,8 @@ impl Reader<'_> {
         batches.collect()
     }
 
-    /// Whether the checksum of all that was read of `file` comes next.
+    /// Reads a checksum, and returns whether it matches all bytes of `file` that were read before
+    /// it.
     fn take_checksum(&mut self, file: &[u8], messages: u64) -> bool {
         let checksum = xxh3_64_with_seed(&file[..file.len() - self.0.len()], messages);
         self.take() == Some(checksum.to_le_bytes())
@@ -87,7 +90,8 @@ impl Reader<'_> {
 }
 
 impl Receipts {
-    /// The file, unless there is nothing to keep.
+    /// Encodes the file, unless there is nothing to save. `messages` identifies the partition's
+    /// messages.
     pub(crate) fn save(&self, messages: u64) -> Option<Vec<u8>> {
         if self.sessions.is_empty() {
             return None;
@@ -125,7 +129,8 @@ impl Receipts {
         Some(bytes)
     }
 
-    /// Takes the rows of a file that is intact, and was saved for these `messages`.
+    /// Loads the rows of a file. Returns `None` and changes nothing if the file is damaged, or was
+    /// saved for other `messages`.
     pub(crate) fn restore(&mut self, file: &[u8], messages: u64) -> Option<()> {
         let mut saved = Self::new(self.capacity);
         let mut reader = Reader(file);
@@ -164,7 +169,8 @@ impl Receipts {
         if !reader.take_checksum(file, messages) || saved.sessions.len() > self.capacity {
             return None;
         }
-        // Bytes of a longer file of an earlier stop may follow, also in place of the appendix.
+        // The file is overwritten in place, so stale bytes of a longer file may follow, even where
+        // the appendix would be.
         let appendix: Option<Vec<_>> = rows.iter().map(|_| reader.batches()).collect();
         let appendix = appendix.filter(|_| reader.take_checksum(file, messages));
         for ((_, row), recent) in rows.iter_mut().zip(appendix.unwrap_or_default()) {

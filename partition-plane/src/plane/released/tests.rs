@@ -1,4 +1,5 @@
-//! Calls every deprecated wrapper of this crate.
+//! Calls every deprecated constructor and setter of the plane, and checks that each still has its
+//! effect. Programs written for earlier releases depend on that.
 
 use biplane_journal::{Disk as _, MemoryDisk};
 use biplane_wire::{ClusterId, ReplicaId};

@@ -1,4 +1,5 @@
-//! The scripts that remove a partition's folder, on a disk that fails.
+//! Tests that the I/O sequence which removes a partition's folder copes with a missing folder and
+//! with a full disk.
 
 use biplane_journal::DiskErrorKind;
 
