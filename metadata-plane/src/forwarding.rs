@@ -1,9 +1,9 @@
-//! Logins and logouts carried from a backup to the primary and their answers back (protocol
-//! specification, chapter 03, section 12).
+//! Forwards logins and logouts from a backup to the primary, because only the primary can commit
+//! them, and builds the primary's answers (protocol specification, chapter 03, section 12).
 //!
-//! Credentials are verified where the client is connected; only the verified identity travels,
-//! one hop, and the answer is matched by nonce and client. What is not answered in time counts
-//! as unknown, because it may have committed.
+//! The node that the client is connected to verifies the credentials. It forwards only the verified
+//! user id, over one hop, and matches the answer by nonce and client. If no answer arrives in time,
+//! the outcome is unknown, because the op may have committed.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use biplane_wire::{
     ForwardRegisterResultHeader, Message, Op, ReplicaId, RequestNumber, View,
 };
 
-/// What was forwarded.
+/// The kind of a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Errand {
     /// A login.
@@ -27,27 +27,29 @@ pub(crate) enum Errand {
 pub(crate) struct Parked {
     pub(crate) errand: Errand,
     pub(crate) client: ClientId,
-    /// Token of the driver; None where the plane asked by itself.
+    /// The host's token, or `None` if the plane made the request itself.
     pub(crate) token: Option<u64>,
-    /// Where it was sent.
+    /// The replica to which the request was sent.
     pub(crate) to: ReplicaId,
-    /// Tick at which it counts as unanswered.
+    /// The tick at which the request times out.
     deadline: u64,
 }
 
-/// Forwarded logins and logouts of this replica.
+/// The logins and logouts that this replica has forwarded, and whose answers it awaits.
 #[derive(Debug)]
 pub(crate) struct Forwarding {
     cluster: ClusterId,
     replica: ReplicaId,
     counter: u64,
+    /// The unanswered requests, by nonce.
     parked: BTreeMap<u128, Parked>,
     /// Replicas that cannot be reached now.
     unreachable: Vec<ReplicaId>,
 }
 
 impl Forwarding {
-    /// `incarnation` is random and new at every boot: nonces must not repeat.
+    /// `incarnation` seeds the nonces. It must be random and new at every boot, so that they do not
+    /// repeat.
     pub(crate) fn new(cluster: ClusterId, replica: ReplicaId, incarnation: u128) -> Self {
         let counter = u64::try_from(incarnation & u128::from(u64::MAX)).unwrap_or(1);
         Self {
@@ -59,7 +61,7 @@ impl Forwarding {
         }
     }
 
-    /// How many are not answered.
+    /// The number of unanswered requests.
     pub(crate) fn len(&self) -> usize {
         self.parked.len()
     }
@@ -75,7 +77,7 @@ impl Forwarding {
         !self.unreachable.contains(&replica)
     }
 
-    /// Parks an errand and gives its nonce.
+    /// Records a request as unanswered, and returns its nonce.
     fn park(
         &mut self,
         errand: Errand,
@@ -84,7 +86,7 @@ impl Forwarding {
         to: ReplicaId,
         deadline: u64,
     ) -> u128 {
-        // Zero is skipped: a nonce whose halves are both zero would not be one.
+        // Skip zero: on replica 0 the whole nonce would be zero, which is not a valid nonce.
         self.counter = self.counter.wrapping_add(1).max(1);
         let nonce = u128::from(self.replica.0) << 64 | u128::from(self.counter);
         self.parked.insert(
@@ -100,7 +102,7 @@ impl Forwarding {
         nonce
     }
 
-    /// A login to send to `to`.
+    /// Records a forwarded login, and returns the frame to send to `to`.
     pub(crate) fn register(
         &mut self,
         token: u64,
@@ -121,7 +123,7 @@ impl Forwarding {
         Message::sealed(header, &[])
     }
 
-    /// A logout to send to `to`.
+    /// Records a forwarded logout, and returns the frame to send to `to`.
     pub(crate) fn logout(
         &mut self,
         token: Option<u64>,
@@ -143,7 +145,7 @@ impl Forwarding {
         Message::sealed(header, &[])
     }
 
-    /// The errand that an answer belongs to; it is parked no more.
+    /// Removes and returns the request that an answer belongs to.
     pub(crate) fn answered(
         &mut self,
         errand: Errand,
@@ -157,12 +159,12 @@ impl Forwarding {
         self.parked.remove(&nonce)
     }
 
-    /// Errands that nobody has answered by `now`; they are parked no more.
+    /// Removes and returns the requests that have timed out by `now`.
     pub(crate) fn expired(&mut self, now: u64) -> Vec<Parked> {
         self.take_where(|parked| parked.deadline <= now)
     }
 
-    /// Errands sent to a replica that is gone; they are parked no more.
+    /// Removes and returns the requests that were sent to a replica whose link has closed.
     pub(crate) fn lost_with(&mut self, replica: ReplicaId) -> Vec<Parked> {
         self.take_where(|parked| parked.to == replica)
     }
@@ -173,7 +175,8 @@ impl Forwarding {
         taken
     }
 
-    /// The answer to a login that another replica forwarded: epoch and watermark, or why not.
+    /// Builds the answer to a login that another replica forwarded. `outcome` is the session's
+    /// epoch and watermark, or the reason for the failure.
     pub(crate) fn register_result(
         &self,
         nonce: u128,
@@ -198,7 +201,8 @@ impl Forwarding {
         Message::sealed(header, &[])
     }
 
-    /// The answer to a logout that another replica forwarded: the op, or why not.
+    /// Builds the answer to a logout that another replica forwarded. `outcome` is an op at which
+    /// the session is gone, or the reason for the failure.
     pub(crate) fn logout_result(
         &self,
         nonce: u128,

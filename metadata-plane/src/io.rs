@@ -1,4 +1,5 @@
-//! What goes into the metadata plane and what comes out of it, as values.
+//! The inputs and outputs of the metadata plane. The plane does no I/O, so every event reaches it
+//! as an [`Input`], and every effect leaves it as an [`Output`] that the host executes.
 
 use biplane_journal::{DiskCompletion, DiskRequest};
 use biplane_vsr::{HaltReason as ReplicaHalt, RoleChange};
@@ -10,17 +11,17 @@ use biplane_wire::{
 use crate::revocation::RevocationKey;
 use crate::state::topology::TopologyChange;
 
-/// One cause for the plane to act.
+/// An event that the plane must handle.
 #[derive(Debug)]
 pub enum Input {
-    /// 10 ms have passed; the other fields of the last [`Tick`](crate::Tick) still hold.
+    /// 10 ms have passed. The other fields of the last [`Tick`](crate::Tick) still apply.
     Tick {
         /// Microseconds since the epoch.
         wall_micros: u64,
     },
     /// A frame of the metadata group from another replica.
     Frame(ReplicaFrame),
-    /// A disk request has been carried out or has failed.
+    /// A disk request has completed or failed.
     Disk(DiskCompletion),
     /// A replica connection came up or went down.
     Peer {
@@ -31,17 +32,18 @@ pub enum Input {
     },
     /// A client request for the metadata log, after preflight.
     ///
-    /// The header is routed: client and session are those bound to the connection, the group is
-    /// the metadata group. Operations 128 to 149 but 138, and 68 in place of 138.
+    /// The header is a routed one: client and session are those bound to the connection, and the
+    /// group is the metadata group. The operations are the clients' metadata operations (128 to
+    /// 149), except that `TruncatePartition` replaces `DeleteSegments`.
     Submit {
-        /// Echoed in the answer.
+        /// The host's id for this request, which the answer echoes.
         token: u64,
         /// Header and body.
         request: FrameBuffer,
     },
-    /// A login whose credentials have been verified here.
+    /// A login whose credentials the host has verified.
     Register {
-        /// Echoed in the answer.
+        /// The host's id for this login, which the answer echoes.
         token: u64,
         /// Client id of the login frame.
         client: ClientId,
@@ -50,7 +52,7 @@ pub enum Input {
     },
     /// A logout, or the end of a connection with a bound session.
     Logout {
-        /// Echoed in the answer.
+        /// The host's id for this logout, which the answer echoes.
         token: u64,
         /// Client id of the bound session.
         client: ClientId,
@@ -59,18 +61,18 @@ pub enum Input {
         /// Request number of the client; [`DISCONNECT_REQUEST`] where a connection ended.
         request: u64,
     },
-    /// A member has nothing left to do on a partition it must give up. Ignored unless this
-    /// replica is a caught-up primary; may be repeated.
+    /// A consumer group member has finished its work on a partition that it must give up. The plane
+    /// ignores this unless the replica is a caught-up primary. The host may repeat it.
     CompleteRevocation(RevocationKey),
     /// A partition group of this node is in this view. New groups start above the views of
     /// deleted ones, see [`CreatedViews`](crate::preflight::CreatedViews).
     PartitionView(View),
 }
 
-/// Request number of the logout that servers make when a connection ends.
+/// The request number of the logout that a server submits when a connection ends.
 pub const DISCONNECT_REQUEST: u64 = u64::MAX;
 
-/// One effect of the plane.
+/// An effect of the plane, which the host must execute.
 #[derive(Debug)]
 pub enum Output {
     /// Send a frame to a replica.
@@ -80,15 +82,15 @@ pub enum Output {
         /// Frame.
         message: Message,
     },
-    /// The answer to a submitted request that is a frame: a committed reply, a reply from the
-    /// cache, or a refusal in a result section.
+    /// The reply frame for a submitted request: a committed reply, a cached reply, or a refusal
+    /// whose code is in the frame's result section.
     Reply {
         /// Token of the request.
         token: u64,
         /// Whole frame for the client. The reply to the creation of an access token still lacks
         /// the token, see [`splice_token`](crate::reply::splice_token).
         message: Message,
-        /// What it is.
+        /// Whether the request committed or was refused.
         outcome: Outcome,
     },
     /// A submitted request ends the session of its client.
@@ -107,24 +109,24 @@ pub enum Output {
     Registered {
         /// Token of the register.
         token: u64,
-        /// What became of it.
+        /// The result of the login.
         outcome: RegisterOutcome,
     },
     /// The answer to a logout.
     LoggedOut {
         /// Token of the logout.
         token: u64,
-        /// What became of it.
+        /// The result of the logout.
         outcome: LogoutOutcome,
     },
-    /// Carry out a disk request.
+    /// Execute a disk request.
     Disk(DiskRequest),
     /// A committed change of the topology; the same on every replica, in commit order.
     Topology(TopologyChange),
-    /// A session began, moved or ended in the committed log; emitted on every replica.
+    /// The committed log began, replaced or ended a session. Every replica emits this.
     Session(SessionChange),
-    /// Everything that was committed when the primary of the metadata group last proved to be
-    /// one is applied here. Said again whenever it proves so.
+    /// The state is recent: this replica has applied everything that was committed when the primary
+    /// last proved that it still leads. The plane emits this again after later proofs.
     Confirmed,
     /// View or role of this replica changed.
     Role(RoleChange),
@@ -132,7 +134,7 @@ pub enum Output {
     Halt(HaltReason),
 }
 
-/// What a reply frame stands for.
+/// The meaning of a reply frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The operation committed with this op and code; now or, for a retry, earlier.
@@ -144,12 +146,14 @@ pub enum Outcome {
         /// Result code; 0 is success.
         code: u32,
     },
-    /// Nothing was committed on behalf of this submission: 51, 57, 58 or 59. For a topic whose
-    /// partitions are fixed it is 2019, and the reply has the code 2023 of protocol 0.12.
+    /// Nothing was committed for this submission. The usual codes are
+    /// `PersonalAccessTokenAlreadyExists`, `TransientNotCommitted`, `TransientNotAccepted` and
+    /// `RequestAlreadyApplied`. For a topic whose partition count is fixed it is
+    /// `InvalidPartitionsCount`, and the reply has `PARTITION_RESIZE_DISABLED` of protocol 0.12.
     Refused(ErrorCode),
 }
 
-/// What became of a register.
+/// The result of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegisterOutcome {
     /// The session exists.
@@ -159,13 +163,14 @@ pub enum RegisterOutcome {
         /// Highest request number the client has committed before.
         watermark: u64,
     },
-    /// 57 where it may still happen, 58 where it will not; the client retries.
+    /// The client must retry. The code is `TransientNotCommitted` if the login may still commit,
+    /// and `TransientNotAccepted` if it will not.
     Transient(ErrorCode),
-    /// The client id belongs to another user; the login fails for good.
+    /// The client id belongs to another user, so a retry would fail too.
     OwnedByAnotherUser,
 }
 
-/// What became of a logout.
+/// The result of a logout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogoutOutcome {
     /// The session is gone.
@@ -173,7 +178,8 @@ pub enum LogoutOutcome {
         /// Op of the logout, or the applied op where the session was gone before.
         commit: Op,
     },
-    /// 57 where it may still happen, 58 where it will not.
+    /// The client must retry. The code is `TransientNotCommitted` if the logout may still commit,
+    /// and `TransientNotAccepted` if it will not.
     Transient(ErrorCode),
 }
 
@@ -184,7 +190,7 @@ pub enum SessionChange {
     Registered {
         /// Client.
         client: ClientId,
-        /// Epoch from now on.
+        /// The new epoch of the session.
         session: u64,
         /// User of the session.
         user_id: u32,

@@ -1,5 +1,5 @@
 //! The metadata plane of Biplane: streams, topics, partitions, consumer groups, users and access
-//! tokens as one replicated state machine, and the machinery that keeps it replicated.
+//! tokens as one replicated state machine, with the consensus, storage and recovery around it.
 //!
 //! ```text
 //!   Submit, Register, Logout ──► preflight ─► admission ─┐        ┌─► Reply, Registered, ...
@@ -8,31 +8,34 @@
 //!   Tick, Peer ───────────────► repair, state transfer, forwarding ─► Send
 //! ```
 //!
-//! The same calls give the same outputs.
+//! The plane does no I/O. The *host*, the program that embeds it, passes in inputs and executes the
+//! outputs. The same calls give the same outputs.
 //!
 //! The parts can be used alone: [`state::MetadataState`] applies prepares and answers reads,
-//! [`preflight`] turns client requests into what is replicated, [`snapshot`] carries the state
-//! between replicas.
+//! [`preflight`] turns client requests into the bodies that are replicated, and [`snapshot`]
+//! encodes the state for the disk and for state transfer.
 //!
 //! # What a host must do
 //!
 //! 1. Call [`MetadataPlane::start`] with a [`Start`], for a first boot, a restart and a lost disk
-//!    alike. Draw the incarnation and the seed of the [`Config`] anew each time, and give all
+//!    alike. Choose a new random incarnation and seed for the [`Config`] each time, and give all
 //!    replicas the same root user and limits.
-//! 2. Carry out the outputs of every call in order. Give the completion of each disk request to
-//!    [`MetadataPlane::step`], failures included. A frame may be dropped, a completion never.
-//! 3. Give it the frames of authenticated peers, and `Input::Peer` when a link comes or goes.
+//! 2. Execute the outputs of every call in order. Pass the completion of each disk request to
+//!    [`MetadataPlane::step`], failures included. The host may drop a frame, but never a
+//!    completion.
+//! 3. Pass in the frames of authenticated peers, and `Input::Peer` when a link opens or closes.
 //! 4. Call [`MetadataPlane::tick`] with a [`Tick`] every 10 ms.
-//! 5. To write: verify the user, open a session with `Input::Register`, pass the request through
-//!    [`preflight`], and give it to the primary as `Input::Submit`. Hash passwords and generate
-//!    access tokens yourself.
-//! 6. To read: take [`MetadataPlane::next_round`], call [`MetadataPlane::ask_peers`], and wait for
-//!    [`MetadataPlane::freshness`]. Without that the state may be stale, and while
-//!    [`MetadataPlane::is_recovering`] it is incomplete: answer no read or login from it then.
-//! 7. If you run partitions: pass on `Output::Topology` and `Output::Confirmed`, report their views
-//!    as `Input::PartitionView`, and store [`MetadataPlane::highest_partition_view`].
+//! 5. To write: authenticate the user, open a session with `Input::Register`, pass the request
+//!    through [`preflight`], and give it to the primary as `Input::Submit`. Hash passwords and
+//!    generate access tokens yourself.
+//! 6. To read, wait for a read index: get [`MetadataPlane::next_round`], call
+//!    [`MetadataPlane::ask_peers`], and wait for [`MetadataPlane::freshness`]. Otherwise the state
+//!    may be stale. While [`MetadataPlane::is_recovering`] it is incomplete, so answer no read or
+//!    login from it.
+//! 7. If you run partitions: pass `Output::Topology` and `Output::Confirmed` on to them, report
+//!    their views as `Input::PartitionView`, and store [`MetadataPlane::highest_partition_view`].
 //! 8. Stop at `Output::Halt`. The process may also end at any other time;
-//!    [`MetadataPlane::begin_stop`] hands the lead over first.
+//!    [`MetadataPlane::begin_stop`] first hands the primary's role to another replica.
 //!
 //! The example `metadata_node` is such a host, on TCP and real files.
 //!
@@ -49,7 +52,7 @@
 //! | `Refused(RequestAlreadyApplied)` (59) | The reply is no longer kept. | reads the state |
 //! | any other `Refused` | A retry would be refused too. | reports the error |
 //! | `Output::Evicted` | The session or the request is invalid. | registers again |
-//! | `Transient`, to a register or logout | As 57 or 58 above. | retries |
+//! | `Transient`, to a register or logout | It has one of the two transient codes above. | retries |
 //!
 //! # Updating and deleting a stream
 //!
@@ -128,17 +131,18 @@
 //!
 //! # What it does not do
 //!
-//! It has no sockets, files, clocks, threads or randomness. It hashes no passwords and mints no
-//! tokens: their hashes are handed in. It holds no messages and no consumer offsets: it says
-//! which partitions exist and what is to be dropped. It knows connections only as tokens.
+//! It has no sockets, files, clocks, threads or randomness. It hashes no passwords and generates no
+//! access tokens: the host supplies their hashes. It stores no messages and no consumer offsets: it
+//! only records which partitions exist and which messages must be deleted. It knows nothing of
+//! connections: the host gives each request a token, which the answer echoes.
 //!
 //! # Invariants
 //!
 //! - A body that apply cannot decode is never proposed, and never acknowledged by a backup.
 //! - Apply depends on the state and the prepare alone; a rejected operation changes nothing.
 //! - The reply is in the client table before it is delivered; a retry gets the same bytes.
-//! - The snapshot file is durable before the superblock names it, and the superblock before the
-//!   log gives up what the snapshot covers.
+//! - The snapshot file is durable before the superblock refers to it, and the superblock is durable
+//!   before the log drops the ops that the snapshot covers.
 //! - Every token is answered exactly once.
 //!
 //! The rules are those of the protocol specification: chapter 05 for the state machine, chapter

@@ -1,7 +1,10 @@
-//! The catalogue of topic options: which keys exist, what their values may be, and how a request
-//! becomes the explicit and derived blocks that are replicated.
+//! The catalogue of topic options: which keys exist, and which values they accept.
 //!
-//! Streams and users have empty catalogues (protocol specification, chapter 05, section 9).
+//! The primary turns the options of a new topic into two encoded blocks: the *explicit* options
+//! that the client set, and the *derived* ones, which are the defaults of all other keys. Both are
+//! replicated, so apply does not depend on a replica's own defaults.
+//!
+//! Streams and users accept no options (protocol specification, chapter 05, section 9).
 
 mod setting;
 mod stored;
@@ -18,7 +21,7 @@ use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 use setting::DEFAULTS;
 use stored::{FIXED, GATHERED, PRIMARIES, RESIZE_POLICY, SPREAD};
 
-/// Largest segment and the default size of one, in bytes.
+/// The largest segment size in bytes, which is also the default.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// Smallest segment, in bytes.
 pub const SEGMENT_BYTES_MIN: u64 = 1 << 20;
@@ -32,7 +35,7 @@ pub const REQUEST_PARTITIONS_MAX: u32 = 1_000;
 /// Keys that an update may carry.
 const UPDATABLE: [&str; 3] = ["compression_algorithm", "max_topic_size", "message_expiry"];
 
-/// Refuses every key: the catalogue of streams and of users.
+/// Refuses every key, for streams and users, which accept no options.
 pub(crate) fn check_empty(options: &Options<'_>) -> Result<(), ErrorCode> {
     if options.is_empty() {
         Ok(())
@@ -41,12 +44,14 @@ pub(crate) fn check_empty(options: &Options<'_>) -> Result<(), ErrorCode> {
     }
 }
 
-/// The options of a topic to be created, checked against the catalogue. Every segment can be
-/// closed at `roll_bytes`.
+/// Checks the options of a new topic against the catalogue, and returns them parsed. `roll_bytes`
+/// is the least size at which the cluster can roll a segment early, so a size limit may be that
+/// small.
 ///
 /// # Errors
 ///
-/// 4041, 4042, 2015 or 1019, the first that applies in the order of chapter 05, section 3.2.
+/// `UnsupportedOptionKey`, `InvalidOptionValue`, `TooManyPartitions` or `InvalidTopicSize`. The
+/// first failing check decides, in the order of chapter 05, section 3.2.
 pub(crate) fn check_create(
     options: &Options<'_>,
     partitions: u32,
@@ -83,11 +88,12 @@ pub(crate) fn check_create(
     Ok(settings)
 }
 
-/// Checks the options of an update; `segment_size` is the least at which the topic closes one.
+/// Checks the options of an update. `segment_size` is the least size at which the topic can roll a
+/// segment.
 ///
 /// # Errors
 ///
-/// 4041, 4042 or 1019.
+/// `UnsupportedOptionKey`, `InvalidOptionValue` or `InvalidTopicSize`.
 pub(crate) fn check_update(options: &Options<'_>, segment_size: u64) -> Result<(), ErrorCode> {
     let mut limit = None;
     for (key, value) in options.iter() {
@@ -102,6 +108,7 @@ pub(crate) fn check_update(options: &Options<'_>, segment_size: u64) -> Result<(
     check_topic_size(limit.as_ref(), segment_size)
 }
 
+/// Refuses a size limit below one segment, because retention deletes only whole segments.
 fn check_topic_size(limit: Option<&Setting>, segment_size: u64) -> Result<(), ErrorCode> {
     match limit {
         Some(Setting::MaxTopicSize(size)) if *size != 0 && *size < segment_size => {
@@ -125,9 +132,9 @@ fn parse_known(key: &str, value: &TlvField<'_>) -> Result<Setting, ErrorCode> {
     }
 }
 
-/// The explicit block in canonical form (values that ask for the default are dropped) and the
-/// derived block with every other key at its default. Keys outside the catalogue are stored only
-/// if they were `sent`.
+/// Encodes the explicit and the derived block in canonical form. A value that asks for the default
+/// is dropped from the explicit block, and the derived block has the default of every key that is
+/// not explicit. Keys outside the catalogue are stored only if they were `sent`.
 pub(crate) fn canonical_blocks(
     settings: &BTreeMap<&'static str, Setting>,
     sent: &Options<'_>,
@@ -148,7 +155,7 @@ pub(crate) fn canonical_blocks(
     (explicit.into_bytes(), derived.into_bytes())
 }
 
-/// One key of the catalogue as clients may ask for it.
+/// The description of one option, as `DescribeOptions` returns it to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OptionDescription {
     /// Key.
@@ -157,7 +164,7 @@ pub struct OptionDescription {
     pub kind: TlvKind,
     /// Default in canonical form.
     pub default: Vec<u8>,
-    /// What it does, in a sentence.
+    /// A sentence that explains the option.
     pub description: &'static str,
 }
 

@@ -1,8 +1,8 @@
-//! The metadata plane: one consensus group, its state machine, its files, and everything that
-//! repairs or replaces them, composed.
+//! [`MetadataPlane`] and its event loop. The plane combines one consensus group with its state
+//! machine, its files, journal repair and state transfer.
 //!
-//! The parts are siblings and do not know each other; this file carries what one says to the
-//! next. A step takes one input and runs until nothing is left to carry.
+//! These parts do not call each other. This file passes the outputs of each part to the next. A
+//! step handles one input, and then runs the parts until none can make progress (`settle`).
 
 mod admission;
 mod ages;
@@ -72,23 +72,30 @@ use storage::{Storage, StorageEvent};
 use transfer::Install;
 use waiters::Waiters;
 
-/// The metadata plane of one node. See the front page of the crate.
+/// The metadata plane of one node. The crate's documentation explains how to drive it.
 pub struct MetadataPlane {
     config: Config,
+    /// The consensus core (Viewstamped Replication).
     replica: Replica,
     machine: Machine,
     storage: Storage,
+    /// Fetches missing prepares from peers (journal repair).
     requester: Requester,
     repair_budget: Budget,
+    /// Fetches a snapshot from a peer (state transfer).
     puller: Puller,
-    /// How the last attempt to catch up ended, where it did not succeed.
+    /// Why the last repair or state transfer failed, if it did.
     trouble: Option<String>,
     pull_budget: PullBudget,
+    /// The chunks that the running state transfer has downloaded.
     spool: MemorySpool,
+    /// Serves state transfers to peers.
     provider: Provider,
+    /// A downloaded snapshot that is being installed.
     install: Option<Install>,
     forwarding: Forwarding,
     waiters: Waiters,
+    /// Client requests that wait for conflicting ops to be applied before they are admitted.
     held: barrier::Held,
     stale: StaleGrants,
     ages: Ages,
@@ -103,29 +110,31 @@ pub struct MetadataPlane {
     contact: Contact,
     founding: Founding,
     rounds: Rounds,
+    /// Tracks whether the replica stays behind the commit point, for readiness.
     lag: vsr::Lag,
-    /// Highest op that was applied when the plane was opened.
+    /// The highest op that was applied when the plane was opened.
     applied_at_boot: Op,
-    /// Highest op that was known to be committed then.
+    /// The highest op that was known to be committed when the plane was opened.
     committed_at_boot: Op,
     /// See [`MetadataPlane::conflict`].
     conflict: Option<String>,
-    /// See [`MetadataPlane::is_topology_settled`].
+    /// The op that must be applied or truncated before partitions may open. See
+    /// [`MetadataPlane::is_topology_settled`].
     unsettled: Option<Op>,
-    /// Access tokens that were found expired and wait for their deletion, last first.
+    /// Owner and name of the expired access tokens that wait for deletion. The next one is last.
     expired: Vec<(u32, String)>,
-    /// Highest op that a checkpoint took out of the log.
+    /// The highest op that a checkpoint or a state transfer has removed from the log.
     watermark: Op,
     delays: vsr::Delays,
     wall_micros: u64,
     ticks: u64,
-    /// What the consensus core has said and nobody has carried out yet.
+    /// Outputs of the consensus core that the plane has not processed yet.
     core_outputs: Vec<vsr::Output>,
     halted: bool,
 }
 
 impl MetadataPlane {
-    /// Takes in what happened and appends what is to be done about it, in order.
+    /// Handles one input, and appends the outputs that the host must execute, in order.
     ///
     /// After [`Output::Halt`] all further input is ignored.
     pub fn step(&mut self, input: Input, out: &mut Vec<Output>) {
@@ -161,13 +170,15 @@ impl MetadataPlane {
             Input::CompleteRevocation(key) => self.propose_revocation(key),
             Input::PartitionView(view) => self.machine.numbers.views.note_reached(view),
         }
+        // After a history conflict the plane must not change its files, so no part may run.
         if self.conflict.is_none() {
             self.settle(out);
         }
     }
 
-    /// [`Input::Submit`] for one incarnation: it is refused as not found unless the stream,
-    /// topic or user that it names has this `created_at`. A group or partition goes by its topic.
+    /// Submits a request like [`Input::Submit`], but only for one incarnation of its target. The
+    /// request is refused as not found unless the stream, topic or user that it names has this
+    /// `created_at`. For a consumer group or a partition, its topic's `created_at` is compared.
     pub fn submit_for(
         &mut self,
         created_at: u64,
@@ -182,8 +193,9 @@ impl MetadataPlane {
         self.submit_if(expected, token, request, out);
     }
 
-    /// As [`Self::submit_for`]. A purge or resize of a topic whose partitions are not as expected
-    /// gets [`HISTORY_UNAVAILABLE`](biplane_wire::v12::status::HISTORY_UNAVAILABLE).
+    /// Submits a request with preconditions, like [`Self::submit_for`]. A purge or resize of a
+    /// topic whose partitions are not as expected gets
+    /// [`HISTORY_UNAVAILABLE`](biplane_wire::v12::status::HISTORY_UNAVAILABLE).
     pub fn submit_if(
         &mut self,
         expected: Expected,
@@ -201,13 +213,13 @@ impl MetadataPlane {
         }
     }
 
-    /// The wall clock between ticks, in microseconds since the epoch, for the timestamps of
-    /// requests. Without it they get the time of the last tick.
+    /// Updates the wall clock between ticks, in microseconds since the epoch, for the timestamps of
+    /// requests. Without this call they get the time of the last tick.
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.wall_micros = wall_micros;
     }
 
-    /// What the host has measured of the links; it says so before each tick.
+    /// Sets the link delays that the host has measured. The host calls this before each tick.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`, which overwrites this with `Tick::delays`")]
     pub fn heed_delays(&mut self, delays: &vsr::Delays) {
@@ -219,17 +231,20 @@ impl MetadataPlane {
         Storage::owns(queue)
     }
 
-    /// Whether nothing commits or elects while a request of this disk queue is outstanding.
+    /// Whether commits and elections wait for the requests of this disk queue.
     pub fn is_urgent(queue: QueueId) -> bool {
         Storage::is_urgent(queue)
     }
 
     fn on_frame(&mut self, frame: ReplicaFrame, out: &mut Vec<Output>) {
+        // Check for a conflict first: the core could otherwise truncate the log for this frame.
         let conflict = conflict::in_frame(&self.replica, self.applied_at_boot, &frame);
         if self.stop_at(conflict, out) || self.contact.hear(&self.replica, &frame, self.ticks) {
             return;
         }
         match frame {
+            // The answer to a peer query is a `StateTransferTarget` too. Its nonce shows whether it
+            // belongs to the core's query, to a read index round, or to a real transfer.
             ReplicaFrame::StateTransferTarget(frame) if self.replica.is_answer(frame.header()) => {
                 let (machine, said) = (&mut self.machine, &mut self.core_outputs);
                 self.replica.take_answer(frame.header(), machine, said);
@@ -247,13 +262,14 @@ impl MetadataPlane {
             ReplicaFrame::ForwardLogout(frame) => self.on_forward_logout(&frame, out),
             ReplicaFrame::ForwardRegisterResult(frame) => self.on_register_result(&frame, out),
             ReplicaFrame::ForwardLogoutResult(frame) => self.on_logout_result(&frame, out),
-            // Nobody of this generation sends one; executing it would trust a peer's word for a
-            // client it never authenticated here.
+            // No current release forwards client requests. Executing one would mean trusting a peer
+            // about a client that this node has not authenticated.
             ReplicaFrame::RoutedRequest(_) => {}
             ReplicaFrame::Commit(frame) => {
                 let before = self.replica.heartbeat();
                 let commit = frame.header().commit();
                 self.step_core(vsr::Input::Frame(ReplicaFrame::Commit(frame)));
+                // Use the commit point only if the core accepted the frame as a new heartbeat.
                 if self.replica.heartbeat() != before {
                     let pause = u64::from(self.replica.config().timers.commit / 2);
                     self.confirmation.heard(commit, self.ticks, pause);
@@ -263,8 +279,8 @@ impl MetadataPlane {
             ReplicaFrame::Prepare(frame) => {
                 let (before, op) = (self.replica.op_head(), frame.header().op());
                 self.step_core(vsr::Input::Frame(ReplicaFrame::Prepare(frame)));
-                // Taken from the primary of the view. Had anything from here on been committed,
-                // the prepare would not be on its way any more.
+                // The core appended the prepare, so it came from the primary of this view. If this
+                // op or a later one had been committed, the prepare would not be in flight.
                 if before < op && self.replica.op_head() == op {
                     self.births.heard(Op(op.0 - 1));
                 }
@@ -283,7 +299,7 @@ impl MetadataPlane {
         }
     }
 
-    /// Runs `work` on the files and passes their requests on.
+    /// Runs `work` on the storage, and appends the disk requests that it makes to `out`.
     fn with_disk<R>(
         &mut self,
         out: &mut Vec<Output>,
@@ -301,8 +317,8 @@ impl MetadataPlane {
         self.births.look(&self.replica);
     }
 
-    /// Tells the state machine how the replica stands and what the log can take; the core asks
-    /// it about requests and prepares.
+    /// Copies the replica's status and the log's capacity into the state machine. The core consults
+    /// the state machine about requests and prepares, and it cannot see these itself.
     fn look(&mut self) {
         let limit = self.storage.op_limit();
         let pipeline = u64::from(self.config.limits.prepare_queue_depth);
@@ -315,7 +331,7 @@ impl MetadataPlane {
         self.machine.registers = self.registers_in_flight();
     }
 
-    /// Carries effects and events among the parts until nothing is left.
+    /// Runs all parts, and passes their outputs to each other, until none can make progress.
     fn settle(&mut self, out: &mut Vec<Output>) {
         loop {
             self.carry(out);
@@ -326,6 +342,8 @@ impl MetadataPlane {
             if self.halted {
                 return;
             }
+            // Applying ops frees pipeline slots and may make a new primary caught up, so queued
+            // requests may now become prepares.
             self.look();
             let promoted = self
                 .replica
@@ -348,7 +366,7 @@ impl MetadataPlane {
         }
     }
 
-    /// Carries out what the core said, and tells it what has become durable.
+    /// Processes the core's outputs, and reports to the core what has become durable.
     fn carry(&mut self, out: &mut Vec<Output>) {
         while !self.core_outputs.is_empty() || self.storage.has_events() {
             for output in std::mem::take(&mut self.core_outputs) {
@@ -407,11 +425,12 @@ impl MetadataPlane {
         }
     }
 
-    /// Applies what is committed; whether anything was.
+    /// Applies the committed ops and delivers their replies. Returns whether it applied any.
     fn commit(&mut self, out: &mut Vec<Output>) -> bool {
         let mut any = false;
         while let Some(prepare) = self.next_to_apply() {
             let header = *prepare.header::<PrepareHeader>();
+            // These two need the state from before the op.
             self.stale
                 .before_apply(header.operation(), &self.machine.state);
             self.removed_tokens.before_apply(
@@ -442,7 +461,7 @@ impl MetadataPlane {
                     Operation::UpdateUser | Operation::DeletePersonalAccessToken
                 ));
             }
-            // The reply is in the table by now: cached first, delivered after.
+            // The client table has cached the reply by now, so a retry gets the same bytes.
             let number = self.replica.applied(header.op());
             if self.replica.is_primary() {
                 self.confirmation.followed(header.op(), self.ticks);
@@ -462,22 +481,24 @@ impl MetadataPlane {
             self.births.note_state(self.replica.commit_min(), revision);
         }
         if any {
-            // The client's next request may go to a backup, or need its partitions.
+            // Do not wait for the next heartbeat: the client's next request may go to a backup, or
+            // need the partitions that the backups create when they apply this op.
             self.replica.broadcast_commit_now(&mut self.core_outputs);
         }
         any
     }
 
-    /// A replica that recovers, or applies what it found at boot, replays partitions that may be
-    /// long gone, and whose folders may be their successors'. It says nothing until it is through,
-    /// and then that everything was replaced.
+    /// Emits a topology change, unless the replica is recovering or replaying the log found at
+    /// boot. Such a replica replays partitions that may be long deleted, and whose folders may now
+    /// belong to newer partitions with the same ids. It emits one `Replaced` when it has finished.
     fn tell_topology(&self, change: TopologyChange, out: &mut Vec<Output>) {
         if !self.is_recovering() && self.is_topology_settled() {
             out.push(Output::Topology(change));
         }
     }
 
-    /// The next prepare to apply. State that is about to be replaced is left alone.
+    /// Returns the next prepare to apply. Nothing is applied to a state that a state transfer is
+    /// about to replace.
     fn next_to_apply(&self) -> Option<Message> {
         if self.install.is_some() {
             return None;

@@ -1,10 +1,11 @@
-//! What happens to a request before it is replicated.
+//! Preflight: validates and rewrites a request before it is replicated. Apply must be
+//! deterministic, so everything random or local, such as a salted hash, is put into the body here.
 //!
-//! On the node the client is connected to, [`needs`] tells what has to be computed outside (a
-//! password hash, a token) and [`rewrite`] turns the client's body into the one to submit, or
+//! On the node that the client is connected to, [`needs`] returns what the host must compute (a
+//! password hash, a token), and [`rewrite`] turns the client's body into the one to submit, or
 //! refuses it. On the primary, [`prepare_body`] turns a submitted body into the replicated one.
-//! Nothing that apply could not decode gets past either (protocol specification, chapter 05,
-//! sections 3.2, 3.3, 4.2, 5.3, 5.4 and 6.3).
+//! Both refuse a body that apply could not decode (protocol specification, chapter 05, sections
+//! 3.2, 3.3, 4.2, 5.3, 5.4 and 6.3).
 
 mod created_view;
 mod prepare;
@@ -29,23 +30,23 @@ use crate::options::{
 };
 use crate::state::{MetadataState, decode_prepared};
 
-/// Who sent a request, as its connection knows it.
+/// The sender of a request, as its connection knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// User of the connection.
     pub user_id: Option<u32>,
     /// Consensus client id bound to the connection.
     pub client: ClientId,
-    /// Most access tokens of a user.
+    /// The most access tokens that a user may have.
     pub tokens_max: usize,
 }
 
-/// Why a request goes no further.
+/// How preflight refuses a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Answered with this status and an empty body.
+    /// The host replies with this status and an empty body.
     Status(ErrorCode),
-    /// Answered with an eviction.
+    /// The host replies with an eviction, which ends the client's session.
     Evict(EvictionReason),
 }
 
@@ -55,7 +56,7 @@ impl From<ErrorCode> for Refusal {
     }
 }
 
-/// What has to be computed for a request before [`rewrite`].
+/// What the host must compute for a request before it calls [`rewrite`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Needs<'a> {
     /// Nothing; [`Supplied::Nothing`].
@@ -65,17 +66,18 @@ pub enum Needs<'a> {
         /// Password to hash; may be empty.
         password: &'a str,
     },
-    /// A verification, then a hash; [`Supplied::PasswordChange`].
+    /// The verification of the current password, and then the hash of the new one;
+    /// [`Supplied::PasswordChange`].
     PasswordChange {
-        /// Hash to verify against; None where the user is unknown and only the new password
-        /// is hashed.
+        /// The hash to verify against. `None` if the user is unknown; the host then only hashes the
+        /// new password.
         stored_hash: Option<&'a str>,
         /// Password to verify.
         current: &'a str,
         /// Password to hash.
         new: &'a str,
     },
-    /// The hash of a newly minted access token; [`Supplied::TokenHash`].
+    /// The hash of a newly generated access token; [`Supplied::TokenHash`].
     TokenHash,
     /// The partitions a group's members may still be working on; [`Supplied::InFlight`].
     InFlight {
@@ -89,11 +91,11 @@ pub enum Needs<'a> {
 pub enum Supplied<'a> {
     /// For [`Needs::Nothing`].
     Nothing,
-    /// PHC string of the password.
+    /// The hash of the password, as a PHC string.
     PasswordHash(&'a str),
-    /// PHC string of the new password; None where the current one was wrong.
+    /// The hash of the new password as a PHC string, or `None` if the current password was wrong.
     PasswordChange(Option<&'a str>),
-    /// 64 hexadecimal digits.
+    /// The hash of the token, as 64 hexadecimal digits.
     TokenHash(&'a str),
     /// Partition ids in the order of the topic; empty is safe.
     InFlight(&'a [u32]),
@@ -103,11 +105,11 @@ fn malformed<T>(_: T) -> Refusal {
     Refusal::Status(ErrorCode::InvalidCommand)
 }
 
-/// Tells what must be computed outside before a request can be rewritten.
+/// Returns what the host must compute before a request can be rewritten.
 ///
 /// # Errors
 ///
-/// A refusal that is certain already; nothing need be computed then.
+/// A refusal that is already certain. The host need not compute anything then.
 pub fn needs<'a>(
     state: &'a MetadataState,
     caller: &Caller,
@@ -150,7 +152,8 @@ pub fn needs<'a>(
 ///
 /// # Errors
 ///
-/// The first check that fails; internal and foreign operations are evicted with reason 4.
+/// The refusal of the first check that fails. An internal operation, or one that is not for the
+/// metadata group, is evicted with `InvalidRequestOperation`.
 pub fn rewrite<'a>(
     state: &MetadataState,
     caller: &Caller,
@@ -161,8 +164,8 @@ pub fn rewrite<'a>(
     rewrite_with(SEGMENT_BYTES_MAX, state, caller, operation, body, supplied)
 }
 
-/// [`rewrite`] for a cluster whose partitions close segments early for retention. A topic's size
-/// limit may then be below its segment size, down to [`SEGMENT_BYTES_MIN`].
+/// Like [`rewrite`], for a cluster whose partitions roll segments early for retention. A topic's
+/// size limit may then be below its segment size, down to [`SEGMENT_BYTES_MIN`].
 ///
 /// # Errors
 ///
@@ -204,13 +207,13 @@ fn rewrite_with<'a>(
             check_static(state, operation, body, roll_bytes)?;
             return Ok(Cow::Borrowed(body));
         }
-        // What was computed is not what the operation needs.
+        // The host supplied a value that this operation does not need.
         _ => return Err(Refusal::Evict(EvictionReason::InvalidRequestBody)),
     };
     Ok(Cow::Owned(owned))
 }
 
-/// Checks of operations whose body is submitted as sent.
+/// Checks an operation whose body is submitted unchanged.
 fn check_static(
     state: &MetadataState,
     operation: Operation,

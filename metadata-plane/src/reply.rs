@@ -1,8 +1,8 @@
-//! Reply frames: the committed one, the refusal, and the splice of a new access token.
+//! Builds reply frames: for a committed op, for a refused request, and for a new access token.
 //!
-//! A committed reply is a pure function of the prepare and of what applying it came to, so that
-//! all replicas cache the same bytes. A refusal echoes the request (protocol specification,
-//! chapter 01, section 14 and chapter 05, section 3.4).
+//! A committed reply is a pure function of the prepare and of the result of applying it, so all
+//! replicas cache the same bytes. A refusal echoes the request's header fields (protocol
+//! specification, chapter 01, section 14 and chapter 05, section 3.4).
 
 use biplane_wire::response::RawPersonalAccessToken;
 use biplane_wire::{
@@ -12,7 +12,7 @@ use biplane_wire::{
 
 use crate::state::Applied;
 
-/// The reply to a committed prepare.
+/// Builds the reply to a committed prepare.
 pub fn committed(prepare: &PrepareHeader, applied: &Applied) -> Message {
     let mut header = ReplyHeader::new(Command::Reply);
     header.frame.set_cluster(prepare.frame.cluster());
@@ -33,13 +33,13 @@ pub fn committed(prepare: &PrepareHeader, applied: &Applied) -> Message {
     }
 }
 
-/// The answer to a request on whose behalf nothing was committed: a rejection in a result
-/// section. `commit` is the applied op of this replica.
+/// Builds the reply to a request for which nothing was committed. The code is in the result section
+/// of the body. `commit` is the highest op that this replica has applied.
 pub fn refusal(request: &RoutedRequestHeader, code: ErrorCode, commit: Op) -> Message {
     refusal_with(request, code.as_u32(), commit)
 }
 
-/// The same with a code of either client protocol.
+/// Builds a [`refusal`] from a numeric status, which may be of either client protocol.
 pub(crate) fn refusal_with(request: &RoutedRequestHeader, code: u32, commit: Op) -> Message {
     let mut header = ReplyHeader::new(Command::Reply);
     header.frame.set_cluster(request.frame.cluster());
@@ -68,14 +68,14 @@ pub fn code_of(reply: &Message) -> u32 {
     }
 }
 
-/// The reply to a successful creation of an access token, with the token in it.
+/// Adds the new access token to the reply to its successful creation.
 ///
-/// The token is known to the node that minted it alone; what was committed and cached is its
-/// hash. Other fields of the reply stay.
+/// Only the node that generated the token knows it. The log has only its hash, and the cached reply
+/// lacks it. The reply's other fields are unchanged.
 ///
 /// # Panics
 ///
-/// Where the token is longer than 255 bytes: servers mint tokens of 68.
+/// If the token is longer than 255 bytes. Servers generate tokens of 68 bytes.
 pub fn splice_token(reply: &Message, token: &str) -> Message {
     let token = Text8::new(token).expect("a minted token is a short text");
     let payload = RawPersonalAccessToken { token }.encode();

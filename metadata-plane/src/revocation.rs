@@ -1,9 +1,10 @@
-//! Names of pending revocations of consumer groups.
+//! Identifies a pending revocation: a partition that a member of a consumer group still owns, but
+//! must give to another member. The host uses the key to ask the primary to complete the move.
 
 use biplane_wire::request::CompleteConsumerGroupRevocation;
 use biplane_wire::{ClientId, Codec, Identifier};
 
-/// Names a pending revocation: which member must give up which partition of which group.
+/// Identifies a pending revocation: which member must give up which partition of which group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RevocationKey {
     /// Stream id.
@@ -19,7 +20,7 @@ pub struct RevocationKey {
 }
 
 impl RevocationKey {
-    /// Body of the operation that completes it.
+    /// Returns the body of the operation that completes the revocation.
     pub fn body(&self) -> Vec<u8> {
         CompleteConsumerGroupRevocation {
             stream: Identifier::Numeric(self.stream),
@@ -31,8 +32,9 @@ impl RevocationKey {
         .encode()
     }
 
-    /// Client id under which servers propose it: one of its own for each group and partition
-    /// (protocol specification, chapter 05, section 6.6).
+    /// Returns the client id under which a server proposes the completion. It is derived from the
+    /// group id and the partition, so each pair has its own (protocol specification, chapter 05,
+    /// section 6.6).
     pub fn proposer(&self) -> ClientId {
         let group = u128::from(self.group & 0xFFFF_FFFF) << 32;
         ClientId(u128::from(u64::MAX) << 64 | group | u128::from(self.partition))

@@ -1,4 +1,5 @@
-//! The client table of the consensus core as a snapshot keeps it, and back.
+//! Converts the client table of the consensus core to and from the form in which a snapshot stores
+//! it. The table is part of the snapshot so that retries are still deduplicated after a restart.
 
 use biplane_vsr::sessions::{ClientTable, Fence, SlotSnapshot};
 use biplane_wire::{Checksum, ClientId, Message, RequestNumber};
@@ -7,7 +8,7 @@ use crate::snapshot::{SessionImage, SnapshotError, TableImage};
 
 const INCONSISTENT: SnapshotError = SnapshotError::Inconsistent("a session does not decode");
 
-/// The table as a snapshot keeps it: each session with its slot and its newest reply.
+/// Returns the table in snapshot form: each session with its slot and its newest reply.
 pub(crate) fn image(table: &ClientTable) -> TableImage {
     let slots = table.snapshot().map(|held| {
         let slot = u32::try_from(held.slot).expect("a table has at most 65536 slots");
@@ -35,8 +36,8 @@ pub(crate) fn image(table: &ClientTable) -> TableImage {
     }
 }
 
-/// The table a snapshot describes, with `capacity` slots or more where an occupied one lies
-/// higher.
+/// Rebuilds the table from a snapshot. It has `capacity` slots, or more if a session occupies a
+/// higher one.
 pub(crate) fn restore(image: &TableImage, capacity: usize) -> Result<ClientTable, SnapshotError> {
     let slots: Result<Vec<SlotSnapshot>, SnapshotError> = image
         .slots

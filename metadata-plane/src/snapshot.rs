@@ -1,9 +1,9 @@
-//! The snapshot of the metadata state: to bytes and back.
+//! Encodes and decodes a snapshot of the metadata state and the client table, as MessagePack.
 //!
-//! The payload is what state transfer ships and what stands in the snapshot file in front of
-//! its trailer. Version 5 is written; versions 3 to 5 are read. Bytes of two replicas with the
-//! same state need not be equal, because the writer's clock and the hash of the root password
-//! are in them (protocol specification, chapter 04, section 4.1).
+//! State transfer sends this payload, and the snapshot file stores it in front of a trailer. This
+//! release writes version 5, and reads versions 3 to 5. Two replicas with the same state may write
+//! different bytes, because the payload contains the writer's clock and the salted hash of root's
+//! password (protocol specification, chapter 04, section 4.1).
 
 mod convert;
 mod fields;
@@ -20,13 +20,13 @@ use biplane_wire::Op;
 const VERSION: u32 = 5;
 /// Oldest version that is read.
 const VERSION_MIN: u32 = 3;
-/// Release of the format: 0.11.0.
+/// The Apache Iggy release that defines the format, 0.11.0, in packed form.
 const WRITER_RELEASE: u32 = 0x2C00;
 
 /// Why a snapshot is refused.
 #[derive(Debug, Error)]
 pub enum SnapshotError {
-    /// The version is not one that is read.
+    /// This release cannot read the format version.
     #[error("snapshot version {0} is not supported")]
     Version(u64),
     /// The writer is newer than this release.
@@ -40,7 +40,7 @@ pub enum SnapshotError {
     Inconsistent(&'static str),
 }
 
-/// A session or a fence as a snapshot keeps it: with its newest reply alone.
+/// A session or a fence as a snapshot stores it, with only its newest reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionImage {
     /// Client.
@@ -53,7 +53,7 @@ pub struct SessionImage {
     pub watermark: u64,
     /// Request checksum of that request.
     pub watermark_checksum: u128,
-    /// The newest reply as a whole frame; empty where a fence has none.
+    /// The newest reply as a whole frame. It is empty for a fence that has none.
     pub reply: Vec<u8>,
 }
 
@@ -71,7 +71,7 @@ pub struct TableImage {
 pub struct Snapshot {
     /// Wall clock of the writer, microseconds.
     pub created_at: u64,
-    /// The state holds exactly the effects of the ops up to this one.
+    /// The last op whose effects the state contains.
     pub op: Op,
     /// Metadata.
     pub state: MetadataState,
@@ -104,9 +104,10 @@ pub fn encode_snapshot(
 ///
 /// # Errors
 ///
-/// [`SnapshotError`]: nothing of it can be used.
+/// [`SnapshotError`]: no part of the snapshot can be used.
 pub fn decode_snapshot(payload: &[u8]) -> Result<Snapshot, SnapshotError> {
     let encoding = |error: rmp_serde::decode::Error| SnapshotError::Encoding(error.to_string());
+    // Check the version first, so that an unknown format is not reported as a decoding error.
     let First(version) = rmp_serde::from_slice(payload).map_err(encoding)?;
     if !(u64::from(VERSION_MIN)..=u64::from(VERSION)).contains(&version) {
         return Err(SnapshotError::Version(version));
@@ -129,7 +130,7 @@ pub fn decode_snapshot(payload: &[u8]) -> Result<Snapshot, SnapshotError> {
     })
 }
 
-/// The first element of the outermost array: the version, whatever follows.
+/// The first element of the outermost array, which is the version in every format.
 struct First(u64);
 
 struct FirstVisitor;

@@ -1,9 +1,9 @@
 //! The replicated metadata: streams, topics, partitions, consumer groups, users and tokens, and
 //! the one function that changes them.
 //!
-//! [`MetadataState::apply`] is a pure function of the state and of a prepare: it reads no clock
-//! but the timestamp of the prepare, no configuration and no randomness, and so every replica
-//! that applies the same log holds the same state (protocol specification, chapter 05).
+//! [`MetadataState::apply`] is a pure function of the state and a prepare. It reads no clock except
+//! the prepare's timestamp, no configuration and no randomness. So all replicas that apply the same
+//! log have the same state (protocol specification, chapter 05).
 
 pub(crate) mod assignment;
 mod gate;
@@ -33,14 +33,14 @@ use streams::Streams;
 use topology::TopologyChange;
 use users::Users;
 
-/// What apply needs of a prepare.
+/// The parts of a prepare that [`MetadataState::apply`] needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Prepared<'a> {
     /// Operation of the prepare.
     pub operation: Operation,
     /// Client of the prepare.
     pub client: ClientId,
-    /// Acting user; 0 is root and made by servers.
+    /// The acting user. 0 is root, which servers also use for their own ops.
     pub user_id: u32,
     /// Timestamp of the prepare, microseconds since the epoch.
     pub timestamp: u64,
@@ -48,14 +48,14 @@ pub struct Prepared<'a> {
     pub body: &'a [u8],
 }
 
-/// What applying a prepare came to.
+/// The result of applying a prepare.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// Why nothing changed; None for success.
+    /// Why the operation was rejected and changed nothing, or `None` on success.
     pub rejection: Option<ErrorCode>,
-    /// What follows the result section of the reply on success.
+    /// The bytes that follow the result section in the reply to a successful operation.
     pub payload: Vec<u8>,
-    /// What the owners of partitions have to do about it, in order.
+    /// The changes that the partition plane must make, in order.
     pub topology: Vec<TopologyChange>,
 }
 
@@ -87,11 +87,11 @@ impl Applied {
     }
 }
 
-/// Decodes the body of a prepare, with the rules that its grammar leaves open.
+/// Decodes the body of a prepare, and checks the rules that the wire decoder does not check.
 ///
 /// # Errors
 ///
-/// The reason; a prepare like that must not enter the log.
+/// The decoding error. Such a prepare must not enter the log.
 pub fn decode_prepared(operation: Operation, body: &[u8]) -> Result<MetadataBody<'_>, DecodeError> {
     let decoded = MetadataBody::decode(operation, body)?;
     if let MetadataBody::CreatePersonalAccessToken(token) = &decoded
@@ -104,7 +104,7 @@ pub fn decode_prepared(operation: Operation, body: &[u8]) -> Result<MetadataBody
     Ok(decoded)
 }
 
-/// Where a consumer group is: stream, topic and group id.
+/// The stream id, topic id and group id of a consumer group.
 pub type GroupAddress = (u32, u32, u64);
 
 /// The replicated metadata.
@@ -112,15 +112,15 @@ pub type GroupAddress = (u32, u32, u64);
 pub struct MetadataState {
     streams: Streams,
     users: Users,
-    /// Consumer groups each client is a member of; follows from the groups.
+    /// The consumer groups of each client. This index is derived from the groups.
     memberships: BTreeMap<ClientId, BTreeSet<GroupAddress>>,
 }
 
 impl MetadataState {
-    /// A state with the root user alone, as every replica has it before the first prepare.
+    /// Returns the state that every replica has before the first prepare: only the root user.
     ///
-    /// The root user is not replicated: its name must be the same on all replicas, its password
-    /// hash need not (chapter 05, section 5.5).
+    /// The creation of root is not replicated. Its name must be the same on all replicas, but its
+    /// password hash may differ (chapter 05, section 5.5).
     pub fn with_root(username: &str, password_hash: &str) -> Self {
         let users = Users::with_root(username, password_hash);
         Self {
@@ -149,16 +149,15 @@ impl MetadataState {
         self.memberships.get(&client).into_iter().flatten().copied()
     }
 
-    /// Applies one prepare: the permission gate first, then the operation.
+    /// Applies one prepare: checks the user's permissions, and then executes the operation.
     ///
-    /// Where the result is a rejection nothing has changed. Register changes nothing here;
-    /// sessions are kept elsewhere.
+    /// A rejected operation changes nothing. `Register` changes nothing here either, because
+    /// sessions are in the client table.
     ///
     /// # Errors
     ///
-    /// The reason where the body does not decode or the operation has no place in the metadata
-    /// log. Nothing has changed, and the replica must stop: other replicas cannot apply this
-    /// prepare either.
+    /// The body does not decode, or the operation does not belong in the metadata log. Nothing has
+    /// changed, and the replica must stop: other replicas cannot apply this prepare either.
     pub fn apply(&mut self, prepared: &Prepared<'_>) -> Result<Applied, DecodeError> {
         let body = decode_prepared(prepared.operation, prepared.body)?;
         if let Some(code) = self.gate(prepared.user_id, &body) {

@@ -1,12 +1,13 @@
-//! One typed topic option: parsing of every accepted form and the canonical encoding.
+//! One topic option as a typed value. Clients may send a value in several forms, such as a number
+//! or a text. This file parses all of them, and encodes the one canonical form that is replicated.
 
 use super::SEGMENT_BYTES_MAX;
 use super::text::{duration_micros, size_bytes};
 use biplane_wire::{TlvBuilder, TlvField, TlvKind};
 
-/// Most messages a journal may be told to hold back.
+/// The upper limit of `messages_required_to_save`.
 const MESSAGES_TO_SAVE_MAX: u32 = 16_777_216;
-/// Most bytes a journal may be told to hold back.
+/// The upper limit of `size_of_messages_required_to_save`.
 const BYTES_TO_SAVE_MAX: u64 = 1 << 30;
 
 /// Compression of stored messages.
@@ -36,7 +37,7 @@ impl Compression {
         }
     }
 
-    /// From the name in options and snapshots.
+    /// Parses the name that options and snapshots use.
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
             "none" => Some(Self::None),
@@ -46,13 +47,13 @@ impl Compression {
     }
 }
 
-/// When a partition write counts as done.
+/// When a write to a partition is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Durability {
-    /// In the memory of a quorum.
+    /// Once a quorum has it in memory.
     #[default]
     Replicated,
-    /// On the disks of a quorum.
+    /// Once a quorum has it on disk.
     Persisted,
 }
 
@@ -95,7 +96,7 @@ pub enum Setting {
     BytesToSave(u64),
 }
 
-/// Every key at its default, ascending by key: the order of canonical blocks.
+/// The default of every key, ascending by key, which is the order of canonical blocks.
 pub(super) const DEFAULTS: [Setting; 9] = [
     Setting::Compression(Compression::None),
     Setting::ConsumerOffsetDurability(Durability::Replicated),
@@ -124,7 +125,8 @@ impl Setting {
         }
     }
 
-    /// Parses a value; None where the key is unknown, Some(None) where the value does not fit.
+    /// Parses a value. Returns `None` if the key is unknown, and `Some(None)` if the value is
+    /// invalid.
     pub fn parse(key: &str, value: &TlvField<'_>) -> Option<Option<Self>> {
         Some(match key {
             "compression_algorithm" => compression(value).map(Self::Compression),
@@ -142,7 +144,7 @@ impl Setting {
         })
     }
 
-    /// True where the value is the zero that stands for the default of the server.
+    /// Whether the value is the zero that stands for the server's default.
     pub const fn asks_for_default(&self) -> bool {
         match self {
             Self::MaxTopicSize(value)

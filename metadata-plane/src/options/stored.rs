@@ -1,4 +1,6 @@
-//! Options as the state keeps them, and the typed settings read from them.
+//! Options as the replicated state stores them, and the typed settings that partitions read from
+//! them. The state keeps raw values, so that a replica preserves options that only another release
+//! knows.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +8,19 @@ use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 
 use super::setting::{Compression, DEFAULTS, Durability, Setting};
 
-/// A key outside Apache Iggy's catalogue, and its values (chapter 12, section 20).
+/// A key outside Apache Iggy's catalogue. It chooses whether one node leads all partitions of the
+/// topic (`gathered`), or the nodes take turns (`spread`). See chapter 12, section 20.
 pub(super) const PRIMARIES: &str = "primaries";
 pub(super) const GATHERED: &str = "gathered";
 pub(super) const SPREAD: &str = "spread";
 
-/// A key of protocol 0.12, and the only value of it that is stored (chapter 12, section 15).
+/// A key of protocol 0.12. Only the value `fixed`, which forbids changing the partition count, is
+/// stored (chapter 12, section 15).
 pub(super) const RESIZE_POLICY: &str = "partition_resize_policy";
 pub(super) const FIXED: &str = "fixed";
 
-/// Another key outside the catalogue, which clients neither send nor see: a release that closes
-/// segments early has set the topic's retention.
+/// A hidden key outside the catalogue, which clients neither send nor see. It marks a topic whose
+/// retention was set by a release that rolls segments early.
 pub(crate) const PROMPT_RETENTION: &str = "prompt_retention";
 
 /// One stored option.
@@ -26,7 +30,7 @@ pub struct StoredOption {
     pub kind: TlvKind,
     /// Bytes of the value.
     pub value: Vec<u8>,
-    /// True where a client set it, false where the server filled in a default.
+    /// Whether a client set the option. Otherwise the server filled in a default.
     pub explicit: bool,
 }
 
@@ -36,11 +40,12 @@ pub struct OptionsMap {
     entries: BTreeMap<String, StoredOption>,
 }
 
-/// Checks what the grammar leaves open: a value of a known fixed-width kind has that width.
+/// Checks that each value of a known fixed-width kind has that width, which the wire decoder does
+/// not check.
 ///
 /// # Errors
 ///
-/// 4042.
+/// `InvalidOptionValue`.
 pub(crate) fn check_readable(options: &Options<'_>) -> Result<(), ErrorCode> {
     let readable = options.iter().all(|(_, value)| {
         value
@@ -65,7 +70,8 @@ impl StoredOption {
 }
 
 impl OptionsMap {
-    /// Overlays the entries of a readable block, as the client's own or as derived ones.
+    /// Inserts or replaces the entries of a block that passed `check_readable`, as explicit or as
+    /// derived ones. Skips values of unknown kinds.
     pub(crate) fn overlay(&mut self, options: &Options<'_>, explicit: bool) {
         for (key, value) in options.iter().filter(|(_, value)| value.kind.is_known()) {
             let stored = StoredOption {
@@ -77,7 +83,7 @@ impl OptionsMap {
         }
     }
 
-    /// Inserts one entry, as a snapshot holds it.
+    /// Inserts one entry from a snapshot.
     pub(crate) fn insert(&mut self, key: String, option: StoredOption) {
         self.entries.insert(key, option);
     }
@@ -87,13 +93,13 @@ impl OptionsMap {
         &self.entries
     }
 
-    /// The typed value of a key of the catalogue; None where absent or unreadable.
+    /// Returns the typed value of a key of the catalogue, or `None` if it is absent or invalid.
     fn setting(&self, key: &str) -> Option<Setting> {
         let stored = self.entries.get(key)?;
         Setting::parse(key, &stored.field()).flatten()
     }
 
-    /// The block of the entries with this flag that clients see, ascending by key.
+    /// Encodes the explicit or the derived entries that clients may see, ascending by key.
     pub fn block(&self, explicit: bool) -> Vec<u8> {
         Self::encode(
             self.entries
@@ -102,7 +108,7 @@ impl OptionsMap {
         )
     }
 
-    /// The block of all entries, ascending by key.
+    /// Encodes all entries, ascending by key.
     pub fn block_all(&self) -> Vec<u8> {
         Self::encode(self.entries.iter())
     }
@@ -115,7 +121,7 @@ impl OptionsMap {
         out.into_bytes()
     }
 
-    /// Segment size of the topic in bytes; the default where none is stored.
+    /// The topic's segment size in bytes, or the default if none is stored.
     pub fn segment_size(&self) -> u64 {
         TopicSettings::read(self).segment_size
     }
@@ -132,17 +138,18 @@ impl OptionsMap {
         stored.is_some_and(|policy| policy.value == FIXED.as_bytes())
     }
 
-    /// Whether segments also close by age and by the size limit. A topic whose retention an older
-    /// release has set last keeps messages until their segment is full.
+    /// Whether segments also roll by age and by the size limit. If an older release set the topic's
+    /// retention last, the topic keeps messages until their segment is full.
     pub fn has_prompt_retention(&self) -> bool {
         self.entries.contains_key(PROMPT_RETENTION)
     }
 
-    /// The stored map of a new topic and the fields that stand in its header.
+    /// Builds the stored options of a new topic, and returns them with the options that are also
+    /// fields of the topic.
     ///
-    /// Derived entries come first, explicit ones over them; every key of the catalogue that can
-    /// be read is stored in canonical form. Durability is taken from what the client sent only:
-    /// a derived one is replaced by `replicated` (chapter 05, section 4.3.1).
+    /// Explicit entries override derived ones. Every valid value of a key of the catalogue is
+    /// stored in canonical form. Only the client can set a durability: a derived one is replaced by
+    /// `replicated` (chapter 05, section 4.3.1).
     pub(crate) fn for_new_topic(
         explicit: &Options<'_>,
         derived: &Options<'_>,
@@ -197,7 +204,8 @@ impl HeaderSettings {
         header
     }
 
-    /// Takes over what the entries say; zeros only where `zeros` is set.
+    /// Copies the values from `entries`. A zero, which asks for the default, is copied only if
+    /// `zeros` is set.
     pub(crate) fn overlay<'a>(
         &mut self,
         entries: impl Iterator<Item = (&'a str, TlvField<'a>)>,
@@ -215,7 +223,7 @@ impl HeaderSettings {
     }
 }
 
-/// What a partition needs to know of its topic: every option, with defaults for the rest.
+/// The options of a topic as its partitions use them, with defaults for those that are not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicSettings {
     /// Compression of stored messages.
@@ -226,15 +234,15 @@ pub struct TopicSettings {
     pub max_topic_size: u64,
     /// Size of a segment, bytes.
     pub segment_size: u64,
-    /// When a message write counts as done.
+    /// When a write of messages is acknowledged.
     pub durability: Durability,
-    /// When a consumer-offset write counts as done.
+    /// When a write of a consumer offset is acknowledged.
     pub consumer_offset_durability: Durability,
-    /// Messages after which the journal is written out.
+    /// The number of messages in memory at which a partition flushes them to its segment.
     pub messages_required_to_save: u32,
-    /// Bytes after which the journal is written out.
+    /// The number of bytes in memory at which a partition flushes them to its segment.
     pub size_of_messages_required_to_save: u64,
-    /// Whether segments reserve their space.
+    /// Whether the disk space of a segment is allocated in advance.
     pub preallocate_segments: bool,
 }
 

@@ -1,8 +1,8 @@
-//! Text forms of durations and sizes that option values may use.
+//! Parses option values that give a duration or a size as text.
 //!
-//! Clients normally send numbers; these forms serve requests made by hand: `7 days`, `1h 30m`,
-//! `128MiB`, `1.5 GB`. All arithmetic is exact and every overflow is a refusal (protocol
-//! specification, chapter 05, section 9).
+//! Clients normally send numbers. The text forms are for requests written by hand: `7 days`, `1h
+//! 30m`, `128MiB`, `1.5 GB`. All arithmetic is exact, and a value that overflows is refused
+//! (protocol specification, chapter 05, section 9).
 
 /// Longest duration a text may name, in seconds.
 const DURATION_SECONDS_MAX: u128 = u32::MAX as u128;
@@ -32,7 +32,7 @@ const DURATION_UNITS: &[(&[&str], u128)] = &[
 
 /// Reads a duration such as `7 days` or `1h 30m` as microseconds, rounded down.
 ///
-/// None where the text is no duration or names more than `u32::MAX` seconds.
+/// Returns `None` if the text is not a duration, or exceeds `u32::MAX` seconds.
 pub(crate) fn duration_micros(text: &str) -> Option<u64> {
     let mut rest = text.trim();
     if rest == "0" {
@@ -78,7 +78,7 @@ pub(crate) fn size_bytes(text: &str) -> Option<u64> {
     u64::try_from(bytes).ok()
 }
 
-/// Bytes that the digits behind the decimal point stand for.
+/// Converts the digits after the decimal point to bytes.
 fn fraction_bytes(fraction: &str, scale: u128) -> Option<u128> {
     if fraction.is_empty() {
         return Some(0);
@@ -91,7 +91,7 @@ fn fraction_bytes(fraction: &str, scale: u128) -> Option<u128> {
     Some(digits.checked_mul(scale)? / divisor)
 }
 
-/// Bytes of a decimal or binary unit; no unit means bytes.
+/// Returns the size of a decimal or binary unit in bytes. An empty unit means bytes.
 fn size_unit(unit: &str) -> Option<u128> {
     let unit = unit.to_ascii_lowercase();
     let stem = unit.strip_suffix('b').unwrap_or(&unit);
@@ -112,7 +112,7 @@ fn size_unit(unit: &str) -> Option<u128> {
     base.checked_pow(power)
 }
 
-/// The number at the front of `text` and what follows it.
+/// Splits `text` into its leading number and the rest.
 fn split_digits(text: &str) -> Option<(u64, &str)> {
     let end = text
         .find(|c: char| !c.is_ascii_digit())
@@ -121,7 +121,7 @@ fn split_digits(text: &str) -> Option<(u64, &str)> {
     Some((digits.parse().ok()?, rest))
 }
 
-/// The word at the front of `text` and what follows it.
+/// Splits `text` into its leading word and the rest.
 fn split_word(text: &str) -> (&str, &str) {
     let end = text
         .find(|c: char| !c.is_ascii_alphabetic())

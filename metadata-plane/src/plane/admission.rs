@@ -1,5 +1,9 @@
-//! Taking requests in: the gate, the client table, the rewrite, and the consensus core
-//! (protocol specification, chapter 03, sections 6.1, 7.2, 7.3 and 7.6).
+//! Admits client requests, logins and logouts to the metadata log.
+//!
+//! A request passes these steps in order: the replica must be a caught-up primary; the client table
+//! answers retries; the request waits for conflicting ops in flight; its body is rewritten into the
+//! replicated form; and the consensus core makes it a prepare (protocol specification, chapter 03,
+//! sections 6.1, 7.2, 7.3 and 7.6).
 
 use biplane_vsr::sessions::Check;
 use biplane_vsr::{Refusal, Status};
@@ -18,7 +22,7 @@ use crate::io::{Outcome, Output};
 use crate::preflight::{prepare_body, retention};
 use crate::reply;
 
-/// A routed request of the metadata group that this server makes by itself.
+/// Builds a request for the metadata group that this server makes itself.
 pub(super) fn own_request(
     operation: Operation,
     client: ClientId,
@@ -37,7 +41,7 @@ pub(super) fn own_request(
     framed(header, body)
 }
 
-/// Header and body as one buffer, with the size field right.
+/// Joins header and body into one buffer, and sets the header's size field.
 fn framed(mut header: RoutedRequestHeader, body: &[u8]) -> FrameBuffer {
     let size = u32::try_from(biplane_wire::HEADER_SIZE + body.len());
     header
@@ -47,7 +51,7 @@ fn framed(mut header: RoutedRequestHeader, body: &[u8]) -> FrameBuffer {
 }
 
 impl MetadataPlane {
-    /// A client request.
+    /// Handles a client request.
     pub(super) fn on_submit(
         &mut self,
         token: u64,
@@ -56,10 +60,13 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let client = request.header::<RoutedRequestHeader>().client();
+        // An exemption from deduplication covers one submission only.
         self.machine.unlogged.remove(&client);
         self.take_request(token, request, expected, out);
     }
 
+    /// Refuses a request that this replica cannot commit, answers a retry from the client table,
+    /// and sends a new request on towards the log.
     pub(super) fn take_request(
         &mut self,
         token: u64,
@@ -71,6 +78,7 @@ impl MetadataPlane {
         if !self.replica.is_primary() || self.is_cut_off() {
             return self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
         }
+        // The client table may still lack ops of an earlier view, among them this very request.
         if !self.replica.is_caught_up_primary() {
             return self.refuse(token, &header, ErrorCode::TransientNotCommitted, out);
         }
@@ -86,7 +94,7 @@ impl MetadataPlane {
         }
     }
 
-    /// Answers a request that the client table does not call new; whether it did.
+    /// Answers a request unless the client table reports it as new. Returns whether it did.
     pub(super) fn answer_from_table(
         &self,
         token: u64,
@@ -111,7 +119,8 @@ impl MetadataPlane {
                 let committed = cached.header::<biplane_wire::ReplyHeader>();
                 let (op, operation) = (committed.op(), committed.operation());
                 let code = reply::code_of(cached);
-                // The token went out with the first reply and exists nowhere else.
+                // The new access token was sent with the first reply and is stored nowhere, so the
+                // cached reply is useless.
                 let is_secret = operation == Operation::CreatePersonalAccessToken && code == 0;
                 if is_secret {
                     let code = ErrorCode::PersonalAccessTokenAlreadyExists;
@@ -133,6 +142,7 @@ impl MetadataPlane {
         true
     }
 
+    /// Rewrites a new request into its replicated form, and passes it to the consensus core.
     pub(super) fn prepare(
         &mut self,
         token: u64,
@@ -156,6 +166,8 @@ impl MetadataPlane {
             return self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
         }
         let mut routed = header;
+        // Apply checks the permissions of this user, so the id comes from the session and not from
+        // the client's header.
         let session = self.machine.table.get(header.client());
         routed.set_user_id(session.map_or(u32::MAX, |session| session.user_id));
         routed.set_operation(operation);
@@ -163,6 +175,8 @@ impl MetadataPlane {
         let request = framed(routed, &body);
         let echo = Box::new(header);
         let waiter = Waiter::Request { token, echo };
+        // A Register in flight could evict this request's session. From the core's queue, the
+        // request is released only when that cannot happen.
         let taken = match self.is_table_nearly_full() {
             true => self.park(request, waiter),
             false => self.admit(request, waiter),
@@ -172,12 +186,14 @@ impl MetadataPlane {
         }
     }
 
-    /// Whether a pipeline of Registers would evict a session.
+    /// Whether a full pipeline of Registers would evict a session.
     fn is_table_nearly_full(&self) -> bool {
         let pipeline = usize::from(self.config.limits.prepare_queue_depth);
         self.machine.overflows_with(pipeline)
     }
 
+    /// Counts the Registers that are prepared and not applied. Returns 0 unless this is a caught-up
+    /// primary whose client table is nearly full, since the count matters only then.
     pub(super) fn registers_in_flight(&self) -> usize {
         if !self.machine.caught_up || !self.is_table_nearly_full() {
             return 0;
@@ -189,7 +205,7 @@ impl MetadataPlane {
             .count()
     }
 
-    /// Queues a request until the state machine lets it through.
+    /// Puts a request into the core's queue, where it waits until the state machine releases it.
     fn park(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
         self.waiters
             .add(waiter, |number| self.replica.park(request, number))
@@ -201,13 +217,14 @@ impl MetadataPlane {
         u32::try_from(frame).is_ok_and(|size| size <= self.config.limits.frame_bytes_max)
     }
 
-    /// Hands a request to the core.
+    /// Passes a request to the core, which prepares it or queues it.
     pub(super) fn admit(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
         let (wall, machine, said) = (self.wall_micros, &mut self.machine, &mut self.core_outputs);
         let admit = |number| self.replica.admit(request, number, wall, machine, said);
         self.waiters.add(waiter, admit)
     }
 
+    /// Replies to a request with a refusal.
     pub(super) fn refuse(
         &self,
         token: u64,
@@ -223,7 +240,7 @@ impl MetadataPlane {
         });
     }
 
-    /// A login of a client connected here.
+    /// Handles the login of a client that is connected to this node.
     pub(super) fn on_register(
         &mut self,
         token: u64,
@@ -238,14 +255,14 @@ impl MetadataPlane {
         }
     }
 
-    /// Whether another replica leads a view that this one works in.
+    /// Whether this replica is a backup in status Normal.
     pub(super) fn follows(&self) -> bool {
         let status = self.replica.status();
         status.status == Status::Normal && status.primary != self.config.replica
     }
 
-    /// A login, wherever it came from. It waits where this primary is not caught up: until then
-    /// nobody knows whose the client id is.
+    /// Submits a local or forwarded login. On a primary that is not caught up the login is queued,
+    /// because the client table cannot yet show which user owns the client id.
     pub(super) fn submit_register(
         &mut self,
         origin: Origin,
@@ -285,7 +302,7 @@ impl MetadataPlane {
         }
     }
 
-    /// A logout of a client connected here, or of one whose connection ended.
+    /// Handles the logout of a client that is connected to this node, or whose connection ended.
     pub(super) fn on_logout(
         &mut self,
         token: u64,
@@ -295,6 +312,7 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let request = RequestNumber(request);
+        // No client is left to retry this logout, so the plane retries it.
         if request == biplane_vsr::sessions::REQUEST_DISCONNECT {
             self.cleanups.add(client, session);
         }
@@ -307,8 +325,8 @@ impl MetadataPlane {
         }
     }
 
-    /// A logout, wherever it came from. Whether this replica leads is asked first: what a backup
-    /// knows about sessions may be old.
+    /// Submits a local or forwarded logout. The replica's role is checked before the session,
+    /// because a backup's client table may be stale.
     pub(super) fn submit_logout(
         &mut self,
         origin: Origin,

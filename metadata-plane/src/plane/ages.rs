@@ -1,7 +1,9 @@
-//! How old users and access tokens are when their timestamps lie in the future.
+//! Measures the age of users and access tokens in ticks, for when their timestamps lie in the
+//! future.
 //!
-//! Timestamps never fall, so one wrong clock leaves the log ahead. The ticks since this replica
-//! applied a creation never overstate an age. They are not stored: a restart begins them again.
+//! Op timestamps never decrease, so one primary with a fast clock leaves the log ahead of real
+//! time, and tokens would expire late. The ticks since this replica applied a creation never
+//! overstate an age. They are not stored, so a restart begins the count again.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +15,22 @@ use super::MetadataPlane;
 use crate::state::MetadataState;
 use crate::state::users::{Token, User};
 
-/// Ticks between two searches for entries of deleted tokens.
+/// The interval at which the entries of deleted tokens are removed.
 const SWEEP_TICKS: u64 = 6_000;
 
+/// The ticks at which this replica applied the creation of users and access tokens.
 #[derive(Debug, Default)]
 pub(super) struct Ages {
-    /// The tick at which each user was created, unless it came with the state, at `loaded`.
+    /// The tick at which each user was created. Users that came from a snapshot have no entry.
     users: BTreeMap<u32, u64>,
+    /// The tick at which the state was loaded from a snapshot.
     loaded: u64,
-    /// By hash: the tick at which a token's lifetime ends.
+    /// The tick at which each token's lifetime ends, by the token's hash.
     tokens: BTreeMap<String, u64>,
 }
 
 impl Ages {
-    /// The prepare was applied, and not rejected.
+    /// Records the creation of a user or token. The prepare must have been applied successfully.
     pub(super) fn note(
         &mut self,
         header: &PrepareHeader,
@@ -48,7 +52,7 @@ impl Ages {
             }
             Ok(MetadataBody::CreatePersonalAccessToken(it)) => {
                 let token = state.users().token(it.user_id, it.name.as_str());
-                // The present tick has partly passed.
+                // Add one, because the current tick has partly passed.
                 let end = now + 1 + it.expiry.div_ceil(TICK_MICROS);
                 let expiring = token.filter(|token| token.expiry.is_some());
                 self.tokens
@@ -58,6 +62,7 @@ impl Ages {
         }
     }
 
+    /// Records that a snapshot has replaced the state, so that user ids may now mean other users.
     pub(super) fn note_loaded(&mut self, now: u64) {
         self.users.clear();
         self.loaded = now;
@@ -85,7 +90,7 @@ impl MetadataPlane {
                 .is_some_and(|expiry| expiry <= self.wall_micros)
     }
 
-    /// When a user was created at the latest, by the wall clock of today.
+    /// Returns the latest time at which a user can have been created, by the current wall clock.
     pub fn created_by(&self, user: &User) -> u64 {
         let since = self.ages.users.get(&user.id).unwrap_or(&self.ages.loaded);
         match user.created_at > self.wall_micros {
@@ -96,7 +101,8 @@ impl MetadataPlane {
         }
     }
 
-    /// Owner and name of each token that has expired, although its expiry lies in the future.
+    /// Returns the owner and name of each token that has existed here for its whole lifetime,
+    /// although its expiry timestamp lies in the future.
     pub(super) fn outlived_tokens(&self) -> impl Iterator<Item = (u32, String)> + '_ {
         let owners = self.machine.state.users().tokens().iter();
         let tokens = owners.flat_map(|(owner, tokens)| tokens.iter().map(move |it| (*owner, it)));

@@ -1,10 +1,16 @@
-//! Requests that wait before admission, because rights are judged by ids that are used again.
+//! Queues a request on the primary until the conflicting ops in flight are applied.
+//!
+//! Permissions refer to users, streams and topics by id, and ids are reused. Also, some checks run
+//! only at admission. Both need a state that no op in flight is about to change:
 //!
 //! - Every request waits behind an update or deletion of a user, and is then checked again.
-//! - A creation of a stream or topic waits behind a deletion, and until no grant is stale.
-//! - A change of a user or of permissions waits behind another, and until no grant is stale.
-//! - A request for one incarnation waits behind every update or deletion, and is then checked.
-//! - So does a change of the number of partitions, also behind a new topic or new permissions.
+//! - The creation of a stream or topic waits behind a deletion, and until no stale grant (a
+//!   permission for a deleted stream or topic) is left.
+//! - A change of a user or of permissions waits behind another, and until no stale grant is left.
+//! - A request that expects a `created_at` waits behind every update or deletion, and is then
+//!   checked.
+//! - So does a change of the partition count, which also waits behind a new topic or new
+//!   permissions.
 //! - A request that expects certain partitions also waits behind every resize and purge.
 //!
 //! Requests keep their order, so none starves.
@@ -27,13 +33,13 @@ use crate::io::Output;
 use crate::state::permissions::Action;
 use crate::state::users::{User, UserStatus};
 
-/// Requests that may wait; further ones are refused with `TransientNotAccepted`.
+/// The most requests that may wait. Further ones are refused with `TransientNotAccepted`.
 const HELD_MAX: usize = 256;
 
 /// The waiting requests, oldest first.
 pub(super) type Held = VecDeque<Submission>;
 
-/// A client's request.
+/// A client's request, with the host's token and the request's preconditions.
 #[derive(Debug)]
 pub(super) struct Submission {
     pub(super) token: u64,
@@ -47,13 +53,15 @@ impl Submission {
     }
 }
 
+/// Whether the operation may change what a user is allowed to do.
 pub(super) fn changes_rights(operation: Operation) -> bool {
     use Operation::{DeleteUser, UpdatePermissions, UpdateUser};
     matches!(operation, UpdateUser | DeleteUser | UpdatePermissions)
 }
 
 impl MetadataPlane {
-    /// Whether such an operation is queued or in the log, and not applied.
+    /// Whether an operation that matches the predicate is queued in the core, or is in the log and
+    /// not applied.
     pub(super) fn is_in_flight(&self, is_meant: impl Fn(Operation) -> bool) -> bool {
         let open = self.replica.commit_min().0 + 1..=self.replica.op_head().0;
         let logged = open.filter_map(|op| self.replica.log().get(Op(op)));
@@ -61,11 +69,13 @@ impl MetadataPlane {
         logged.chain(self.waiters.operations()).any(is_meant)
     }
 
-    /// An older replica may not apply an update of permissions that no client made.
+    /// Whether there are stale grants that the primary may remove now. It does not while an older
+    /// replica is connected, which might not apply an `UpdatePermissions` that no client made.
     fn removes_grants(&self) -> bool {
         !self.stale.is_empty() && !self.contact.has_older_peer() && !mutated!(GrantsOutliveIds)
     }
 
+    /// Applies the rules of the module comment to one request.
     fn must_wait(&self, submission: &Submission) -> bool {
         use Operation as O;
         let operation = submission.header().operation();
@@ -86,7 +96,8 @@ impl MetadataPlane {
                 })
     }
 
-    /// A new request of a caught-up primary.
+    /// Prepares a new request on a caught-up primary, or queues it if it or an earlier request must
+    /// wait.
     pub(super) fn pass_barrier(&mut self, submission: Submission, out: &mut Vec<Output>) {
         if self.held.is_empty() && !self.must_wait(&submission) {
             self.prepare_guarded(&submission, out);
@@ -102,12 +113,15 @@ impl MetadataPlane {
         }
     }
 
-    /// Proposes the next removal of stale grants, and lets through what need not wait any more.
+    /// Proposes the next removal of stale grants, and prepares the requests that need not wait any
+    /// longer.
     pub(super) fn advance_barrier(&mut self, out: &mut Vec<Output>) {
         if self.held.is_empty() && self.stale.is_empty() {
             return;
         }
         let can_commit = self.replica.is_primary() && !self.is_cut_off();
+        // While a request waited, its user may have been deleted or deactivated, or this replica
+        // may have stopped leading.
         for submission in std::mem::take(&mut self.held) {
             let token = submission.token;
             let header = submission.header();
@@ -132,6 +146,8 @@ impl MetadataPlane {
             .is_some_and(|first| !self.must_wait(first))
             && let Some(submission) = self.held.pop_front()
         {
+            // The previous request may have filled the log, and this one may have become a
+            // duplicate while it waited.
             self.look();
             if !self.answer_from_table(submission.token, submission.header(), out) {
                 self.prepare_guarded(&submission, out);
@@ -139,6 +155,7 @@ impl MetadataPlane {
         }
     }
 
+    /// Proposes the removal of one user's stale grants, or warns once if they cannot be removed.
     fn remove_stale_grants(&mut self) {
         if !self.removes_grants() {
             if !std::mem::replace(&mut self.stale.is_warned, true) {
@@ -159,7 +176,8 @@ impl MetadataPlane {
             }
             return;
         }
-        // An earlier primary may have admitted a creation, for which the grant was meant.
+        // Wait for ops that may make a grant valid again. For example, an earlier primary may have
+        // admitted the creation that the grant was meant for.
         let may_clear_marks = |operation| {
             use Operation::{CreateStream, CreateTopicWithAssignments};
             changes_rights(operation)
@@ -169,7 +187,8 @@ impl MetadataPlane {
             return;
         }
         let (operation, request) = (Operation::UpdatePermissions, RequestNumber(0));
-        // It must enter the log at once: the queue of the core is not searched for proposals.
+        // The op must enter the log at once: `is_in_flight` does not see the plane's own proposals
+        // in the core's queue.
         if self.replica.status().requests_queued == 0
             && self.replica.op_head().0 - self.replica.commit_min().0
                 < self.config.limits.prepare_queue_depth.into()
@@ -192,6 +211,8 @@ impl MetadataPlane {
         }
     }
 
+    /// Runs the checks that only the primary makes at admission, and prepares the request if it
+    /// passes them.
     fn prepare_guarded(&mut self, submission: &Submission, out: &mut Vec<Output>) {
         let Submission {
             token,
@@ -225,7 +246,7 @@ impl MetadataPlane {
         }
     }
 
-    /// The refusal of a request after which no active user could manage users.
+    /// Returns the error for a request that would leave no active user who can manage users.
     fn lockout(&self, header: &RoutedRequestHeader, body: &[u8]) -> Option<ErrorCode> {
         let state = &self.machine.state;
         let manages = |user: &&User| {
@@ -247,7 +268,8 @@ impl MetadataPlane {
             }
             _ => return None,
         };
-        // Apply refuses to delete root or to change its permissions, and any other caller.
+        // Refuse only what would succeed. Apply itself refuses to delete root or to change its
+        // permissions, and it refuses every caller but the last manager.
         let target = state.users().user(&target)?.id;
         let is_possible =
             target != crate::state::users::ROOT_USER_ID || operation == Operation::UpdateUser;

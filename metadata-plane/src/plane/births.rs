@@ -1,40 +1,43 @@
-//! Which partitions came into being while this node was up.
+//! Decides whether a partition was created while this node was up, and so is certainly empty.
 //!
-//! A node that lost its disk repairs the log from its beginning and applies the creation of
-//! partitions that others have long had, and that it may have had itself. Such a partition must
-//! not be opened as one that nobody has written to: where its first view is led by this very
-//! node, the node would lead it with an empty log.
+//! A node that lost its disk repairs the log from its beginning. It then applies the creation of
+//! partitions that its peers have had for long, and that it may have had itself. It must not open
+//! such a partition as never written: if the node is the primary of the partition's first view, it
+//! would lead with an empty log.
 //!
-//! So an operation counts as new only above everything that could have been committed when this
-//! node entered its view:
+//! So an op counts as new only if it is above everything that could have been committed when this
+//! node entered its view. The bound depends on how the node entered the view:
 //!
-//! - It adopted the view, or won it: whatever the log of the view had then may be older than
-//!   this node, and whatever the primary called committed.
-//! - It follows the primary of the view it was opened in. That primary has been up since the
-//!   view began, because none leads its view again after a restart, and nobody has applied more
-//!   than it calls committed.
-//! - It leads the view it was opened in: nobody has been asked to commit anything there.
+//! - It adopted the view, or won the election. The bound is the head of the view's log at that
+//!   time, which covers all that the primary had reported as committed.
+//! - It is a backup in the view in which it was opened. The bound is the first commit point that it
+//!   hears from the primary. That primary has been up since the view began, because no replica
+//!   leads the same view again after a restart, and no replica has applied more than its commit
+//!   point.
+//! - It is the primary of the view in which it was opened. The bound is its head, because no
+//!   replica has been asked to commit anything in that view.
 //!
-//! What was in flight during a change of views counts as old. That costs its partitions a
-//! question to their peers, and nothing else. To go by what was said once, at the boot, would
-//! not do: a node without a disk is led astray by whoever it hears first, be it itself.
+//! Ops that were in flight during a view change count as old. Their partitions then query their
+//! peers first, which is the only cost. A bound taken once at boot is unsafe: a node with an empty
+//! disk may first hear a stale primary, or take itself for the primary.
 
 use biplane_vsr::Replica;
 use biplane_wire::{Op, View};
 
-/// How far the past reaches.
+/// The bound between the old ops and the new ones.
 #[derive(Debug)]
 pub(super) struct Births {
-    /// The view in which the replica is at work.
+    /// The replica's view while its status is Normal.
     view: Option<View>,
-    /// Ops up to here may have been committed before; `None` while nobody has said so.
+    /// Ops up to this one may have been committed before the node entered its view. `None` while
+    /// the bound is unknown, and then no op is new.
     past: Option<Op>,
-    /// The topology revision when the past was first applied whole.
+    /// The topology revision at the first time when all old ops were applied.
     past_revision: Option<u64>,
 }
 
 impl Births {
-    /// Of a replica that was just opened.
+    /// Returns the initial bound for a replica that was just opened.
     pub(super) fn of(replica: &Replica) -> Self {
         Self {
             view: replica.is_normal().then(|| replica.view()),
@@ -48,7 +51,7 @@ impl Births {
         self.past.is_some_and(|past| op > past)
     }
 
-    /// The state has this topology revision after the op `applied`.
+    /// Records that the state has this topology revision after the op `applied`.
     pub(super) fn note_state(&mut self, applied: Op, revision: u64) {
         if self.is_new(applied.next()) {
             self.past_revision.get_or_insert(revision);
@@ -59,7 +62,8 @@ impl Births {
         self.past_revision
     }
 
-    /// The replica took a step.
+    /// Resets the bound if the replica has entered or left a view. Call it after every step of the
+    /// replica.
     pub(super) fn look(&mut self, replica: &Replica) {
         let view = replica.is_normal().then(|| replica.view());
         if self.view != view {
@@ -68,7 +72,7 @@ impl Births {
         }
     }
 
-    /// The primary of the replica's view was heard, and knew this to be committed.
+    /// Records the commit point of the view's primary. Only the first one sets the bound.
     pub(super) fn heard(&mut self, commit: Op) {
         if self.view.is_some() {
             self.past.get_or_insert(commit);

@@ -1,27 +1,28 @@
-//! Sessions whose connection ended here and that must be logged out in the end.
+//! Retries the logout of sessions whose connection to this node has ended.
 //!
-//! A single attempt would lose the logout to a request that is still in hand, to a view change
-//! or to a lost frame, and with it the client's consumer-group memberships would stay for ever.
-//! So the plane keeps trying for a while, until the session is gone from its table.
+//! A single attempt can fail because another request of the client is in flight, a view changes, or
+//! a frame is lost. The client would then stay a member of its consumer groups for ever. So the
+//! plane retries for up to a minute, until the session is gone from the client table.
 
 use std::collections::BTreeMap;
 
 use biplane_wire::ClientId;
 
-/// Ticks between two attempts for one session.
+/// The interval between two attempts for one session.
 const RETRY_TICKS: u64 = 50;
-/// Ticks after which a session is left to whoever logs in next under its client id.
+/// The time after which the plane gives up. The session then stays until the next login with its
+/// client id.
 const GIVE_UP_TICKS: u64 = 6_000;
 
-/// Sessions to be logged out, by client and epoch.
+/// The sessions that must be logged out.
 #[derive(Debug, Default)]
 pub(crate) struct Cleanups {
-    /// With their ages in ticks.
+    /// The age of each entry in ticks, by client and epoch.
     open: BTreeMap<(ClientId, u64), u64>,
 }
 
 impl Cleanups {
-    /// A connection with this session ended; the first attempt has been made.
+    /// Adds a session whose connection has ended. The caller makes the first attempt.
     pub(crate) fn add(&mut self, client: ClientId, session: u64) {
         self.open.insert((client, session), 0);
     }
@@ -30,7 +31,8 @@ impl Cleanups {
         self.open.contains_key(&(client, session))
     }
 
-    /// One tick: drops what is over and gives what is to be tried again.
+    /// Advances by one tick. Forgets the sessions that have ended or timed out, and returns those
+    /// whose logout must be retried now.
     pub(crate) fn due(&mut self, is_open: impl Fn(ClientId, u64) -> bool) -> Vec<(ClientId, u64)> {
         let mut due = Vec::new();
         self.open.retain(|(client, session), age| {

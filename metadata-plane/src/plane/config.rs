@@ -1,4 +1,5 @@
-//! What the plane is opened with, and why it may refuse.
+//! The configuration of the metadata plane (limits, timers, the root user and boot options), and
+//! the errors that keep the plane from opening.
 
 use biplane_journal::{OpenError as JournalError, PairingError, ReadFileError};
 use biplane_journal::{PathError, SnapshotFileError, SuperblockError};
@@ -9,10 +10,11 @@ use thiserror::Error;
 
 use crate::snapshot::SnapshotError;
 
-/// Free slots that a checkpoint must leave for the pipeline, unless that is deeper.
+/// The fewest free log slots at which a checkpoint may start. A deeper pipeline raises it to the
+/// pipeline's depth.
 const CHECKPOINT_MARGIN_MIN: u64 = 64;
 
-/// The user that every replica creates for itself where it has no snapshot.
+/// The user that every replica creates for itself if it has no snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RootUser {
     /// Name; must be the same on all replicas.
@@ -21,11 +23,11 @@ pub struct RootUser {
     pub password_hash: String,
 }
 
-/// Sizes. Those that decide about replicated state must be equal on all replicas.
+/// Size limits. Those that affect the replicated state must be equal on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Ops the prepare log holds (`metadata.journal_slots`); at least four times the larger of
-    /// 64 and the pipeline depth.
+    /// The capacity of the prepare log in ops (`metadata.journal_slots`). It must be at least four
+    /// times the larger of 64 and the pipeline depth.
     pub journal_slots: u64,
     /// Prepares in flight, 1 to 127 (`metadata.prepare_queue_depth`).
     pub prepare_queue_depth: u16,
@@ -35,7 +37,8 @@ pub struct Limits {
     pub frame_bytes_max: u32,
     /// Prepares served to a peer at once (`cluster.repair_chunk_max`).
     pub repair_chunk_max: u32,
-    /// Probes without an answer until an election is started instead.
+    /// How often a replica probes for the current view without an answer before it starts an
+    /// election.
     pub view_probe_attempts_max: u8,
 }
 
@@ -53,7 +56,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Everything small, so that tests run into every limit.
+    /// Returns small limits, so that tests reach every one.
     pub const fn tiny() -> Self {
         Self {
             journal_slots: 4 * CHECKPOINT_MARGIN_MIN,
@@ -69,8 +72,9 @@ impl Limits {
         CHECKPOINT_MARGIN_MIN.max(self.prepare_queue_depth.into())
     }
 
-    /// Free slots of the prepare log at which a checkpoint is due. A quarter of the log, because
-    /// writes are refused while it is full: a slow disk needs that time for the snapshot.
+    /// The number of free slots in the prepare log at which a checkpoint starts. It is a quarter of
+    /// the log, because writes are refused while the log is full, and a slow disk needs that much
+    /// time for the snapshot.
     pub(crate) fn checkpoint_margin(&self) -> u64 {
         self.checkpoint_margin_min().max(self.journal_slots / 4)
     }
@@ -95,17 +99,17 @@ impl Limits {
 /// Intervals in ticks of 10 ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timers {
-    /// Those of the consensus core.
+    /// The timers of the consensus core.
     pub replica: biplane_vsr::Timers,
-    /// Without progress until a repair or transfer request is sent again.
+    /// The time without progress after which a repair or transfer request is sent again.
     pub repair_retry_ticks: u32,
-    /// A gap must last until a repair is started on its account.
+    /// How long a gap in the log must last before a repair starts.
     pub repair_gap_debounce_ticks: u32,
-    /// Until a forwarded login or logout counts as unanswered.
+    /// The timeout of a forwarded login or logout.
     pub forward_ticks: u32,
-    /// Between two searches for expired access tokens; 0 for never.
+    /// The interval between two scans for expired access tokens; 0 disables them.
     pub token_cleaner_ticks: u32,
-    /// How long the superblock may be unwritable until the plane stops; 0 for ever.
+    /// How long the superblock may be unwritable before the plane stops; 0 means no limit.
     pub superblock_stuck_ticks: u32,
 }
 
@@ -123,7 +127,7 @@ impl Default for Timers {
 }
 
 impl Timers {
-    /// Short ones in the proportions of the defaults, for tests.
+    /// Returns short timers for tests, in the proportions of the defaults.
     pub const fn tiny() -> Self {
         Self {
             replica: biplane_vsr::Timers::tiny(),
@@ -136,22 +140,22 @@ impl Timers {
     }
 }
 
-/// What the plane is opened with.
+/// The configuration with which the plane is opened.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Cluster; stamped on every frame.
+    /// The cluster's id, which every frame carries.
     pub cluster: ClusterId,
     /// This replica.
     pub replica: ReplicaId,
-    /// Members of the cluster, 1 to 32.
+    /// The number of replicas in the cluster, 1 to 32.
     pub replica_count: u8,
-    /// The root user to begin with; not used where there is a snapshot.
+    /// The initial root user. It is not used if there is a snapshot.
     pub root: RootUser,
     /// Sizes.
     pub limits: Limits,
     /// Intervals.
     pub timers: Timers,
-    /// Random and new at every boot; the lowest bit is forced to 1.
+    /// The id of this boot, which must be random. The lowest bit is forced to 1.
     pub incarnation: u128,
     /// Seed of all jitter and nonces; new at every boot.
     pub seed: u64,
@@ -161,13 +165,15 @@ pub struct Config {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BootOptions {
-    /// Empty nodes form a cluster only when all nodes are there. Otherwise a majority does after
-    /// two view change timeouts, which a lost disk beside a node that never started looks like.
+    /// Whether empty nodes form a new cluster only when all nodes are up. Otherwise a majority does
+    /// so after two view change timeouts. That is less safe: a node that lost its disk and a node
+    /// that never started also look like such a majority.
     pub first_boot_waits_for_all: bool,
-    /// Lead with the log that is here if the group finds no primary; see
+    /// Whether to become primary with the local log if the group finds no primary. See
     /// [`biplane_vsr::Replica::force_lead`].
     pub force_lead: bool,
-    /// Other files show that this node has run, so missing metadata is no first boot.
+    /// Whether other files show that this node has run before. Missing metadata then means data
+    /// loss, and not a first boot.
     pub has_run: bool,
 }
 
@@ -204,9 +210,9 @@ pub enum OpenError {
     /// A committed prepare in the log does not decode.
     #[error("the committed op {op} does not decode: {reason}")]
     Undecodable {
-        /// Op.
+        /// The op of the prepare.
         op: u64,
-        /// Why.
+        /// The decoding error.
         reason: biplane_wire::DecodeError,
     },
 }

@@ -1,30 +1,31 @@
-//! When the state here is known to be up to date.
+//! Decides when to emit `Output::Confirmed`, which tells the host that the local state is recent.
 //!
-//! A replica that was away applies the past op by op, and what it knows of the topology may be
-//! gone by then. Whoever needs to know better waits for a confirmation: the primary spoke, and
-//! everything it called committed is applied here; or this replica leads and a quorum has just
-//! followed it, by acknowledging or by answering a query in its view.
+//! A replica that was down applies old ops one by one, so the topology that it sees meanwhile may
+//! be outdated. A host that must not act on outdated topology waits for a confirmation. A backup
+//! confirms once it has applied the commit point of a heartbeat. A primary confirms when a quorum
+//! has just acknowledged an op, or answered a peer query in its view.
 
 use biplane_wire::Op;
 
-/// Ticks between two confirmations of a primary. Acknowledgements that were on their way when it
-/// was deposed may still come for a while.
+/// The least time between two confirmations on a primary. A deposed primary may still receive
+/// acknowledgements that were in flight, and they must not count as several proofs.
 const PAUSE_TICKS: u64 = 50;
 
-/// What was heard and is not applied yet.
+/// The pending confirmation, and the rate limits for the next one.
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {
-    /// Commit point of the freshest heartbeat.
+    /// The commit point that must be applied before the next confirmation.
     heard: Option<Op>,
-    /// Tick from which a commit of our own counts again.
+    /// The tick from which a quorum's answer to this primary counts again.
     next_at: u64,
-    /// The same for the primary's word.
+    /// The tick from which a heartbeat counts again.
     next_heard: u64,
 }
 
 impl Confirmation {
-    /// The primary of this replica's view named its commit point. A busy one does so for every op;
-    /// that counts once in `pause` ticks, or a burst of old frames would pass for several proofs.
+    /// Records the commit point that the primary of this view has sent. A busy primary sends one
+    /// for every op. Only one in `pause` ticks counts, so that a burst of old frames does not count
+    /// as several proofs.
     pub(super) fn heard(&mut self, commit: Op, now: u64, pause: u64) {
         if now >= self.next_heard {
             self.next_heard = now + pause;
@@ -32,7 +33,7 @@ impl Confirmation {
         }
     }
 
-    /// A quorum has followed this replica, which leads.
+    /// Records that a quorum has accepted this replica as primary, with `op` committed.
     pub(super) fn followed(&mut self, op: Op, now: u64) {
         if now >= self.next_at {
             self.next_at = now + PAUSE_TICKS;
@@ -40,12 +41,12 @@ impl Confirmation {
         }
     }
 
-    /// The tick from which a quorum that follows this replica counts again.
+    /// The tick from which a quorum's answer to this primary counts again.
     pub(super) fn counts_from(&self) -> u64 {
         self.next_at
     }
 
-    /// Whether what was heard is applied; says so once.
+    /// Whether the pending commit point is applied. Returns true once for each.
     pub(super) fn is_due(&mut self, applied: Op) -> bool {
         self.heard.take_if(|heard| *heard <= applied).is_some()
     }

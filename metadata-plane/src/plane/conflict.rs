@@ -1,7 +1,8 @@
-//! Noticing that what is committed here is not the history of the cluster.
+//! Detects that the ops committed on this node are not part of the cluster's history.
 //!
-//! That takes an operator's act: a forced lead, or a first boot beside a node with data. Either
-//! history may be the one that matters, so this replica gives up neither: it stops and says why.
+//! Only an operator can cause that: by `force-lead`, or by a first boot while a node with data
+//! exists. Either history may be the valuable one, so the replica discards neither. It stops and
+//! reports the conflict.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +12,8 @@ use biplane_wire::{Op, PrepareHeader, ReplicaFrame, Suffix};
 use crate::state::MetadataState;
 use crate::state::topology::PartitionSpec;
 
-/// What a frame of the group's primary shows to be in conflict, before the frame takes effect.
-/// `at_boot` is the op that was applied when the plane was opened.
+/// Describes the conflict that a frame from the primary proves, if any. Call it before the frame
+/// takes effect. `at_boot` is the op that was applied when the plane was opened.
 pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> Option<String> {
     let config = replica.config();
     let prefix = &frame.message().generic().frame;
@@ -22,8 +23,9 @@ pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> 
     match frame {
         ReplicaFrame::StartView(typed) if is_of_primary => {
             let (header, applied) = (typed.header(), replica.commit_min());
-            // An answer to this boot's probe is younger than all that the boot found, and younger
-            // than the views before its own.
+            // A delayed `StartView` may rightly end below ops that were applied since. But an
+            // answer to this boot's probe is newer than all ops found at boot, and newer than all
+            // ops of earlier views.
             let is_fresh = header.incarnation() == config.incarnation;
             let is_later = prefix.view() > replica.view();
             if is_fresh && header.op() < if is_later { applied } else { at_boot } {
@@ -44,7 +46,8 @@ pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> 
     }
 }
 
-/// The same of a prepare that is known to be part of the cluster's log.
+/// Describes the conflict that a prepare of the cluster's log proves, if any. It compares the
+/// identity of the last applied op with that prepare, or with its parent.
 pub(super) fn in_prepare(replica: &Replica, header: &PrepareHeader) -> Option<String> {
     let (op, own) = (replica.commit_min(), replica.applied_identity()?);
     let theirs = match header.op() {
@@ -56,8 +59,8 @@ pub(super) fn in_prepare(replica: &Replica, header: &PrepareHeader) -> Option<St
         .then(|| format!("the cluster and this node committed different prepares at op {op}"))
 }
 
-/// The same of a later state that is about to replace `own`. A partition that it has, from a
-/// revision that was applied here, must be here too.
+/// Describes the conflict that a `later` state proves, which is about to replace `own`. Each of its
+/// partitions that was created at a revision applied here must also exist in `own`.
 pub(super) fn in_snapshot(own: &MetadataState, later: &MetadataState) -> Option<String> {
     let stamp = |spec: PartitionSpec| (spec.group, spec.created_revision, spec.created_at);
     let known: BTreeSet<_> = own.topology().map(stamp).collect();

@@ -1,61 +1,66 @@
-//! Whether this node is in contact with a quorum, now.
+//! Tracks which peers are alive, and whether this node is in contact with a quorum.
 //!
-//! An idle primary gets no acknowledgements, and backups never hear each other. So every node
-//! sends its peers a query a few times per heartbeat timeout.
+//! An idle primary gets no acknowledgements, and backups never hear from each other. So every node
+//! sends its peers a query several times per heartbeat timeout.
 //!
-//! An answer also names the peers whose links its sender has lost. A peer that a quorum has lost is
-//! *gone*, and no group waits out the heartbeat timeout for it. One broken link deposes nobody.
+//! An answer also lists the peers to which its sender has lost its link. A peer is *gone* once a
+//! quorum has lost it, and then no group waits for the heartbeat timeout before it replaces that
+//! peer as primary. One broken link therefore deposes no primary.
 
 use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, Standing, TransferStage};
 use biplane_wire::{ReplicaFrame, ReplicaId, StateTransferTargetHeader, View};
 
 use crate::io::Output;
 
-/// Queries per heartbeat timeout.
+/// The number of queries per heartbeat timeout.
 const QUERIES_PER_TIMEOUT: u64 = 5;
-/// Ticks between queries for a while after a view began or a quorum was lost.
+/// The shorter interval between queries that applies for a while after a view began, a quorum was
+/// lost, or a link changed.
 const EAGER_TICKS: u64 = 2;
 
-/// A link counts as lost after this share of the heartbeat timeout, and no sooner than a few
-/// attempts to dial it again.
+/// A closed link counts as lost after the heartbeat timeout divided by this number.
 const LOST_PER_TIMEOUT: u64 = 10;
+/// The least time before a closed link counts as lost. It allows a few attempts to reconnect.
 const LOST_TICKS_MIN: u64 = 40;
 
-/// What is known of one peer.
+/// What this node knows about one peer.
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
-    /// Tick of its last frame. The boot counts as one.
+    /// The tick of the peer's last frame. This node's boot counts as such a frame.
     heard: u64,
-    /// The view in which it was last seen at work, and the tick.
+    /// The view in which the peer was last seen in status Normal, and the tick of that.
     worked: Option<(View, u64)>,
-    /// Whether it knows queries, so that asking it never makes it build an offer; `None` until it
-    /// has answered one.
+    /// Whether the peer's release supports queries. An older one takes each query for a request for
+    /// state transfer, and builds an offer. `None` until the peer has answered.
     knows_queries: Option<bool>,
-    /// The tick from which its closed link counts as lost.
+    /// The tick from which the closed link to the peer counts as lost.
     lost_from: Option<u64>,
-    /// The peers whose links it has lost, a bit for each.
+    /// A bit for each replica to which the peer has lost its link.
     has_lost: u64,
-    /// It said that it may have forgotten.
+    /// Whether the peer has reported that it may have lost data.
     is_amnesic: bool,
-    /// Its last answer on this link.
+    /// The peer's last answer on the current link.
     standing: Option<Standing>,
 }
 
-/// The peers of one replica.
+/// The liveness of this replica's peers.
 #[derive(Debug)]
 pub(super) struct Contact {
     query: PeerQuery,
     peers: Vec<Peer>,
     connected: ReplicaSet,
-    /// Peers that cannot be heard because a long frame takes their link.
+    /// Peers that count as alive although no frame arrives, because one long frame occupies their
+    /// link.
     occupied: ReplicaSet,
-    /// Peers that were asked since they were connected.
+    /// Peers that were queried since they connected.
     asked: ReplicaSet,
     asked_at: u64,
-    /// The last tick at which the replica had a quorum, or was not at work, or a link changed.
+    /// The last tick at which the replica had a quorum, was not in status Normal, or saw a link
+    /// change. Queries are sent faster for a while after it.
     settled_at: u64,
-    /// Peers that make a quorum with this replica.
+    /// The number of peers that form a replication quorum with this replica.
     needed: usize,
+    /// The heartbeat timeout in ticks.
     timeout: u64,
 }
 
@@ -75,20 +80,21 @@ impl Contact {
         }
     }
 
+    /// Records that the link to a peer has opened or closed.
     pub(super) fn set_connected(&mut self, peer: ReplicaId, connected: bool, now: u64) {
         self.settled_at = now;
         let grace = (self.timeout / LOST_PER_TIMEOUT).max(LOST_TICKS_MIN);
         let Some(known) = self.peers.get_mut(usize::from(peer.0)) else {
             return;
         };
-        // It may be another process, of another version.
+        // Forget the peer's answers: it may return as another process, of another release.
         *known = Peer {
             heard: known.heard,
-            // A peer that was never heard may be starting.
+            // A peer that was never heard may still be starting, so it does not count as lost.
             lost_from: (!connected && known.heard > 0).then_some(now + grace),
             ..Peer::default()
         };
-        // What the others said concerns an earlier link.
+        // What the other peers reported about this one concerns an earlier link.
         for other in &mut self.peers {
             other.has_lost &= !(1 << peer.0);
         }
@@ -104,13 +110,15 @@ impl Contact {
         self.occupied = peers;
     }
 
+    /// Makes a closed link count as lost now, without the grace period.
     pub(super) fn give_up(&mut self, peer: ReplicaId, now: u64) {
         if let Some(known) = self.peers.get_mut(usize::from(peer.0)) {
             known.lost_from = known.lost_from.map(|from| from.min(now));
         }
     }
 
-    /// Notes a frame; whether it answers the query, and so is of no further use.
+    /// Records a frame from a peer. Returns true if it answers the liveness query, and so needs no
+    /// further handling.
     pub(super) fn hear(&mut self, replica: &Replica, frame: &ReplicaFrame, now: u64) -> bool {
         let prefix = &frame.message().generic().frame;
         let is_peer = prefix.cluster() == replica.config().cluster
@@ -120,7 +128,7 @@ impl Contact {
             return false;
         };
         match frame {
-            // These name the primary that made them, not the peer that sent them.
+            // The header of a prepare names the primary that made it, not the peer that sent it.
             ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_) => return false,
             ReplicaFrame::Commit(_) | ReplicaFrame::PrepareOk(_) => {
                 peer.worked = Some((prefix.view(), now));
@@ -134,6 +142,7 @@ impl Contact {
         }
     }
 
+    /// Records the answer to the liveness query. Returns false if the frame is something else.
     fn answer(&mut self, replica: &Replica, header: &StateTransferTargetHeader, now: u64) -> bool {
         let Some(standing) = self.query.read(replica.config(), header) else {
             return false;
@@ -147,6 +156,7 @@ impl Contact {
         true
     }
 
+    /// Returns the last answer of each peer that has answered on its current link.
     pub(super) fn standings(&self) -> impl Iterator<Item = (ReplicaId, &Standing)> {
         let peers = self.peers.iter().zip(0..);
         peers.filter_map(|(peer, id)| Some((ReplicaId(id), peer.standing.as_ref()?)))
@@ -163,6 +173,7 @@ impl Contact {
         }
         let interval = (self.timeout / QUERIES_PER_TIMEOUT).max(1);
         let gone = self.gone(replica, now);
+        // Query faster just after a link was lost, to learn soon whether a quorum has lost it too.
         let is_undecided = |(peer, id): (&Peer, u8)| {
             let is_recent = |from: u64| (from..from + interval).contains(&now);
             peer.lost_from.is_some_and(is_recent) && !gone.contains(ReplicaId(id))
@@ -179,8 +190,8 @@ impl Contact {
         self.asked_at = now;
         let is_pulling = replica.transfer_stage() != TransferStage::Idle;
         for to in self.connected.iter() {
-            // An older primary would build an offer each time, in place of the one being pulled.
-            // Its heartbeats say enough.
+            // An older primary builds a new offer for each query, which replaces the one that is
+            // being fetched. Its heartbeats already show that it is alive.
             let is_spared = is_pulling || to == replica.primary() && self.asked.contains(to);
             if self.peers[usize::from(to.0)].knows_queries == Some(true) || !is_spared {
                 self.asked.insert(to);
@@ -190,7 +201,7 @@ impl Contact {
         }
     }
 
-    /// The peers whose links this node has lost, a bit for each.
+    /// Returns a bit for each peer to which this node has lost its link.
     pub(super) fn lost(&self, now: u64) -> u64 {
         let is_lost = |peer: &Peer| peer.lost_from.is_some_and(|from| now >= from);
         self.peers
@@ -200,7 +211,8 @@ impl Contact {
             .sum()
     }
 
-    /// The peers that this node has lost, with enough others to elect without them.
+    /// Returns the peers that this node has lost, and that enough other nodes have lost to form a
+    /// view change quorum with it.
     pub(super) fn gone(&self, replica: &Replica, now: u64) -> ReplicaSet {
         let (count, lost) = (replica.config().replica_count, self.lost(now));
         let is_gone = |id: &u8| {
@@ -219,8 +231,9 @@ impl Contact {
             && (!needs_primary || self.connected.contains(replica.primary()))
     }
 
-    /// The peers to ask until `followers` make a quorum that includes the primary; `None` when they
-    /// do. An older primary is never asked, and counts by its heartbeats.
+    /// Returns the peers that a read index round must still query, or `None` once `followers` form
+    /// a quorum that includes the primary. An older primary is never queried, and counts by its
+    /// heartbeats.
     pub(super) fn missing_from(
         &self,
         mut followers: ReplicaSet,
@@ -238,12 +251,12 @@ impl Contact {
         (!has_primary || followers.iter().count() < self.needed).then_some(missing)
     }
 
-    /// Whether a peer is connected that knows no queries.
+    /// Whether a connected peer runs a release that does not support queries.
     pub(super) fn has_older_peer(&self) -> bool {
         self.peers.iter().any(|it| it.knows_queries == Some(false))
     }
 
-    /// Whether so many peers have forgotten that the rest cannot elect.
+    /// Whether so many peers are amnesic that the rest cannot elect a primary.
     pub(super) fn is_quorum_lost(&self) -> bool {
         self.peers.iter().filter(|peer| peer.is_amnesic).count() > self.needed
     }
@@ -257,8 +270,8 @@ impl Contact {
         heard.count() < self.needed
     }
 
-    /// Whether a quorum, the primary included, was at work in the replica's view within the
-    /// heartbeat timeout and is still connected.
+    /// Whether a quorum that includes the primary is connected, and was in status Normal in this
+    /// replica's view within the heartbeat timeout.
     pub(super) fn has_quorum(&self, replica: &Replica, now: u64) -> bool {
         let since = now.saturating_sub(self.timeout);
         self.had_quorum(replica, |peer, at| {
@@ -266,7 +279,7 @@ impl Contact {
         })
     }
 
-    /// The same, from a tick on.
+    /// Like `has_quorum`, but counts only what was heard from the tick `since` on.
     pub(super) fn had_quorum_since(&self, replica: &Replica, since: u64) -> bool {
         self.had_quorum(replica, |_, at| at >= since)
     }

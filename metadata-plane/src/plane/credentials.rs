@@ -1,7 +1,9 @@
-//! Taking credentials back: what became of an access token, and the reset of root's password.
+//! Revokes credentials: decides whether a session's access token was deleted, and resets root's
+//! password.
 //!
-//! A deletion ends the sessions of a token, and an expiry does not. The state forgets which of the
-//! two removed a token, so this replica remembers that for the removals that it has applied.
+//! Deleting a token ends the sessions that logged in with it, but its expiry does not. The
+//! replicated state does not record which of the two removed a token. So each replica remembers the
+//! cause, in memory, for the removals that it has applied.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,44 +18,46 @@ use crate::io::Output;
 use crate::state::MetadataState;
 use crate::state::users::{ROOT_USER_ID, Token};
 
-/// Removals that are remembered; a further one replaces the oldest.
+/// The number of removals that are remembered. A further one replaces the oldest.
 const REMOVALS_MAX: usize = 4_096;
-/// For so long a session outlives a token that it has deleted itself.
+/// How long a session stays valid after it has deleted its own token.
 const GRACE_TICKS: u64 = 500;
 
-/// Names one creation of an access token, equally on all replicas, without giving it away.
+/// A fingerprint of one access token. It is equal on all replicas, and does not reveal the token.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TokenMark {
     /// A digest of the token's hash.
     pub id: u64,
-    /// As [`Token::expiry`].
+    /// The token's [`Token::expiry`].
     pub expiry: Option<u64>,
 }
 
 impl TokenMark {
-    /// The mark that had these fields.
+    /// Rebuilds a fingerprint from its fields.
     pub fn new(id: u64, expiry: Option<u64>) -> Self {
         Self { id, expiry }
     }
 
-    /// The mark of a token.
+    /// Returns the fingerprint of a token.
     pub fn of(token: &Token) -> Self {
         Self::new(xxh3(token.hash.as_bytes()), token.expiry)
     }
 }
 
+/// The removal of one access token.
 #[derive(Debug)]
 struct Removal {
     owner: u32,
     name: String,
-    /// `None` for the cleaner.
+    /// The client that deleted the token, or `None` if the primary removed it because it expired.
     deleter: Option<ClientId>,
     tick: u64,
     timestamp: u64,
 }
 
+/// The latest removals of access tokens, by [`TokenMark::id`].
 #[derive(Debug, Default)]
 pub(super) struct RemovedTokens {
     by_id: BTreeMap<u64, Removal>,
@@ -61,6 +65,8 @@ pub(super) struct RemovedTokens {
 }
 
 impl RemovedTokens {
+    /// Records the token that a prepare is about to remove. Call it before apply, while the token
+    /// still exists.
     pub(super) fn before_apply(
         &mut self,
         header: &PrepareHeader,
@@ -81,6 +87,7 @@ impl RemovedTokens {
                 timestamp: header.timestamp(),
             };
             let has_expired = token.expiry.is_some_and(|end| end <= header.timestamp());
+            // Apply keeps a token that has not expired if the deletion is conditional.
             if has_expired || !wanted.only_if_expired {
                 self.insert(TokenMark::of(token).id, removal);
             }
@@ -115,14 +122,15 @@ impl MetadataPlane {
         found.map(|(name, _)| name)
     }
 
-    /// The name of a token that exists, or whose removal is remembered.
+    /// Returns the name of a token that exists, or whose removal is remembered.
     #[doc(hidden)]
     pub fn token_name(&self, owner: u32, mark: TokenMark) -> Option<&str> {
         let removed = || Some(self.removed_tokens.by_id.get(&mark.id)?.name.as_str());
         self.stored_token_name(owner, mark).or_else(removed)
     }
 
-    /// Owner and mark of the token with this hash, if it exists or its removal is remembered.
+    /// Returns the owner and fingerprint of the token with this hash, if it exists or its removal
+    /// is remembered.
     #[doc(hidden)]
     pub fn trace_token(&self, hash: &str) -> Option<(u32, TokenMark)> {
         if let Some((owner, token)) = self.state().users().token_by_hash(hash) {
@@ -131,12 +139,13 @@ impl MetadataPlane {
         let id = xxh3(hash.as_bytes());
         let removal = self.removed_tokens.by_id.get(&id)?;
         let owner = self.state().users().by_id().get(&removal.owner)?;
-        // A younger user has taken the id of the owner.
+        // A user created after the removal has only reused the owner's id.
         (owner.created_at <= removal.timestamp).then_some((owner.id, TokenMark::new(id, None)))
     }
 
-    /// Whether a session that logged in with this token must end. `is_own` tells the session's own
-    /// client id. A token that is gone for an unknown reason counts as deleted until its expiry.
+    /// Whether a session that logged in with this token must end. `is_own` recognises the session's
+    /// own client id. A token that is gone for an unknown reason counts as deleted until its
+    /// expiry.
     #[doc(hidden)]
     pub fn is_token_revoked(
         &self,
@@ -150,7 +159,8 @@ impl MetadataPlane {
         let Some(removal) = self.removed_tokens.by_id.get(&mark.id) else {
             return mark.expiry.is_none_or(|end| self.wall_micros < end);
         };
-        // A restart begins the ticks again, and a log may be ahead of the clock.
+        // Take the greater age: a restart resets the ticks, and the log's timestamps may be ahead
+        // of the clock.
         let by_clock = self.wall_micros.saturating_sub(removal.timestamp) / TICK_MICROS;
         let is_recent = by_clock.max(self.ticks - removal.tick) < GRACE_TICKS;
         removal
@@ -165,8 +175,8 @@ impl MetadataPlane {
         !self.held.is_empty() || self.is_in_flight(super::barrier::changes_rights)
     }
 
-    /// Proposes `new` as the hash of root's password, if this replica leads and the change would
-    /// replace `old`. The host repeats the call until the state has another hash.
+    /// Proposes `new` as the hash of root's password, if this replica is the primary and the
+    /// current hash is `old`. The host repeats the call until the state has another hash.
     #[doc(hidden)]
     pub fn reset_root_password(&mut self, old: &str, new: &str, out: &mut Vec<Output>) {
         if self.halted || self.conflict.is_some() {
@@ -175,7 +185,8 @@ impl MetadataPlane {
         self.look();
         let user = Identifier::Numeric(ROOT_USER_ID);
         let root = self.state().users().user(&user);
-        // The queue of the core is not searched for proposals, so this one must not wait there.
+        // The op must be the next one applied, so that it replaces exactly `old`. It must not wait
+        // in the core's queue either, where `is_in_flight` does not see the plane's own proposals.
         let is_next = self.replica.op_head() == self.replica.commit_min()
             && self.replica.status().requests_queued == 0;
         if self.may_propose()

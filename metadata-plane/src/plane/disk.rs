@@ -1,4 +1,5 @@
-//! Where the plane's files are, and the error that means one of them is lost.
+//! The paths of the plane's folder and snapshot, and the disk error that counts as damage to a
+//! file. Loading and writing the files share these definitions.
 
 use biplane_journal::{DiskErrorKind, DiskPath};
 

@@ -1,12 +1,13 @@
-//! Reading the metadata folder, and what damage in it costs.
+//! Reads the metadata folder at boot, finds damage in it, and decides what the replica has lost.
 //!
-//! | Damaged | Loss | With peers |
+//! | Damaged | Loss | Recovery in a cluster |
 //! |---|---|---|
-//! | records of the log | those ops | they are repaired, and never denied |
-//! | the snapshot | the state | the replica votes on, and serves once the state is back |
-//! | a superblock | its promises | the replica is amnesic |
+//! | records of the log | those ops | the replica repairs them, and never nacks them |
+//! | the snapshot | the state | the replica still votes, and serves clients once it has the state again |
+//! | a superblock | its view and log view | the replica is amnesic |
 //!
-//! A damaged file is renamed, not deleted. A replica without peers refuses to start.
+//! A damaged file is quarantined by a rename, not deleted. A replica without peers refuses to
+//! start.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -27,11 +28,12 @@ use super::mark::Loss;
 use super::storage::{Found, QUEUE_LOG, Saved};
 use crate::snapshot::{Snapshot, decode_snapshot};
 
-/// Bytes of a snapshot file beyond the payload.
+/// The most bytes that a snapshot file has beyond its payload.
 const TRAILER_BYTES: u64 = 64;
 
-/// Highest op of a log that a replica without a snapshot keeps. The consensus core bounds the
-/// distance between its log and its state; beyond this the replica recovers as from an empty disk.
+/// The highest head at which a replica without a snapshot keeps its log. The consensus core bounds
+/// the distance between its log and its state. Beyond this op, the replica recovers as if its disk
+/// were empty.
 const STATELESS_OP_MAX: Op = Op(1 << 23);
 
 const WITNESS: &str = "journal.witness";
@@ -40,9 +42,9 @@ const WITNESS: &str = "journal.witness";
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FileDamage {
-    /// The file, below the data folder.
+    /// The file's path, relative to the data folder.
     pub path: DiskPath,
-    /// The ops that it costs, for the log.
+    /// The ops that are unreadable, if the file is the log.
     pub ops: Option<RangeInclusive<Op>>,
     /// What is wrong.
     pub reason: String,
@@ -54,15 +56,15 @@ impl fmt::Display for FileDamage {
     }
 }
 
-/// Lists the damage in the metadata folder of a stopped node, and changes nothing. What an
-/// interrupted write left is no damage.
+/// Lists the damage in the metadata folder of a stopped node, and changes nothing. The remains of
+/// an interrupted write do not count as damage.
 ///
 /// # Errors
 ///
 /// A failing disk, or files of another cluster or a newer release.
 pub fn find_damage(disk: &dyn DiskView) -> Result<Vec<FileDamage>, OpenError> {
     let Some(record) = copies(disk)?.into_iter().find_map(|copy| copy.record) else {
-        // Nothing says whose the other files are.
+        // Without a superblock the cluster id is unknown, so the other files cannot be checked.
         let exists = |path: &DiskPath| disk.len(path).is_ok_and(|len| len.is_some());
         let is_used = exists(&folder()?.join(WITNESS)?);
         let mut damage = damaged_copies(&copies(disk)?, None);
@@ -74,20 +76,23 @@ pub fn find_damage(disk: &dyn DiskView) -> Result<Vec<FileDamage>, OpenError> {
     Ok(Contents::read(identity, log_config, disk)?.damage)
 }
 
-/// What the disk held, with what was decided about it.
+/// The contents of the metadata folder, and the damage that was found in it.
 pub(super) struct Contents {
     pub(super) files: Found,
+    /// Whether the superblock refers to the snapshot that was found.
     pub(super) pairing: Pairing,
     pub(super) snapshot: Option<Snapshot>,
     pub(super) damage: Vec<FileDamage>,
     pub(super) loss: Loss,
-    /// Files that the plane goes on without.
+    /// The files to quarantine. The plane continues without them.
     pub(super) set_aside: Vec<DiskPath>,
     /// Why a replica without peers cannot start.
     pub(super) refusal: Option<OpenError>,
 }
 
 impl Contents {
+    /// Reads all files. Damage is recorded in the result; an error means that the node must not
+    /// start.
     pub(super) fn read(
         identity: Identity,
         log_config: WalConfig,
@@ -112,6 +117,8 @@ impl Contents {
             set_aside: Vec::new(),
             refusal: None,
         };
+        // The order matters: the snapshot is checked against the superblock, and the log is read
+        // from the snapshot's op on.
         this.read_superblock(disk)?;
         this.read_snapshot(disk)?;
         this.read_log(disk)?;
@@ -120,7 +127,7 @@ impl Contents {
         Ok(this)
     }
 
-    /// Whether there is no trace of a replica.
+    /// Whether the folder has no superblock, no log and no snapshot.
     pub(super) fn is_empty(&self) -> bool {
         self.files.superblock.record.is_none() && !self.has_data()
     }
@@ -129,7 +136,7 @@ impl Contents {
         !self.files.log.is_empty() || self.snapshot.is_some()
     }
 
-    /// The op that the snapshot covers.
+    /// The last op that the snapshot covers, or 0 without a snapshot.
     pub(super) fn floor(&self) -> Op {
         self.files.saved.as_ref().map_or(Op::ZERO, |saved| saved.op)
     }
@@ -152,7 +159,8 @@ impl Contents {
         if let Some(found) = survivor.map(|it| it.identity).filter(|it| *it != expected) {
             return Err(SuperblockError::IdentityMismatch { expected, found }.into());
         }
-        // It may be outdated, like that of a folder that was restored from a copy.
+        // The surviving copy may be outdated, like the superblock of a folder that was restored
+        // from a copy. So the replica uses it, but still becomes amnesic.
         self.files.superblock.record = survivor;
         self.damage.extend(damaged_copies(&copies, Some(&error)));
         self.set_aside.extend(copies.map(|copy| copy.path));
@@ -175,7 +183,8 @@ impl Contents {
         Ok(())
     }
 
-    /// The inner error is damage; the outer one is not.
+    /// Loads the snapshot and checks it against the superblock. The inner error reports damage, and
+    /// the outer one any other failure.
     fn take_snapshot(
         &mut self,
         disk: &dyn DiskView,
@@ -194,6 +203,8 @@ impl Contents {
                 Err(error) => return Ok(Err(error.into())),
             };
             let decoded = match decode_snapshot(file.payload.as_bytes()) {
+                // If the file's checksum is valid, a decoding error is no damage: the writer may be
+                // a newer release.
                 Err(error) if !file.sealed => return Ok(Err(error.into())),
                 decoded => decoded?,
             };
@@ -213,7 +224,8 @@ impl Contents {
         let mut log = read_log(&self.files.log_config, disk, self.floor())?;
         let recorded = self.files.superblock.record;
         log.heed_commit(recorded.map_or(Op::ZERO, |record| record.commit_max));
-        // The log waits for the first superblock, so this is no first boot.
+        // The log is first written after the first superblock. So a witness without a superblock
+        // means that the superblock was lost, and that this is no first boot.
         if log.has_witness() && recorded.is_none() && self.loss < Loss::Promises {
             self.damage.extend(damaged_copies(&copies(disk)?, None));
             self.loss = Loss::Promises;
@@ -237,8 +249,8 @@ impl Contents {
         Ok(())
     }
 
-    /// For a replica without peers whose operator accepts the loss: gives up the log from its
-    /// first damaged op on. Returns the disk work, which keeps the old log under `suffix`.
+    /// Drops the log from its first damaged op on, for a replica without peers whose operator
+    /// accepts the loss. Returns the disk ops, which keep a copy of the old log under `suffix`.
     pub(super) fn drop_damaged_ops(
         &mut self,
         disk: &dyn DiskView,
@@ -265,7 +277,8 @@ impl Contents {
             path,
             data: vec![bytes.into()],
         };
-        // The witness goes last: until then a crash leaves a log that is still refused.
+        // Clear the witness last: a crash before that leaves a log that the next start still
+        // refuses.
         let steps = vec![
             replace(config.path.with_suffix(suffix)?, old.unwrap_or_default()),
             replace(config.path.clone(), kept),
@@ -283,6 +296,7 @@ impl Contents {
         self.damage.push(FileDamage { path, ops, reason });
     }
 
+    /// Records a loss, and the error with which a replica without peers refuses to start.
     fn lose(&mut self, loss: Loss, refusal: OpenError) {
         self.loss = self.loss.max(loss);
         self.refusal.get_or_insert(refusal);
@@ -294,10 +308,11 @@ fn read_log(config: &WalConfig, disk: &dyn DiskView, floor: Op) -> Result<Recove
     Ok(recover_witnessed(config, Witnessing::Strict, disk, floor)?)
 }
 
+/// Returns the ranges of unreadable ops above the snapshot.
 fn damaged_ops(log: &Recovered) -> Vec<RangeInclusive<Op>> {
     let mut runs: Vec<RangeInclusive<Op>> = Vec::new();
     let damaged = log.entries.iter().filter(|it| it.message().is_none());
-    // The snapshot has the effect of the op at the floor.
+    // The op at the floor is not needed, because the snapshot contains its effect.
     for op in damaged.map(Entry::op).filter(|op| *op > log.floor) {
         match runs.last_mut() {
             Some(run) if run.end().next() == op => *run = *run.start()..=op,
@@ -307,12 +322,13 @@ fn damaged_ops(log: &Recovered) -> Vec<RangeInclusive<Op>> {
     runs
 }
 
-/// One file of the superblock, with its sequence number and record if it is intact.
+/// One of the two superblock files, with its sequence number and record if it is intact.
 struct Copy {
     path: DiskPath,
     record: Option<(u64, SuperblockRecord)>,
 }
 
+/// Reads each of the two superblock files on its own.
 fn copies(disk: &dyn DiskView) -> Result<[Copy; 2], OpenError> {
     let read = |copy: SuperblockCopy| -> Result<Copy, OpenError> {
         let path = folder()?.join(copy.name())?;
@@ -326,7 +342,8 @@ fn copies(disk: &dyn DiskView) -> Result<[Copy; 2], OpenError> {
         let sealed = bytes.split_last_chunk();
         let is_sealed = sealed.is_some_and(|(rest, seal)| xxh3(rest).to_le_bytes() == *seal);
         match decode_superblock(bytes) {
-            // A newer release, not a flipped bit.
+            // The checksum is valid, so the unknown version comes from a newer release and not from
+            // damage.
             Err(error @ SuperblockDecodeError::Version(_)) if is_sealed => {
                 Err(SuperblockError::Unverifiable { copy, error }.into())
             }
@@ -339,7 +356,8 @@ fn copies(disk: &dyn DiskView) -> Result<[Copy; 2], OpenError> {
     Ok([read(SuperblockCopy::A)?, read(SuperblockCopy::B)?])
 }
 
-/// The copies that cannot be read; both, where `error` is that they do not belong together.
+/// Lists the unreadable superblock files. If both are readable, `error` means that they contradict
+/// each other, and both are listed.
 fn damaged_copies(copies: &[Copy; 2], error: Option<&SuperblockError>) -> Vec<FileDamage> {
     let are_readable = copies.iter().all(|copy| copy.record.is_some());
     let reason = error.filter(|_| are_readable).map(ToString::to_string);

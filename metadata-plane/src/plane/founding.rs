@@ -1,38 +1,43 @@
-//! The first primary's part in a first boot.
+//! Keeps a first boot from stalling: decides when the primary of view 0 may append its first op,
+//! and detects a first boot that was interrupted.
 //!
-//! An empty node that finds a log at a peer must assume that it has lost its own. So the first
-//! primary logs nothing until enough nodes are members to elect its successor. Older builds did,
-//! and a cluster that they left without such a quorum is resumed with that log.
+//! An empty node that finds a log at a peer must assume that it has lost its own, and then cannot
+//! vote. So the first primary appends nothing until enough nodes are members to elect its
+//! successor. Older builds did not wait. If they left a cluster without such a quorum, the first
+//! primary resumes it with its log.
 
 use biplane_vsr::{Membership, Quorums, Replica, ReplicaSet, Standing};
 use biplane_wire::{Op, ReplicaId, View};
 
 use super::contact::Contact;
 
-/// In the note of an answer to a query: see [`Replica::awaits_founder`].
+/// The flag by which the answer to a peer query reports that its sender is empty and waits for the
+/// first primary. See [`Replica::awaits_founder`].
 const AWAITS_FOUNDER: u64 = 1 << 63;
 
-/// The nodes that are known to have joined.
+/// The peers that are known to have become members.
 #[derive(Debug, Default)]
 pub(super) struct Founding {
     members: ReplicaSet,
 }
 
 impl Founding {
-    /// For a cluster whose nodes are members from their start.
+    /// Returns the state for a cluster whose nodes are all members from their start.
     pub(super) fn complete(replica_count: u8) -> Self {
         Self {
             members: ReplicaSet::all(replica_count),
         }
     }
 
+    /// Records a peer's answer to a query.
     pub(super) fn hear(&mut self, peer: ReplicaId, standing: &Standing) {
         if standing.membership == Membership::Member {
             self.members.insert(peer);
         }
     }
 
-    /// Whether a primary may add to its log. A later view has had its quorum of members.
+    /// Whether a primary may append to its log. A view above 0 proves that a quorum of members has
+    /// existed.
     pub(super) fn allows_ops(&self, replica: &Replica) -> bool {
         replica.op_head() > Op::ZERO
             || replica.view() > View(0)
@@ -40,16 +45,19 @@ impl Founding {
     }
 }
 
+/// Whether this replica and that many peers form a view change quorum.
 fn can_elect(peers: u8, replica: &Replica) -> bool {
     peers + 1 >= Quorums::new(replica.config().replica_count).view_change
 }
 
-/// What this replica adds to the note of its answers.
+/// Returns the flag that this replica adds to its answers to peer queries.
 pub(super) fn note_of(replica: &Replica) -> u64 {
     AWAITS_FOUNDER * u64::from(replica.awaits_founder())
 }
 
-/// The highest view of the peers, if all their answers show an interrupted first boot.
+/// Returns the highest view of the peers, if their answers show an interrupted first boot: all have
+/// answered, none is in status Normal or knows of a commit, and the members are too few to elect a
+/// primary.
 pub(super) fn interrupted_in(contact: &Contact, replica: &Replica) -> Option<View> {
     let mut waiting = 0;
     let mut members = 0;

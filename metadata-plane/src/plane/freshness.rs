@@ -1,12 +1,13 @@
-//! Whether the state here holds everything that was acknowledged before a request arrived.
+//! The read index: proves that the local state includes every op that was acknowledged before a
+//! request arrived. Reads and logins on any replica wait for it.
 //!
-//! This is a read index. The replica queries its peers after the request arrived. Once a quorum
-//! that includes the primary has answered in the replica's view, no later view existed when the
-//! request arrived, and every acknowledged op is at or below the primary's commit point or the head
-//! here. The state is current once that op is applied. Requests that arrive together share a round.
+//! The replica queries its peers after the request arrived. Once a quorum that includes the primary
+//! has answered in the replica's view, no later view existed when the request arrived. Every
+//! acknowledged op is then at or below the primary's commit point or the local head, and the state
+//! is current once that op is applied. Requests that arrive together share one round of queries.
 //!
-//! An older primary builds an offer for every query, so it is not asked; the head here stands in
-//! for its commit point. An op whose prepare is still on its way can then be missed.
+//! An older primary builds a state transfer offer for every query, so it is not queried. The local
+//! head then replaces its commit point, which can miss an op whose prepare is still in flight.
 
 use std::collections::VecDeque;
 
@@ -16,50 +17,53 @@ use biplane_wire::{Op, Operation, PrepareHeader, StateTransferTargetHeader, View
 use super::MetadataPlane;
 use crate::io::Output;
 
-/// Ticks after which a round is given up, and a request should stop waiting for one.
+/// The timeout of a read index round in ticks. A request should not wait longer for one.
 pub const FRESHNESS_TICKS: u64 = 100;
-/// Ticks after which a peer is asked again.
+/// The interval after which an unanswered query is sent again.
 const RESEND_TICKS: u64 = 10;
 
-/// How the state here relates to what the cluster had acknowledged at some moment.
+/// Whether the local state includes what the cluster had acknowledged at some moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Freshness {
-    /// It holds all of it.
+    /// The state includes all of it.
     Current,
-    /// It lacks changes that are, or may be, acknowledged.
+    /// The state lacks changes that are, or may be, acknowledged.
     Behind,
-    /// No quorum can tell.
+    /// No quorum has answered, and nothing shows that the state is behind.
     Unknown,
 }
 
-/// One query of the peers.
+/// One round of queries to the peers.
 struct Round {
     query: PeerQuery,
     began: u64,
     sent: Option<u64>,
-    /// Peers that are at work in the view.
+    /// The peers that have answered as members in status Normal, in this replica's view.
     followers: ReplicaSet,
     /// The highest commit point among them.
     commit: Op,
-    /// The head here when it began. A primary has acknowledged nothing above.
+    /// The local head when the round began. If this replica is the primary, it had acknowledged no
+    /// op above it.
     head: Op,
 }
 
-/// The rounds of one replica, numbered from 1.
+/// The read index rounds of one replica, numbered from 1.
 #[derive(Default)]
 pub(super) struct Rounds {
     seed: u64,
     view: View,
-    /// Number of the last round that began, and of the last one whose op is applied.
+    /// The number of the last round that began.
     last: u64,
+    /// The number of the last round whose op is applied.
     reached: u64,
+    /// The round that waits for answers.
     asking: Option<Round>,
-    /// A request waits for round `last + 1`.
+    /// Whether a request waits for round `last + 1`.
     is_wanted: bool,
-    /// Answered rounds and the op that each waits for.
+    /// The rounds that a quorum has answered, each with the op that must be applied.
     answered: VecDeque<(u64, Op)>,
-    /// The last tick at which the replica was at work in a view.
+    /// The last tick at which the replica was in status Normal, without a state transfer.
     worked_at: u64,
 }
 
@@ -73,17 +77,18 @@ impl Rounds {
 }
 
 impl MetadataPlane {
-    /// The round that a request arriving now waits for. [`MetadataPlane::ask_peers`] starts it.
+    /// Returns the read index round that a request arriving now must wait for.
+    /// [`MetadataPlane::ask_peers`] starts it.
     pub fn next_round(&self) -> u64 {
         self.rounds.last + 1
     }
 
-    /// The last round that has shown the state to be current; 0 before the first.
+    /// Returns the last round that has shown the state to be current, or 0 before the first.
     pub fn confirmed_round(&self) -> u64 {
         self.rounds.reached
     }
 
-    /// Starts the next round, as soon as the present one has ended.
+    /// Starts the next read index round, as soon as the current one has ended.
     pub fn ask_peers(&mut self, out: &mut Vec<Output>) {
         if !self.halted {
             self.rounds.is_wanted = true;
@@ -91,8 +96,8 @@ impl MetadataPlane {
         }
     }
 
-    /// What `round` has shown; `None` while it may still show the state to be current. A caller
-    /// that has waited for [`FRESHNESS_TICKS`] takes [`MetadataPlane::doubt`] instead.
+    /// Returns the result of `round`, or `None` while it may still show the state to be current. A
+    /// caller that has waited for [`FRESHNESS_TICKS`] uses [`MetadataPlane::doubt`] instead.
     pub fn freshness(&self, round: u64) -> Option<Freshness> {
         let is_alone = self.config.replica_count == 1 && self.replica.is_caught_up_primary();
         if is_alone || self.rounds.reached >= round {
@@ -105,7 +110,8 @@ impl MetadataPlane {
         is_hopeless.then(|| self.doubt())
     }
 
-    /// What is known without an answer of the peers.
+    /// Estimates the freshness from local knowledge, for when no quorum answers. Never returns
+    /// `Current`.
     pub fn doubt(&self) -> Freshness {
         let mut unapplied = self.replica.commit_min().0 + 1..=self.replica.op_head().0;
         let is_change = |op| {
@@ -123,7 +129,7 @@ impl MetadataPlane {
         }
     }
 
-    /// Whether the frame answers the present round.
+    /// Records the frame if it answers the current round. Returns whether it does.
     pub(super) fn take_round_answer(&mut self, header: &StateTransferTargetHeader) -> bool {
         let Some(round) = &mut self.rounds.asking else {
             return false;
@@ -140,11 +146,13 @@ impl MetadataPlane {
         true
     }
 
+    /// Starts, resends and completes rounds.
     pub(super) fn advance_rounds(&mut self, out: &mut Vec<Output>) {
         let (replica, rounds, now) = (&self.replica, &mut self.rounds, self.ticks);
         let is_working = replica.is_normal() && replica.transfer_stage() == TransferStage::Idle;
         if !is_working || rounds.view != replica.view() {
-            // The ops that rounds wait for may be replaced.
+            // A view change or a transfer may replace the ops that the rounds wait for, so start
+            // over.
             rounds.is_wanted |= rounds.asking.take().is_some() || !rounds.answered.is_empty();
             rounds.answered.clear();
             rounds.view = replica.view();
@@ -184,7 +192,8 @@ impl MetadataPlane {
                 true => round.head,
                 false => round.commit.max(replica.op_head()),
             };
-            // A replica that cannot apply keeps one entry for each op, not for each request.
+            // Merge rounds that wait for the same op. The queue of a replica that cannot apply then
+            // grows with the ops, and not with the requests.
             if rounds.answered.back().is_some_and(|(_, last)| *last == op) {
                 rounds.answered.pop_back();
             }

@@ -1,8 +1,9 @@
-//! Grants that have outlived their stream or topic.
+//! Tracks stale grants: permission entries for a stream or topic that has been deleted.
 //!
-//! Ids are used again, and apply leaves permissions as they are. So every replica marks the entries
-//! that a deletion leaves behind, and the primary removes them with ordinary operations before the
-//! id is given out again. An entry that was granted before its id exists is not marked.
+//! Ids are reused, and a deletion does not change permissions, so such an entry would apply to the
+//! next stream or topic with that id. Every replica therefore marks the entries that a deletion
+//! leaves behind. The primary removes them with ordinary `UpdatePermissions` ops before it reuses
+//! the id. An entry that was granted before its id exists is not marked.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ pub(super) struct Grant {
     pub(super) topic: Option<u32>,
 }
 
-/// The entries whose stream or topic does not exist.
+/// Returns the entries whose stream or topic does not exist.
 fn dangling(state: &MetadataState) -> BTreeSet<Grant> {
     let mut found = BTreeSet::new();
     for (&user, record) in state.users().by_id().range(ROOT_USER_ID + 1..) {
@@ -44,18 +45,19 @@ fn dangling(state: &MetadataState) -> BTreeSet<Grant> {
     found
 }
 
-/// The marked entries.
+/// The permission entries that must be removed.
 #[derive(Debug, Default)]
 pub(super) struct StaleGrants {
     marked: BTreeSet<Grant>,
-    /// What dangled before the deletion that is being applied.
+    /// The entries that were already dangling before the deletion that is being applied.
     before: BTreeSet<Grant>,
-    /// The operator knows that they cannot be removed.
+    /// Whether the log has warned that the entries cannot be removed.
     pub(super) is_warned: bool,
 }
 
 impl StaleGrants {
-    /// A snapshot does not say whether an entry is older than a deletion.
+    /// Marks all dangling entries, because a snapshot does not show whether an entry was granted
+    /// before or after a deletion.
     pub(super) fn of_snapshot(state: &MetadataState) -> Self {
         Self {
             marked: dangling(state),
@@ -67,13 +69,14 @@ impl StaleGrants {
         self.marked.is_empty()
     }
 
+    /// Before a deletion, records the entries that already dangle, so that it does not mark them.
     pub(super) fn before_apply(&mut self, operation: Operation, state: &MetadataState) {
         if matches!(operation, Operation::DeleteStream | Operation::DeleteTopic) {
             self.before = dangling(state);
         }
     }
 
-    /// The prepare was applied, and not rejected.
+    /// Updates the marks after a prepare was applied successfully.
     pub(super) fn after_apply(
         &mut self,
         header: &PrepareHeader,
@@ -90,7 +93,8 @@ impl StaleGrants {
         if !(is_deletion || may_clear && !self.is_empty()) {
             return;
         }
-        // A removal may have been built before a later deletion, so only a client's word counts.
+        // Only a client's update grants the entries anew. The primary's own removal may have been
+        // built before a later deletion, and so may still contain stale entries.
         let is_granted = operation == O::UpdatePermissions && header.client() != ClientId(0);
         let update = is_granted
             .then(|| UpdatePermissions::decode(body).ok())
@@ -111,7 +115,7 @@ impl StaleGrants {
         self.marked.iter().copied()
     }
 
-    /// The marked entries of one user, and the body of the operation that removes them.
+    /// Returns the marked entries of one user, and the body of the operation that removes them.
     pub(super) fn next_removal(&self, state: &MetadataState) -> Option<(Vec<Grant>, Vec<u8>)> {
         let user = self.marked.first()?.user;
         let grants: Vec<Grant> = self.iter().take_while(|it| it.user == user).collect();

@@ -1,5 +1,5 @@
-//! What the host needs to know to run a node safely: recovery after a loss of data, readiness,
-//! conflicts, and the handover at a stop.
+//! The methods with which the host runs a node safely: readiness, recovery after data loss, history
+//! conflicts, and the handover of the primary's role at a stop.
 
 use biplane_vsr::{HaltReason as ReplicaHalt, ReplicaSet, Unready};
 use biplane_wire::{Op, ReplicaId};
@@ -11,7 +11,7 @@ use crate::io::{HaltReason, Output};
 use crate::state::MetadataState;
 
 impl MetadataPlane {
-    /// Why this replica does not have its data and a quorum now; `None` when it has.
+    /// Returns why this replica lacks its data or a quorum now, or `None` if it is ready.
     pub fn unready(&self) -> Option<Unready> {
         let reasons = [
             (self.halted, Unready::Unusable),
@@ -35,14 +35,14 @@ impl MetadataPlane {
         }
     }
 
-    /// Whether this node may have forgotten and is not refilled yet. Its state is incomplete then:
-    /// the host must answer no login and no read from it.
+    /// Whether this node may have lost data, and has not yet refilled it from its peers. Its state
+    /// is incomplete then, so the host must answer no login and no read from it.
     pub fn is_recovering(&self) -> bool {
         self.storage.mark().state() != MarkState::Clear
     }
 
-    /// Partitions created up to this revision may have run on this node before it lost its data.
-    /// 0 on a node that never did.
+    /// Returns the topology revision at which the node's last recovery ended. Partitions created up
+    /// to it may have run on this node before it lost its data. Returns 0 if it never lost any.
     pub fn refilled_revision(&self) -> u64 {
         self.storage.mark().refilled_revision()
     }
@@ -52,19 +52,20 @@ impl MetadataPlane {
         self.is_silent || self.contact.is_cut_off(&self.replica, self.ticks)
     }
 
-    /// Makes the node count as cut off: its host knows that it cannot commit.
+    /// Makes the node count as cut off, because the host knows that it cannot commit.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`, which overwrites this with `Tick::is_silent`")]
     pub fn set_silent(&mut self, is_silent: bool) {
         self.is_silent = is_silent;
     }
 
-    /// The closed link to `peer` counts as lost at once, since dialling again would not help.
+    /// Makes the closed link to `peer` count as lost at once, because reconnecting would not help.
     pub fn give_up_link(&mut self, peer: biplane_wire::ReplicaId) {
         self.contact.give_up(peer, self.ticks);
     }
 
-    /// See [`biplane_vsr::Replica::trust`].
+    /// Sets the peers whose answers an amnesic replica may use. See
+    /// [`biplane_vsr::Replica::trust`].
     pub fn trust(&mut self, peers: ReplicaSet, may_conclude: bool, out: &mut Vec<Output>) {
         if !self.halted {
             let (machine, said) = (&mut self.machine, &mut self.core_outputs);
@@ -79,8 +80,8 @@ impl MetadataPlane {
             && self.replica.op_head().max(self.replica.commit_max()) == Op::ZERO
     }
 
-    /// Replaces the root user of a replica that [is empty](Self::is_empty), and of no other. The
-    /// host has stored it for the next start.
+    /// Replaces the root user, but only on a replica that [is empty](Self::is_empty). The host must
+    /// have stored the new one for the next start.
     pub fn adopt_root(&mut self, root: RootUser) {
         if self.is_empty() {
             self.machine.state = MetadataState::with_root(&root.username, &root.password_hash);
@@ -88,8 +89,8 @@ impl MetadataPlane {
         }
     }
 
-    /// A topology revision that covers every partition created before this start, once the replica
-    /// has caught up that far.
+    /// Returns a topology revision that covers every partition created before this start, or `None`
+    /// until the replica has caught up that far.
     pub fn past_revision(&self) -> Option<u64> {
         self.births.past_revision()
     }
@@ -103,23 +104,24 @@ impl MetadataPlane {
         }
     }
 
-    /// The peers whose links a quorum has lost for more than a moment.
+    /// Returns the peers to which a quorum has lost its links for longer than a short grace period.
     pub fn gone_peers(&self) -> ReplicaSet {
         self.contact.gone(&self.replica, self.ticks)
     }
 
-    /// How the history committed here contradicts the cluster's, if it does. The plane has
-    /// given [`Output::Halt`] then, and has changed none of its files.
+    /// Describes how the ops committed here contradict the cluster's history, if they do. The plane
+    /// has then emitted [`Output::Halt`], and has changed none of its files.
     pub fn conflict(&self) -> Option<&str> {
         self.conflict.as_deref()
     }
 
-    /// The node is about to stop: it takes no more requests, and hands over if it leads.
+    /// Prepares for a stop: the replica accepts no more requests, and a primary hands its role
+    /// over.
     pub fn begin_stop(&mut self, out: &mut Vec<Output>) {
         self.retire_to(None, out);
     }
 
-    /// As [`MetadataPlane::begin_stop`], with a choice of who leads next.
+    /// Like [`MetadataPlane::begin_stop`], but lets the host choose the next primary.
     pub fn retire_to(&mut self, successor: Option<ReplicaId>, out: &mut Vec<Output>) {
         if !self.halted {
             let (machine, said) = (&mut self.machine, &mut self.core_outputs);
@@ -133,7 +135,7 @@ impl MetadataPlane {
         self.halted || !self.replica.is_handing_over()
     }
 
-    /// Stops the plane if there is a conflict; whether there is.
+    /// Halts the plane if `conflict` is set. Returns whether the plane has a conflict.
     pub(super) fn stop_at(&mut self, conflict: Option<String>, out: &mut Vec<Output>) -> bool {
         if let Some(conflict) = conflict {
             tracing::error!(%conflict, "this node's metadata conflicts with the cluster's");
@@ -144,6 +146,8 @@ impl MetadataPlane {
         self.conflict.is_some()
     }
 
+    /// Until the first commit, records which peers take part in the first boot, and resumes a first
+    /// boot that was interrupted.
     pub(super) fn advance_first_boot(&mut self) {
         if self.replica.commit_max() > Op::ZERO {
             return;
@@ -153,14 +157,15 @@ impl MetadataPlane {
             self.founding.hear(peer, standing);
         }
         if let Some(view) = founding::interrupted_in(&self.contact, &self.replica) {
-            // One attempt for each round of answers.
+            // Forget the answers, so that each set of them causes only one attempt.
             self.contact.forget_standings();
             self.replica
                 .resume_first_boot(view, &mut self.machine, &mut self.core_outputs);
         }
     }
 
-    /// Clears the mark once the replica is refilled, or was told to lead with what it has.
+    /// Clears the recovery mark once the replica is refilled, or has become primary with the data
+    /// that it has (`force-lead`).
     pub(super) fn advance_recovery(&mut self, out: &mut Vec<Output>) {
         if self.storage.mark().state() != MarkState::Set {
             return;
@@ -171,8 +176,8 @@ impl MetadataPlane {
             false => self.has_state_back(),
         };
         if is_over || self.replica.is_caught_up_primary() {
-            // Partitions have forgotten nothing where only the snapshot was lost, or where no
-            // node has had anything to refill from.
+            // The partitions have lost nothing if only the snapshot was lost, or if no node had any
+            // data to refill from.
             let revision = match is_amnesic && self.replica.is_normal() {
                 true => self.machine.state.streams().revision(),
                 false => 0,
@@ -189,6 +194,7 @@ impl MetadataPlane {
             && logged.all(|op| self.replica.log().is_durable(op))
     }
 
+    /// Tells the core that the recovery mark is durable, or that it has been removed.
     pub(super) fn on_mark(&mut self, state: MarkState) {
         let (machine, said) = (&mut self.machine, &mut self.core_outputs);
         match state {

@@ -1,4 +1,6 @@
-//! What a host tells the plane: once at its start, and at every tick.
+//! The host's two main entry points, [`MetadataPlane::start`] and [`MetadataPlane::tick`], and
+//! their arguments. Each passes what the host knows in one value, whose optional fields have safe
+//! defaults.
 
 use biplane_journal::DiskView;
 use biplane_vsr::{Delays, ReplicaSet};
@@ -8,7 +10,7 @@ use super::MetadataPlane;
 use super::config::{BootOptions, Config, OpenError};
 use crate::io::{Input, Output};
 
-/// What the host knows at a start. [`Start::new`] takes what has no safe default.
+/// The arguments of a start. [`Start::new`] requires those that have no safe default.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Start {
@@ -17,19 +19,20 @@ pub struct Start {
     /// The last [`MetadataPlane::highest_partition_view`] that the host has stored, so that new
     /// partitions start above the views of deleted ones. 0 for a host that runs no partitions.
     pub partition_view: View,
-    /// By default a new cluster waits for all of its replicas, and no lead is forced.
+    /// The boot options. By default a new cluster waits for all of its replicas, and `force_lead`
+    /// is off.
     pub options: BootOptions,
-    /// A login that finds the table of sessions full is refused. The host watches
-    /// [`MetadataPlane::logins_refused`], and makes room by logouts of its own choice. By default
-    /// such a login evicts a session.
+    /// Whether a login that finds the client table full is refused. The host then watches
+    /// [`MetadataPlane::logins_refused`], and frees slots by logging out sessions of its choice. By
+    /// default such a login evicts a session.
     pub keeps_sessions: bool,
-    /// The host compares settings with its peers, and an empty replica waits for
-    /// [`MetadataPlane::trust`]. By default it trusts every peer.
+    /// Whether the host compares its settings with those of its peers. An empty replica then waits
+    /// for [`MetadataPlane::trust`] before it joins them. By default it trusts every peer.
     pub vets_peers: bool,
 }
 
 impl Start {
-    /// A start with the default of every other field.
+    /// Returns a start in which all other fields have their defaults.
     pub fn new(wall_micros: u64, partition_view: View) -> Self {
         Self {
             wall_micros,
@@ -44,21 +47,21 @@ impl Start {
     }
 }
 
-/// What the host knows at a tick. A field that keeps its default may cost time, never data.
+/// The arguments of a tick. Leaving a field at its default may cost time, but never data.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Tick {
     /// The wall clock, in microseconds since the epoch; for timestamps and expiries only.
     pub wall_micros: u64,
-    /// What the host has measured of the links. By default they have no delay.
+    /// The link delays that the host has measured. The default is no delay.
     pub delays: Delays,
-    /// The host knows that this replica cannot commit, for example because its disk hangs. It then
-    /// counts as cut off, and refuses requests at once.
+    /// Whether the host knows that this replica cannot commit, for example because its disk hangs.
+    /// The replica then counts as cut off from the quorum, and refuses requests at once.
     pub is_silent: bool,
 }
 
 impl Tick {
-    /// A tick with the default of every other field.
+    /// Returns a tick in which all other fields have their defaults.
     pub fn new(wall_micros: u64) -> Self {
         Self {
             wall_micros,
@@ -69,9 +72,9 @@ impl Tick {
 }
 
 impl MetadataPlane {
-    /// Opens the plane on what the disk holds, and applies what is known committed. On an empty
-    /// disk the replica asks its peers whether the cluster is new, and otherwise recovers from
-    /// them: see [`MetadataPlane::is_recovering`].
+    /// Opens the plane from its files, and applies the ops that are known to be committed. On an
+    /// empty disk the replica asks its peers whether the cluster is new, and otherwise recovers
+    /// from them: see [`MetadataPlane::is_recovering`].
     ///
     /// The outputs are disk requests and frames; changes of topology and sessions that the
     /// replayed log contains are not among them, because
@@ -96,7 +99,7 @@ impl MetadataPlane {
         Ok((plane, out))
     }
 
-    /// 10 ms have passed. Appends what is to be done, as [`MetadataPlane::step`] does.
+    /// Advances the plane by 10 ms, and appends its outputs as [`MetadataPlane::step`] does.
     pub fn tick(&mut self, tick: &Tick, out: &mut Vec<Output>) {
         let Tick {
             wall_micros,

@@ -1,5 +1,8 @@
-//! The part of the plane that the consensus core asks, and that committed prepares change: the
-//! metadata, the client table, and the numbers for new partitions.
+//! The replicated state machine of the metadata group: the metadata, the client table, and the
+//! numbers for new partitions.
+//!
+//! Committed prepares are applied here. The consensus core also calls it, through the `Plane`
+//! trait, to ask whether it may accept a prepare or release a queued request.
 
 use std::collections::BTreeMap;
 
@@ -17,37 +20,42 @@ use crate::reply;
 use crate::state::topology::TopologyChange;
 use crate::state::{MetadataState, Prepared, decode_prepared};
 
-/// What the plane answers a queued request with itself, once the core has given it back.
+/// The code with which a queued request is denied. It is a dummy: when the core returns the
+/// request, the plane chooses the real answer.
 const ANSWERED_BY_PLANE: u32 = 0;
 
-/// The replicated state and what hangs on it.
+/// The replicated state, and a copy of the plane's status that the core's callbacks need. The plane
+/// refreshes that copy before it runs the core.
 pub(crate) struct Machine {
     pub(crate) state: MetadataState,
     pub(crate) table: ClientTable,
     pub(crate) numbers: GroupNumbers,
-    /// That of the last op that was applied here, or 0 if it is not known.
+    /// The timestamp of the last op that was applied here, or 0 if it is not known.
     pub(crate) applied_timestamp: u64,
-    /// The table holds the effects of every op up to here already: it came by transfer.
+    /// The table already contains the effects of all ops up to this one, because it came by state
+    /// transfer and is newer than the snapshot.
     pub(crate) table_frontier: Op,
-    /// Whether this replica is a caught-up primary that may add to its log, as of the last look.
+    /// Whether this replica is a caught-up primary that may append to its log.
     pub(crate) caught_up: bool,
-    /// Highest op that the prepare log on disk can take, as of the last look.
+    /// The highest op that fits into the prepare log on disk.
     pub(crate) op_limit: Op,
-    /// Whether a whole pipeline of prepares fits the log above its head, as of the last look.
+    /// Whether a full pipeline of prepares fits into the log above its head, and the log is not
+    /// waiting for disk space.
     pub(crate) has_room: bool,
-    /// Whether what the log held at boot is synced and witnessed, as of the last look.
+    /// Whether the records that the log had at boot are synced and listed in the witness.
     pub(crate) is_log_open: bool,
-    /// Registers that a primary has prepared and not applied. They are counted only while the
-    /// table is nearly full.
+    /// The number of Registers that a primary has prepared and not applied. They are counted only
+    /// while the table is nearly full.
     pub(crate) registers: usize,
-    /// With [`Start::keeps_sessions`](super::Start::keeps_sessions): how many logins
-    /// have found the table full.
+    /// The number of logins that have found the table full. `None` without
+    /// [`Start::keeps_sessions`](super::Start::keeps_sessions).
     pub(crate) logins_refused: Option<u64>,
-    /// The latest request of each of these clients is in no op, whatever the table says.
+    /// For each of these clients, a request that is known not to be in the log. It counts as new,
+    /// although a higher request number has committed.
     pub(crate) unlogged: BTreeMap<ClientId, RequestNumber>,
 }
 
-/// What committing a prepare came to.
+/// The result of applying a committed prepare.
 pub(crate) struct Committed {
     pub(crate) reply: Message,
     pub(crate) code: u32,
@@ -113,12 +121,13 @@ impl Machine {
         }
     }
 
-    /// The session that a repeated 0.12 login gets again: its other connections rely on the epoch.
+    /// Returns the existing session for a repeated login of protocol 0.12. That login must not
+    /// start a new epoch, because the session's other connections use the current one.
     pub(crate) fn kept_session(&self, client: ClientId, user_id: u32) -> Option<&Session> {
         (self.table.get(client)).filter(|it| v12::is_key(client) && it.user_id == user_id)
     }
 
-    /// What the client table says to a request.
+    /// Classifies a request by the client table: new, a retry, or without a valid session.
     pub(crate) fn check(&self, request: &RoutedRequestHeader) -> Check<'_> {
         let checksum = request.request_checksum();
         let check = self.table.check(
@@ -134,13 +143,15 @@ impl Machine {
         }
     }
 
+    /// Records that a request is not in the log, so that `check` treats it as new.
     pub(crate) fn note_unlogged(&mut self, request: &RoutedRequestHeader) {
+        // Drop the entries of ended sessions, which keeps the map bounded.
         self.unlogged
             .retain(|client, _| self.table.get(*client).is_some());
         self.unlogged.insert(request.client(), request.request());
     }
 
-    /// Whether so many more sessions would evict one.
+    /// Whether that many more sessions would evict one.
     pub(crate) fn overflows_with(&self, registers: usize) -> bool {
         self.table.len() + registers > self.table.capacity()
     }
@@ -152,6 +163,7 @@ impl Machine {
             && self.overflows_with(self.registers + 1)
     }
 
+    /// Whether a queued request is still valid. The state may have changed while it waited.
     fn may_prepare(&self, request: &RoutedRequestHeader) -> bool {
         match request.operation() {
             Operation::Register
@@ -167,7 +179,7 @@ impl Machine {
                 .check_register(request.client(), request.user_id())
                 .is_ok(),
             Operation::Logout => self.has_session(request.client(), request.session()),
-            // Made by a server: no session stands behind it.
+            // A server proposes these ops itself, so they have no session.
             Operation::CompleteConsumerGroupRevocation => true,
             _ if [ClientId(0), PLACEHOLDER].contains(&request.client()) => true,
             _ => matches!(self.check(request), Check::New),
@@ -181,7 +193,7 @@ impl Plane for Machine {
     }
 
     fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]) {
-        // Bodies are final before they are admitted; what is left is to remember the numbers.
+        // Bodies are final before admission, so this only updates the bookkeeping.
         self.numbers.raise_from(header.operation(), body);
         self.unlogged.remove(&header.client());
         self.registers += usize::from(header.operation() == Operation::Register);
@@ -192,8 +204,9 @@ impl Plane for Machine {
         if header.op() > self.op_limit {
             return Err("the log is full until a checkpoint is done");
         }
-        // A body that cannot be applied must not gather a quorum with our help. What the cluster
-        // has settled on is taken as it is: the log must not have a hole for ever.
+        // Do not acknowledge a body that cannot be applied, or it might commit. A prepare that the
+        // cluster has already agreed on is accepted unchecked, because the log would otherwise have
+        // a gap for ever.
         if source == Source::Live && decode_prepared(header.operation(), prepare.body()).is_err() {
             return Err("the body does not decode");
         }
@@ -206,13 +219,13 @@ impl Plane for Machine {
     }
 
     fn truncated(&mut self, _from: Op, _removed: &[Message]) {
-        // Numbers of a truncated prepare stay used up: they need not be dense.
+        // The partition numbers of a truncated prepare stay used, since gaps in them are harmless.
     }
 
     fn promote(&mut self, request: &FrameBuffer) -> Promotion {
         let header = request.header::<RoutedRequestHeader>();
-        // A request that commits behind the eviction of its session may leave no trace in the
-        // table, and a repeat would be applied again.
+        // A request that commits after the eviction of its session may leave no trace in the table,
+        // and its retry would be applied again.
         let may_be_evicted = !matches!(header.operation(), Operation::Register | Operation::Logout)
             && self.overflows_with(self.registers);
         if !self.caught_up || !self.has_room || may_be_evicted {

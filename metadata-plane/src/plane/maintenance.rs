@@ -1,5 +1,8 @@
-//! What the plane does by itself: ticks, checkpoints, expired tokens, revocations, and the
-//! logouts of connections that ended.
+//! The plane's background work: the tick, checkpoints, the deletion of expired access tokens, the
+//! completion of revocations, and retries of logouts.
+//!
+//! This file also handles the frames and timeouts of logins and logouts that a backup forwards to
+//! the primary.
 
 use biplane_vsr as vsr;
 use biplane_vsr::sessions::REQUEST_DISCONNECT;
@@ -20,10 +23,12 @@ use crate::revocation::RevocationKey;
 use crate::sessions;
 use crate::snapshot::encode_snapshot;
 
-/// Most tokens looked at by one search for expired ones.
+/// The most tokens that one scan collects, for each of the two ways to expire (by timestamp, and by
+/// age in ticks).
 const EXPIRED_TOKENS_MAX: usize = 256;
 
 impl MetadataPlane {
+    /// Advances the timers of all parts by one tick.
     pub(super) fn on_tick(&mut self, wall_micros: u64, out: &mut Vec<Output>) {
         self.wall_micros = wall_micros;
         self.ticks += 1;
@@ -43,6 +48,7 @@ impl MetadataPlane {
         let is_cut_off = self.is_cut_off();
         self.replica
             .set_cut_off(is_cut_off, &mut self.machine, &mut self.core_outputs);
+        // An idle primary commits nothing, so the answers to its queries confirm its state.
         let since = self.confirmation.counts_from();
         if self.replica.is_caught_up_primary()
             && self.contact.had_quorum_since(&self.replica, since)
@@ -51,8 +57,8 @@ impl MetadataPlane {
                 .followed(self.replica.commit_min(), self.ticks);
         }
         self.with_disk(out, |storage, disk| storage.tick(disk));
-        // Prepares leave when they are durable here. A primary without room holds up everybody
-        // until another one leads.
+        // A primary whose disk is full can commit nothing, and blocks the whole group. It stops its
+        // heartbeats, so that the backups elect another primary.
         let is_mute = self.storage.full_ticks() > self.replica.config().timers.heartbeat;
         self.replica.set_mute(is_mute);
         let limit = self.config.timers.superblock_stuck_ticks;
@@ -70,7 +76,7 @@ impl MetadataPlane {
         self.tick_repair(out);
     }
 
-    /// A checkpoint is due where the log is nearly full of applied ops.
+    /// Starts a checkpoint if the log is nearly full, and ops were applied since the last snapshot.
     pub(super) fn checkpoint_if_due(&mut self, out: &mut Vec<Output>) {
         let margin = self.config.limits.checkpoint_margin();
         let op = self.replica.commit_min();
@@ -87,13 +93,14 @@ impl MetadataPlane {
         });
     }
 
-    /// Superblock and snapshot agree on disk: what the snapshot covers may go from the log. The
-    /// entry at its op stays, because votes name it.
+    /// Drops the ops that the snapshot covers from the log, now that the superblock refers to it.
+    /// The entry at the snapshot's op stays, because `DoViewChange` messages include its header.
     pub(super) fn on_checkpointed(&mut self, op: Op, out: &mut Vec<Output>) {
         let below = op.previous().unwrap_or(Op::ZERO);
         self.watermark = self.watermark.max(below);
         self.replica.log_mut().evict_through(below);
-        // The erasure may have overtaken the write of that entry. The snapshot stands for it.
+        // The log may have erased that entry before its append completed, so no completion will
+        // come. Report it as durable, since the snapshot covers it.
         let log = self.replica.log();
         if self.storage.has_erased(op)
             && !log.is_durable(op)
@@ -105,8 +112,8 @@ impl MetadataPlane {
         self.finish_install(op, out);
     }
 
-    /// Proposes the deletion of the access token that expired first. One at a time is in hand,
-    /// because they share a client id; the next tick finds the next.
+    /// Proposes the deletion of the access token that expired first. Only one deletion is in flight
+    /// at a time, because they all use client id 0. A later tick proposes the next.
     fn expire_tokens(&mut self) {
         let interval = u64::from(self.config.timers.token_cleaner_ticks);
         if interval == 0 || !self.replica.is_caught_up_primary() {
@@ -122,8 +129,9 @@ impl MetadataPlane {
         let Some((user_id, name)) = self.expired.last().cloned() else {
             return;
         };
-        // Apply would not agree that an outlived token has expired. Without that check, no request
-        // may be about to give its name to a new one.
+        // If the expiry timestamp is still in the future, apply would not see the token as expired,
+        // so the deletion must be unconditional. It must then not follow a request that creates a
+        // new token with the same name.
         let token = self.machine.state.users().token(user_id, &name);
         let is_outlived =
             token.is_some_and(|it| self.is_expired(it) && it.expiry > Some(self.wall_micros));
@@ -144,7 +152,8 @@ impl MetadataPlane {
         }
     }
 
-    /// Proposes the completion of a revocation, where this replica may.
+    /// Proposes the completion of a revocation, if it is pending and this replica is a caught-up
+    /// primary.
     pub(super) fn propose_revocation(&mut self, key: RevocationKey) {
         let is_pending = self.machine.state.is_pending(&key);
         if is_pending && self.replica.is_caught_up_primary() {
@@ -154,7 +163,8 @@ impl MetadataPlane {
         }
     }
 
-    /// Proposes an operation that nobody waits for; whether the core took it.
+    /// Proposes an operation of the server itself, which gets no reply. Returns whether the core
+    /// accepted it.
     pub(super) fn propose(
         &mut self,
         operation: Operation,
@@ -167,6 +177,7 @@ impl MetadataPlane {
         self.founding.allows_ops(&self.replica) && self.admit(frame, Waiter::Proposal).is_ok()
     }
 
+    /// Retries the logouts of sessions whose connection has ended.
     fn retry_cleanups(&mut self, out: &mut Vec<Output>) {
         let machine = &self.machine;
         let due = self
@@ -182,6 +193,7 @@ impl MetadataPlane {
         }
     }
 
+    /// Forwards a login to the primary.
     pub(super) fn forward_register(
         &mut self,
         token: u64,
@@ -201,6 +213,7 @@ impl MetadataPlane {
         out.push(Output::Send { to, message });
     }
 
+    /// Forwards a logout to the primary.
     pub(super) fn send_logout(
         &mut self,
         token: Option<u64>,
@@ -222,9 +235,10 @@ impl MetadataPlane {
         self.ticks + u64::from(self.config.timers.forward_ticks)
     }
 
+    /// Fails the requests that were forwarded to a replica whose link has closed.
     pub(super) fn fail_forwards_to(&mut self, replica: ReplicaId, out: &mut Vec<Output>) {
         for parked in self.forwarding.lost_with(replica) {
-            // It was sent: whether it arrived is unknown.
+            // The request may have arrived, so its outcome is unknown, as after a timeout.
             self.fail_parked(parked, Failure::TimedOut, out);
         }
     }
@@ -237,7 +251,7 @@ impl MetadataPlane {
         }
     }
 
-    /// Whether a frame comes from another member of this cluster.
+    /// Whether `replica` is the id of another replica of this cluster.
     pub(super) fn is_peer(&self, replica: ReplicaId) -> bool {
         replica.0 < self.config.replica_count && replica != self.config.replica
     }

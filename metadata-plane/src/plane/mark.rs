@@ -1,13 +1,13 @@
-//! The files that say that this node may have forgotten, and which partitions that concerns.
+//! The recovery mark: a file which records that this node may have lost data. It makes a restart
+//! during the recovery begin the recovery again.
 //!
-//! `metadata/recovering` is there from before the first write of a replica that may have forgotten
-//! until that is refilled. It is empty, or says `state` where only the snapshot was lost; older
-//! builds take both for a lost disk. `metadata/refilled` then keeps the topology revision
-//! through which the node may have known partitions in its earlier life: 8 bytes, little endian,
-//! and their XXH3.
+//! `metadata/recovering` exists from before the first write of such a replica until the replica is
+//! refilled. It is empty, or contains `state` if only the snapshot was lost. Older builds treat
+//! both as a lost disk. Afterwards, `metadata/refilled` has the topology revision up to which the
+//! node may have run partitions before the loss: 8 bytes, little-endian, and their XXH3.
 //!
-//! During a first boot by majority the mark names the peers that were seen blank, a bit for each,
-//! in that same format.
+//! During a first boot by majority, the mark lists the peers that this node saw empty, with a bit
+//! for each, in the format of `metadata/refilled`.
 
 use biplane_journal::retry::{Pause, Steps};
 use biplane_journal::{
@@ -20,55 +20,59 @@ use biplane_wire::{ReplicaId, xxh3};
 use super::config::OpenError;
 use super::disk::{MEDIUM_ERROR, folder};
 
-/// Path of the mark below the data folder. Creating it, empty, while the node is stopped makes the
-/// node recover from its peers as if it had lost its disk.
+/// The path of the recovery mark, relative to the data folder. Creating it as an empty file while
+/// the node is stopped makes the node recover from its peers, as if it had lost its disk.
 pub const RECOVERY_MARK: &str = "metadata/recovering";
-/// Path of the mark of a folder that was built from a backup, in view 0. The node recovers from its
-/// peers unless all of them answer that the cluster has not run since.
+/// The path of the file that marks a folder as restored from a backup, in view 0. The node recovers
+/// from its peers, unless all of them answer that the cluster has not run since the restore.
 pub const RESTORED_MARK: &str = "metadata/restored";
 const REFILLED: &str = "metadata/refilled";
 const FILE_BYTES_MAX: u64 = 4096;
 const STATE_LOST: &[u8] = b"state";
 
-/// What a replica has to get back from its peers.
+/// What a replica has lost, and must fetch from its peers. The variants ascend by severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Loss {
     Nothing,
-    /// The state below its log. It still knows what it promised, so it votes.
+    /// The replica has lost its snapshot. It still knows its view and the ops that it acknowledged,
+    /// so it votes.
     State,
-    /// What the cluster has done since a backup was restored, if it has run at all.
+    /// The replica lacks what the cluster has done since a backup was restored, if it has run at
+    /// all.
     SinceRestore,
-    /// Anything: it is amnesic.
+    /// The replica may have lost its view or ops that it acknowledged, so it is amnesic.
     Promises,
 }
 
-/// Where the mark stands.
+/// The state of the recovery mark on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MarkState {
-    /// There is none.
+    /// There is no mark.
     Clear,
-    /// It is on its way to the disk. Nothing else may be written.
+    /// The mark is being written. Nothing else may be written yet.
     Setting,
-    /// It is durable.
+    /// The mark is durable.
     Set,
-    /// It is being removed.
+    /// The mark is being removed.
     Clearing,
 }
 
-/// The plane's folder and the two files, with the disk work that is left on them.
+/// The state of the mark files, and the pending disk ops that create the plane's folder and update
+/// them.
 #[derive(Debug)]
 pub(super) struct Mark {
     state: MarkState,
     loss: Loss,
     refilled_revision: u64,
+    /// The peers that this node saw empty during a first boot by majority.
     cofounders: ReplicaSet,
     has_folder: bool,
     steps: Steps,
 }
 
 impl Mark {
-    /// Reads both files, and sets the mark if they or `found` say that something was lost. The
-    /// `renames` of damaged files wait for that.
+    /// Reads the mark files, and schedules the mark's write if they or `found` show a loss. The
+    /// `renames` that quarantine damaged files run only after the mark is durable.
     pub(super) fn read(
         disk: &dyn DiskView,
         found: Loss,
@@ -76,11 +80,12 @@ impl Mark {
     ) -> Result<Self, OpenError> {
         let revision = read(disk, REFILLED)?.map(|bytes| decode(&bytes));
         let text = read(disk, RECOVERY_MARK)?;
-        // After a further loss the node may have promised something since.
+        // After a new loss, forget the peers of the first boot: the node may have acknowledged ops
+        // since it recorded them.
         let kept = text.as_deref().filter(|_| found == Loss::Nothing);
         let cofounders = peers_of(kept.and_then(decode).unwrap_or(0));
         let marked = match text {
-            // A revision that cannot be read is found again by another recovery.
+            // An unreadable revision can only be determined again by another recovery.
             _ if revision == Some(None) => Loss::Promises,
             None => Loss::Nothing,
             Some(text) if text == STATE_LOST => Loss::State,
@@ -99,7 +104,8 @@ impl Mark {
             }),
         );
         if !renames.is_empty() {
-            // Replacing the mark syncs the folder, and unlike a bare sync it can be repeated.
+            // The renames need a sync of the folder. Replacing the mark does that, and unlike a
+            // bare sync it is safe to retry.
             steps.extend(renames.into_iter().chain([set(loss)]));
         }
         Ok(Self {
@@ -115,7 +121,8 @@ impl Mark {
         })
     }
 
-    /// For a replica that has nobody to recover from. `first` comes before all other writes.
+    /// Returns the mark of a replica without peers, which is always clear. The ops in `first` run
+    /// before all other writes.
     pub(super) fn without_peers(
         disk: &dyn DiskView,
         first: Vec<DiskOp>,
@@ -145,6 +152,7 @@ impl Mark {
         self.cofounders
     }
 
+    /// Adds peers of a first boot to the mark, if it is set.
     pub(super) fn note_cofounders(&mut self, peers: ReplicaSet) {
         if self.state == MarkState::Set && !peers.minus(self.cofounders).is_empty() {
             self.cofounders = self.cofounders.union(peers);
@@ -152,12 +160,12 @@ impl Mark {
         }
     }
 
-    /// Whether the folder is there, with the mark if one is due.
+    /// Whether the folder exists, with the mark if one is needed. Other files may be written then.
     pub(super) fn is_prepared(&self) -> bool {
         self.has_folder
     }
 
-    /// Records `revision` and removes the mark, in that order.
+    /// Stores `revision` and then removes the mark, so that a crash cannot lose both.
     pub(super) fn clear(&mut self, revision: u64) {
         self.state = MarkState::Clearing;
         self.refilled_revision = self.refilled_revision.max(revision);
@@ -186,12 +194,13 @@ impl Mark {
         ]);
     }
 
-    /// The step to submit now, if one is due.
+    /// Returns the next disk request, if one is pending and none is in flight.
     pub(super) fn next_step(&mut self, queue: QueueId, token: u64) -> Option<DiskRequest> {
         self.steps.submit(queue, 0, || token)
     }
 
-    /// The submitted step is over. One that failed is due again without a pause, so time stays 0.
+    /// Handles the completion of the submitted step. A failed step can be retried without a pause,
+    /// so the time passed to `Steps` is always 0.
     pub(super) fn complete(&mut self, error: Option<&DiskError>) {
         let Some(step) = self.steps.current() else {
             return;
@@ -201,7 +210,8 @@ impl Mark {
         if error.is_some_and(|error| !may_be_missing || error.kind != DiskErrorKind::NotFound) {
             self.steps.fail(0, Pause::Fixed(0));
             if is_sync {
-                // A second sync alone may report success for what the first one dropped.
+                // A retried sync may report success for changes that the failed one dropped. So
+                // write and remove the mark again first.
                 let path = path_of(self.loss);
                 self.steps.precede(DiskOp::Remove { path });
                 self.steps.precede(set(self.loss));
@@ -226,7 +236,7 @@ fn path_of(loss: Loss) -> DiskPath {
     }
 }
 
-/// The step that sets the mark.
+/// Returns the disk op that writes the mark.
 fn set(loss: Loss) -> DiskOp {
     let text = (loss == Loss::State).then(|| Chunk::from(STATE_LOST.to_vec()));
     DiskOp::Replace {
@@ -235,6 +245,7 @@ fn set(loss: Loss) -> DiskOp {
     }
 }
 
+/// Returns the disk op that writes the mark with the peers of a first boot.
 fn set_with(cofounders: ReplicaSet) -> DiskOp {
     DiskOp::Replace {
         path: path(RECOVERY_MARK),
@@ -247,7 +258,7 @@ fn peers_of(bits: u64) -> ReplicaSet {
     ids.map(ReplicaId).collect()
 }
 
-/// The content of a file; empty where the medium does not give it back.
+/// Reads a file. Returns `None` if it is missing, and no bytes if the medium cannot read it.
 fn read(disk: &dyn DiskView, name: &str) -> Result<Option<Vec<u8>>, ReadFileError> {
     match read_file(disk, &path(name), FILE_BYTES_MAX) {
         Err(ReadFileError::Disk(error)) if error.kind == MEDIUM_ERROR => Ok(Some(Vec::new())),

@@ -1,5 +1,6 @@
-//! From the files of a node to a plane (protocol specification, chapter 04, sections 5.3 and
-//! 5.4).
+//! Builds a plane at boot: reads its files, decides whether the replica is amnesic, restores the
+//! snapshot, and replays the committed ops of the log (protocol specification, chapter 04, sections
+//! 5.3 and 5.4).
 
 use biplane_journal::{DiskOp, DiskView, Entry, Identity, Pairing, Recovered, WalConfig};
 use biplane_repair::{Budget, PlaneKind as RepairPlane, RepairLimits, Requester, RequesterConfig};
@@ -33,9 +34,9 @@ use crate::sessions;
 use crate::state::MetadataState;
 
 impl MetadataPlane {
-    /// As [`MetadataPlane::start`], for a caller who knows that an empty disk belongs to a
-    /// replica that never ran: it starts in view 0 without asking its peers. On a disk that was
-    /// lost this can lose acknowledged operations.
+    /// Like [`MetadataPlane::start`], for a caller that knows that an empty disk belongs to a
+    /// replica that never ran. The replica starts in view 0 without asking its peers. If the disk
+    /// was in fact lost, this can lose acknowledged operations.
     ///
     /// # Errors
     ///
@@ -50,8 +51,8 @@ impl MetadataPlane {
         Self::boot(config, None, disk, wall_micros)
     }
 
-    /// As [`MetadataPlane::start`], without the views of deleted partitions. With the default
-    /// options a majority of empty replicas forms a new cluster.
+    /// Like [`MetadataPlane::start`], but without the views of deleted partitions. With the default
+    /// options, a majority of empty replicas forms a new cluster.
     ///
     /// # Errors
     ///
@@ -67,7 +68,8 @@ impl MetadataPlane {
         Self::boot(config, Some(options), disk, wall_micros)
     }
 
-    /// Without `options` an empty disk is trusted.
+    /// Opens the plane. Without `options`, an empty disk is taken to mean that the replica never
+    /// ran.
     pub(super) fn boot(
         config: Config,
         options: Option<BootOptions>,
@@ -107,10 +109,11 @@ impl MetadataPlane {
         }
         let mut numbers = GroupNumbers::above(state.streams().consensus_group_id_max());
         numbers.views = CreatedViews::new(config.replica_count);
-        // What was deleted before the snapshot is not known any more.
+        // The snapshot does not show which partitions were deleted before it, so assume some were.
         numbers.note_state(state.streams());
         let floor = found.floor();
         let mut applied_timestamp = 0;
+        // Include the uncommitted prepares: they may still commit, so their numbers are in use.
         for prepare in found.files.log.entries.iter().filter_map(Entry::message) {
             let header = prepare.header::<PrepareHeader>();
             numbers.raise_from(header.operation(), prepare.body());
@@ -138,6 +141,7 @@ impl MetadataPlane {
         plane.wall_micros = wall_micros;
         let mut out: Vec<Output> = requests.into_iter().map(Output::Disk).collect();
         plane.begin_transfer_wait(&mut out);
+        // This replays the committed ops of the log.
         plane.settle(&mut out);
         plane.applied_at_boot = plane.commit_min();
         plane.find_removals(found.files.log.entries.iter().filter_map(Entry::message));
@@ -149,6 +153,7 @@ impl MetadataPlane {
         }
     }
 
+    /// Creates the remaining parts, and assembles the plane.
     fn compose(
         config: Config,
         machine: Machine,
@@ -240,7 +245,8 @@ impl MetadataPlane {
     }
 }
 
-/// Reads the folder, and plans the disk work that comes before all other.
+/// Reads the folder, and plans the disk ops that must precede all other writes: the recovery mark
+/// and the quarantine of damaged files.
 fn read(
     config: &Config,
     options: Option<BootOptions>,
@@ -295,7 +301,8 @@ fn read(
     Ok((found, mark))
 }
 
-/// State and sessions: those of the snapshot, else the root user and nobody.
+/// Returns the metadata and the client table from the snapshot. Without one, there is only the root
+/// user and no session.
 fn restore(config: &Config, found: &Contents) -> Result<(MetadataState, ClientTable), OpenError> {
     let capacity = usize::try_from(config.limits.clients_table_max).unwrap_or(usize::MAX);
     match &found.snapshot {
@@ -311,7 +318,8 @@ fn restore(config: &Config, found: &Contents) -> Result<(MetadataState, ClientTa
     }
 }
 
-/// `amnesic` is there for a replica that may have forgotten.
+/// Opens the consensus core. `amnesic` is set if the replica may have lost data, and gives the rule
+/// by which it may conclude that the cluster is new.
 fn open_replica(
     config: &Config,
     found: &Contents,
@@ -324,7 +332,8 @@ fn open_replica(
     let start = match (config.replica_count, is_fresh) {
         (1, _) => Start::Single,
         (_, true) => Start::Fresh { view: View(0) },
-        // Without a superblock the log tells the view, and nothing tells a log view.
+        // Without a superblock, the log's last prepare bounds the view, and the log view is
+        // unknown.
         (_, false) => {
             let view_floor = if superblock.is_none() {
                 log.last_view()
@@ -342,10 +351,10 @@ fn open_replica(
     let boot = Boot {
         view: superblock.map_or(View(0), |record| record.view),
         log_view: superblock.map_or(View(0), |record| record.log_view),
-        // The node has run and its log file is not there: it cannot know what was in it.
+        // The node has run but its log file is missing, so it cannot know which ops it had.
         log_lost: superblock.is_some() && !log.existed,
         commit_min: floor,
-        // What prepares of the log say about commits is the core's to judge.
+        // The core itself decides whether the commit points in the log's prepares raise this.
         commit_max: commit_max.max(floor),
         log: log_entries(log, floor, floor_record(config, found)),
         ..Boot::empty(start)
@@ -355,7 +364,7 @@ fn open_replica(
         replica: config.replica,
         replica_count: config.replica_count,
         group: GroupId::METADATA,
-        // Without peers nothing leaves, so an op whose append fails can be taken back.
+        // Without peers a prepare is never sent, so an op whose append fails can be rolled back.
         forward: match config.replica_count {
             1 => Forward::AfterDurable,
             _ => Forward::Immediately,
@@ -379,10 +388,11 @@ fn open_replica(
     })
 }
 
-/// Whether the log entry at the op of the snapshot is the prepare that was committed there.
+/// Decides whether the log entry at the snapshot's op is the prepare that was committed there.
 ///
-/// It is once the superblock names the snapshot. Before that the snapshot may be a peer's, and the
-/// entry a leftover that was never committed; then a chain from a later entry must vouch for it.
+/// It is, once the superblock refers to the snapshot. Before that, the snapshot may be a peer's,
+/// and the entry an old one that never committed. The entry is then trusted only if an unbroken
+/// hash chain leads to a later prepare whose commit point covers it.
 fn floor_record(config: &Config, found: &Contents) -> FloorRecord {
     if found.pairing != Pairing::SnapshotNewer || config.replica_count == 1 {
         return FloorRecord::Committed;
@@ -405,6 +415,8 @@ fn floor_record(config: &Config, found: &Contents) -> FloorRecord {
     FloorRecord::Doubtful
 }
 
+/// Returns the log entries for the core, from the snapshot's op on. An unverified entry at that op
+/// is left out.
 fn log_entries(log: &Recovered, floor: Op, record: FloorRecord) -> Vec<LogEntry> {
     let first = match record {
         FloorRecord::Committed => floor,
@@ -420,7 +432,8 @@ fn log_entries(log: &Recovered, floor: Op, record: FloorRecord) -> Vec<LogEntry>
         .collect()
 }
 
-/// Drops what a full listing makes superfluous; gives the reason to stop, if there is one.
+/// Removes the topology and session outputs of the replay, since the host reads the full state
+/// instead. Also removes and returns the reason to halt, if there is one.
 fn halt_of(out: &mut Vec<Output>) -> Option<HaltReason> {
     out.retain(|output| !matches!(output, Output::Topology(_) | Output::Session(_)));
     let at = out

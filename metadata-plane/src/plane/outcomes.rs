@@ -1,4 +1,5 @@
-//! Telling whoever waits what became of a request, a login or a logout.
+//! Delivers the result of a request, login or logout after the consensus core has committed,
+//! canceled or denied it. The result goes to the host, or to the backup that forwarded the request.
 
 use biplane_vsr::{DenyReason, Refusal};
 use biplane_wire::{
@@ -11,16 +12,16 @@ use super::machine::Committed;
 use super::waiters::{Origin, Waiter};
 use crate::io::{LogoutOutcome, Outcome, Output, RegisterOutcome};
 
-/// Why a login or logout did not happen, or may not have.
+/// Why a login or logout failed, or has an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// This replica does not lead, or not well enough.
+    /// This replica is not the primary, or cannot accept requests yet.
     NotPrimary,
-    /// No room.
+    /// The log, the request queue or the client table is full.
     Full,
-    /// Another request of the client is in hand.
+    /// Another request of the client is in flight.
     InFlight,
-    /// The view changed; it may still commit.
+    /// The view changed. The op may still commit.
     Canceled,
     /// The client id belongs to another user.
     OwnedByAnother,
@@ -41,7 +42,8 @@ impl From<Refusal> for Failure {
 }
 
 impl Failure {
-    /// The code a client gets: 58 where nothing happened, 57 where it may have.
+    /// Returns the client's status: `TransientNotAccepted` if the request had no effect, and
+    /// `TransientNotCommitted` if it may have one.
     pub(super) fn code(self) -> ErrorCode {
         match self {
             Self::NotPrimary | Self::Full | Self::Unreachable | Self::OwnedByAnother => {
@@ -72,7 +74,7 @@ impl Failure {
         }
     }
 
-    /// From the answer of a primary; None for success.
+    /// Converts the primary's answer to a forwarded login. Returns `None` for success.
     pub(crate) fn of_register(outcome: ForwardRegisterOutcome) -> Option<Self> {
         match outcome {
             ForwardRegisterOutcome::Ok => None,
@@ -86,7 +88,7 @@ impl Failure {
         }
     }
 
-    /// From the answer of a primary; None for success.
+    /// Converts the primary's answer to a forwarded logout. Returns `None` for success.
     pub(crate) fn of_logout(outcome: ForwardLogoutOutcome) -> Option<Self> {
         match outcome {
             ForwardLogoutOutcome::Ok => None,
@@ -99,7 +101,7 @@ impl Failure {
 }
 
 impl MetadataPlane {
-    /// A request of ours has committed.
+    /// Answers a request that this replica admitted, and that has committed.
     pub(super) fn deliver(
         &mut self,
         waiter: Waiter,
@@ -133,7 +135,7 @@ impl MetadataPlane {
         }
     }
 
-    /// A request of ours was prepared and the view changed before it committed.
+    /// Answers a request that this replica admitted, after the view changed before its commit.
     pub(super) fn on_canceled(&mut self, number: u64, out: &mut Vec<Output>) {
         match self.waiters.take(number) {
             Some(Waiter::Request { token, echo }) => {
@@ -149,7 +151,7 @@ impl MetadataPlane {
         }
     }
 
-    /// A request of ours that waited will not be prepared.
+    /// Answers a request that waited in the core's queue, and will not be prepared.
     pub(super) fn on_denied(
         &mut self,
         number: u64,
@@ -160,7 +162,7 @@ impl MetadataPlane {
         if reason == DenyReason::ViewChanged {
             return self.on_canceled(number, out);
         }
-        // The state moved while it waited: answer what the state says now.
+        // The state changed while the request waited, so derive the answer from the current state.
         match self.waiters.take(number) {
             Some(Waiter::Request { token, echo }) => {
                 if !self.answer_from_table(token, &echo, out) {
@@ -173,6 +175,8 @@ impl MetadataPlane {
                     header.operation() == Operation::Register,
                     "a login was denied"
                 );
+                // A login is denied if its 0.12 session already exists, if another user owns the
+                // client id, or if the table is full.
                 let kept = self.machine.kept_session(client, header.user_id());
                 let kept = kept.map(|it| (it.epoch, it.watermark.0));
                 let failure = match self.machine.table.get(client) {
@@ -187,6 +191,7 @@ impl MetadataPlane {
                 };
                 self.end_register(origin, client, kept.ok_or(failure), out);
             }
+            // A logout is denied only if its session has already ended, which is a success.
             Some(Waiter::Logout { origin, client }) => {
                 self.end_logout(origin, client, Ok(self.commit_min()), out);
             }
@@ -194,7 +199,7 @@ impl MetadataPlane {
         }
     }
 
-    /// Answers a login, with the epoch and the watermark of its session if it has one.
+    /// Answers a login. On success, `result` is the epoch and the watermark of the session.
     pub(super) fn end_register(
         &self,
         origin: Origin,
@@ -220,7 +225,7 @@ impl MetadataPlane {
         }
     }
 
-    /// Answers a logout, with an op at which the session was gone if it is.
+    /// Answers a logout. On success, `result` is an op at which the session is gone.
     pub(super) fn end_logout(
         &self,
         origin: Origin,

@@ -1,7 +1,9 @@
-//! A request that was refused, and is repeated after a higher number of its client has committed.
+//! Executes the retry of a refused request after a higher request number of the same client has
+//! committed. Such a request is called *overtaken*.
 //!
-//! The client table keeps one number for each client, and calls all lower ones applied. The log
-//! knows better. Every replica applies such a request like any other, and caches no reply for it.
+//! The client table stores only the highest number of each client, and reports all lower ones as
+//! applied. So the primary searches the log to see whether the request was really executed. Every
+//! replica applies an overtaken request like any other, but caches no reply for it.
 
 use biplane_vsr::sessions::Check;
 use biplane_wire::{ErrorCode, FrameBuffer, Op, RoutedRequestHeader};
@@ -10,17 +12,19 @@ use super::MetadataPlane;
 use super::subject::Expected;
 use crate::io::{Input, Output};
 
-/// What the log says of a request.
+/// The result of searching the log for a request.
 enum Finding {
     Absent,
     Applied,
-    /// It is not committed yet, or a checkpoint has taken ops that may be this request.
+    /// The request is in the log and not applied yet, or a checkpoint has removed ops that may
+    /// include it.
     Uncertain,
 }
 
 impl MetadataPlane {
-    /// [`Input::Submit`] for a request that the host knows to be none of the ops up to
-    /// `absent_through`. If it is no later op either, it is executed whatever its number.
+    /// Submits a request like [`Input::Submit`], when the host knows that it is none of the ops up
+    /// to `absent_through`. If it is no later op either, it is executed even though a higher
+    /// request number of its client has committed.
     pub fn submit_overtaken(
         &mut self,
         absent_through: Op,
@@ -36,6 +40,7 @@ impl MetadataPlane {
         self.machine.unlogged.remove(&header.client());
         match self.find_after(absent_through, &header) {
             Finding::Absent => self.machine.note_unlogged(&header),
+            // The table would answer "already applied", which may be false.
             Finding::Uncertain if self.machine.check(&header) == Check::AlreadyApplied => {
                 return self.refuse(token, &header, ErrorCode::TransientNotCommitted, out);
             }
@@ -47,6 +52,7 @@ impl MetadataPlane {
         }
     }
 
+    /// Searches the ops above `after` for the request, newest first.
     fn find_after(&self, after: Op, request: &RoutedRequestHeader) -> Finding {
         for op in (after.0.saturating_add(1)..=self.replica.op_head().0)
             .rev()

@@ -1,8 +1,9 @@
-//! Prepares that remove data, found in the log at boot and not known committed.
+//! Makes the ops that delete or purge partitions safe across a restart.
 //!
-//! A restarted node may know a lower commit point than it had: the record of it is not written
-//! with every op. What it applied beyond is not undone on the disk. So such a prepare is applied
-//! only once it is in the own log for good, and after a restart partitions wait for it.
+//! The commit point is not written with every op, so a restarted node may know a lower one than it
+//! had. But the partition data that it deleted stays deleted. So a replica applies such an op only
+//! once the op is durable in its own log. After a restart, no partition opens until the ops of this
+//! kind in the log are applied or truncated.
 
 use biplane_vsr::Status;
 use biplane_wire::{Message, Op, Operation, PrepareHeader};
@@ -11,7 +12,7 @@ use super::MetadataPlane;
 use crate::io::Output;
 use crate::state::topology::TopologyChange;
 
-/// Whether carrying an operation out removes data of partitions.
+/// Whether executing the operation deletes data of partitions.
 fn removes_data(operation: Operation) -> bool {
     matches!(
         operation,
@@ -24,14 +25,15 @@ fn removes_data(operation: Operation) -> bool {
 }
 
 impl MetadataPlane {
-    /// Whether a committed prepare has to wait for the own disk. The cluster has settled on it,
-    /// but this node would not remember after a loss of power why the data is gone.
+    /// Whether a committed prepare must become durable here before it is applied. Otherwise, after
+    /// a power cut, this node would not know why the data is gone.
     pub(super) fn waits_for_disk(&self, prepare: &Message) -> bool {
         let header = prepare.header::<PrepareHeader>();
         removes_data(header.operation()) && !self.replica.log().is_durable(header.op())
     }
 
-    /// Looks at boot for prepares that are not known committed and remove data.
+    /// At boot, finds the last op in the log that deletes data and is not known to be committed.
+    /// Partitions stay closed until it is applied or truncated.
     pub(super) fn find_removals<'a>(&mut self, log: impl Iterator<Item = &'a Message>) {
         let applied = self.replica.commit_min();
         let headers = log.map(|prepare| prepare.header::<PrepareHeader>());
@@ -39,7 +41,7 @@ impl MetadataPlane {
             .filter(|header| removes_data(header.operation()))
             .map(PrepareHeader::op);
         let recovering = self.is_recovering().then_some(Op::ZERO);
-        // A record that cannot be read may be such a prepare.
+        // An unreadable record may be such an op.
         let mut ops = (applied.0 + 1..=self.replica.op_head().0).map(Op);
         let unreadable = ops.rfind(|op| !self.replica.log().contains(*op));
         self.unsettled = above
@@ -49,18 +51,19 @@ impl MetadataPlane {
             .or(recovering);
     }
 
-    /// Whether partitions may be opened as the state names them.
+    /// Whether the host may open the partitions that the state lists.
     ///
-    /// Not while the log that was found at boot has prepares that remove data and are not known
-    /// committed. This node may have carried them out before it stopped: a partition opened now
-    /// would start empty under the name of one that had messages. Once they are applied or
-    /// gone, a [`TopologyChange::Replaced`] says so. Nor while the node recovers, see
-    /// [`MetadataPlane::is_recovering`].
+    /// It may not while the log that was found at boot has ops that delete data and are not known
+    /// to be committed. This node may have executed them before it stopped, so a partition opened
+    /// now would start empty under the id of one that had messages. Once they are applied or
+    /// truncated, the plane emits [`TopologyChange::Replaced`]. The host may not open partitions
+    /// while the node recovers either: see [`MetadataPlane::is_recovering`].
     pub fn is_topology_settled(&self) -> bool {
         self.unsettled.is_none()
     }
 
-    /// Says when what was found at boot is applied, or is not part of the log any more.
+    /// Emits `Replaced` once the deleting ops found at boot are applied or truncated, and any
+    /// recovery has ended.
     pub(super) fn settle_topology(&mut self, out: &mut Vec<Output>) {
         let status = self.replica.status();
         let reached = |op: Op| status.commit_min >= op.min(status.op_head);

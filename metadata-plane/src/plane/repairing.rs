@@ -1,5 +1,6 @@
-//! Journal repair: asking for missing prepares, taking them in, and serving those of others
-//! (protocol specification, chapter 04, section 2).
+//! Connects the plane to journal repair: requests missing prepares from peers, passes the received
+//! ones to the consensus core, and serves the requests of peers. `biplane_repair` decides what to
+//! request and when (protocol specification, chapter 04, section 2).
 
 use biplane_repair::{
     Budget, GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource, RepairOutput,
@@ -16,7 +17,7 @@ use crate::io::Output;
 
 type Said = Vec<RepairOutput>;
 
-/// The log of the core as a source of prepares.
+/// Adapts the core's log as the source of the prepares that peers request.
 struct Held<'a>(&'a Log);
 
 impl PrepareSource for Held<'_> {
@@ -39,12 +40,12 @@ impl MetadataPlane {
         self.repair(out, Requester::tick);
     }
 
-    /// Looks again after anything that changed log, commit point, view or transfer.
+    /// Re-evaluates the repair after a change of the log, commit point, view or state transfer.
     pub(super) fn advance_repair(&mut self, out: &mut Vec<Output>) {
         self.repair(out, Requester::advance);
     }
 
-    /// Lets the requester act on what the replica needs, and carries out what it says.
+    /// Runs `act` on the requester with the replica's current gaps, and processes the outputs.
     fn repair(
         &mut self,
         out: &mut Vec<Output>,
@@ -67,8 +68,8 @@ impl MetadataPlane {
         }
     }
 
-    /// A prepare of somebody else's log. The core checks its content against the chain and
-    /// against what the view's log names.
+    /// Handles a prepare that a peer sent for repair. The core verifies it against the hash chain
+    /// and against the headers of the view's log.
     pub(super) fn on_repair_prepare(&mut self, frame: Typed<PrepareHeader>, out: &mut Vec<Output>) {
         let view = self.group_view();
         if self.requester.admits(&view, frame.header()).is_err()
@@ -87,7 +88,8 @@ impl MetadataPlane {
         let outcome = match self.replica.ingest_repaired(prepare, machine, said) {
             Ingest::Journaled => Ingested::Stored,
             Ingest::Duplicate => Ingested::Duplicate,
-            // Of two prepares that are both known to be committed, one stands on the other.
+            // The prepare is part of the cluster's log, but does not chain to the local one. If its
+            // parent is an op applied here, the histories conflict.
             Ingest::Ignored(IngestRefusal::Unchained) if self.is_of_cluster(&header) => {
                 self.stop_at(conflict::in_prepare(&self.replica, &header), out);
                 return;
@@ -97,8 +99,8 @@ impl MetadataPlane {
         self.requester.on_ingested(op, outcome, HeldOp::Other);
     }
 
-    /// Whether a repaired prepare is known to be part of the cluster's log: the view names it, or
-    /// the primary serves it as committed.
+    /// Whether a repaired prepare is known to be part of the cluster's log: the view's headers list
+    /// it, or the primary serves it as committed.
     fn is_of_cluster(&self, header: &PrepareHeader) -> bool {
         let (replica, op) = (&self.replica, header.op());
         let server = self.requester.progress().map(|progress| progress.peer);
@@ -107,11 +109,13 @@ impl MetadataPlane {
             || is_served && op <= replica.commit_max() && header.frame.view() == replica.view()
     }
 
+    /// Handles the end of a chunk of repaired prepares.
     pub(super) fn on_repair_done(&mut self, reply: &RepairRangeReplyHeader, out: &mut Vec<Output>) {
         if reply.frame.cluster() != self.config.cluster {
             return;
         }
-        // What the chunk brought counts as progress only once it is applied.
+        // Apply the chunk's prepares first, because the requester counts only applied ops as
+        // progress.
         self.carry(out);
         self.commit(out);
         if self.halted {
@@ -122,6 +126,7 @@ impl MetadataPlane {
         });
     }
 
+    /// Handles a peer's answer that its log no longer has the requested ops.
     pub(super) fn on_range_evicted(
         &mut self,
         reply: &RepairRangeReplyHeader,
@@ -136,6 +141,7 @@ impl MetadataPlane {
         });
     }
 
+    /// Serves a peer's request for prepares from the log in memory.
     pub(super) fn on_request_prepares(
         &mut self,
         frame: &Typed<RequestPreparesHeader>,

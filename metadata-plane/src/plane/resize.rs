@@ -1,6 +1,8 @@
-//! Topics whose number of partitions is fixed (protocol specification, chapter 12, section 15).
+//! Refuses to add or delete partitions of a topic whose `partition_resize_policy` is `fixed`
+//! (protocol specification, chapter 12, section 15).
 //!
-//! The primary checks at admission, so replicas that do not know the option do not diverge.
+//! The primary checks this at admission and not in apply, so replicas that do not know the option
+//! do not diverge.
 
 use biplane_wire::request::PartitionsRequest;
 use biplane_wire::{Codec as _, ErrorCode, FrameBuffer, Op, Operation, RoutedRequestHeader};
@@ -11,6 +13,7 @@ use crate::reply;
 use crate::state::MetadataState;
 use crate::state::permissions::Action;
 
+/// Whether the operation changes a topic's partition count.
 pub(super) fn resizes(operation: Operation) -> bool {
     matches!(
         operation,
@@ -18,7 +21,7 @@ pub(super) fn resizes(operation: Operation) -> bool {
     )
 }
 
-/// Whether [`is_forbidden`] may judge otherwise after this operation.
+/// Whether this operation may change the result of [`is_forbidden`].
 pub(super) fn depends_on(operation: Operation) -> bool {
     use Operation::{CreateTopic, CreateTopicWithAssignments, UpdatePermissions};
     subject::moves_names(operation)
@@ -28,7 +31,8 @@ pub(super) fn depends_on(operation: Operation) -> bool {
         )
 }
 
-/// Whether the request would resize such a topic. Apply refuses a user who lacks the right.
+/// Whether the request would resize a topic with a fixed partition count. Returns false for a user
+/// who lacks the permission, because apply refuses that user.
 pub(super) fn is_forbidden(state: &MetadataState, user_id: u32, request: &FrameBuffer) -> bool {
     if resizes(request.header::<RoutedRequestHeader>().operation())
         && let Ok(wanted) = PartitionsRequest::decode(request.body())
@@ -40,6 +44,8 @@ pub(super) fn is_forbidden(state: &MetadataState, user_id: u32, request: &FrameB
     false
 }
 
+/// Builds a refusal whose frame has a status of protocol 0.12. The outcome for the host is
+/// `InvalidPartitionsCount`.
 pub(super) fn refusal(
     status: u32,
     token: u64,

@@ -1,12 +1,13 @@
-//! A request number that a 0.11 client has used before, perhaps for something else.
+//! Detects that a client of protocol 0.11 has reused a request number for a different request.
 //!
-//! A client with a fixed id keeps its cached replies over a login, and may count from 1 again.
+//! A client with a fixed id keeps its cached replies across logins, but may count from 1 again.
+//! Without this check, its new request would get the cached reply of an old one and never run.
 
 use biplane_vsr::sessions::ClientTable;
 use biplane_wire::{Message, Operation, ReplyHeader, RoutedRequestHeader, v12};
 
-/// Whether the table has a reply under the request's number that may be another request's. Within
-/// one login the table compares the checksums itself, and takes a missing one on trust.
+/// Whether the reply cached under the request's number may belong to a different request. Within
+/// one login the client table compares the checksums itself, and accepts a missing checksum.
 pub(super) fn may_be_other(table: &ClientTable, request: &RoutedRequestHeader) -> bool {
     let session = table.get(request.client());
     let session = session.filter(|session| session.epoch == request.session());
@@ -19,11 +20,12 @@ pub(super) fn may_be_other(table: &ClientTable, request: &RoutedRequestHeader) -
     };
     let checksum = request.request_checksum();
     let has_same_body = !checksum.is_zero() && checksum == first.request_checksum();
-    // A purge and a deletion have the same body.
+    // Compare the operations too, because a purge and a deletion have the same body.
     as_sent(first.operation()) != as_sent(request.operation())
         || first.op().0 < session.epoch && !has_same_body
 }
 
+/// Returns the operation as the client sent it, before the primary rewrote it.
 fn as_sent(operation: Operation) -> Operation {
     match operation {
         Operation::CreateTopicWithAssignments => Operation::CreateTopic,

@@ -1,9 +1,10 @@
-//! Evens out the shares of a consumer group.
+//! Rebalances a consumer group whose members own uneven numbers of partitions.
 //!
-//! A join ignores partitions that are already on their way, so overlapping joins can leave one
-//! member with two partitions and another with none (chapter 05 section 6.6). Every replica, Apache
-//! Iggy's too, must apply a join alike, and no operation only rebalances. So the primary lets a
-//! placeholder join and log out, which deals all partitions out again.
+//! A join ignores partitions whose revocation is pending, so overlapping joins can leave one member
+//! with two partitions and another with none (chapter 05 section 6.6). Every replica, Apache Iggy's
+//! too, must apply a join in the same way, and the protocol has no operation that only rebalances.
+//! So the primary lets a placeholder client join and log out, and that logout reassigns all
+//! partitions.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +17,12 @@ use crate::io::Output;
 use crate::preflight::encode_list;
 use crate::state::GroupAddress;
 
-/// It has no session, and lies among the ids under which servers propose revocations.
+/// The placeholder's client id. It has no session, and lies in the range of ids under which servers
+/// propose revocations.
 pub(super) const PLACEHOLDER: ClientId = ClientId(u128::MAX - 1);
 
 impl MetadataPlane {
-    /// The consumer groups whose shares stay uneven, each with the partitions that
+    /// Returns the consumer groups whose assignment will stay uneven, each with the partitions that
     /// [`Self::even_out`] would move.
     #[doc(hidden)]
     pub fn uneven_groups(&self) -> Vec<(GroupAddress, Vec<u32>)> {
@@ -45,8 +47,8 @@ impl MetadataPlane {
             .is_some()
     }
 
-    /// Deals the partitions of an uneven group out again. Ignored unless this replica is a
-    /// caught-up primary; may be repeated.
+    /// Reassigns the partitions of an uneven group. Does nothing unless this replica is a caught-up
+    /// primary. The host may repeat the call.
     #[doc(hidden)]
     pub fn even_out(&mut self, address: GroupAddress, out: &mut Vec<Output>) {
         if self.halted || self.conflict.is_some() {
@@ -67,10 +69,11 @@ impl MetadataPlane {
         }
     }
 
+    /// Returns the body of the placeholder's join, if the group exists and is uneven.
     fn placeholder_join(&self, (stream, topic, group): GroupAddress) -> Option<Vec<u8>> {
         let found = self.machine.state.streams().topic_by_id(stream, topic)?;
         found.groups().get(&group).filter(|it| it.is_uneven())?;
-        // All count as in flight, so that the join itself moves none.
+        // List all partitions as in flight, so that the join itself moves none.
         let all = encode_list(&found.partition_ids());
         let join = JoinConsumerGroupPrepared {
             stream: Identifier::Numeric(stream),
@@ -82,15 +85,16 @@ impl MetadataPlane {
         Some(join.encode())
     }
 
-    /// Also finishes what an earlier primary began.
+    /// Proposes the placeholder's logout while it is in a group. This also finishes a rebalance
+    /// that an earlier primary began.
     pub(super) fn remove_placeholder(&mut self) {
         if self.is_evening_out() && self.may_propose() {
             self.propose(Operation::Logout, PLACEHOLDER, 1, REQUEST_DISCONNECT, &[]);
         }
     }
 
-    /// Commits an op that changes nothing but [`Self::applied_timestamp`]. Ignored unless this
-    /// replica is a primary with nothing under way.
+    /// Commits an op that changes nothing but [`Self::applied_timestamp`]. Does nothing unless this
+    /// replica is a primary with no op in flight.
     #[doc(hidden)]
     pub fn renew_timestamp(&mut self, out: &mut Vec<Output>) {
         if self.halted || self.conflict.is_some() {
@@ -103,6 +107,7 @@ impl MetadataPlane {
         }
     }
 
+    /// Whether this replica is a caught-up primary with capacity in its log.
     pub(super) fn may_propose(&self) -> bool {
         self.replica.is_caught_up_primary() && self.machine.has_room
     }

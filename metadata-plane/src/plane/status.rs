@@ -1,4 +1,5 @@
-//! Looking at the plane from outside.
+//! The plane's accessors: its state, sessions and progress. The host uses them to answer reads, to
+//! report metrics, and to check invariants in tests.
 
 use std::ops::RangeInclusive;
 
@@ -12,37 +13,38 @@ use crate::sessions;
 use crate::snapshot::encode_snapshot;
 use crate::state::MetadataState;
 
-/// The plane at one moment.
+/// The status of the plane at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The consensus core.
+    /// The status of the consensus core.
     pub replica: StatusView,
-    /// Whether this replica leads, everything known committed is applied, and what its log held
-    /// at boot is committed again.
+    /// Whether this replica is the primary, has applied all ops known to be committed, and has
+    /// committed again the ops that its log had at boot.
     pub is_caught_up_primary: bool,
-    /// Op of the newest snapshot on disk; 0 where there is none.
+    /// The op of the newest snapshot on disk, or 0 if there is none.
     pub checkpoint_op: Op,
-    /// Sessions.
+    /// The number of sessions.
     pub sessions: usize,
-    /// Requests of clients, logins and logouts that are in hand.
+    /// The number of client requests, logins and logouts that wait for their answer.
     pub waiting: usize,
     /// The plane has stopped.
     pub halted: bool,
 }
 
 impl MetadataPlane {
-    /// Whether this is the hash that root's password had when this node was set up. Root is not
-    /// replicated, so that hash has another salt on every node.
+    /// Whether this is the hash that root's password had when this node was set up. The creation of
+    /// root is not replicated, so that hash has a different salt on every node.
     pub fn is_first_root_hash(&self, hash: &str) -> bool {
         self.config.root.password_hash == hash
     }
 
-    /// The root user that this node begins its state with.
+    /// The root user with which this node initialises an empty state.
     pub fn first_root(&self) -> &super::RootUser {
         &self.config.root
     }
 
-    /// Rises whenever a user may have been deactivated, or may have lost an access token.
+    /// A counter that rises whenever a user may have been deactivated, or may have lost an access
+    /// token.
     pub fn user_updates(&self) -> u64 {
         self.user_updates
     }
@@ -78,8 +80,8 @@ impl MetadataPlane {
         self.machine.table.get(client)
     }
 
-    /// From now on this primary refuses a login that would evict a session. The host watches
-    /// [`MetadataPlane::logins_refused`], and makes room by logouts of its own choice.
+    /// Makes this primary refuse a login that would evict a session. The host watches
+    /// [`MetadataPlane::logins_refused`], and frees slots by logging out sessions of its choice.
     #[doc(hidden)]
     #[deprecated(note = "use `Start::keeps_sessions`")]
     pub fn keep_sessions(&mut self) {
@@ -91,7 +93,7 @@ impl MetadataPlane {
         self.machine.logins_refused.unwrap_or(0)
     }
 
-    /// Whether this replica is logging out a session whose client cannot do so.
+    /// Whether this replica is retrying the logout of a session whose connection has ended.
     pub fn is_ending(&self, client: ClientId, session: u64) -> bool {
         self.cleanups.contains(client, session)
     }
@@ -129,8 +131,8 @@ impl MetadataPlane {
         self.are_names_changing() || self.is_in_flight(restarts_offsets)
     }
 
-    /// The highest view that a partition is known to have reached. A snapshot forgets those of
-    /// deleted partitions, so the host keeps it, and returns it after a restart as an
+    /// The highest view that a partition is known to have reached. A snapshot lacks the views of
+    /// deleted partitions, so the host stores this value, and passes it back after a restart as an
     /// [`Input::PartitionView`](crate::io::Input::PartitionView).
     pub fn highest_partition_view(&self) -> View {
         self.machine.numbers.views.reached()
@@ -142,12 +144,12 @@ impl MetadataPlane {
         self.machine.applied_timestamp
     }
 
-    /// The consensus core, for oracles and metrics.
+    /// The consensus core, for the simulator's checks and for metrics.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// The plane at this moment.
+    /// Returns the current status of the plane.
     pub fn status(&self) -> Status {
         Status {
             replica: self.replica.status(),
@@ -159,7 +161,8 @@ impl MetadataPlane {
         }
     }
 
-    /// Whether something committed is not applied here, or is being fetched.
+    /// Whether the replica is behind: its status is not Normal, committed ops are not applied, a
+    /// repair or transfer runs, or the log waits for disk space.
     pub fn is_lagging(&self) -> bool {
         let status = self.replica.status();
         status.status != biplane_vsr::Status::Normal
@@ -169,40 +172,41 @@ impl MetadataPlane {
             || self.storage.no_room().is_some()
     }
 
-    /// How far the journal repair is; `None` when there is none.
+    /// The progress of the journal repair, or `None` if none runs.
     pub fn repair_progress(&self) -> Option<biplane_repair::Progress> {
         self.requester.progress()
     }
 
-    /// How far the state transfer to this node is; `None` when there is none.
+    /// The progress of the state transfer to this node, or `None` if none runs.
     pub fn transfer_progress(&self) -> Option<biplane_state_transfer::Progress> {
         self.puller.progress()
     }
 
-    /// What the disk has no room for, while the log waits for some: nothing is acknowledged and
-    /// requests are refused meanwhile.
+    /// Returns the disk's error while the log waits for free space. Meanwhile the replica
+    /// acknowledges nothing, and refuses requests.
     pub fn no_room(&self) -> Option<&DiskError> {
         self.storage.no_room()
     }
 
-    /// How the last attempt to catch up ended, where it did not succeed.
+    /// Describes why the last repair or state transfer failed, if it did.
     pub fn trouble(&self) -> Option<&str> {
         self.trouble.as_deref()
     }
 
-    /// Applied state and client table as a snapshot payload stamped with time 0. Replicas that
-    /// applied the same ops give the same bytes, but for the hash of a root password that was
-    /// never changed, and for slots and older replies of a table that came by transfer.
+    /// Encodes the applied state and the client table as a snapshot payload with timestamp 0.
+    /// Replicas that applied the same ops return the same bytes, with two exceptions: the hash of a
+    /// root password that was never changed, and the slots and older replies of a table that came
+    /// by state transfer.
     pub fn encode_state(&self) -> Vec<u8> {
         let table = sessions::image(&self.machine.table);
         encode_snapshot(0, self.commit_min(), &self.machine.state, &table)
     }
 
-    /// Checks what must hold between and within the parts.
+    /// Checks the invariants within and between the parts.
     ///
     /// # Panics
     ///
-    /// On the first invariant that does not hold: a bug.
+    /// If an invariant is violated, which is a bug.
     pub fn check_invariants(&self) {
         self.replica.check_invariants();
         self.machine.state.check_invariants();

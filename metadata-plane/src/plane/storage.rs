@@ -1,12 +1,14 @@
-//! The disk side of the plane: prepare log, superblock, snapshot file, and the order among them.
+//! Writes the plane's files (prepare log, superblock, snapshot and recovery mark) in an order that
+//! is safe against crashes.
 //!
-//! A checkpoint is a sequence in which every step is durable before the next: the snapshot file
-//! replaces the old one, the superblock names it, and only then the log gives up what the
-//! snapshot covers. A crash between two steps leaves something that can be opened (protocol
-//! specification, chapter 04, sections 5.2 and 5.6).
+//! A checkpoint has three steps, and each is durable before the next begins: the snapshot file
+//! replaces the old one, the superblock refers to it, and the log drops the ops that the snapshot
+//! covers. The plane can be opened after a crash between any two steps (protocol specification,
+//! chapter 04, sections 5.2 and 5.6).
 //!
-//! A boot takes the log's record at the op of a named snapshot for the committed one. So a record
-//! that may be another one is erased before the superblock names the snapshot.
+//! Once the superblock refers to a snapshot, a boot trusts that the log's record at the snapshot's
+//! op is the committed one. After a state transfer it may be another, so the log erases it before
+//! the superblock is written.
 
 use std::sync::Arc;
 
@@ -22,11 +24,11 @@ use super::config::OpenError;
 use super::disk::{folder, snapshot_path};
 use super::mark::{Mark, MarkState};
 
-/// All queues of this plane have this bit and differ in the lowest.
+/// The ids of this plane's disk queues all have this bit, and differ in the lowest bits.
 const QUEUES: u64 = 1 << 61;
-/// Ticks between two attempts to write a snapshot.
+/// The pause before a failed write of a snapshot is retried.
 const SNAPSHOT_RETRY_TICKS: u32 = 100;
-/// Token of the steps that make the folder and keep the mark.
+/// The token of the disk requests that create the folder and update the recovery mark.
 const TOKEN_FOLDER: u64 = 0;
 
 const fn queue(number: u64) -> QueueId {
@@ -40,7 +42,7 @@ const QUEUE_SUPERBLOCK: QueueId = queue(1);
 /// Queue of the snapshot file.
 const QUEUE_SNAPSHOT: QueueId = queue(2);
 
-/// A snapshot that is on disk, or is being put there.
+/// An encoded snapshot that is on disk, or is being written.
 #[derive(Clone, Debug)]
 pub(crate) struct Saved {
     pub(crate) op: Op,
@@ -59,44 +61,45 @@ impl Saved {
     }
 }
 
-/// What the log's record at the op of a snapshot is.
+/// Whether the log's record at the op of a snapshot can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FloorRecord {
-    /// The prepare that was committed there.
+    /// The record is the prepare that was committed at that op.
     Committed,
-    /// Perhaps a leftover that was never committed: the snapshot may be a peer's.
+    /// The record may be an old one that never committed, because the snapshot may be a peer's.
     Doubtful,
 }
 
-/// Where a checkpoint stands.
+/// The current step of a checkpoint.
 #[derive(Clone, Debug)]
 enum Checkpoint {
     /// The snapshot file is being replaced.
     Writing(Saved, FloorRecord),
-    /// Replacing it failed; again when the ticks have passed.
+    /// The write has failed, and is retried after `ticks`.
     Waiting {
         saved: Saved,
         floor: FloorRecord,
         ticks: u32,
     },
-    /// The log erases its records through this op.
+    /// The log is erasing its records up to and including this op.
     Erasing(Op),
-    /// The superblock is to name the snapshot.
+    /// The superblock that refers to the snapshot at this op is being written.
     Naming(Op),
 }
 
-/// What has become true on disk.
+/// A result of the disk work, which the plane must handle.
 #[derive(Debug)]
 pub(crate) enum StorageEvent {
-    /// What the consensus core has waited for: an append, a truncation or a view.
+    /// An input for the consensus core: the result of an append, a truncation or the write of a
+    /// view.
     Core(Input),
-    /// The snapshot file is replaced; the superblock does not name it yet.
+    /// The new snapshot file is durable, but the superblock does not refer to it yet.
     SnapshotWritten { op: Op },
-    /// The superblock names the snapshot; the log may forget what it covers.
+    /// The superblock refers to the snapshot, so the log may drop the ops that it covers.
     Checkpointed { op: Op },
-    /// The mark of a recovery is set, or is gone.
+    /// The recovery mark has become durable, or has been removed.
     Mark(MarkState),
-    /// The prepare log is done for.
+    /// The prepare log has failed permanently.
     Failed(WalError),
 }
 
@@ -104,31 +107,33 @@ pub(crate) enum StorageEvent {
 pub(crate) struct Storage {
     wal: Wal,
     superblock: SuperblockFile,
-    /// What the superblock is to hold.
+    /// The record that the superblock must contain. The durable one may be older.
     record: SuperblockRecord,
-    /// The superblock is not persisted before its folder, and the mark if one is due, are there.
+    /// The recovery mark. The superblock is not written until the folder exists, with the mark if
+    /// one is needed.
     mark: Mark,
     checkpoint: Option<Checkpoint>,
     saved: Option<Saved>,
+    /// The token of the last write of a snapshot.
     token: u64,
-    /// Ticks since the superblock was last as it should be.
+    /// The ticks for which the durable superblock has differed from `record`.
     stuck_ticks: u32,
-    /// The last write of the superblock or the mark failed for lack of space.
+    /// Whether the last write of the superblock or the mark failed for lack of space.
     lacks_space: bool,
-    /// Ticks since the log last had room.
+    /// The ticks for which the log has waited for free space.
     full_ticks: u32,
-    /// Ops up to here are drained from the log.
+    /// The ops up to this one have been dropped from the log.
     log_floor: Op,
     log_slots: u64,
     log_outputs: Vec<WalOutput>,
     events: Vec<StorageEvent>,
 }
 
-/// What was found at boot.
+/// The files as they were read at boot.
 pub(super) struct Found {
     pub(super) identity: Identity,
     pub(super) superblock: LoadedSuperblock,
-    /// The files do not hold `superblock`, which is written anew.
+    /// Whether `superblock` differs from what is on disk, and so must be written again.
     pub(super) is_superblock_outdated: bool,
     pub(super) log: Recovered,
     pub(super) log_config: WalConfig,
@@ -168,6 +173,7 @@ impl Storage {
             log_outputs,
             events: Vec::new(),
         };
+        // Finish a checkpoint that a crash interrupted after the snapshot was written.
         match (&found.saved, floor) {
             (None, _) => {}
             (Some(_), FloorRecord::Committed) => storage.name_saved(),
@@ -192,7 +198,7 @@ impl Storage {
         self.saved.as_ref()
     }
 
-    /// Events since the last call, in order.
+    /// Removes and returns the events since the last call, in order.
     pub(crate) fn take_events(&mut self) -> Vec<StorageEvent> {
         std::mem::take(&mut self.events)
     }
@@ -201,12 +207,12 @@ impl Storage {
         !self.events.is_empty()
     }
 
-    /// Ops that the log can take above the newest it holds.
+    /// The number of ops that fit into the log above its head.
     pub(crate) fn free_slots(&self) -> u64 {
         self.wal.free_slots()
     }
 
-    /// Highest op that the log can take before it is drained again.
+    /// The highest op that fits into the log before the next checkpoint.
     pub(crate) fn op_limit(&self) -> Op {
         Op(self.log_floor.0.saturating_add(self.log_slots))
     }
@@ -216,7 +222,7 @@ impl Storage {
         self.checkpoint.is_some() || !self.mark.is_prepared()
     }
 
-    /// See [`Wal::is_open`].
+    /// Whether the records that the log had at boot are durable. See [`Wal::is_open`].
     pub(crate) fn is_log_open(&self) -> bool {
         self.wal.is_open()
     }
@@ -248,6 +254,7 @@ impl Storage {
         self.persist(disk);
     }
 
+    /// Writes the superblock. If the folder is not ready yet, `on_mark_step` calls this again.
     fn persist(&mut self, disk: &mut Vec<DiskRequest>) {
         if !self.mark.is_prepared() {
             return;
@@ -258,7 +265,7 @@ impl Storage {
         }
     }
 
-    /// Begins a checkpoint; the caller has made sure that none is under way.
+    /// Begins a checkpoint. The caller must have checked that none is running.
     pub(crate) fn begin_checkpoint(
         &mut self,
         saved: Saved,
@@ -282,6 +289,7 @@ impl Storage {
         self.checkpoint = Some(Checkpoint::Writing(saved, floor));
     }
 
+    /// Passes a disk completion to the file that it belongs to.
     pub(crate) fn complete(&mut self, completion: DiskCompletion, disk: &mut Vec<DiskRequest>) {
         let is_mark = completion.queue == QUEUE_SNAPSHOT && completion.token == TOKEN_FOLDER;
         if completion.queue == QUEUE_SUPERBLOCK || is_mark {
@@ -313,12 +321,14 @@ impl Storage {
         if !was_prepared {
             self.persist(disk);
         }
-        // A step that failed is tried again by the next tick.
+        // Continue only after a success. The next tick retries a failed step, which avoids a busy
+        // loop.
         if completion.result.is_ok() {
             self.pump_mark(disk);
         }
     }
 
+    /// Submits the next pending disk request of the recovery mark.
     fn pump_mark(&mut self, disk: &mut Vec<DiskRequest>) {
         disk.extend(self.mark.next_step(QUEUE_SNAPSHOT, TOKEN_FOLDER));
     }
@@ -327,17 +337,18 @@ impl Storage {
         &self.mark
     }
 
-    /// The next tick writes them.
+    /// Adds peers of a first boot to the recovery mark. The next tick writes them.
     pub(super) fn note_cofounders(&mut self, peers: biplane_vsr::ReplicaSet) {
         self.mark.note_cofounders(peers);
     }
 
-    /// Ends a recovery that has reached this revision of the topology.
+    /// Ends a recovery that has reached this topology revision.
     pub(super) fn clear_mark(&mut self, revision: u64, disk: &mut Vec<DiskRequest>) {
         self.mark.clear(revision);
         self.pump_mark(disk);
     }
 
+    /// Continues a checkpoint after the write of the snapshot file has completed.
     fn on_snapshot(&mut self, completion: &DiskCompletion, disk: &mut Vec<DiskRequest>) {
         let Some(Checkpoint::Writing(saved, floor)) = self.checkpoint.take() else {
             return;
@@ -362,12 +373,12 @@ impl Storage {
 
     fn erase_through(&mut self, op: Op) {
         self.checkpoint = Some(Checkpoint::Erasing(op));
-        // The metadata log rewrites its file at every drain.
+        // The metadata log rewrites its file at every drain, so the record really leaves the disk.
         self.wal.drain(op.next(), &mut self.log_outputs);
         self.log_floor = self.log_floor.max(op);
     }
 
-    /// Whether the log has given up its record of `op`.
+    /// Whether the log has dropped its record of `op`.
     pub(super) fn has_erased(&self, op: Op) -> bool {
         self.log_floor >= op
     }
@@ -386,7 +397,7 @@ impl Storage {
         self.persist(disk);
     }
 
-    /// The next superblock names the snapshot that is on disk.
+    /// Makes the next superblock refer to the snapshot that is on disk.
     fn name_saved(&mut self) {
         if let Some(saved) = &self.saved {
             self.record.checkpoint_op = saved.op;
@@ -408,7 +419,7 @@ impl Storage {
         }
     }
 
-    /// Lets the log forget the ops below `keep`.
+    /// Lets the log drop the ops below `keep`.
     pub(crate) fn drain(&mut self, keep: Op, disk: &mut Vec<DiskRequest>) {
         self.wal.drain(keep, &mut self.log_outputs);
         self.log_floor = self.log_floor.max(keep.previous().unwrap_or(Op::ZERO));
@@ -424,7 +435,7 @@ impl Storage {
             Some(_) => self.full_ticks.saturating_add(1),
             None => 0,
         };
-        // A full disk is waited out: ending the process would not make space.
+        // A full disk does not count as stuck, because ending the process would not free any space.
         let is_as_asked = self.superblock.durable() == Some(&self.record);
         self.stuck_ticks = if is_as_asked || self.lacks_space {
             0
@@ -441,30 +452,32 @@ impl Storage {
         }
     }
 
-    /// Ticks for which the superblock has not been what it should be.
+    /// The ticks for which a write of the superblock has been pending.
     pub(crate) fn stuck_ticks(&self) -> u32 {
         self.stuck_ticks
     }
 
-    /// What the disk has no room for, while the log waits for some.
+    /// Returns the disk's error while the log waits for free space.
     pub(crate) fn no_room(&self) -> Option<&DiskError> {
         self.wal.no_room()
     }
 
-    /// Whether a write that promises wait for has found no space.
+    /// Whether a write of the log, the superblock or the mark has failed for lack of space.
+    /// Acknowledgements and elections wait for those writes.
     pub(crate) fn is_full(&self) -> bool {
         self.lacks_space || self.no_room().is_some()
     }
 
-    /// Ticks for which the log has found no room.
+    /// The ticks for which the log has waited for free space.
     pub(crate) fn full_ticks(&self) -> u32 {
         self.full_ticks
     }
 
-    /// Sorts what the log said into requests and events.
+    /// Converts the log's outputs into disk requests and events.
     fn collect(&mut self, disk: &mut Vec<DiskRequest>) {
-        // A log that was lost must not be made anew before the mark says so. And a witness without
-        // a superblock shall prove that the superblock was lost.
+        // The log waits for the mark and the first superblock. A lost log must not be recreated
+        // before the mark records the loss. And a boot relies on a witness without a superblock
+        // proving that the superblock was lost.
         if !self.mark.is_prepared() || self.superblock.durable().is_none() {
             return;
         }

@@ -1,6 +1,7 @@
-//! Which incarnation of a stream, topic or user a request would change.
+//! Preconditions of a request: it takes effect only on one incarnation of a stream, topic or user,
+//! or only on a topic with certain partitions. They make a late retry harmless.
 //!
-//! Names and ids are used again. The timestamps of ops rise strictly, so `created_at` is not.
+//! Names and ids are reused. `created_at` is unique, because the timestamps of ops rise strictly.
 
 use biplane_wire::request::TopicRequest;
 use biplane_wire::{Codec as _, ErrorCode, Identifier, Operation};
@@ -9,26 +10,28 @@ use crate::state::MetadataState;
 use crate::state::permissions::Action;
 use crate::state::streams::Partition;
 
-/// What a request expects to find, so that a repeat of it changes nothing. The default expects
-/// nothing.
+/// The preconditions of a request, which keep a repeat of it from changing anything. The default
+/// has none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Expected {
-    /// Of the stream, topic or user that it names. A group or partition goes by its topic.
+    /// The `created_at` of the stream, topic or user that the request names. For a consumer group
+    /// or a partition, it is that of the topic.
     pub created_at: Option<u64>,
-    /// Of the topic that it purges or resizes.
+    /// The partition count of the topic that the request purges or resizes.
     pub partitions_count: Option<u32>,
     /// The [incarnation](Partition::incarnation) of that topic's last partition.
     pub last_incarnation: Option<u64>,
 }
 
 impl Expected {
+    /// Whether there is a precondition on the topic's partitions.
     pub(super) fn names_partitions(self) -> bool {
         self.partitions_count.is_some() || self.last_incarnation.is_some()
     }
 
-    /// Whether the topic that `body` names has other partitions. Apply refuses a missing topic,
-    /// and a user who lacks the right.
+    /// Whether the topic that `body` names has other partitions than expected. Returns false for a
+    /// missing topic or a user who lacks the permission, because apply refuses those.
     pub(super) fn is_outdated(self, state: &MetadataState, user_id: u32, body: &[u8]) -> bool {
         if self.names_partitions()
             && let Ok(named) = TopicRequest::decode(body)
@@ -73,7 +76,8 @@ pub(super) fn moves_names(operation: Operation) -> bool {
     )
 }
 
-/// Succeeds if what the body begins by naming was created at `created_at`.
+/// Succeeds if the stream, topic or user at the start of `body` was created at `created_at`.
+/// Otherwise returns its "not found" error.
 pub(super) fn check(
     state: &MetadataState,
     operation: Operation,

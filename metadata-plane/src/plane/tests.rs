@@ -1,4 +1,5 @@
-//! Calls every deprecated wrapper of this crate.
+//! Calls every deprecated method of this crate. Released programs still use them, so they must keep
+//! their effects.
 
 use biplane_journal::MemoryDisk;
 use biplane_wire::{ClusterId, ReplicaId};

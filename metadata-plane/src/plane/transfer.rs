@@ -1,8 +1,9 @@
-//! State transfer: pulling snapshot and client table from the primary, installing them, and
-//! serving them to others (protocol specification, chapter 04, section 3).
+//! State transfer: fetches the snapshot and the client table from the primary, installs them, and
+//! serves them to peers. A replica needs it when its peers' logs no longer have the ops that it
+//! lacks (protocol specification, chapter 04, section 3).
 //!
-//! An install switches at one point, when the new snapshot file is durable: until then the old
-//! state is served from memory and found on disk, from then on the new one.
+//! An install takes effect at one point, when the new snapshot file is durable. Until then, both
+//! the memory and the disk have the old state; afterwards, both have the new one.
 
 use biplane_state_transfer::{
     ArtifactSource, ArtifactSpec, Gate, MetadataGate, MetadataInstall, MetadataInstallFacts, Offer,
@@ -24,24 +25,25 @@ use crate::sessions;
 use crate::snapshot::{Snapshot, decode_snapshot};
 use crate::state::topology::TopologyChange;
 
-/// A downloaded state on its way to become ours.
+/// A downloaded state that is being installed.
 pub(crate) struct Install {
     saved: Saved,
     snapshot: Snapshot,
     table: ClientTable,
+    /// The last op whose effects `table` contains. It may be above the snapshot's op.
     table_frontier: Op,
     commit_op: Op,
     progress: Progress,
 }
 
-/// How far an install is.
+/// The current step of an install.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
-    /// Waits for a checkpoint of our own to end.
+    /// The install waits for a local checkpoint to end.
     Waiting,
     /// The snapshot file is being replaced.
     Writing,
-    /// The state in memory is the new one; the superblock is to name the snapshot.
+    /// The new state is in memory, and the superblock that refers to the snapshot is being written.
     Switched,
 }
 
@@ -49,12 +51,14 @@ enum Progress {
 struct Download {
     saved: Saved,
     snapshot: Snapshot,
-    /// The table that came as an artifact of its own, with its frontier.
+    /// The client table that came as a separate artifact, with the last op whose effects it
+    /// contains.
     table: Option<(Op, ClientTable)>,
 }
 
 impl MetadataPlane {
-    /// A used replica waits for state after its boot; the core is told already.
+    /// Tells the puller that a restarted replica waits for a state transfer. The core was opened in
+    /// that stage already.
     pub(super) fn begin_transfer_wait(&mut self, out: &mut Vec<Output>) {
         if self.replica.transfer_stage() == TransferStage::AwaitingTarget {
             self.pull(out, Puller::await_start);
@@ -87,6 +91,7 @@ impl MetadataPlane {
         carry_provide(said, out);
     }
 
+    /// Handles a peer's offer of its state, or its refusal.
     pub(super) fn on_transfer_target(
         &mut self,
         frame: &Typed<StateTransferTargetHeader>,
@@ -97,11 +102,13 @@ impl MetadataPlane {
             return;
         }
         let view = PullView::of(&self.replica.status());
-        // What a later view has committed says nothing of the uncommitted ops here.
+        // Ignore an offer from a later view: its commit point does not show that the uncommitted
+        // ops in the local log are the committed ones.
         if frame.header().available() && frame.header().frame.view() > view.view {
             return;
         }
-        // A frame that does not fit has no effect; the puller's timers ask again.
+        // Ignore the error: an unexpected frame has no effect, and the puller retries by its
+        // timers.
         self.pull(out, |it, said| _ = it.on_target(from, frame, &view, said));
     }
 
@@ -117,6 +124,7 @@ impl MetadataPlane {
         self.pull(out, |puller, said| _ = puller.on_chunk(from, frame, said));
     }
 
+    /// Runs `act` on the puller, and processes its outputs.
     fn pull(&mut self, out: &mut Vec<Output>, act: impl FnOnce(&mut Puller, &mut Vec<PullOutput>)) {
         let mut said = Vec::new();
         act(&mut self.puller, &mut said);
@@ -147,7 +155,8 @@ impl MetadataPlane {
         }
     }
 
-    /// Everything is downloaded: decode it, decide what it replaces.
+    /// Decodes a complete download, and decides whether it replaces the state, only the client
+    /// table, or nothing.
     fn on_fetched(&mut self, offer: &Offer, out: &mut Vec<Output>) {
         let download = match self.decode_download(offer) {
             Ok(download) => download,
@@ -183,7 +192,7 @@ impl MetadataPlane {
         self.pull(out, |puller, said| puller.reject(artifact, said));
     }
 
-    /// The artifacts as values; the index of the one that is wrong otherwise.
+    /// Decodes the artifacts. The error is the index of the invalid one.
     fn decode_download(&mut self, offer: &Offer) -> Result<Download, u32> {
         let capacity = usize::try_from(self.config.limits.clients_table_max).unwrap_or(usize::MAX);
         let (mut snapshot, mut table) = (None, None);
@@ -233,7 +242,7 @@ impl MetadataPlane {
         });
     }
 
-    /// Starts the install once no checkpoint of our own is under way.
+    /// Starts to write the downloaded snapshot once no local checkpoint is running.
     pub(super) fn advance_install(&mut self, out: &mut Vec<Output>) {
         let Some(install) = &mut self.install else {
             return;
@@ -247,7 +256,7 @@ impl MetadataPlane {
         }
     }
 
-    /// The snapshot file is durable: from here on the transferred state is ours.
+    /// Switches to the transferred state, now that its snapshot file is durable.
     pub(super) fn on_snapshot_written(&mut self, op: Op, out: &mut Vec<Output>) {
         let Some(install) = &mut self.install else {
             return;
@@ -272,7 +281,7 @@ impl MetadataPlane {
         self.tell_topology(TopologyChange::Replaced, out);
     }
 
-    /// The superblock names the installed snapshot.
+    /// Completes the install, now that the superblock refers to its snapshot.
     pub(super) fn finish_install(&mut self, op: Op, out: &mut Vec<Output>) {
         let is_done = self.install.as_ref().is_some_and(|install| {
             install.progress == Progress::Switched && install.saved.op == op
@@ -284,7 +293,7 @@ impl MetadataPlane {
         }
     }
 
-    /// Ends a transfer that needs nothing from the disk.
+    /// Ends a transfer that needs no disk write.
     fn end_install(&mut self, out: &mut Vec<Output>) {
         let mut said = Vec::new();
         self.puller.begin_install(&mut said);
@@ -292,8 +301,9 @@ impl MetadataPlane {
         self.carry_pull(said, out);
     }
 
-    /// Somebody asks for our state. Every request is answered: a peer that gets no answer
-    /// acknowledges nothing for a long time.
+    /// Handles a peer's request for the state, or a peer query, which uses the same frame. Every
+    /// request is answered, because a peer that gets no answer acknowledges nothing for a long
+    /// time.
     pub(super) fn on_transfer_request(
         &mut self,
         frame: &Typed<RequestStateTransferHeader>,
@@ -303,6 +313,7 @@ impl MetadataPlane {
         if frame.header().frame.cluster() != self.config.cluster || !self.is_peer(from) {
             return;
         }
+        // The answer to a query reports the links that this node has lost, and its first boot flag.
         let note = self.contact.lost(self.ticks) | super::founding::note_of(&self.replica);
         if let Some(message) = self.replica.answer_query_with(frame.header(), note) {
             return out.push(Output::Send { to: from, message });
@@ -311,8 +322,9 @@ impl MetadataPlane {
         let gate = Gate::Metadata(MetadataGate {
             view: status.view,
             commit_max: status.commit_max,
-            // Not held up by the barrier that answers to clients wait for: who needs the state may
-            // be the only one to acknowledge what is below it, and what is offered is committed.
+            // Unlike client requests, this does not wait until the log found at boot is committed
+            // again. The requester may be the only replica that can acknowledge those ops, and the
+            // offer contains only committed ones.
             caught_up_primary: self.replica.is_primary() && status.commit_min == status.commit_max,
             has_checkpoint: self.storage.saved().is_some(),
         });
@@ -329,7 +341,8 @@ impl MetadataPlane {
         carry_provide(said, out);
     }
 
-    /// Snapshot and table; the table as of now, which is never older than the snapshot.
+    /// Describes the offer: the snapshot on disk, and the current client table, which is never
+    /// older than the snapshot.
     fn offer_spec(&self) -> Option<OfferSpec> {
         let saved = self.storage.saved()?;
         let status = self.replica.status();
@@ -383,7 +396,7 @@ fn carry_provide(said: Vec<ProvideOutput>, out: &mut Vec<Output>) {
     for output in said {
         match output {
             ProvideOutput::Send { to, message } => out.push(Output::Send { to, message }),
-            // Metadata artifacts are in memory.
+            // Metadata artifacts are in memory, so the provider never reads from the disk.
             ProvideOutput::Read { .. } => {}
         }
     }

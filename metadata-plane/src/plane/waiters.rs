@@ -1,8 +1,9 @@
-//! Who waits for what the consensus core has in hand.
+//! Remembers where to send the result of each request that is queued or in flight in the consensus
+//! core.
 //!
-//! The core knows a request by a number of ours. Behind it may stand a request of a client
-//! connected here, a login or logout of a client connected here or at another replica, or
-//! nobody, where the plane proposed something by itself.
+//! The core knows a request only by a number that the plane assigns. The number stands for a
+//! request of a local client, for a local or forwarded login or logout, or for a proposal of the
+//! plane itself, which gets no answer.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +13,15 @@ use biplane_wire::{ClientId, Operation, ReplicaId, RoutedRequestHeader};
 /// Where a login or logout came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// The driver of this plane, under this token.
+    /// The host submitted it, with this token.
     Here(u64),
-    /// Another replica, which forwarded it under this nonce.
+    /// Another replica forwarded it, with this nonce.
     There { replica: ReplicaId, nonce: u128 },
-    /// The plane itself.
+    /// The plane submitted it itself, and needs no answer.
     Nobody,
 }
 
-/// What happens when the core is done with a request.
+/// The receiver of a request's result.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiter {
     /// A client request, with its header for the answer.
@@ -36,7 +37,7 @@ pub(crate) enum Waiter {
     Proposal,
 }
 
-/// Waiters by the number the core knows them by.
+/// The waiters, by the number under which the core knows their request.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     waiting: BTreeMap<u64, Waiter>,
@@ -44,7 +45,8 @@ pub(crate) struct Waiters {
 }
 
 impl Waiters {
-    /// `hand_in` gives the core a request under its number. Nobody waits for one that is refused.
+    /// Assigns a number, and calls `submit` to pass the request to the core under it. Stores the
+    /// waiter unless the core refuses the request.
     pub(crate) fn add(
         &mut self,
         waiter: Waiter,
@@ -63,7 +65,7 @@ impl Waiters {
         self.waiting.remove(&number)
     }
 
-    /// Of the requests of clients.
+    /// Returns the operations of the waiting client requests.
     pub(crate) fn operations(&self) -> impl Iterator<Item = Operation> + '_ {
         self.waiting.values().filter_map(|waiter| match waiter {
             Waiter::Request { echo, .. } => Some(echo.operation()),

@@ -1,18 +1,18 @@
-//! The view in which the consensus group of a new partition starts.
+//! Chooses the view in which the consensus group of a new partition starts.
 //!
-//! Ids of streams, topics and partitions are used again, and no frame of a partition group says
-//! which incarnation of its id it is of: only the view can tell. So once something was deleted,
-//! new groups start in a view that no earlier group has reached. What is still on its way from a
-//! deleted group is then of an older view, and every core drops it.
+//! The ids of streams, topics and partitions are reused, and a partition's frames do not name their
+//! incarnation, so only the view can separate two incarnations. After a deletion, new groups
+//! therefore start in a view that no earlier group has reached. Frames of a deleted group that are
+//! still in flight then have an older view, and every replica drops them.
 //!
-//! The value travels in the prepare (chapter 05 sections 4.2 and 4.3), and all replicas start a
-//! group in the view they find there, whoever chose it. It stays small: a peer that chooses the
-//! present metadata view again would have to climb from there.
+//! The view is part of the prepare (chapter 05 sections 4.2 and 4.3), so all replicas start the
+//! group in it, whichever primary chose it. It is kept small, because a peer that chooses the
+//! current metadata view again would have to advance from there.
 
 use biplane_wire::View;
 
-/// Views that are left free above the highest one known. A replica that is cut off climbs on its
-/// own, a view with every timeout, and nobody hears of it before it is back.
+/// The number of views to skip above the highest known one. A replica that is cut off advances by
+/// one view at every timeout, and its peers learn of that only when it reconnects.
 const GAP: u32 = 64;
 
 /// Chooses the first view of new groups.
@@ -21,9 +21,9 @@ pub struct CreatedViews {
     replica_count: u8,
     /// Highest view that a partition group is known to have been in.
     reached: View,
-    /// Something was deleted since the last choice: its id may come back.
+    /// Whether a partition was deleted since the last choice, so that its id may be reused.
     deleted: bool,
-    /// New groups start here or above.
+    /// The lowest view in which new groups may start.
     floor: View,
 }
 
@@ -34,7 +34,7 @@ impl Default for CreatedViews {
 }
 
 impl CreatedViews {
-    /// Of a cluster in which nothing was deleted yet.
+    /// Returns the chooser for a cluster in which nothing has been deleted yet.
     #[must_use]
     pub const fn new(replica_count: u8) -> Self {
         Self {
@@ -45,7 +45,7 @@ impl CreatedViews {
         }
     }
 
-    /// A partition group is or was in this view.
+    /// Records that a partition group is or was in this view.
     pub fn note_reached(&mut self, view: View) {
         self.reached = self.reached.max(view);
     }
@@ -54,16 +54,16 @@ impl CreatedViews {
         self.reached
     }
 
-    /// Partitions were deleted, or may have been before this process started.
+    /// Records that partitions were deleted, or may have been before this process started.
     pub fn note_deletion(&mut self) {
         self.deleted = true;
     }
 
-    /// The view of groups that are created in this metadata view. It has the same primary, so
-    /// that the node that creates a partition leads it (chapter 05 section 10.3).
+    /// Returns the first view for groups that are created in `metadata_view`. Both views have the
+    /// same primary, so the node that creates a partition leads it (chapter 05 section 10.3).
     ///
-    /// Stays at `metadata_view` in a cluster of one, which has no peers to be confused by, and
-    /// when there is no number left above the highest one.
+    /// Returns `metadata_view` itself in a cluster of one node, where no old frames arrive, and if
+    /// the view number would overflow.
     pub fn choose(&mut self, metadata_view: View) -> View {
         if self.replica_count < 2 {
             return metadata_view;
@@ -71,6 +71,7 @@ impl CreatedViews {
         if std::mem::take(&mut self.deleted) {
             self.floor = View(self.reached.0.saturating_add(GAP));
         }
+        // Advance in multiples of the replica count, which keeps the primary.
         let count = u32::from(self.replica_count);
         let steps = self.floor.0.saturating_sub(metadata_view.0).div_ceil(count);
         let climbed = steps

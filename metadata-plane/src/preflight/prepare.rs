@@ -1,5 +1,6 @@
-//! What the primary turns a submitted body into: assignments of new partitions, derived options,
-//! and a last look at everything else.
+//! The primary's step of preflight: turns a submitted body into the replicated one. It adds the
+//! numbers and first view of new partitions, and the defaults of topic options, so that all
+//! replicas use the same values. It checks every other body once more.
 
 use std::borrow::Cow;
 
@@ -15,10 +16,10 @@ use crate::options::{SEGMENT_BYTES_MIN, canonical_blocks, check_create, check_up
 use crate::state::decode_prepared;
 use crate::state::streams::Streams;
 
-/// Hands out the numbers that new partitions carry, and the view in which they start.
+/// Allocates the `consensus_group_id` of new partitions, and the view in which they start.
 ///
-/// Every replica raises it to what stands in the prepares it appends, so that a new primary
-/// never hands a number out twice (chapter 05, section 4.2).
+/// Every replica raises the counter to the numbers in the prepares that it appends, so that a new
+/// primary never allocates a number twice (chapter 05, section 4.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupNumbers {
     highest: u64,
@@ -35,13 +36,13 @@ impl GroupNumbers {
         }
     }
 
-    /// Takes note of a number that is in use.
+    /// Records a number that is in use.
     pub fn raise(&mut self, used: u64) {
         self.highest = self.highest.max(used);
     }
 
-    /// Takes note of a whole state: what is in it, and that anything may have been deleted on
-    /// the way there.
+    /// Records the numbers and views in a state that came from a snapshot. Assumes that partitions
+    /// were deleted before it, unless its topology never changed.
     pub fn note_state(&mut self, streams: &Streams) {
         self.raise(streams.consensus_group_id_max());
         self.views.note_reached(streams.created_view_max());
@@ -50,7 +51,7 @@ impl GroupNumbers {
         }
     }
 
-    /// Takes note of what a prepare creates or deletes.
+    /// Records the partitions that a prepare creates or deletes.
     pub fn raise_from(&mut self, operation: Operation, body: &[u8]) {
         if matches!(
             operation,
@@ -70,6 +71,7 @@ impl GroupNumbers {
         self.views.note_reached(assignments.created_view);
     }
 
+    /// Allocates the numbers of `count` new partitions.
     fn assign(&mut self, count: u32) -> Vec<Assignment> {
         (0..count)
             .map(|partition| {
@@ -84,8 +86,8 @@ impl GroupNumbers {
 ///
 /// # Errors
 ///
-/// The eviction that answers a request that cannot be prepared: reason 4 for an operation that
-/// has no place here, reason 5 for a body that fails a check.
+/// The reason with which to evict the client: `InvalidRequestOperation` for an operation that
+/// clients may not submit, and `InvalidRequestBody` for a body that fails a check.
 pub fn prepare_body<'a>(
     operation: Operation,
     body: &'a [u8],
@@ -135,11 +137,12 @@ pub fn prepare_body<'a>(
     }
 }
 
-/// A block that this server wrote itself.
+/// Parses a block of options that this server has encoded itself.
 fn block(bytes: &[u8]) -> Options<'_> {
     Options::parse(bytes).expect("canonical options form a block")
 }
 
+/// Returns the body unchanged if apply can decode it, and its options and counts are valid.
 fn decodable(
     operation: Operation,
     body: &[u8],
@@ -151,7 +154,8 @@ fn decodable(
         MetadataBody::UpdateStream(body) => body.options.is_empty(),
         MetadataBody::CreateUser(body) => body.options.is_empty(),
         MetadataBody::UpdateUser(body) => body.options.is_empty(),
-        // The limit of an update was checked against local state, which may lag here.
+        // The client's node has compared the size limit with the segment size. Skip that check,
+        // because the state here may differ.
         MetadataBody::UpdateTopic(body) => check_update(&body.options, 0).is_ok(),
         MetadataBody::DeletePartitions(body) => check_partition_count(body).is_ok(),
         _ => true,

@@ -1,13 +1,14 @@
-//! Marks a topic whose retention this release sets, so that an upgrade alone deletes nothing.
+//! Adds the hidden option `prompt_retention` to a request that sets a topic's expiry or size limit.
+//! Only such topics roll segments early for retention, so an upgrade alone deletes no messages.
 //!
-//! The mark is an option in the prepare. Older replicas store unknown options and ignore them.
+//! The option travels in the prepare. Older replicas store unknown options and ignore them.
 
 use biplane_wire::request::{CreateTopicWithAssignments, UpdateTopic};
 use biplane_wire::{Codec as _, Operation, Options, TlvBuilder, TlvKind};
 
 use crate::options::{PROMPT_RETENTION, Setting};
 
-/// The body of a prepare with the mark; `None` unless it sets an expiry or a size limit.
+/// Returns the body with the option added, or `None` unless it sets an expiry or a size limit.
 pub(crate) fn marked(operation: Operation, body: &[u8]) -> Option<Vec<u8>> {
     match operation {
         Operation::CreateTopicWithAssignments => {

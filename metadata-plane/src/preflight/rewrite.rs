@@ -1,5 +1,6 @@
-//! Bodies that are rewritten on the node the client is connected to: passwords and tokens become
-//! hashes, group requests name the client.
+//! Rewrites request bodies on the node that the client is connected to. Passwords and access tokens
+//! become hashes, so that no secret enters the log. Requests for tokens and consumer groups get the
+//! caller's id, which apply needs.
 
 use biplane_wire::request::{
     ChangePassword, ConsumerGroupRequest, CreatePersonalAccessToken,
@@ -14,7 +15,8 @@ use super::{Caller, Refusal, malformed};
 use crate::options::check_empty;
 use crate::state::MetadataState;
 
-/// Operation 141: the hash for the password, truth values as 0 and 1.
+/// Rewrites `CreateUser`: replaces the password by its hash, and normalises the permissions'
+/// booleans to 0 and 1.
 pub(super) fn user(body: &[u8], hash: &str) -> Result<Vec<u8>, Refusal> {
     let request = CreateUser::decode(body).map_err(malformed)?;
     check_empty(&request.options)?;
@@ -33,7 +35,8 @@ pub(super) fn user(body: &[u8], hash: &str) -> Result<Vec<u8>, Refusal> {
     Ok(user.encode())
 }
 
-/// Operation 144: no current password, and the hash of the new one or nothing.
+/// Rewrites `ChangePassword`: clears the current password, and replaces the new one by its hash. An
+/// empty hash tells apply that the current password was wrong.
 pub(super) fn password(body: &[u8], hash: Option<&str>) -> Result<Vec<u8>, Refusal> {
     let request = ChangePassword::decode(body).map_err(malformed)?;
     let new = hash.map_or(Ok(empty()), short)?;
@@ -46,7 +49,7 @@ pub(super) fn password(body: &[u8], hash: Option<&str>) -> Result<Vec<u8>, Refus
     .encode())
 }
 
-/// Operation 146: the owner, and the hash of the token.
+/// Rewrites `CreatePersonalAccessToken`: adds the owner and the token's hash.
 pub(super) fn token(
     state: &MetadataState,
     caller: &Caller,
@@ -66,7 +69,7 @@ pub(super) fn token(
     .encode())
 }
 
-/// Operation 147: the owner, and that the token goes whether it expired or not.
+/// Rewrites `DeletePersonalAccessToken`: adds the owner, and makes the deletion unconditional.
 pub(super) fn token_deletion(caller: &Caller, body: &[u8]) -> Result<Vec<u8>, Refusal> {
     let user_id = caller.user_id.ok_or(ErrorCode::Unauthenticated)?;
     let DeletePersonalAccessToken { name } =
@@ -80,7 +83,8 @@ pub(super) fn token_deletion(caller: &Caller, body: &[u8]) -> Result<Vec<u8>, Re
     .encode())
 }
 
-/// Operation 148: the client, and what members may still be working on.
+/// Rewrites `JoinConsumerGroup`: adds the client id, and the partitions that members may still be
+/// processing.
 pub(super) fn join(caller: &Caller, body: &[u8], in_flight: &[u32]) -> Result<Vec<u8>, Refusal> {
     let ConsumerGroupRequest {
         stream,
@@ -100,7 +104,7 @@ pub(super) fn join(caller: &Caller, body: &[u8], in_flight: &[u32]) -> Result<Ve
     .encode())
 }
 
-/// Operation 149: the client.
+/// Rewrites `LeaveConsumerGroup`: adds the client id.
 pub(super) fn leave(caller: &Caller, body: &[u8]) -> Result<Vec<u8>, Refusal> {
     let ConsumerGroupRequest {
         stream,
@@ -117,12 +121,13 @@ pub(super) fn leave(caller: &Caller, body: &[u8]) -> Result<Vec<u8>, Refusal> {
     .encode())
 }
 
-/// "No password" and "wrong current password".
+/// Returns the empty text, which means "no password" or "wrong current password".
 fn empty() -> Text8<'static> {
     Text8::new("").expect("a short text may be empty")
 }
 
-/// A hash must fit the short string that carries it and must not look like "none".
+/// Wraps a hash for the body. It must fit into 255 bytes, and must not be empty, which has a
+/// special meaning.
 fn short(hash: &str) -> Result<Text8<'_>, Refusal> {
     match Text8::new(hash) {
         Ok(text) if !hash.is_empty() => Ok(text),
@@ -130,6 +135,7 @@ fn short(hash: &str) -> Result<Text8<'_>, Refusal> {
     }
 }
 
+/// Encodes a count, followed by the values.
 pub(crate) fn encode_list(values: &[u32]) -> Vec<u8> {
     let mut out = u32::try_from(values.len()).unwrap_or(u32::MAX).encode();
     for value in values {
@@ -138,7 +144,8 @@ pub(crate) fn encode_list(values: &[u32]) -> Vec<u8> {
     out
 }
 
-/// What is checked of operation 146 before and after its token is minted.
+/// Checks a `CreatePersonalAccessToken` request. This runs both before and after the host generates
+/// the token.
 pub(super) fn check_token<'a>(
     state: &MetadataState,
     caller: &Caller,

@@ -1,4 +1,7 @@
-//! Between the records of a snapshot and the state.
+//! Converts between the state in memory and the serialized records of a snapshot.
+//!
+//! A snapshot may come from a peer or from a damaged file. So the functions that read records check
+//! what the state relies on: unique ids and names, and values within their limits.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +100,8 @@ fn permissions_record(permissions: &Permissions) -> PermissionsRecord {
     }
 }
 
-/// No list where there are no entries, as a block without entries has none.
+/// Converts a map's values, or returns `None` if it is empty, as the wire format of permissions
+/// does.
 fn some_map<V, R>(map: &BTreeMap<u32, V>, record: impl Fn(&V) -> R) -> Option<BTreeMap<u32, R>> {
     if map.is_empty() {
         return None;
@@ -171,7 +175,7 @@ fn user(record: UserRecord) -> Decoded<User> {
     })
 }
 
-/// Replies carry names behind a length byte.
+/// Checks that a name fits into a reply, which stores its length in one byte.
 fn check_name(name: &str) -> Decoded<()> {
     require(
         (1..=255).contains(&name.len()),
@@ -381,6 +385,7 @@ fn topic(record: TopicRecord) -> Decoded<Topic> {
             "the key of a consumer group is not its id",
         )?;
         let group = group(record)?;
+        // Older snapshots lack `next_group_id`, so raise it above every id in use.
         topic.next_group_id = topic.next_group_id.max(group.id.saturating_add(1));
         require(
             topic.insert_group(group),

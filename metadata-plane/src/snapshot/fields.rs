@@ -1,5 +1,5 @@
-//! Field types of a snapshot whose encoding is not that of the language: 128-bit numbers, byte
-//! strings, option maps.
+//! Custom serde implementations for the snapshot fields whose format differs from serde's default:
+//! 128-bit numbers, byte strings and option maps.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::options::{OptionsMap, StoredOption};
 use biplane_wire::TlvKind;
 
-/// A 128-bit number: 16 bytes, big-endian. Plain integers are read too.
+/// A 128-bit number, written as 16 big-endian bytes. Plain integers are accepted when reading.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Wide(pub(super) u128);
 

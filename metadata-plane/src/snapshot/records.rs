@@ -1,4 +1,5 @@
-//! The records of a snapshot, field by field in the order in which they are written.
+//! The serialized records of a snapshot. Their fields are in wire order, which must not change,
+//! because other releases read these snapshots.
 //!
 //! Every record is a positional array. Fields are only ever appended; a field that older
 //! writers lack has a default (protocol specification, chapter 04, section 4.1).
@@ -9,10 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use super::fields::{Bytes, OptionsRecord, Skipped, Wide};
 
+/// The outermost record.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Top {
     pub(super) version: u32,
     pub(super) created_at: u64,
+    /// The last op that the snapshot covers.
     pub(super) sequence_number: u64,
     pub(super) users: Option<UsersRecord>,
     pub(super) streams: Option<StreamsRecord>,
@@ -25,7 +28,8 @@ pub(super) struct Top {
 pub(super) struct UsersRecord {
     pub(super) items: Vec<(u64, UserRecord)>,
     pub(super) tokens: Vec<(u32, Vec<(String, TokenRecord)>)>,
-    /// An index that readers rebuild; written empty and not looked at.
+    /// An index of permissions that readers rebuild. Biplane writes it empty, and ignores it when
+    /// reading.
     pub(super) permissioner: [Skipped; 6],
 }
 
@@ -72,7 +76,8 @@ pub(super) struct StreamsRecord {
     pub(super) revision: u64,
 }
 
-/// Size in bytes, messages and segments: for information only, written as zeros.
+/// The size in bytes, the message count and the segment count. They are only informational, and
+/// Biplane writes zeros.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct StatsRecord(pub(super) u64, pub(super) u64, pub(super) u64);
 
@@ -132,7 +137,7 @@ pub(super) struct MemberRecord {
     pub(super) pending: Vec<RevocationRecord>,
 }
 
-/// Partition, key of the target member, timestamp of the join.
+/// A pending revocation: the partition, the key of the target member, and the join's timestamp.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct RevocationRecord(pub(super) u32, pub(super) u32, pub(super) u64);
 

@@ -1,10 +1,10 @@
-//! How the partitions of a topic are shared out among the members of a consumer group.
+//! Assigns the partitions of a topic to the members of a consumer group.
 //!
-//! Two algorithms exist and both are replicated behaviour: the eager one deals everything out
-//! again, the cooperative one moves only what a newly joined member needs and leaves partitions
-//! that are still being read with their owner until a revocation completes. The order of every
-//! list is state: it decides which partitions are taken next time (protocol specification,
-//! chapter 05, sections 6.4 to 6.6).
+//! There are two algorithms, and both run inside apply, so they must be the same on all replicas.
+//! The eager one reassigns all partitions. The cooperative one moves only those that a new member
+//! needs, and leaves a partition that is still being read with its owner until its revocation
+//! completes. The order of every list is replicated state, because it decides which partitions move
+//! next (protocol specification, chapter 05, sections 6.4 to 6.6).
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use biplane_wire::ClientId;
 use super::groups::{Group, Member, Revocation};
 
 impl Group {
-    /// Adds a member and shares partitions with it; false where the client is one already.
+    /// Adds a member and assigns partitions to it. Returns false if the client is already a member.
     pub(crate) fn join(
         &mut self,
         client: ClientId,
@@ -28,7 +28,7 @@ impl Group {
         is_new
     }
 
-    /// Removes a member and reassigns its partitions; false where the client is no member.
+    /// Removes a member and reassigns all partitions. Returns false if the client is not a member.
     pub(crate) fn leave(&mut self, client: ClientId, partitions: &[u32]) -> bool {
         let was_member = self.remove_member(client);
         if was_member {
@@ -37,7 +37,8 @@ impl Group {
         was_member
     }
 
-    /// Shares differ by more than one partition, and no pending revocation will change that.
+    /// Whether the members' partition counts differ by more than one, and no revocation is pending
+    /// that could change that.
     pub(crate) fn is_uneven(&self) -> bool {
         let shares = || self.members.values().map(|it| it.partitions.len());
         shares().max() > shares().min().map(|least| least + 1)
@@ -56,10 +57,10 @@ impl Group {
     }
 }
 
-/// Deals all `partitions` (ascending) out among the members in key order.
+/// Assigns all `partitions` (ascending) round-robin to the members, in key order.
 ///
-/// Raises the generation even where the group has no member. Every list of owned
-/// and of pending partitions is replaced.
+/// Raises the generation even if the group has no member. Replaces all earlier assignments, and
+/// cancels all pending revocations.
 pub(crate) fn assign_eager(group: &mut Group, partitions: &[u32]) {
     group.generation = group.generation.wrapping_add(1);
     for member in group.members.values_mut() {
@@ -77,11 +78,11 @@ pub(crate) fn assign_eager(group: &mut Group, partitions: &[u32]) {
     }
 }
 
-/// Shares partitions with members that own nothing after a join.
+/// After a join, assigns partitions to the members that own none.
 ///
-/// `partitions` are those of the topic, ascending; `in_flight` those a member may still be
-/// working on, whose hand-over is only marked; `now` is the timestamp of the prepare in
-/// microseconds and becomes the start of every revocation made here.
+/// `partitions` are those of the topic, ascending. `in_flight` are those that a member may still be
+/// processing: they get a pending revocation, and move later. `now` is the prepare's timestamp in
+/// microseconds, and becomes the start of those revocations.
 fn assign_cooperative(group: &mut Group, partitions: &[u32], in_flight: &BTreeSet<u32>, now: u64) {
     group.generation = group.generation.wrapping_add(1);
     if partitions.is_empty() || group.members.is_empty() {
@@ -111,7 +112,7 @@ fn assign_cooperative(group: &mut Group, partitions: &[u32], in_flight: &BTreeSe
 
 /// Completes the revocation of `partition` by the member under key `source`.
 ///
-/// Returns false and changes nothing where no such revocation is pending.
+/// Returns false and changes nothing if no such revocation is pending.
 pub(crate) fn complete_revocation(group: &mut Group, source: u32, partition: u32) -> bool {
     let Some(member) = group.members.get_mut(&source) else {
         return false;
@@ -129,6 +130,7 @@ pub(crate) fn complete_revocation(group: &mut Group, source: u32, partition: u32
         member.partitions.push(partition);
         group.generation = group.generation.wrapping_add(1);
     } else {
+        // The target is no longer a member, so reassign all partitions.
         let mut union: BTreeSet<u32> = owned(group);
         union.insert(partition);
         let union: Vec<u32> = union.into_iter().collect();
@@ -146,7 +148,7 @@ fn owned(group: &Group) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Appends unowned partitions to the members that own nothing, in turn.
+/// Assigns the unowned partitions round-robin to the members that own none.
 fn give_unowned(group: &mut Group, partitions: &[u32]) {
     let taken = owned(group);
     let unowned: Vec<u32> = partitions
@@ -167,7 +169,7 @@ fn give_unowned(group: &mut Group, partitions: &[u32]) {
     }
 }
 
-/// Members that own nothing and are promised nothing, ascending by key.
+/// Returns the members that own no partition and are the target of no revocation, by ascending key.
 fn idle_members(group: &Group) -> Vec<u32> {
     let promised: BTreeSet<u32> = group
         .members
@@ -182,11 +184,12 @@ fn idle_members(group: &Group) -> Vec<u32> {
         .collect()
 }
 
-/// What members hold beyond their fair share, as (partition, member key), in the order in
-/// which it is handed out.
+/// Returns the partitions that members own beyond their fair share, as (partition, member key), in
+/// the order in which they are reassigned.
 fn collect_excess(group: &Group, partition_count: usize) -> Vec<(u32, u32)> {
     let members = group.members.len();
     let fair = partition_count / members;
+    // This many members may keep one partition more than `fair`.
     let mut remainder = partition_count % members;
     let mut excess = Vec::new();
     for (key, member) in &group.members {
@@ -211,7 +214,7 @@ fn collect_excess(group: &Group, partition_count: usize) -> Vec<(u32, u32)> {
     excess
 }
 
-/// Owned partitions that are not promised to anyone, in list order.
+/// Returns the member's partitions that have no pending revocation, in list order.
 fn effective(member: &Member) -> Vec<u32> {
     let pending: BTreeSet<u32> = member.pending.iter().map(|entry| entry.partition).collect();
     member

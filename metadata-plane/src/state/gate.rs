@@ -1,8 +1,9 @@
-//! Permission to apply an operation, decided on every replica inside apply.
+//! Checks that the user may execute an operation. The check runs inside apply, so every replica
+//! decides it against the same state.
 //!
-//! What an operation names is resolved first, and a miss is let through: apply answers "not
-//! found", so existence is told before permission (protocol specification, chapter 05,
-//! section 8.1).
+//! The operation's target is resolved first. If it does not exist, the check passes and apply
+//! answers "not found", so a missing target is reported before a missing permission (protocol
+//! specification, chapter 05, section 8.1).
 
 use super::MetadataState;
 use super::permissions::{Action, Rules};
@@ -11,21 +12,21 @@ use biplane_wire::request::MetadataBody;
 use biplane_wire::{ErrorCode, Identifier};
 
 impl MetadataState {
-    /// True where the user's permissions satisfy the rule of `action`.
+    /// Whether the user's permissions allow `action`.
     ///
-    /// A user that is gone or has no permissions satisfies none; nobody is exempt here, root
-    /// has every global permission.
+    /// A user that is deleted or has no permissions is allowed nothing. Root needs no exemption
+    /// here, because it has every global permission.
     pub fn is_allowed(&self, user_id: u32, action: Action) -> bool {
         self.users
             .permissions(user_id)
             .is_some_and(|granted| Rules(granted).allow(action))
     }
 
-    /// As [`MetadataState::is_allowed`], as the code a read is refused with.
+    /// Like [`MetadataState::is_allowed`], but returns the error with which a read is refused.
     ///
     /// # Errors
     ///
-    /// 41.
+    /// `Unauthorized`.
     pub fn authorize(&self, user_id: u32, action: Action) -> Result<(), ErrorCode> {
         if self.is_allowed(user_id, action) {
             Ok(())
@@ -34,7 +35,7 @@ impl MetadataState {
         }
     }
 
-    /// The code that keeps an operation from being applied; None lets it through.
+    /// Returns the error if the user may not execute the operation.
     pub(super) fn gate(&self, user_id: u32, body: &MetadataBody<'_>) -> Option<ErrorCode> {
         if user_id == ROOT_USER_ID {
             return None;
@@ -43,7 +44,8 @@ impl MetadataState {
         self.authorize(user_id, action).err()
     }
 
-    /// What an operation amounts to; None where it needs no permission or names nothing.
+    /// Returns the action that the user must be allowed, or `None` if the operation needs no
+    /// permission or its target does not exist.
     fn action_of(&self, user_id: u32, body: &MetadataBody<'_>) -> Option<Action> {
         match body {
             MetadataBody::CreateStream(_) => Some(Action::CreateStream),

@@ -1,4 +1,6 @@
-//! Operations on consumer groups (protocol specification, chapter 05, section 6).
+//! Applies the operations on consumer groups: create, delete, join, leave, and the completion of a
+//! revocation. Also lists the pending revocations, which the host must complete (protocol
+//! specification, chapter 05, section 6).
 
 use std::collections::BTreeSet;
 
@@ -85,7 +87,7 @@ impl MetadataState {
         Ok(Applied::default())
     }
 
-    /// Takes a client out of every group; groups it is no member of are not touched.
+    /// Removes a client from all of its groups. Other groups are not rebalanced.
     pub(super) fn remove_member(&mut self, client: ClientId) -> Applied {
         let mut removed = false;
         for (stream, topic, group) in self.memberships.remove(&client).unwrap_or_default() {
@@ -99,7 +101,8 @@ impl MetadataState {
         Applied::default()
     }
 
-    /// Never fails: everything it names may be gone by now.
+    /// Moves a partition to the target of its pending revocation. Never fails, because the group,
+    /// the member or the revocation may be gone by now.
     pub(super) fn complete_revocation(
         &mut self,
         body: &CompleteConsumerGroupRevocation<'_>,
@@ -117,6 +120,7 @@ impl MetadataState {
         Applied::default()
     }
 
+    /// Resolves a consumer group. Returns the stream id, the topic and the group id.
     fn group_mut(
         &mut self,
         stream: &Identifier<'_>,
@@ -130,7 +134,7 @@ impl MetadataState {
         Ok((stream, topic, group))
     }
 
-    /// Drops the memberships in all groups of a topic that is going away.
+    /// Removes all groups of a deleted topic from the index of memberships.
     pub(super) fn forget_memberships(&mut self, stream: u32, topic: &Topic) {
         for group in topic.groups.values() {
             for member in group.members.values() {
@@ -149,7 +153,7 @@ impl MetadataState {
     }
 }
 
-/// Takes a client out of one group; false where it is no member.
+/// Removes a client from one group. Returns false if it is not a member.
 fn leave(topic: &mut Topic, group: u64, client: ClientId) -> bool {
     let partitions = topic.partition_ids();
     topic
@@ -161,7 +165,7 @@ fn leave(topic: &mut Topic, group: u64, client: ClientId) -> bool {
 /// A partition that a member still owns but must give up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingRevocation {
-    /// Names it, as the proposal to complete it does.
+    /// Identifies the revocation, also in the proposal that completes it.
     pub key: RevocationKey,
     /// Key of the member that gets the partition.
     pub target: u32,
@@ -172,7 +176,7 @@ pub struct PendingRevocation {
 impl MetadataState {
     /// Every pending revocation, ascending by stream, topic, group and owner.
     pub fn pending_revocations(&self) -> impl Iterator<Item = PendingRevocation> + '_ {
-        // Only groups with members can have any, and those are listed by member.
+        // Only groups with members can have revocations, so the index avoids a scan of all topics.
         let groups: BTreeSet<GroupAddress> = self.memberships.values().flatten().copied().collect();
         groups
             .into_iter()

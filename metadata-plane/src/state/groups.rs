@@ -1,8 +1,9 @@
-//! Consumer groups: who is a member, which partitions a member owns and which it must give up.
+//! The state of a consumer group: its members, the partitions that each owns, and those that it
+//! must give up.
 //!
-//! A group lives in a topic. Its members are consensus clients, keyed by the lowest free number
-//! of the group; its id is handed out by the topic once and never again (protocol
-//! specification, chapter 05, sections 6.1 to 6.3).
+//! A group belongs to a topic, which never reuses a group id. A member is a client session, and its
+//! key is the lowest number that was free in the group when it joined (protocol specification,
+//! chapter 05, sections 6.1 to 6.3).
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use biplane_wire::ClientId;
 
 use super::ids::lowest_free;
 
-/// A partition that a member still owns but has been told to give up.
+/// A pending revocation: a partition that a member still owns, but must give up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revocation {
     /// Partition to hand over.
@@ -28,7 +29,7 @@ pub struct Member {
     pub client: ClientId,
     /// Owned partitions; the order is replicated state.
     pub partitions: Vec<u32>,
-    /// Owned partitions on their way to another member.
+    /// The owned partitions that will move to another member.
     pub pending: Vec<Revocation>,
 }
 
@@ -42,12 +43,13 @@ impl Member {
         }
     }
 
-    /// True where the member owns `partition`, pending or not: it may commit offsets.
+    /// Whether the member owns `partition`, even with a pending revocation. It may then commit
+    /// offsets.
     pub fn owns(&self, partition: u32) -> bool {
         self.partitions.contains(&partition)
     }
 
-    /// True where the member owns `partition` and need not give it up: it may poll.
+    /// Whether the member owns `partition` and need not give it up. It may then poll.
     pub fn may_poll(&self, partition: u32) -> bool {
         self.owns(partition) && !self.is_pending(partition)
     }
@@ -74,7 +76,7 @@ pub struct Group {
     pub id: u64,
     /// Name, unique within the topic.
     pub name: String,
-    /// Raised by every change of the assignment.
+    /// A counter that every change of the assignment raises.
     pub generation: u64,
     /// Members by key.
     pub(crate) members: BTreeMap<u32, Member>,
@@ -94,7 +96,7 @@ impl Group {
         }
     }
 
-    /// A group as a snapshot holds it; None where two members share a client.
+    /// Rebuilds a group from a snapshot. Returns `None` if two members have the same client id.
     pub(crate) fn restore(
         id: u64,
         name: String,
@@ -126,12 +128,12 @@ impl Group {
         self.members.get(&key).map(|member| (key, member))
     }
 
-    /// True where some member owns `partition`.
+    /// Whether some member owns `partition`.
     pub fn is_owned(&self, partition: u32) -> bool {
         self.members.values().any(|member| member.owns(partition))
     }
 
-    /// Adds a member that owns nothing yet; false where the client is one already.
+    /// Adds a member that owns nothing yet. Returns false if the client is already a member.
     pub(crate) fn add_member(&mut self, client: ClientId) -> bool {
         if self.keys.contains_key(&client) {
             return false;
@@ -142,7 +144,8 @@ impl Group {
         true
     }
 
-    /// Removes a member, which leaves its partitions unowned; false where the client is no member.
+    /// Removes a member, which leaves its partitions unowned. Returns false if the client is not a
+    /// member.
     pub(crate) fn remove_member(&mut self, client: ClientId) -> bool {
         let Some(key) = self.keys.remove(&client) else {
             return false;

@@ -1,12 +1,13 @@
-//! Allocation of the small numeric ids that metadata hands out.
+//! Allocates the ids of streams, topics, users and consumer group members. Each gets the lowest
+//! free number, so ids are reused after a deletion.
 
 use std::collections::BTreeMap;
 
-/// The lowest number that is no key of `map`.
+/// Returns the lowest number that is not a key of `map`.
 ///
-/// Depends on the set of keys alone, never on the order of deletions, so that a replica
-/// restored from a snapshot hands out the same id (protocol specification, chapter 05,
-/// section 4.1). A map without gaps is answered without a scan.
+/// The result depends only on the set of keys, and not on the order of deletions, so a replica
+/// restored from a snapshot allocates the same id (protocol specification, chapter 05, section
+/// 4.1). A map without gaps needs no scan.
 pub(crate) fn lowest_free<T>(map: &BTreeMap<u32, T>) -> u32 {
     let Some(last) = map.keys().next_back() else {
         return 0;

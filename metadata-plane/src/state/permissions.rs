@@ -1,12 +1,13 @@
-//! The rules that decide who may do what.
+//! The rules that decide which permissions allow which action. Apply and reads share them.
 //!
-//! Every rule is an OR of literal booleans at three levels: global, the entry of the stream and
-//! the entry of the topic below it. Nothing is implied. Entries are keyed by numeric ids and
-//! outlive what they name (protocol specification, chapter 05, sections 1.2 and 8.2).
+//! Every rule is an OR of stored flags at three levels: global, the stream's entry, and the topic's
+//! entry within it. A flag allows only the actions whose rules list it. Entries are keyed by
+//! numeric id, and remain after their stream or topic is deleted (protocol specification, chapter
+//! 05, sections 1.2 and 8.2).
 
 use biplane_wire::{Permissions, StreamFlags, TopicFlags};
 
-/// What somebody wants to do, as the permission rules distinguish it. Ids are resolved ones.
+/// An action that needs a permission. The fields are the numeric ids of the stream and the topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Create a stream.
@@ -17,7 +18,7 @@ pub enum Action {
     CreateTopic(u32),
     /// Update, delete or purge a topic, change its partitions or truncate one.
     ManageTopic(u32, u32),
-    /// See a topic; every consumer-group command but sync.
+    /// See a topic, or use any consumer group command except `SyncConsumerGroup`.
     ReadTopic(u32, u32),
     /// List the topics of a stream.
     ListTopics(u32),
@@ -25,7 +26,7 @@ pub enum Action {
     ReadStream(u32),
     /// List all streams.
     ListStreams,
-    /// Create, update or delete users, change permissions or the password of another.
+    /// Create, update or delete users, change permissions, or change another user's password.
     ManageUsers,
     /// See users other than oneself.
     ReadUsers,
@@ -37,12 +38,12 @@ pub enum Action {
     Send(u32, u32),
 }
 
-/// The rules over the permissions of one user.
+/// Evaluates the rules for the permissions of one user.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules<'a>(pub &'a Permissions);
 
 impl<'a> Rules<'a> {
-    /// The rule of `action` over these permissions.
+    /// Whether these permissions allow `action`.
     pub fn allow(self, action: Action) -> bool {
         let global = &self.0.global;
         match action {
@@ -80,14 +81,15 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// The rule of GetTopic. Official clients look a topic up before they send or poll. Lookups are
-    /// no [`Action`], whose rules must stay those of older replicas because apply uses them.
+    /// Whether GetTopic is allowed. Official clients look a topic up before they send or poll, so
+    /// either permission is enough. A lookup is not an [`Action`], because apply uses the rules of
+    /// actions, and so they must stay those of older replicas.
     pub(super) fn looks_up_topic(self, stream: u32, topic: u32) -> bool {
         self.allow(Action::Poll(stream, topic)) || self.allow(Action::Send(stream, topic))
     }
 
-    /// The rule of GetStream, for a stream that has these topics. As in Apache Iggy, the rights to
-    /// manage or read all topics are not enough.
+    /// Whether GetStream is allowed for a stream that has these topics. As in Apache Iggy, the
+    /// permissions to manage or read all topics are not enough.
     pub(super) fn looks_up_stream(
         self,
         stream: u32,

@@ -1,7 +1,7 @@
-//! Operations that drop messages: purge and truncation.
+//! Applies the operations that delete messages: purge and truncation.
 //!
-//! Nothing here touches message data. The state records how often a partition was purged and
-//! below which offset messages are to go; the owners of partitions act on it.
+//! Nothing here touches message data. The state records how often a partition was purged, and below
+//! which offset its messages must be deleted. The partition plane acts on that.
 
 use biplane_wire::request::{StreamRequest, TopicRequest, TruncatePartition};
 use biplane_wire::{ErrorCode, GroupId};
@@ -10,12 +10,12 @@ use super::streams::Topic;
 use super::topology::TopologyChange;
 use super::{Applied, MetadataState};
 
-/// Marks every partition of a topic as purged once more.
+/// Raises the purge generation of every partition of a topic.
 fn purge(stream: u32, topic: &mut Topic, changes: &mut Vec<TopologyChange>) {
     let id = topic.id;
     for partition in &mut topic.partitions {
         partition.purge_generation = partition.purge_generation.wrapping_add(1);
-        // A watermark of the old messages would delete those that come after the purge.
+        // Offsets restart after a purge, so the old truncation offset would delete new messages.
         partition.deleted_up_to_offset = 0;
         if let Some(group) = GroupId::partition(stream, id, partition.id) {
             changes.push(TopologyChange::PartitionPurged {
@@ -72,7 +72,8 @@ impl MetadataState {
             created_revision: partition.created_revision,
             up_to_offset: partition.deleted_up_to_offset,
         });
-        // The revision moves even where the watermark does not: it is replicated state.
+        // Raise the revision even if the offset is unchanged. It is replicated state, so every
+        // implementation must do the same.
         self.streams.raise_revision();
         Ok(Applied::with_topology(change.into_iter().collect()))
     }

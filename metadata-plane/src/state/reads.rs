@@ -1,7 +1,7 @@
-//! Bodies of metadata reads, from the locally applied state.
+//! Builds the replies to metadata reads from the locally applied state.
 //!
-//! Each function answers one read command; permission is checked first, but what does not exist
-//! is reported as absent to everybody. The caller adds the counters of its partitions through
+//! Each function answers one read command. It checks the user's permission, but reports a missing
+//! target as absent to every user. The caller supplies the counters of its partitions through
 //! [`Statistics`] (protocol specification, chapter 05, sections 8.2 and 11).
 
 use biplane_wire::request::{ConsumerGroupRequest, DescribeOptions, OptionScope, TopicRequest};
@@ -17,9 +17,9 @@ use crate::options::describe_topic_options;
 
 pub use super::replies::Counters;
 
-/// Counters of the partitions this node holds.
+/// The source of the counters of this node's partitions.
 pub trait Statistics {
-    /// Counters of one partition; zeros where it is not materialised here.
+    /// Returns the counters of one partition, or zeros if it is not open on this node.
     fn partition(&self, group: GroupId) -> Counters;
 }
 
@@ -67,12 +67,12 @@ impl MetadataState {
         granted.map(Rules).ok_or(ErrorCode::Unauthorized)
     }
 
-    /// GetStream (200): header and topic headers, empty where the stream is missing. It lists and
-    /// counts only the topics that the user may look up.
+    /// Answers GetStream (200) with the stream's header and its topics' headers, or with an empty
+    /// body if the stream is missing. Lists and counts only the topics that the user may look up.
     ///
     /// # Errors
     ///
-    /// 41, as for every read below that says so.
+    /// `Unauthorized`.
     pub fn read_stream(
         &self,
         user_id: u32,
@@ -103,11 +103,11 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// GetStreams (201): all stream headers, without a count.
+    /// Answers GetStreams (201) with all stream headers, without a count.
     ///
     /// # Errors
     ///
-    /// 41.
+    /// `Unauthorized`.
     pub fn read_streams(
         &self,
         user_id: u32,
@@ -122,11 +122,12 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// GetTopic (300): header and partitions, empty where stream or topic are missing.
+    /// Answers GetTopic (300) with the topic's header and partitions, or with an empty body if the
+    /// stream or topic is missing.
     ///
     /// # Errors
     ///
-    /// 41.
+    /// `Unauthorized`.
     pub fn read_topic_details(
         &self,
         user_id: u32,
@@ -152,11 +153,12 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// GetTopics (301): a count and the topic headers; count 0 where the stream is missing.
+    /// Answers GetTopics (301) with a count and the topic headers. The count is 0 if the stream is
+    /// missing.
     ///
     /// # Errors
     ///
-    /// 41.
+    /// `Unauthorized`.
     pub fn read_topics(
         &self,
         user_id: u32,
@@ -176,11 +178,12 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// GetUser (31): user with permissions, empty where missing. Oneself is always visible.
+    /// Answers GetUser (31) with the user and its permissions, or with an empty body if the user is
+    /// missing. Users may always read their own record.
     ///
     /// # Errors
     ///
-    /// 41.
+    /// `Unauthorized`.
     pub fn read_user(&self, user_id: u32, user: &Identifier<'_>) -> Result<Vec<u8>, ErrorCode> {
         let mut out = Vec::new();
         let Some(user) = self.users.user(user) else {
@@ -193,11 +196,11 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// GetUsers (32): all user headers, without a count.
+    /// Answers GetUsers (32) with all user headers, without a count.
     ///
     /// # Errors
     ///
-    /// 41.
+    /// `Unauthorized`.
     pub fn read_users(&self, user_id: u32) -> Result<Vec<u8>, ErrorCode> {
         self.authorize(user_id, Action::ReadUsers)?;
         let mut out = Vec::new();
@@ -207,7 +210,8 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// GetPersonalAccessTokens (41): the caller's own, name and expiry each, 0 for never.
+    /// Answers GetPersonalAccessTokens (41) with the name and expiry of each of the caller's
+    /// tokens. An expiry of 0 means never.
     pub fn read_tokens(&self, user_id: u32) -> Vec<u8> {
         let mut out = Vec::new();
         for (name, token) in self.users.tokens_of(user_id) {
@@ -221,11 +225,12 @@ impl MetadataState {
         out
     }
 
-    /// GetConsumerGroup (600): group with members, empty where the group is missing.
+    /// Answers GetConsumerGroup (600) with the group and its members, or with an empty body if the
+    /// group is missing.
     ///
     /// # Errors
     ///
-    /// 1009 or 2010 where stream or topic are missing, 41.
+    /// `StreamIdNotFound`, `TopicIdNotFound` or `Unauthorized`.
     pub fn read_group(
         &self,
         user_id: u32,
@@ -240,11 +245,11 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// GetConsumerGroups (601): all group headers of a topic, without a count.
+    /// Answers GetConsumerGroups (601) with all group headers of a topic, without a count.
     ///
     /// # Errors
     ///
-    /// 1009 or 2010 where stream or topic are missing, 41.
+    /// `StreamIdNotFound`, `TopicIdNotFound` or `Unauthorized`.
     pub fn read_groups(
         &self,
         user_id: u32,
@@ -259,8 +264,9 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// SyncConsumerGroup (606): generation and the partitions the client may poll; empty where
-    /// the client is no member or anything is missing. Needs no permission.
+    /// Answers SyncConsumerGroup (606) with the generation and the partitions that the client may
+    /// poll. The body is empty if the client is not a member, or the group is missing. Needs no
+    /// permission.
     pub fn sync_group(&self, client: ClientId, target: &ConsumerGroupRequest<'_>) -> Vec<u8> {
         let member = self
             .streams
@@ -281,11 +287,11 @@ impl MetadataState {
         })
     }
 
-    /// DescribeOptions (13): the catalogue of a scope; 1 topic, 2 stream, 3 user.
+    /// Answers DescribeOptions (13) with the options of a scope: 1 topic, 2 stream, 3 user.
     ///
     /// # Errors
     ///
-    /// 3 for another scope or a missing byte.
+    /// `InvalidCommand` for another scope or an empty body.
     pub fn describe_options(&self, body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
         let request = DescribeOptions::decode(body).map_err(|_| ErrorCode::InvalidCommand)?;
         let descriptions = match request.scope {

@@ -1,7 +1,7 @@
-//! Payloads of replies: descriptions of streams, topics, groups and users.
+//! Encodes streams, topics, partitions, consumer groups and users for the payloads of replies.
 //!
-//! Replies to operations are built here from the state alone and are the same on all replicas.
-//! Reads share the records and add the counters of the node that answers (protocol
+//! The reply to a replicated operation is built from the state alone, so it is the same on all
+//! replicas. Reads use the same records, and add the counters of the answering node (protocol
 //! specification, chapter 05, sections 4.5 and 11).
 
 use biplane_wire::request::CreateUser;
@@ -30,7 +30,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Adds what a part of the whole counts.
+    /// Adds the counters of a partition or topic to this sum.
     pub(super) fn add(&mut self, part: Self) {
         self.size_bytes = self.size_bytes.saturating_add(part.size_bytes);
         self.messages = self.messages.saturating_add(part.messages);
@@ -38,17 +38,17 @@ impl Counters {
     }
 }
 
-/// Counts of the state fit 32 bits by its limits.
+/// Converts a count. The state's limits make every count fit into 32 bits.
 fn count(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }
 
-/// A name of the state: every one was a name of a body or was checked as one.
+/// Wraps a name from the state. Every such name was validated in a request or a snapshot.
 fn name(text: &str) -> Name<'_> {
     Name::new(text).expect("names of the state have 1 to 255 bytes")
 }
 
-/// A block that the state wrote itself.
+/// Parses a block of options that the state has encoded itself.
 fn options(block: &[u8]) -> Options32<'_> {
     Options32(Options::parse(block).expect("stored options form a block"))
 }
@@ -72,18 +72,18 @@ fn put_stream_record(
     .write(out);
 }
 
-/// Payload of CreateStream: no topics, no counters, options as sent.
+/// Writes the payload for CreateStream: no topics, zero counters, and the options as sent.
 pub(super) fn put_new_stream(out: &mut Vec<u8>, stream: &Stream, sent: Options<'_>) {
     put_stream_record(out, stream, 0, Counters::default(), Options32(sent));
 }
 
-/// A stream with the options as stored.
+/// Writes a stream with its stored options.
 pub(super) fn put_stream(out: &mut Vec<u8>, stream: &Stream, topics: usize, counters: Counters) {
     let block = stream.options.block_all();
     put_stream_record(out, stream, topics, counters, options(&block));
 }
 
-/// Payload of CreateTopic: topic and partitions, no counters.
+/// Writes the payload for CreateTopic: the topic and its partitions, with zero counters.
 pub(super) fn put_new_topic(out: &mut Vec<u8>, topic: &Topic) {
     put_topic(out, topic, Counters::default());
     for partition in &topic.partitions {
@@ -91,7 +91,7 @@ pub(super) fn put_new_topic(out: &mut Vec<u8>, topic: &Topic) {
     }
 }
 
-/// A topic without its partitions.
+/// Writes a topic without its partitions.
 pub(super) fn put_topic(out: &mut Vec<u8>, topic: &Topic, counters: Counters) {
     TopicRecord {
         id: topic.id,
@@ -109,7 +109,7 @@ pub(super) fn put_topic(out: &mut Vec<u8>, topic: &Topic, counters: Counters) {
     .write(out);
 }
 
-/// A partition.
+/// Writes a partition.
 pub(super) fn put_partition(out: &mut Vec<u8>, partition: &Partition, counters: Counters) {
     PartitionRecord {
         id: partition.id,
@@ -122,7 +122,7 @@ pub(super) fn put_partition(out: &mut Vec<u8>, partition: &Partition, counters: 
     .write(out);
 }
 
-/// A group without its members.
+/// Writes a group without its members.
 pub(super) fn put_group(out: &mut Vec<u8>, topic: &Topic, group: &Group) {
     ConsumerGroupRecord {
         id: u32::try_from(group.id).unwrap_or(u32::MAX),
@@ -133,7 +133,7 @@ pub(super) fn put_group(out: &mut Vec<u8>, topic: &Topic, group: &Group) {
     .write(out);
 }
 
-/// A group followed by its members with the partitions they own.
+/// Writes a group, followed by its members and the partitions that they own.
 pub(super) fn put_group_details(out: &mut Vec<u8>, topic: &Topic, group: &Group) {
     put_group(out, topic, group);
     for (key, member) in group.members() {
@@ -145,7 +145,7 @@ pub(super) fn put_group_details(out: &mut Vec<u8>, topic: &Topic, group: &Group)
     }
 }
 
-/// Payload of CreateUser: status byte, options and permissions as sent.
+/// Writes the payload for CreateUser, with the status byte, options and permissions as sent.
 pub(super) fn put_new_user(out: &mut Vec<u8>, user: &User, body: &CreateUser<'_>) {
     let user = UserRecord {
         id: user.id,
@@ -171,12 +171,12 @@ fn user_record<'a>(user: &'a User, block: &'a [u8]) -> UserRecord<'a> {
     }
 }
 
-/// A user without its permissions.
+/// Writes a user without its permissions.
 pub(super) fn put_user(out: &mut Vec<u8>, user: &User) {
     user_record(user, &user.options.block_all()).write(out);
 }
 
-/// A user with its permissions.
+/// Writes a user with its permissions.
 pub(super) fn put_user_details(out: &mut Vec<u8>, user: &User) {
     let block = user.options.block_all();
     let granted = user.permissions.as_ref().map(Codec::encode);

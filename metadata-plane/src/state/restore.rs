@@ -1,6 +1,7 @@
-//! Putting a state together from a snapshot.
+//! Assembles the state from the parts of a snapshot, and checks the state's invariants.
 //!
-//! The indexes are not part of a snapshot; they are rebuilt here as the parts come in.
+//! A snapshot does not contain the indexes by name and by client, so they are rebuilt here as the
+//! parts are inserted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use super::users::Users;
 use super::{GroupAddress, MetadataState};
 
 impl Streams {
-    /// No streams, at a revision.
+    /// Returns an empty set of streams with the given topology revision.
     pub(crate) fn restored(revision: u64) -> Self {
         Self {
             revision,
@@ -20,7 +21,7 @@ impl Streams {
         }
     }
 
-    /// Adds a stream; false where its id or name is taken.
+    /// Adds a stream. Returns false if its id or name is in use.
     pub(crate) fn insert(&mut self, stream: Stream) -> bool {
         let id = stream.id;
         if self.by_id.contains_key(&id) || self.names.contains_key(&stream.name) {
@@ -33,7 +34,7 @@ impl Streams {
 }
 
 impl Stream {
-    /// Adds a topic; false where its id or name is taken.
+    /// Adds a topic. Returns false if its id or name is in use.
     pub(crate) fn insert_topic(&mut self, topic: Topic) -> bool {
         let id = topic.id;
         if self.topics.contains_key(&id) || self.topic_names.contains_key(&topic.name) {
@@ -46,7 +47,7 @@ impl Stream {
 }
 
 impl Topic {
-    /// Adds a consumer group; false where its id or name is taken.
+    /// Adds a consumer group. Returns false if its id or name is in use.
     pub(crate) fn insert_group(&mut self, group: Group) -> bool {
         let id = group.id;
         if self.groups.contains_key(&id) || self.group_names.contains_key(&group.name) {
@@ -59,7 +60,7 @@ impl Topic {
 }
 
 impl MetadataState {
-    /// A state of these parts; memberships follow from the groups.
+    /// Builds a state from these parts, and derives the index of memberships.
     pub(crate) fn restore(streams: Streams, users: Users) -> Self {
         let mut state = Self {
             streams,
@@ -70,7 +71,7 @@ impl MetadataState {
         state
     }
 
-    /// Consumer groups of each client, as the groups have it.
+    /// Computes the consumer groups of each client from the groups' member lists.
     fn derive_memberships(&self) -> BTreeMap<ClientId, BTreeSet<GroupAddress>> {
         let mut memberships: BTreeMap<ClientId, BTreeSet<_>> = BTreeMap::new();
         for stream in self.streams.by_id.values() {
@@ -89,11 +90,11 @@ impl MetadataState {
         memberships
     }
 
-    /// Checks what must hold between the parts of the state.
+    /// Checks the invariants between the parts of the state.
     ///
     /// # Panics
     ///
-    /// Where an index contradicts what it indexes: a bug of this crate.
+    /// If an index contradicts the data that it indexes, which is a bug in this crate.
     pub fn check_invariants(&self) {
         let streams = &self.streams;
         assert_eq!(

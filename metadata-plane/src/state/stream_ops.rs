@@ -1,4 +1,6 @@
-//! Operations on streams (protocol specification, chapter 05, section 4.3).
+//! Applies the operations that create, update and delete streams. Each runs all its checks before
+//! it changes anything, because a rejected operation must leave the state as it was (protocol
+//! specification, chapter 05, section 4.3).
 
 use biplane_wire::request::{CreateStream, StreamRequest, UpdateStream};
 use biplane_wire::{ErrorCode, GroupId, Identifier};

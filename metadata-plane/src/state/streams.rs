@@ -1,4 +1,5 @@
-//! Streams, topics and partitions as the state holds them, and how they are found.
+//! The streams, topics and partitions of the replicated state, and their lookup. Requests identify
+//! a stream, topic or consumer group by id or by name, so each has both indexes.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +13,15 @@ use crate::options::{Compression, OptionsMap, TopicSettings};
 pub struct Partition {
     /// Id within the topic; ids are dense.
     pub id: u32,
-    /// Number minted by the primary that created it; never used for routing.
+    /// A number that the primary allocated when it created the partition. It is never used for
+    /// routing.
     pub consensus_group_id: u64,
     /// Timestamp of the creating prepare, microseconds.
     pub created_at: u64,
-    /// Revision of the state at its creation: tells incarnations of one key apart.
+    /// The topology revision at the partition's creation. It distinguishes partitions that reuse
+    /// the same ids.
     pub created_revision: u64,
-    /// Messages below this offset are to be deleted; 0 means none.
+    /// Messages below this offset must be deleted; 0 means none.
     pub deleted_up_to_offset: u64,
     /// How often the partition was purged.
     pub purge_generation: u64,
@@ -27,11 +30,11 @@ pub struct Partition {
 }
 
 impl Partition {
-    /// The low bits of an incarnation, which hold the revision.
+    /// The number of low bits of an incarnation that contain the revision.
     pub const REVISION_BITS: u32 = 40;
 
-    /// Tells its creations apart. A purge changes it too, so that no reader applies an old offset
-    /// to new messages.
+    /// Returns a number that distinguishes partitions that reuse the same ids. A purge changes it
+    /// too, so that no reader applies an old offset to new messages.
     pub fn incarnation(&self) -> u64 {
         (self.created_revision).wrapping_add(self.purge_generation << Self::REVISION_BITS)
     }
@@ -46,11 +49,11 @@ pub struct Topic {
     pub name: String,
     /// Timestamp of the creating prepare, microseconds.
     pub created_at: u64,
-    /// 0 server default, `u64::MAX` never, else microseconds.
+    /// The expiry of messages in microseconds. 0 means the server's default, and `u64::MAX` never.
     pub message_expiry: u64,
     /// Compression of stored messages.
     pub compression: Compression,
-    /// 0 server default, `u64::MAX` unlimited, else bytes.
+    /// The size limit in bytes. 0 means the server's default, and `u64::MAX` unlimited.
     pub max_topic_size: u64,
     /// Options as stored.
     pub options: OptionsMap,
@@ -58,7 +61,7 @@ pub struct Topic {
     pub partitions: Vec<Partition>,
     pub(crate) groups: BTreeMap<u64, Group>,
     pub(crate) group_names: BTreeMap<String, u64>,
-    /// Id of the next consumer group; never goes back.
+    /// The id of the next consumer group. It never decreases.
     pub next_group_id: u64,
 }
 
@@ -101,7 +104,7 @@ impl Topic {
             .collect()
     }
 
-    /// Everything a partition needs to know of its topic.
+    /// Returns the topic's options as its partitions use them.
     pub fn settings(&self) -> TopicSettings {
         let mut settings = TopicSettings::read(&self.options);
         settings.compression = self.compression;
@@ -156,7 +159,8 @@ impl Stream {
 pub struct Streams {
     pub(super) by_id: BTreeMap<u32, Stream>,
     pub(super) names: BTreeMap<String, u32>,
-    /// Raised by every change of the topology; stamps the partitions it creates.
+    /// The topology revision: a counter that every change of the topology raises. A new partition
+    /// records its value.
     pub(super) revision: u64,
 }
 
@@ -180,7 +184,7 @@ impl Streams {
     ///
     /// # Errors
     ///
-    /// 1009 where the stream is missing, 2010 where the topic is.
+    /// `StreamIdNotFound` or `TopicIdNotFound`.
     pub fn topic(
         &self,
         stream: &Identifier<'_>,
@@ -200,7 +204,7 @@ impl Streams {
         self.by_id.get_mut(&stream)?.topics.get_mut(&topic)
     }
 
-    /// The partition of a group key with its topic.
+    /// Returns the partition that a consensus group id refers to, with its topic.
     pub fn partition(&self, group: GroupId) -> Option<(&Topic, &Partition)> {
         let key = group.unpack()?;
         let topic = self.topic_by_id(key.stream, key.topic)?;
@@ -246,13 +250,13 @@ impl Streams {
         self.revision
     }
 
-    /// The highest number minted for a partition; 0 where there is none.
+    /// The highest `consensus_group_id` of any partition, or 0 if there is none.
     pub fn consensus_group_id_max(&self) -> u64 {
         let numbers = self.partitions().map(|it| it.consensus_group_id);
         numbers.max().unwrap_or(0)
     }
 
-    /// The highest view in which a partition was created; 0 where there is none.
+    /// The highest view in which a partition was created, or 0 if there is none.
     pub fn created_view_max(&self) -> View {
         let views = self.partitions().map(|it| View(it.created_view));
         views.max().unwrap_or(View(0))

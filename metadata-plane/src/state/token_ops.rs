@@ -1,4 +1,6 @@
-//! Operations on personal access tokens (protocol specification, chapter 05, section 5.4).
+//! Applies the operations that create and delete personal access tokens. The state stores only a
+//! token's hash, and compares expiries with the prepare's timestamp, so that all replicas decide
+//! alike (protocol specification, chapter 05, section 5.4).
 
 use biplane_wire::ErrorCode;
 use biplane_wire::request::{CreatePersonalAccessTokenPrepared, DeletePersonalAccessTokenPrepared};
@@ -7,7 +9,7 @@ use super::users::Token;
 use super::{Applied, MetadataState};
 
 impl MetadataState {
-    /// The owner need not exist: a session outlives its user.
+    /// Creates a token. The owner need not exist, because a session can outlive its user.
     pub(super) fn create_token(
         &mut self,
         body: &CreatePersonalAccessTokenPrepared<'_>,
@@ -18,7 +20,8 @@ impl MetadataState {
         }
         let expiry = match body.expiry {
             0 | u64::MAX => None,
-            // The sum wraps by rule: an instant beyond the end of time counts as past.
+            // The protocol requires a wrapping sum. An expiry that overflows then lies in the past,
+            // and is refused.
             lifetime => Some(now.wrapping_add(lifetime)),
         };
         if expiry.is_some_and(|instant| instant <= now) {
@@ -41,6 +44,8 @@ impl MetadataState {
             return Err(ErrorCode::ResourceNotFound);
         }
         let token = self.users.token(body.user_id, body.name.as_str());
+        // The primary proposes this form for an expired token. A new token may have the same name
+        // by now, so the expiry is checked again.
         if body.only_if_expired {
             let expired = token
                 .and_then(|token| token.expiry)

@@ -1,4 +1,6 @@
-//! Operations on topics and partitions (protocol specification, chapter 05, section 4.3).
+//! Applies the operations that create, update and delete topics and partitions. Each also returns
+//! the topology changes that the partition plane must make (protocol specification, chapter 05,
+//! section 4.3).
 
 use std::collections::BTreeSet;
 
@@ -15,7 +17,8 @@ use super::topology::{TopologyChange, deletions, specify};
 use super::{Applied, MetadataState, replies};
 use crate::options::{HeaderSettings, OptionsMap, check_readable};
 
-/// The ids that assignments come to above `base`, each checked.
+/// Returns the ids of new partitions, which the assignments give relative to `base`. Refuses an id
+/// that is too large or occurs twice.
 fn partition_ids(assignments: &[Assignment], base: u32) -> Result<Vec<u32>, ErrorCode> {
     let (mut seen, mut ids) = (BTreeSet::new(), Vec::new());
     for assignment in assignments {
@@ -54,7 +57,7 @@ fn add_partitions(
     topic.partitions.sort_by_key(|partition| partition.id);
 }
 
-/// Deals the partitions out again in every consumer group.
+/// Reassigns all partitions in every consumer group of the topic.
 fn reassign(topic: &mut Topic) {
     let all = topic.partition_ids();
     for group in topic.groups.values_mut() {
@@ -62,6 +65,7 @@ fn reassign(topic: &mut Topic) {
     }
 }
 
+/// Returns a `PartitionCreated` change for each of these partitions.
 fn created(stream: u32, topic: &Topic, ids: &[u32]) -> Vec<TopologyChange> {
     ids.iter()
         .filter_map(|id| topic.partition(*id))
@@ -70,7 +74,7 @@ fn created(stream: u32, topic: &Topic, ids: &[u32]) -> Vec<TopologyChange> {
         .collect()
 }
 
-/// Options and partition count of a topic, for the partitions it keeps.
+/// Returns the change that gives the topic's partitions their new options and partition count.
 fn updated(stream: u32, topic: &Topic) -> TopologyChange {
     let partitions_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
     let settings = topic.settings();
@@ -101,6 +105,7 @@ impl MetadataState {
         check_readable(&request.options)?;
         check_readable(&body.derived)?;
         let (options, header) = OptionsMap::for_new_topic(&request.options, &body.derived);
+        // All checks have passed, so the state may change from here on.
         let created_revision = self.streams.raise_revision();
         let stream = self.streams.stream_mut(&request.stream)?;
         let mut topic = Topic {
@@ -146,6 +151,7 @@ impl MetadataState {
             .topics
             .get_mut(&id)
             .ok_or(ErrorCode::TopicIdNotFound)?;
+        // Partitions need a change only if an option that they use differs, and not for a rename.
         let obeyed = |topic: &Topic| (topic.settings(), topic.options.has_prompt_retention());
         let before = obeyed(topic);
         let old = std::mem::replace(&mut topic.name, body.name.as_str().to_owned());

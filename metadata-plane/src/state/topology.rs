@@ -1,4 +1,5 @@
-//! What a metadata change means to the owners of partitions, as values.
+//! The topology: which partitions exist, and with which settings. The types here tell the partition
+//! plane how a committed metadata op changes it.
 //!
 //! There is no replicated message that creates a partition group: every replica derives its
 //! groups from the metadata it has applied (protocol specification, chapter 05, section 10).
@@ -9,10 +10,10 @@ use super::MetadataState;
 use super::streams::{Partition, Topic};
 use crate::options::TopicSettings;
 
-/// Everything a node needs to materialise one partition.
+/// Everything that a node needs to open one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionSpec {
-    /// Key of the partition group.
+    /// The id of the partition's consensus group.
     pub group: GroupId,
     /// Stream id.
     pub stream: u32,
@@ -20,19 +21,20 @@ pub struct PartitionSpec {
     pub topic: u32,
     /// Partition id.
     pub partition: u32,
-    /// Incarnation of the key: a folder or group with another one belongs to a predecessor.
+    /// The partition's incarnation. A folder or group with another value belongs to an earlier
+    /// partition with the same ids.
     pub created_revision: u64,
     /// First view of the group.
     pub created_view: View,
     /// Timestamp of creation, microseconds.
     pub created_at: u64,
-    /// Messages below this offset are to be deleted; 0 means none.
+    /// Messages below this offset must be deleted; 0 means none.
     pub deleted_up_to_offset: u64,
     /// Purges committed so far.
     pub purge_generation: u64,
     /// Options of the topic, with defaults for those not stored.
     pub settings: TopicSettings,
-    /// Partitions of the topic at this moment; the size limit of the topic is divided by it.
+    /// The topic's current partition count. The topic's size limit is divided by it.
     pub partitions_count: u32,
 }
 
@@ -41,19 +43,19 @@ pub struct PartitionSpec {
 pub enum TopologyChange {
     /// A partition exists from now on.
     PartitionCreated(PartitionSpec),
-    /// A partition exists, perhaps since before this node came up: its group may have a past,
-    /// here too. The plane says so in place of [`TopologyChange::PartitionCreated`].
+    /// A partition exists, and may be older than this node's boot. It may already have messages, on
+    /// this node too. The plane emits this in place of [`TopologyChange::PartitionCreated`] then.
     PartitionLearnt(PartitionSpec),
     /// A partition is gone, with its data and its consumer offsets.
     PartitionDeleted {
-        /// Key of the partition group.
+        /// The id of the partition's consensus group.
         group: GroupId,
         /// Incarnation that is gone.
         created_revision: u64,
     },
     /// All messages and consumer offsets of a partition are to be dropped.
     PartitionPurged {
-        /// Key of the partition group.
+        /// The id of the partition's consensus group.
         group: GroupId,
         /// Incarnation.
         created_revision: u64,
@@ -62,14 +64,15 @@ pub enum TopologyChange {
     },
     /// Messages below an offset are to be deleted.
     PartitionTruncated {
-        /// Key of the partition group.
+        /// The id of the partition's consensus group.
         group: GroupId,
         /// Incarnation.
         created_revision: u64,
-        /// Watermark, never below an earlier one of the same purge generation.
+        /// The first offset to keep. It never decreases within a purge generation.
         up_to_offset: u64,
     },
-    /// Options or the partition count of a topic have changed for partitions that stay.
+    /// The options or the partition count of a topic have changed. This affects its remaining
+    /// partitions.
     TopicUpdated {
         /// Stream id.
         stream: u32,
@@ -89,13 +92,14 @@ pub enum TopologyChange {
         /// Group id.
         group: u64,
     },
-    /// The whole state was replaced by that of another replica: compare with the full listing.
+    /// The whole topology may have changed, for example by a state transfer. The host must compare
+    /// its partitions with [`MetadataState::topology`].
     Replaced,
 }
 
 impl TopologyChange {
-    /// The same change, of an operation that is or is not known to be younger than this node's
-    /// boot.
+    /// Turns `PartitionCreated` into `PartitionLearnt`, unless the op is known to be newer than
+    /// this node's boot.
     #[must_use]
     pub(crate) fn dated(self, is_new: bool) -> Self {
         match self {
@@ -105,7 +109,7 @@ impl TopologyChange {
     }
 }
 
-/// The specification of one partition. None only for ids beyond the limits of a group key.
+/// Returns the specification of one partition, or `None` if its ids do not fit into a group id.
 pub(super) fn specify(stream: u32, topic: &Topic, partition: &Partition) -> Option<PartitionSpec> {
     Some(PartitionSpec {
         group: GroupId::partition(stream, topic.id, partition.id)?,
@@ -122,7 +126,7 @@ pub(super) fn specify(stream: u32, topic: &Topic, partition: &Partition) -> Opti
     })
 }
 
-/// The deletion of these partitions of a topic.
+/// Returns a `PartitionDeleted` change for each of these partitions.
 pub(super) fn deletions(
     stream: u32,
     topic: u32,

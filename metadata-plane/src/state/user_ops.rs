@@ -1,4 +1,6 @@
-//! Operations on users (protocol specification, chapter 05, section 5.3).
+//! Applies the operations that create, update and delete users, and that change their passwords and
+//! permissions. Preflight has already replaced each password by its hash (protocol specification,
+//! chapter 05, section 5.3).
 
 use biplane_wire::ErrorCode;
 use biplane_wire::request::{
@@ -47,6 +49,7 @@ impl MetadataState {
         let mut payload = Vec::new();
         replies::put_new_user(&mut payload, &user, body);
         self.users.insert(user);
+        // The id may be reused, and the new user must not inherit tokens stored under it.
         self.users.reset_tokens(id);
         Ok(Applied::with_payload(payload))
     }

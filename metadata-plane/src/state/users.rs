@@ -1,4 +1,5 @@
-//! Users and their personal access tokens as the state holds them, and how they are found.
+//! The users and personal access tokens of the replicated state. Indexes find a user by name and a
+//! token by hash for logins, and list tokens by expiry for their deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,7 @@ impl UserStatus {
         }
     }
 
-    /// From the number in requests; None for numbers that mean nothing.
+    /// Parses the number in a request. Returns `None` for an unknown one.
     pub const fn from_u8(byte: u8) -> Option<Self> {
         match byte {
             1 => Some(Self::Active),
@@ -51,7 +52,7 @@ pub struct User {
     pub status: UserStatus,
     /// Timestamp of the creating prepare, microseconds; 1 for root.
     pub created_at: u64,
-    /// What the user was granted; None satisfies no rule.
+    /// The user's permissions. `None` allows nothing.
     pub permissions: Option<Permissions>,
     /// Options as stored.
     pub options: OptionsMap,
@@ -62,7 +63,8 @@ pub struct User {
 pub struct Token {
     /// Hash of the token, 64 hexadecimal digits.
     pub hash: String,
-    /// Instant from which the token is no longer valid, microseconds; None never.
+    /// The time from which the token is invalid, in microseconds since the epoch. `None` means
+    /// never.
     pub expiry: Option<u64>,
 }
 
@@ -73,8 +75,8 @@ pub struct Users {
     pub(super) names: BTreeMap<String, u32>,
     /// Tokens by owner and name. Owners need not exist: a session outlives its user.
     tokens: BTreeMap<u32, BTreeMap<String, Token>>,
-    /// Hash, owner and name of every token. Two tokens with one hash do not happen, but if they
-    /// did, the index must not depend on the order in which they came.
+    /// The hash, owner and name of every token. Two tokens should never have the same hash, but if
+    /// they do, the index must not depend on their order of insertion.
     token_hashes: BTreeSet<(String, u32, String)>,
     /// Tokens that expire, in the order in which they do.
     token_expiries: BTreeSet<(u64, u32, String)>,
@@ -110,7 +112,7 @@ impl Users {
         self.by_id.get(self.names.get(username)?)
     }
 
-    /// The permissions of a user; None where the user is gone or has none.
+    /// Returns the permissions of a user, or `None` if the user is missing or has none.
     pub fn permissions(&self, user_id: u32) -> Option<&Permissions> {
         self.by_id.get(&user_id)?.permissions.as_ref()
     }
@@ -150,7 +152,7 @@ impl Users {
             .collect()
     }
 
-    /// All tokens: owner, then name.
+    /// All tokens, by owner and then by name.
     pub(crate) fn tokens(&self) -> &BTreeMap<u32, BTreeMap<String, Token>> {
         &self.tokens
     }
@@ -175,8 +177,8 @@ impl Users {
         self.by_id.insert(user.id, user);
     }
 
-    /// True where the user has tokens or had some: an owner without any is told apart from one
-    /// that never had a list.
+    /// Whether the user has a list of tokens, even an empty one. Apply distinguishes an empty list
+    /// from a missing one.
     pub(crate) fn has_token_list(&self, user_id: u32) -> bool {
         self.tokens.contains_key(&user_id)
     }
@@ -199,7 +201,7 @@ impl Users {
             .insert(name.to_owned(), token);
     }
 
-    /// Removes a token; false where there is none of that name.
+    /// Removes a token. Returns false if the user has none of that name.
     pub(super) fn remove_token(&mut self, user_id: u32, name: &str) -> bool {
         let Some(tokens) = self.tokens.get_mut(&user_id) else {
             return false;
@@ -217,7 +219,7 @@ impl Users {
         self.tokens.insert(user_id, BTreeMap::new());
     }
 
-    /// Takes a user's tokens away, list and all.
+    /// Removes all tokens of a user, and the list itself.
     pub(super) fn drop_tokens(&mut self, user_id: u32) {
         for (name, token) in self.tokens.remove(&user_id).unwrap_or_default() {
             self.drop_indexes(user_id, &name, &token);

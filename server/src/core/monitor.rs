@@ -1,5 +1,6 @@
-//! What operators see of the core: readiness, reports, and log lines about losses and catching up.
-//! Nothing here changes a plane.
+//! Shows the state of the node's core to operators: readiness, status reports, warnings, and log
+//! lines about data loss and catching up. The monitor only reads the planes, and never changes
+//! them.
 
 mod catch_up;
 pub(crate) mod core_report;
@@ -31,7 +32,7 @@ use crate::config::Identity;
 use crate::core::audit::{Actor, Audit, Deed, Verdict};
 use crate::core::disk::DiskReport;
 
-/// What the core remembers for its operator.
+/// The counters and earlier observations from which reports and log lines are made.
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
     started_micros: u64,
@@ -39,15 +40,17 @@ pub(super) struct Monitor {
     losses: losses::Losses,
     warnings: warnings::Warnings,
     catch_ups: catch_up::CatchUps,
-    /// Tick from which on they are checked again.
+    /// The tick at which the progress of lagging groups is checked next.
     catch_ups_due: u64,
+    /// The number of partitions that were fenced (their files could not be used) since the start.
     fenced: u64,
     views: views::Views,
     pub(super) traffic: traffic::Traffic,
     pub(super) audit: Audit,
     stalls: stalls::Stalls,
-    /// Offsets that block retention, and the tick of their next check.
+    /// Warnings about consumer offsets that block retention.
     holds: warnings::Warnings,
+    /// The tick at which those offsets are checked next.
     holds_due: u64,
 }
 
@@ -68,11 +71,12 @@ impl Monitor {
         self.audit.on_tick(tick);
     }
 
+    /// Replaces the current warnings by those that the latest check has found.
     pub(super) fn note_warnings(&mut self, found: Vec<Notice>, tick: u64) {
         self.warnings.note(found, tick);
     }
 
-    /// As of the last check.
+    /// Whether the node was ready at the last check.
     pub(super) fn is_ready(&self) -> bool {
         self.health.readiness.is_ready()
     }
@@ -87,7 +91,7 @@ impl Monitor {
         self.health.is_due(metadata, tick)
     }
 
-    /// Checks readiness, and returns it if it has changed.
+    /// Runs the periodic checks. Returns the node's health if it has changed.
     pub(super) fn check(
         &mut self,
         planes: Planes<'_>,
@@ -107,12 +111,14 @@ impl Monitor {
         self.health.check(planes, node, tick)
     }
 
+    /// Counts a view change if `view` is a new view of the partition.
     pub(super) fn note_view(&mut self, metadata: &MetadataPlane, group: GroupId, view: View) {
         if let Some((_, partition)) = metadata.state().streams().partition(group) {
             self.views.note(group, view, View(partition.created_view));
         }
     }
 
+    /// Drops the counters of deleted partitions and topics, since their ids may be reused.
     pub(super) fn note_topology(&mut self, metadata: &MetadataPlane, change: &TopologyChange) {
         match change {
             TopologyChange::PartitionDeleted { group, .. } => {
@@ -141,16 +147,18 @@ impl Monitor {
         self.losses.note(loss, &name, tick);
     }
 
+    /// Logs and counts a possible loss: the cluster continues from an old copy of its data.
     pub(super) fn note_old_copies(&mut self) {
         self.losses.note_old_copies();
     }
 
-    /// Writes the lines that were held back.
+    /// Writes the summaries of the lines that rate limits have suppressed.
     pub(super) fn flush_log(&mut self) {
         self.losses.end_period();
         self.audit.flush();
     }
 
+    /// Builds the report. `Core::report` fills in the fields that have defaults here.
     pub(super) fn report(
         &self,
         planes: Planes<'_>,
@@ -208,7 +216,7 @@ impl Monitor {
         );
         self.audit.check_invariants(now);
         self.stalls.check_invariants(now);
-        // Until then the metadata plane announces no deletion.
+        // The metadata plane emits no deletions until its topology is settled.
         if metadata.is_topology_settled() {
             let streams = metadata.state().streams();
             let exists =
@@ -223,7 +231,7 @@ impl Monitor {
 }
 
 impl super::Core {
-    /// What `biplane status`, the metrics and the cluster page show of the core.
+    /// Builds the report that `biplane status`, the metrics and the cluster page show.
     pub(crate) fn report(&self, planes: Planes<'_>) -> CoreReport {
         let (identity, clients) = (&self.policy.identity, self.clients.counts(&self.sessions));
         CoreReport {
@@ -238,7 +246,8 @@ impl super::Core {
         }
     }
 
-    /// Logs and counts what the HTTP listener has done or refused itself.
+    /// Logs and counts an audit event for a request that the HTTP listener has executed or refused
+    /// itself.
     pub(crate) fn audit(&mut self, actor: &Actor, deed: &Deed, verdict: Verdict) {
         self.monitor.audit.note(actor, deed, verdict, self.tick);
     }

@@ -1,9 +1,9 @@
-//! Logs how far this node is with catching up, and why it is not when nothing moves.
+//! Logs the progress of groups that are catching up on this node, and warns when one is stuck.
 //!
-//! A replica that was away repairs its journals and pulls state, group by group. Every few
-//! seconds the log says what is under way: phase, artifact, bytes or operations done and to do,
-//! rate, estimate. A group that is behind and has not moved for a minute is named at warn level,
-//! with what went wrong last, once a minute.
+//! A replica that was down catches up by journal repair or state transfer, group by group. Every
+//! few seconds the log shows the phase, the artifact, the bytes or operations done and in total,
+//! the rate, and an estimate. A group that is behind and has made no progress for a minute gets a
+//! warning with its last error, once a minute.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,16 +18,17 @@ use tracing::{info, warn};
 use super::planes::Planes;
 use crate::core::traces::Transfers;
 
-/// Ticks between two checks.
+/// The interval between two checks.
 pub(super) const CHECK_TICKS: u64 = 100;
-/// Checks between two lines about one group.
+/// The number of checks between two progress lines for one group.
 const LINE_CHECKS: u64 = 5;
-/// Ticks without a move after which a group is stuck, and between two warnings.
+/// The time without progress after which a group counts as stuck. It is also the interval between
+/// two warnings.
 const STUCK_TICKS: u64 = 6_000;
-/// Groups named one by one; the rest is counted.
+/// The most groups that get their own line in one check. The rest are only counted.
 const NAMED_MAX: usize = 8;
 
-/// What a group that is behind is doing about it.
+/// How far a group is behind, and the repair or transfer by which it catches up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CatchUp {
     /// The group.
@@ -40,12 +41,12 @@ pub(crate) struct CatchUp {
     pub(crate) repair: Option<repair::Progress>,
     /// Its state transfer, if one runs.
     pub(crate) transfer: Option<transfer::Progress>,
-    /// How the last attempt ended, where it did not succeed.
+    /// Why the group cannot progress, or why its last attempt failed.
     pub(crate) trouble: Option<String>,
 }
 
 impl CatchUp {
-    /// What changes when it gets on.
+    /// Returns counters of which at least one changes whenever the group makes progress.
     fn point(&self) -> (u64, u64, u64) {
         let stored = self.repair.map_or(0, |repair| repair.stored);
         let received = self
@@ -54,7 +55,7 @@ impl CatchUp {
         (self.applied, stored, received)
     }
 
-    /// What is under way, in numbers.
+    /// Returns the figures of the running transfer or repair, if there is one.
     pub(crate) fn work(&self) -> Option<Work> {
         let mut work = match (self.transfer, self.repair) {
             (Some(it), _) => Work {
@@ -88,24 +89,24 @@ impl CatchUp {
     }
 }
 
-/// A repair or a transfer in numbers, for the log and for reports.
+/// The progress of a repair or a state transfer, for the log and for reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Work {
     /// `repair` or `transfer`.
     pub(crate) kind: &'static str,
     /// The replica that serves it.
     pub(crate) peer: u8,
-    /// What of it is being done.
+    /// A description of the current step.
     pub(crate) phase: String,
     /// `operations` or `bytes`.
     pub(crate) unit: &'static str,
-    /// How many of them are here.
+    /// The number of units that have arrived.
     pub(crate) done: u64,
-    /// How many there are.
+    /// The total number of units.
     pub(crate) total: u64,
-    /// How many came in a second.
+    /// The rate in units per second.
     pub(crate) per_second: u64,
-    /// Seconds it will take at that rate, if there is one.
+    /// The seconds that remain at that rate, or `None` if the rate is 0.
     pub(crate) seconds_left: Option<u64>,
 }
 
@@ -142,18 +143,23 @@ impl fmt::Display for CatchUp {
     }
 }
 
+/// What earlier checks have seen of one lagging group.
 #[derive(Debug)]
 struct Seen {
+    /// The tick at which the group was first seen lagging.
     since: u64,
+    /// The tick at which the group last made progress.
     moved: u64,
     point: (u64, u64, u64),
+    /// The tick of the last warning since that progress.
     warned: Option<u64>,
     checks: u64,
-    /// A line said that it catches up; another one will say that it has.
+    /// Whether a progress line was logged. If so, a line is also logged when the group has caught
+    /// up.
     announced: bool,
 }
 
-/// What to log of a group now.
+/// The line to log for a group in this check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Line {
     Nothing,
@@ -161,11 +167,12 @@ enum Line {
     Stuck { seconds: u64 },
 }
 
-/// What was seen of the groups that are behind.
+/// Tracks the lagging groups, and the traces of their repairs and transfers.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUps(BTreeMap<GroupId, Seen>, Transfers);
 
 impl CatchUps {
+    /// Records a check of one lagging group, and returns the line to log.
     fn check(&mut self, found: &CatchUp, now: u64) -> Line {
         let point = found.point();
         let seen = self.0.entry(found.group).or_insert(Seen {
@@ -195,8 +202,8 @@ impl CatchUps {
         Line::Nothing
     }
 
-    /// Forgets the groups that are not behind any more; those of which a line was said, with the
-    /// ticks it took.
+    /// Forgets the groups that have caught up. Returns those that had a progress line, each with
+    /// the ticks that it took. `lagging` must be sorted by group.
     fn ended(&mut self, lagging: &[CatchUp], now: u64) -> Vec<(GroupId, u64)> {
         let mut ended = Vec::new();
         self.0.retain(|group, seen| {
@@ -212,7 +219,8 @@ impl CatchUps {
     }
 }
 
-/// What keeps a group from going on: a log without disk space comes before how a repair ended.
+/// Describes what blocks a group. A full disk takes precedence over the last error of a repair or
+/// transfer.
 fn trouble(no_room: Option<&DiskError>, last: Option<&str>) -> Option<String> {
     match no_room {
         Some(error) => Some(format!(
@@ -223,7 +231,7 @@ fn trouble(no_room: Option<&DiskError>, last: Option<&str>) -> Option<String> {
 }
 
 impl Planes<'_> {
-    /// What the metadata group is doing about being behind.
+    /// Returns the catch-up status of the metadata group.
     pub(super) fn metadata_catch_up(&self) -> CatchUp {
         CatchUp {
             group: GroupId::METADATA,
@@ -235,7 +243,7 @@ impl Planes<'_> {
         }
     }
 
-    /// The same of a partition.
+    /// Returns the catch-up status of a partition.
     pub(super) fn partition_catch_up(&self, group: GroupId) -> CatchUp {
         let plane = self.partitions.of(group);
         let status = plane.status(group);
@@ -261,6 +269,7 @@ impl Planes<'_> {
 }
 
 impl CatchUps {
+    /// Checks all lagging groups, and logs the lines that are due.
     pub(super) fn log(&mut self, planes: Planes<'_>, tick: u64) {
         if planes.metadata.replica().config().replica_count == 1 {
             return;

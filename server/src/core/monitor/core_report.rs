@@ -1,7 +1,7 @@
 //! A snapshot of the core for the metrics, `biplane status` and the cluster page.
 //!
-//! It is taken between two steps, so its numbers belong together. Its size is bounded: it has
-//! totals of all partitions, and names only those that need attention.
+//! The report is built between two steps of the core, so its numbers are consistent. Its size is
+//! bounded: it has totals for all partitions, and lists only those that need attention.
 
 use std::cmp::Reverse;
 
@@ -21,28 +21,28 @@ use crate::core::freeze::FreezeReport;
 use crate::core::level::LevelReport;
 use crate::core::used_keys::KeyReport;
 
-/// Partition groups that are named in a report.
+/// The most partition groups that a report lists.
 pub(crate) const GROUPS_NAMED_MAX: usize = 200;
 
-/// A node at one moment.
+/// The status of a node at one moment.
 #[derive(Debug, Serialize)]
 pub(crate) struct CoreReport {
     /// Replica id.
     pub(crate) node: u8,
-    /// Roster name.
+    /// The node's name in the cluster's configuration.
     pub(crate) name: String,
     /// Name of the cluster.
     pub(crate) cluster: String,
-    /// It has all its data and a quorum.
+    /// Whether the node has all its data and a quorum.
     pub(crate) ready: bool,
-    /// Load balancers may use it.
+    /// Whether load balancers may use the node.
     pub(crate) serving: bool,
-    /// Why it is not ready.
+    /// Why the node is not ready.
     pub(crate) reasons: Readiness,
-    /// What is wrong apart from that.
+    /// Problems that an operator should fix, apart from readiness.
     pub(crate) warnings: Vec<super::Notice>,
     pub(crate) view_changes: super::views::ViewChanges,
-    /// An operator has told it to lead nothing.
+    /// Whether an operator has told the node to lead no group.
     pub(crate) drained: bool,
     pub(crate) freeze: FreezeReport,
     pub(crate) feature_level: LevelReport,
@@ -51,8 +51,9 @@ pub(crate) struct CoreReport {
     pub(crate) disk: DiskReport,
     /// Losses, or possible losses, that the `replicated` policy permits.
     pub(crate) possible_losses: u64,
+    /// The number of polls that began beyond the end of a partition that this node leads.
     pub(crate) polls_beyond_end: u64,
-    /// Microseconds since its start.
+    /// The node's uptime in microseconds.
     pub(crate) run_time: u64,
     /// Microseconds since the epoch, when the report was made.
     pub(crate) time: u64,
@@ -60,17 +61,18 @@ pub(crate) struct CoreReport {
     pub(crate) metadata: GroupReport,
     /// All partition groups.
     pub(crate) partitions: GroupTotals,
-    /// Those that need attention, the worst first; at most [`GROUPS_NAMED_MAX`].
+    /// The partition groups that need attention, the worst first; at most [`GROUPS_NAMED_MAX`].
     pub(crate) groups: Vec<GroupReport>,
-    /// See [`seconds_left`].
+    /// The estimated time until the node has caught up. See [`seconds_left`].
     pub(crate) catch_up_seconds_left: Option<u64>,
-    /// Partitions whose files could not be used.
+    /// The number of partitions whose files could not be used.
     pub(crate) fenced: u64,
     pub(crate) damage: DamageReport,
     pub(crate) totals: Totals,
     #[serde(skip)]
     pub(crate) clients: ClientCounts,
-    /// Prepares whose identity or body seal did not hold, in the groups that exist now.
+    /// The number of prepares with an invalid identity or body checksum, in the groups that exist
+    /// now.
     #[serde(skip)]
     pub(crate) corrupt_prepares: u64,
 }
@@ -80,7 +82,7 @@ pub(crate) struct CoreReport {
 pub(crate) struct GroupReport {
     /// `metadata`, or `stream/topic/partition` by number.
     pub(crate) group: String,
-    /// The same by name, where the names are known.
+    /// `stream/topic/partition` by name, if the names are known.
     pub(crate) name: String,
     /// `normal`, `view_change` or `recovering`.
     pub(crate) status: &'static str,
@@ -88,7 +90,7 @@ pub(crate) struct GroupReport {
     pub(crate) view: u32,
     /// Replica that leads the view.
     pub(crate) primary: u8,
-    /// This node does.
+    /// Whether this node is the primary, in status Normal.
     pub(crate) leads: bool,
     /// Highest op of the log here.
     pub(crate) head: u64,
@@ -98,32 +100,33 @@ pub(crate) struct GroupReport {
     pub(crate) lag: u64,
     /// `idle`, `awaiting_target`, `fetching` or `installing`.
     pub(crate) transfer: &'static str,
-    /// The repair or the transfer that runs here, in numbers.
+    /// The progress of the repair or state transfer that runs here.
     pub(crate) work: Option<Work>,
-    /// How the last attempt to catch up ended, where it did not succeed.
+    /// Why the group cannot progress, or why its last attempt to catch up failed.
     pub(crate) trouble: Option<String>,
 }
 
-/// Partition groups by what they are.
+/// Counts of this node's partition groups, by status.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct GroupTotals {
-    /// All on this node.
+    /// All groups on this node.
     pub(crate) groups: u64,
-    /// Led by this node.
+    /// The groups that this node leads.
     pub(crate) led: u64,
-    /// Led by another node than the metadata group.
+    /// The groups whose primary is not the metadata primary, apart from those in `spread`.
     pub(crate) led_elsewhere: u64,
-    /// Not among those: partitions of spread topics that their preferred node leads instead.
+    /// The groups of topics with `primaries` set to `spread` that their preferred node leads,
+    /// instead of the metadata primary.
     pub(crate) spread: u64,
-    /// In status normal.
+    /// The groups in status Normal.
     pub(crate) normal: u64,
-    /// Choosing the log of a view.
+    /// The groups in a view change.
     pub(crate) view_change: u64,
-    /// Recovering.
+    /// The groups in status Recovering.
     pub(crate) recovering: u64,
-    /// With a state transfer.
+    /// The groups with a running state transfer.
     pub(crate) transferring: u64,
-    /// With committed ops that are not applied here.
+    /// The groups with committed ops that are not applied here.
     pub(crate) lagging: u64,
     /// Sum of those ops.
     pub(crate) lag: u64,
@@ -133,7 +136,7 @@ pub(crate) struct GroupTotals {
     pub(crate) view_max: u32,
 }
 
-/// What the cluster holds, as this node knows it.
+/// The totals of the cluster's contents, as this node knows them.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Totals {
     pub(crate) streams: u32,
@@ -177,19 +180,19 @@ impl Totals {
     }
 }
 
-/// Client connections, and requests whose checksum did not hold.
+/// Counts of client connections, of invalid checksums, and of refusals.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct ClientCounts {
     pub(crate) connections: u64,
     pub(crate) bad_requests: u64,
     pub(crate) bad_messages: u64,
     pub(crate) bad_batches: u64,
-    /// Refused logins and rights, in the order of [`REASONS`].
+    /// The counts of refused logins and permissions, in the order of [`REASONS`].
     pub(crate) refusals: [u64; REASONS.len()],
 }
 
 impl ClientCounts {
-    /// Counts the status of a partition's reply.
+    /// Counts a partition's reply if its status reports an invalid checksum.
     pub(crate) fn note_status(&mut self, status: u32) {
         self.bad_messages += u64::from(status == ErrorCode::InvalidMessageChecksum.as_u32());
         self.bad_batches += u64::from(status == ErrorCode::InvalidBatchChecksum.as_u32());
@@ -209,8 +212,8 @@ fn lag(commit_min: Op, commit_max: Op) -> u64 {
     commit_max.0.saturating_sub(commit_min.0)
 }
 
-/// How long the node needs to catch up, if the `lagging` groups that wait for their turn are like
-/// those that are at work.
+/// Estimates how long the node needs to catch up. Assumes that the `lagging` groups that still wait
+/// take as long as those that are catching up now, and run equally many at a time.
 pub(super) fn seconds_left(groups: &[GroupReport], lagging: u64) -> Option<u64> {
     let works = groups.iter().filter_map(|group| group.work.as_ref());
     let moving = works.filter(|work| work.per_second > 0);
@@ -272,7 +275,8 @@ impl Planes<'_> {
         )
     }
 
-    /// The totals, the groups that need attention, and the corrupt prepares of both planes.
+    /// Returns the totals, the groups that need attention, and the number of corrupt prepares in
+    /// both planes.
     pub(super) fn partition_reports(self) -> (GroupTotals, Vec<GroupReport>, u64) {
         let mut totals = GroupTotals::default();
         let mut corrupt = self.metadata.replica().ignored().get(Ignored::Corrupt);

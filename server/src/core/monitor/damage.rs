@@ -1,16 +1,17 @@
-//! The damage of a node's partitions and the work of the scrub, for reports and metrics.
+//! Summarises the damaged files of this node's partitions and the progress of the scrub, for the
+//! status report and the metrics. The report lists a bounded number of damaged ranges.
 
 use serde::Serialize;
 
 use super::planes::{Planes, group_number};
 
-/// Damaged ranges and files that are named in a report.
+/// The most damaged ranges and files that a report lists.
 const NAMED_MAX: usize = 200;
 
-/// What is damaged now, and what was done since the start.
+/// The current damage, and the totals of the scrub and of segment repair since the start.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct DamageReport {
-    /// Damaged ranges and files that are not repaired yet.
+    /// The number of damaged ranges and files that are not repaired yet.
     pub(crate) count: u64,
     /// The first [`NAMED_MAX`] of them.
     pub(crate) ranges: Vec<DamagedRange>,
@@ -25,11 +26,11 @@ pub(crate) struct DamageReport {
 pub(crate) struct DamagedRange {
     /// `stream/topic/partition` by number.
     group: String,
-    /// The same by name.
+    /// `stream/topic/partition` by name.
     name: String,
-    /// Path below the partition's directory.
+    /// The file's path, relative to the partition's directory.
     file: String,
-    /// Absent for a file without messages.
+    /// The first damaged offset, or `None` for a file without messages.
     first_offset: Option<u64>,
     last_offset: Option<u64>,
 }

@@ -1,5 +1,5 @@
-//! The partition groups by name, with who leads them: a page of the list at a time, since there may
-//! be thousands.
+//! Lists the partition groups for operators, with their names, primaries and status. The list is
+//! filtered and paginated, because a node may have thousands of groups.
 
 use std::fmt::Write as _;
 
@@ -11,34 +11,34 @@ use serde::Serialize;
 use super::core_report::{GroupReport, group_report};
 use super::planes::Planes;
 
-/// Groups on one page at most.
+/// The most groups on one page.
 pub(crate) const GROUPS_PAGE_MAX: usize = 200;
 
-/// Which groups are wanted.
+/// The filter and the page of a request for groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct GroupQuery {
-    /// Part of `stream/topic/partition` by name.
+    /// A substring that `stream/topic/partition`, by name, must contain.
     pub(crate) name: String,
-    /// Only those led by this replica.
+    /// Selects only the groups that this replica leads.
     pub(crate) primary: Option<u8>,
-    /// Only those that are not in order here.
+    /// Selects only the groups that are not open or not healthy on this node.
     pub(crate) troubled: bool,
-    /// Matching groups to skip.
+    /// The number of matching groups to skip.
     pub(crate) from: usize,
-    /// Groups on the page.
+    /// The number of groups to return.
     pub(crate) count: usize,
 }
 
 /// A page of groups as this node knows them, ordered by stream, topic and partition.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct GroupPage {
-    /// Partitions there are.
+    /// The number of all partitions.
     pub(crate) total: usize,
-    /// Those that match.
+    /// The number of partitions that match the filter.
     pub(crate) matched: usize,
-    /// Matching groups before this page.
+    /// The number of matching groups before this page.
     pub(crate) from: usize,
-    /// The page.
+    /// The groups on this page.
     pub(crate) groups: Vec<NamedGroup>,
 }
 
@@ -48,24 +48,25 @@ pub(crate) struct NamedGroup {
     stream: String,
     topic: String,
     partition: u32,
-    /// `None` while this node has not opened it.
+    /// The group's status, or `None` while this node has not opened it.
     #[serde(flatten)]
     report: Option<GroupReport>,
 }
 
-/// The group needs no attention.
+/// Whether the group is in status Normal, runs no transfer, and has applied all committed ops.
 fn is_in_order(status: &StatusView) -> bool {
     status.status == Status::Normal
         && status.transfer_stage == TransferStage::Idle
         && status.commit_min == status.commit_max
 }
 
-/// The names of a topic's partitions, for looking something up in them.
+/// Matches a substring against the names of a topic's partitions, without an allocation for each.
 struct Names {
-    /// `stream/topic/` in small letters, then the number that was asked for last.
+    /// `stream/topic/` in lowercase, followed by the partition number that was tested last.
     text: String,
+    /// The length of `stream/topic/`.
     prefix: usize,
-    /// What stands before the number contains what is looked for.
+    /// Whether `stream/topic/` alone contains the substring, so that all partitions match.
     all: bool,
 }
 
@@ -89,7 +90,7 @@ impl Names {
 }
 
 impl GroupQuery {
-    /// Whether a group is wanted for what it is; `None` is one that is not open here.
+    /// Whether a group passes the filters on its status. `None` is a group that is not open here.
     fn takes(&self, status: Option<&StatusView>) -> bool {
         let led = self.primary.is_none_or(|wanted| {
             status
@@ -106,7 +107,8 @@ impl GroupQuery {
 }
 
 impl Planes<'_> {
-    /// One page. It reads as little as it can of the other groups: the loop waits meanwhile.
+    /// Builds one page. It reads as little as possible of the groups on other pages, because it
+    /// blocks the node's event loop.
     pub(crate) fn group_page(&self, query: &GroupQuery) -> GroupPage {
         let wanted = query.name.to_lowercase();
         let mut page = GroupPage {

@@ -1,4 +1,5 @@
-//! Keeps the node's readiness current, and logs its changes.
+//! Recomputes the node's readiness every few ticks, logs its changes, and warns when the node stays
+//! unready. The health routes then serve the last result, and need not visit the groups.
 
 use std::sync::Arc;
 
@@ -10,20 +11,21 @@ use tracing::{info, warn};
 use super::planes::{Planes, status_name};
 use super::readiness::{Conditions, Readiness};
 
-/// Ticks between two checks of a ready node, and of one that is not.
+/// The interval between two checks of a ready node.
 const READY_TICKS: u64 = 5;
+/// The least interval between two checks of a node that is not ready.
 const UNREADY_TICKS: u64 = 2;
 /// A check costs time per unready group, so this many of them delay the next one by a tick.
 const GROUPS_PER_TICK: u64 = 1000;
-/// Least ticks between two lines about the changing reasons of a node that stays unready.
+/// The least interval between two log lines about the reasons of a node that stays unready.
 const REASONS_LOG_TICKS: u64 = 100;
-/// Ticks between two warnings of the same reason.
+/// The interval between two warnings about the same reason.
 const WARNING_TICKS: u64 = 6000;
-/// Ticks for which a reason with advice must last before it is warned of, unless it needs an
-/// operator anyway. Elections and first boots have such reasons for a while.
+/// How long a reason with advice must last before it causes a warning, unless it needs an operator
+/// anyway. Normal elections and first boots have such reasons for a while.
 const ADVICE_TICKS: u64 = 1500;
 
-/// This node's place in the metadata group.
+/// This node's role, status and view in the metadata group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Role {
     is_primary: bool,
@@ -49,18 +51,19 @@ pub struct Health {
     pub(crate) role: &'static str,
     pub(crate) status: &'static str,
     pub(crate) view: u32,
-    /// More than the groups of a reason has changed.
+    /// Whether the role or the set of reason codes has changed, and not only the details of a
+    /// reason.
     pub(crate) is_news: bool,
 }
 
 impl Health {
-    /// The node has all its data and a quorum: `/health/ready` answers 200.
+    /// Whether the node has all its data and a quorum, so that `/health/ready` answers 200.
     pub fn is_ready(&self) -> bool {
         self.readiness.is_ready()
     }
 }
 
-/// The last readiness, and what was logged of it.
+/// The last computed readiness, and what has been logged about it.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     pub(super) readiness: Arc<Readiness>,
@@ -68,16 +71,16 @@ pub(super) struct Watch {
     trace: crate::core::traces::Phases,
     /// Tick of the next check.
     due: u64,
-    /// What the log last said, and at which tick.
+    /// The readiness that was logged last, and the tick of that line.
     logged: (Arc<Readiness>, u64),
     /// Tick since which some reason has advice.
     advised_since: Option<u64>,
-    /// Tick of the last warning, and what it was about.
+    /// The tick of the last warning, and the reason codes that were warned about since.
     warned: Option<(u64, Vec<&'static str>)>,
 }
 
 impl Watch {
-    /// Every few ticks, and at a change of role.
+    /// Whether a check is due, which it is every few ticks and when the role changes.
     pub(super) fn is_due(&self, metadata: &MetadataPlane, tick: u64) -> bool {
         tick >= self.due || self.role != Some(Role::of(metadata))
     }
@@ -137,6 +140,7 @@ impl Watch {
         })
     }
 
+    /// Logs a change of readiness at once, and a change of only the reasons at a limited rate.
     fn log_change(&mut self, tick: u64) {
         let (now, (logged, at)) = (&self.readiness, &self.logged);
         let is_due = now.is_ready() != logged.is_ready() || tick >= at + REASONS_LOG_TICKS;
@@ -151,6 +155,7 @@ impl Watch {
         self.logged = (Arc::clone(now), tick);
     }
 
+    /// Warns about the reasons that have advice for the operator, once a minute each.
     fn warn_operator(&mut self, tick: u64) {
         let reasons = self.readiness.reasons().iter();
         let advised = reasons.filter(|reason| reason.advice.is_some());

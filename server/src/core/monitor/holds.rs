@@ -1,4 +1,6 @@
-//! Names the consumers whose stored offsets block retention.
+//! Warns about consumers whose stored offsets block retention. A segment is not deleted while an
+//! offset pins it, so an abandoned consumer can fill the disk. Each warning names the consumer, and
+//! the command that releases its offset.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,9 +10,9 @@ use biplane_partition_plane::{ConsumerKey, Hold, PartitionPlane};
 use super::Notice;
 use super::planes::Planes;
 
-/// Consumers that get a warning, those that keep the most bytes first.
+/// The most consumers that get a warning. Those that pin the most bytes come first.
 const HOLDERS_NAMED_MAX: usize = 10;
-/// Least ticks between two checks for the log.
+/// The least interval between two checks.
 const CHECK_TICKS: u64 = 100;
 /// A check visits every group, so this many of them delay the next one by a tick.
 const GROUPS_PER_TICK: u64 = 20;
@@ -18,6 +20,7 @@ const GROUPS_PER_TICK: u64 = 20;
 const ADVICE: &str = "let it read on, or run that command if it is no longer needed";
 
 impl Planes<'_> {
+    /// Returns the stored offsets that pin segments, in all partitions.
     pub(super) fn holds(self) -> impl Iterator<Item = Hold> {
         self.partitions.planes().flat_map(PartitionPlane::holds)
     }
@@ -26,6 +29,7 @@ impl Planes<'_> {
         CHECK_TICKS + self.partitions.groups().count() as u64 / GROUPS_PER_TICK
     }
 
+    /// Returns a warning for each of the consumers that pin the most bytes of a topic.
     pub(super) fn hold_warnings(self) -> Vec<Notice> {
         let mut bytes: BTreeMap<_, u64> = BTreeMap::new();
         for hold in self.holds() {
@@ -45,7 +49,8 @@ impl Planes<'_> {
                     None => (format!("deleted consumer group {id}"), "group", id),
                 },
             };
-            // Operators paste the command, so it has ids and none of the users' names.
+            // Operators paste the command into a shell, so it contains ids, and no names that users
+            // chose.
             let message = format!(
                 "the stored offset of {who} keeps {bytes} bytes of {:?}/{:?} from being deleted; \
                  `biplane release {} {} --{flag} {id}` frees them",

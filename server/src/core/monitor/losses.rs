@@ -1,18 +1,20 @@
-//! Logs and counts the losses that the `replicated` policy permits.
+//! Logs and counts possible losses of acknowledged messages. The `replicated` durability permits
+//! them, because it acknowledges a message that a quorum has only in memory. The log lines are
+//! rate-limited.
 
 use biplane_partition_plane::Loss;
 use tracing::warn;
 
-/// Lines in one period. A power cut can hit every partition at once.
+/// The most log lines in one period. A power cut can affect every partition at once.
 const LINES_MAX: u64 = 50;
-/// Length of a period in ticks.
+/// The length of a period of the rate limit.
 const PERIOD_TICKS: u64 = 1000;
 
-/// Losses since the start.
+/// The count of losses since the start, and the state of the rate limit.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     pub(super) total: u64,
-    /// Of the current period.
+    /// The number of losses in the current period.
     recent: u64,
     /// Tick at which the period began.
     since: u64,
@@ -36,6 +38,7 @@ impl Losses {
         }
     }
 
+    /// Logs and counts a possible loss: the cluster continues from an old copy of its data.
     pub(super) fn note_old_copies(&mut self) {
         self.total += 1;
         warn!(
@@ -44,7 +47,7 @@ impl Losses {
         );
     }
 
-    /// Logs how many losses had no line of their own.
+    /// Ends the period, and logs the number of losses whose lines were suppressed.
     pub(super) fn end_period(&mut self) {
         let more = std::mem::take(&mut self.recent).saturating_sub(LINES_MAX);
         if more > 0 {

@@ -1,4 +1,5 @@
-//! Read access to both planes, and the names of their groups.
+//! A read-only view of both planes, on which the monitor builds its reports. Also formats groups
+//! and statuses for logs and reports.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_vsr::Status;
@@ -13,7 +14,8 @@ pub(crate) struct Planes<'a> {
     pub(crate) partitions: Partitions<'a>,
 }
 
-/// `stream/topic/partition` by name, or by number where metadata does not know the group.
+/// Formats a group as `stream/topic/partition`, by name, or by number if the metadata does not know
+/// the group.
 pub(super) fn group_name(metadata: &MetadataPlane, group: GroupId) -> String {
     let streams = metadata.state().streams();
     let named = group.unpack().and_then(|key| {
@@ -25,7 +27,7 @@ pub(super) fn group_name(metadata: &MetadataPlane, group: GroupId) -> String {
 }
 
 impl<'a> Planes<'a> {
-    /// `None` while a job has a shard.
+    /// Returns the view, or `None` while a shard is lent to another thread.
     pub(in crate::core) fn of(metadata: &'a MetadataPlane, shards: &'a Shards) -> Option<Self> {
         Some(Self {
             metadata,
@@ -38,13 +40,14 @@ impl<'a> Planes<'a> {
     }
 }
 
-/// The metadata primary; `None` during a view change, and while this node hears no quorum.
+/// Returns the metadata primary, or `None` during a view change and while this node hears no
+/// quorum.
 pub(crate) fn metadata_leader(metadata: &MetadataPlane) -> Option<ReplicaId> {
     let status = metadata.replica().status();
     (status.status == Status::Normal && !metadata.is_cut_off()).then_some(status.primary)
 }
 
-/// `metadata`, or `stream/topic/partition` by number.
+/// Formats a group as `metadata`, or as `stream/topic/partition` by number.
 pub(crate) fn group_number(group: GroupId) -> String {
     match group.unpack() {
         Some(key) => format!("{}/{}/{}", key.stream, key.topic, key.partition),

@@ -1,8 +1,8 @@
-//! Why a node is not ready, in the one form that the health routes, the status report, the metrics,
-//! the log and a supervisor all show.
+//! The reasons why a node is not ready, with advice for the operator. The health routes, the status
+//! report, the metrics, the log and a supervisor all show this one form.
 //!
-//! The health routes need no login, so nothing here holds a name: only codes, counts and group
-//! numbers. The size is bounded however many groups there are.
+//! The health routes need no login, so a reason contains no stream or topic names: only codes,
+//! counts and group numbers. Its size is bounded, however many groups there are.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::Notice;
 use super::planes::group_number;
 
-/// Groups that are listed for one reason.
+/// The most groups that are listed for one reason.
 const GROUPS_LISTED_MAX: usize = 10;
 
 /// What a reason is about.
@@ -26,9 +26,9 @@ enum Cause {
     Stopping,
     /// The data folder has too little free space.
     DiskFull,
-    /// Its disk hangs or fails.
+    /// The node's disk hangs or fails.
     DiskStalled,
-    /// Its settings differ from its peers'.
+    /// The node's settings differ from its peers', or its data folder is an old copy.
     Settings,
     /// The metadata group.
     Metadata,
@@ -43,15 +43,15 @@ pub(crate) struct Reason {
     cause: Cause,
     /// `node`, `metadata` or `partitions`.
     pub(crate) scope: &'static str,
-    /// For programs.
+    /// A stable identifier for programs.
     pub(crate) code: &'static str,
-    /// Groups with this reason; 1 for a reason of the node.
+    /// The number of groups with this reason, or 1 for a reason of the node.
     pub(crate) count: u64,
-    /// The first of those groups, as `biplane recover` takes them.
+    /// The first few of those groups, in the form that `biplane recover` accepts.
     pub(crate) groups: Vec<String>,
-    /// For people.
+    /// An explanation for people.
     pub(crate) message: String,
-    /// It will not go away by itself.
+    /// Whether the problem lasts until an operator acts.
     pub(crate) needs_operator: bool,
     /// What an operator can do.
     pub(crate) advice: Option<String>,
@@ -71,6 +71,7 @@ impl Reason {
         }
     }
 
+    /// Returns the reason for a disk that fails with `failure`, or that hangs if there is none.
     fn of_stall(failure: Option<&DiskError>) -> Self {
         let (message, advice) = match failure {
             Some(error) => (
@@ -109,9 +110,11 @@ impl Reason {
     }
 }
 
+/// Returns what an operator can do about `count` groups that are unready for this reason.
 fn advice(why: Unready, count: u64, groups: &[String]) -> Option<String> {
     let command = match groups {
-        // A lost metadata quorum hides the partitions that lost theirs with it.
+        // If the metadata group has lost its quorum, partitions may have lost theirs too without
+        // being listed. So the advice is the command for all groups.
         [group] if group == "metadata" => "`biplane recover force-lead` (for this group alone: \
                                            `biplane recover force-lead metadata`)"
             .to_owned(),
@@ -153,21 +156,23 @@ fn advice(why: Unready, count: u64, groups: &[String]) -> Option<String> {
     }
 }
 
-/// All reasons of a node at one moment; none when it is ready.
+/// All reasons why a node is not ready at one moment. A ready node has none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub(crate) struct Readiness {
     reasons: Vec<Reason>,
 }
 
-/// What a node knows of itself, apart from its groups.
+/// The conditions of the node itself that affect readiness, apart from its groups.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Conditions<'a> {
     pub(crate) stopping: bool,
     pub(crate) disk_full: bool,
     pub(crate) disk_stalled: bool,
-    /// Why it is, unless it only hangs.
+    /// The error of a stalled disk, or `None` if the disk only hangs.
     pub(crate) disk_failure: Option<&'a DiskError>,
+    /// A mismatch with the peers that makes this node unusable, such as a different setting or an
+    /// old copy of the data folder.
     pub(crate) odd_setting: Option<&'a Notice>,
 }
 
@@ -181,7 +186,8 @@ impl Default for Readiness {
 }
 
 impl Readiness {
-    /// Groups `partitions` by their reason.
+    /// Collects the reasons of the node, the metadata group and the partitions. Partitions with the
+    /// same reason share one entry.
     pub(crate) fn of(
         node: Conditions<'_>,
         metadata: Option<Unready>,
@@ -245,7 +251,8 @@ impl Readiness {
         self
     }
 
-    /// Corrects the reason of missing directories, of which `count` are there but foreign.
+    /// Rewords the reason for missing directories, if `count` of them exist but belong to another
+    /// cluster history or partition.
     pub(super) fn with_foreign(mut self, count: u64) -> Self {
         let is_missing = |reason: &&mut Reason| reason.code == Unready::DirectoryMissing.code();
         let Some(reason) = self
@@ -272,18 +279,19 @@ impl Readiness {
         &self.reasons
     }
 
-    /// The node has all its data and a quorum.
+    /// Whether the node has all its data and a quorum.
     pub(crate) fn is_ready(&self) -> bool {
         self.reasons.is_empty()
     }
 
+    /// Whether the node has finished starting, and has opened all its groups.
     pub(super) fn has_opened(&self) -> bool {
         let opens = |it: &Reason| it.cause == Cause::Starting || it.code == Unready::Opening.code();
         !self.reasons.iter().any(opens)
     }
 
-    /// The reasons for which a load balancer should avoid the node. Partitions and disks do not
-    /// count: one stuck partition, or full disks, would take every node out at once.
+    /// Keeps only the reasons for which a load balancer should avoid the node. Partitions and disks
+    /// do not count, because one stuck partition, or full disks, would take all nodes out at once.
     pub(crate) fn for_serving(&self) -> Self {
         let counts = |reason: &&Reason| {
             !matches!(reason.cause, Cause::Partitions | Cause::DiskStalled)
@@ -302,7 +310,7 @@ impl Readiness {
         self
     }
 
-    /// True when both have the same reasons, for whichever groups.
+    /// Whether both have the same reasons, ignoring which groups they affect.
     pub(crate) fn has_codes_of(&self, other: &Self) -> bool {
         let key = |reason: &Reason| (reason.cause, reason.code);
         let (own, theirs) = (self.reasons.iter(), other.reasons.iter());

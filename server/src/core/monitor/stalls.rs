@@ -1,7 +1,8 @@
-//! For how long each consumer group has had unread messages without moving.
+//! Measures how long each consumer group has had unread messages without advancing its offsets, so
+//! that operators can find stuck consumers.
 //!
-//! The node compares samples of the offsets in its memory. A member that hangs stops only its own
-//! partitions, so a group's time is that of its worst partition.
+//! The node compares periodic samples of the offsets in its memory. A member that hangs stops only
+//! its own partitions, so a group's stall time is that of its worst partition.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +11,31 @@ use biplane_vsr::constants::TICK_MICROS;
 use super::planes::Planes;
 use super::usage::{ConsumerRow, GroupKey, Position, UsagePage};
 
-/// Ticks between two samples, and how many partitions and offsets add another such period.
+/// The least interval between two samples.
 const SAMPLE_TICKS: u64 = 100;
+/// The interval grows by `SAMPLE_TICKS` for this many partitions and offsets, which bounds the cost
+/// of sampling.
 const VISITS_PER_PERIOD: u64 = 250;
 
+/// The stall times of all consumer groups.
 #[derive(Debug, Default)]
 pub(crate) struct Stalls {
+    /// The tick of the next sample.
     due: u64,
-    /// The tick since which each position has had unread messages.
+    /// The tick since which each group has been at a position with unread messages.
     since: BTreeMap<(GroupKey, Position), u64>,
-    /// As of the last sample, for the groups whose figures are current.
+    /// Each group's stall time at the last sample. Groups whose lag is uncertain here have no
+    /// entry.
     seconds: BTreeMap<GroupKey, u64>,
 }
 
 impl Stalls {
+    /// Takes a sample, if one is due.
     pub(super) fn sample(&mut self, planes: Planes<'_>, now: u64) {
         if now < self.due {
             return;
         }
+        // The offset is part of the key, so a group that has advanced starts a new entry.
         let before = std::mem::take(&mut self.since);
         self.seconds.clear();
         let visits = planes.visit_unread(|group, position, is_doubtful| {
@@ -41,10 +49,12 @@ impl Stalls {
         self.due = now + SAMPLE_TICKS * (1 + visits as u64 / VISITS_PER_PERIOD);
     }
 
+    /// The longest stall time of any group.
     pub(crate) fn seconds_max(&self) -> u64 {
         self.seconds.values().copied().max().unwrap_or(0)
     }
 
+    /// Fills in `stalled_seconds` for the consumer groups on a page.
     pub(crate) fn add_to(&self, mut page: UsagePage<ConsumerRow>) -> UsagePage<ConsumerRow> {
         for row in &mut page.rows {
             let seconds = |group| {

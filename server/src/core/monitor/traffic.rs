@@ -1,4 +1,5 @@
-//! The sends and polls that this node has served, by topic.
+//! Counts the sends and polls that this node has served, with a latency histogram, for each topic.
+//! The counts are local to the node, and feed its metrics and topic listings.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +7,12 @@ use biplane_metadata_plane::state::streams::Streams;
 use biplane_wire::GroupId;
 use serde::Serialize;
 
-/// Upper bounds of the latency buckets; one more bucket holds what took longer.
+/// The upper bounds of the latency buckets. One more bucket counts the slower requests.
 pub(crate) const LATENCY_BOUNDS_MICROS: [u64; 8] = [
     500, 2_000, 5_000, 20_000, 50_000, 200_000, 1_000_000, 5_000_000,
 ];
 
-/// Successful requests of one kind.
+/// The counters of successful sends, or of successful polls.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
 pub(crate) struct Requests {
     pub(crate) requests: u64,
@@ -28,7 +29,7 @@ pub(crate) struct TopicTraffic {
     pub(crate) poll: Requests,
 }
 
-/// One entry for each topic that exists and has had a request.
+/// The counters of each existing topic that has had a request, by stream id and topic id.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic(BTreeMap<(u32, u32), TopicTraffic>);
 
@@ -42,7 +43,7 @@ impl Requests {
 }
 
 impl Traffic {
-    /// The counts of a partition's topic; `None` once the topic has no partitions.
+    /// Returns the counters of a partition's topic, or `None` once the topic has no partitions.
     pub(in crate::core) fn of_partition(
         &mut self,
         streams: &Streams,
@@ -57,7 +58,8 @@ impl Traffic {
         self.0.get(&(stream, topic))
     }
 
-    /// A later topic may get the same id, so the counts go with the last partition.
+    /// Drops a topic's counters when its last partition is deleted, because a later topic may reuse
+    /// the id.
     pub(super) fn note_deleted(&mut self, streams: &Streams, group: GroupId) {
         let Some(key) = group.unpack() else { return };
         let topic = streams.topic_by_id(key.stream, key.topic);

@@ -1,7 +1,7 @@
-//! Topics and the lag of their consumers, a page at a time.
+//! Lists topics with their sizes and traffic, and consumers with their lag, one page at a time.
 //!
-//! The loop waits meanwhile. The cost is a visit to each partition and stored offset, and not
-//! partitions times consumers.
+//! Building a page blocks the node's event loop. So it visits each partition and each stored offset
+//! once, and does not cost partitions times consumers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,34 +20,37 @@ use serde::Serialize;
 use super::planes::Planes;
 use super::traffic::{TopicTraffic, Traffic};
 
-/// Topics or consumers on one page.
+/// The most topics or consumers on one page.
 pub(crate) const ROWS_MAX: usize = 2_000;
 /// A page ends with the consumer that brings it to this many partitions.
 const PARTITION_ROWS_MAX: usize = 50_000;
 
-/// Which rows are wanted.
+/// The filter, the order and the page of a request for topics or consumers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UsageQuery {
-    /// Only this stream, and this topic, each by id or name.
+    /// Selects only this stream, by id or name.
     pub(crate) stream: Option<String>,
+    /// Selects only this topic, by id or name.
     pub(crate) topic: Option<String>,
-    /// Part of `stream/topic`, or of `stream/topic/consumer`.
+    /// A substring that `stream/topic`, or `stream/topic/consumer`, must contain.
     pub(crate) name: String,
-    /// The largest topics or the greatest lag first; else by id, which is stable across pages.
+    /// Whether to sort the largest topics or the greatest lag first. Otherwise the order is by id,
+    /// which is stable across pages.
     pub(crate) top: bool,
     pub(crate) from: usize,
     pub(crate) count: usize,
-    /// Partitions to list for each consumer, the greatest lag first.
+    /// The number of partitions to list for each consumer, the greatest lag first.
     pub(crate) partitions: usize,
 }
 
 #[derive(Debug, Serialize)]
 pub(crate) struct UsagePage<T> {
-    /// Rows that match, on all pages.
+    /// The number of matching rows on all pages.
     pub(crate) matched: usize,
-    /// Partitions that this node is opening or refilling; the figures leave them out.
+    /// The number of partitions that this node is opening or refilling. The figures leave them out.
     pub(crate) partitions_unknown: usize,
-    /// The cluster may be further: this node is cut off, or catches up in one of the partitions.
+    /// Whether the figures may be outdated, because this node is cut off or is catching up in one
+    /// of the partitions.
     pub(crate) stale: bool,
     pub(crate) rows: Vec<T>,
 }
@@ -79,18 +82,19 @@ pub(crate) struct ConsumerRow {
     /// `group` or `consumer`.
     pub(crate) kind: &'static str,
     pub(crate) id: u32,
-    /// A group's name. Of a consumer only the id is stored, which may be the hash of a name.
+    /// A group's name, or a consumer's id. Only a consumer's id is stored, and it may be the hash
+    /// of a name.
     pub(crate) consumer: String,
     pub(crate) members: Option<usize>,
-    /// Retained messages behind the stored offsets.
+    /// The number of retained messages after the stored offsets.
     pub(crate) lag: u64,
-    /// For how long a group has had unread messages in a partition without moving there.
+    /// How long a group has had unread messages in a partition without advancing its offset there.
     pub(crate) stalled_seconds: Option<u64>,
     #[serde(skip)]
     pub(crate) group: Option<GroupKey>,
-    /// What the offsets keep from being deleted.
+    /// The bytes that retention would delete if the offsets did not pin them.
     pub(crate) held_bytes: u64,
-    /// A partition of the topic is stale or unknown here, so the lag may be wrong.
+    /// Whether a partition of the topic is stale or unknown here, so that the lag may be wrong.
     #[serde(skip)]
     pub(crate) is_doubtful: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -108,32 +112,36 @@ pub(crate) struct PartitionLag {
     pub(crate) held_bytes: u64,
 }
 
-/// A consumer group: when its topic was created, and its id. No later group has both.
+/// Identifies a consumer group by its topic's creation time and its own id. This pair is never
+/// reused.
 pub(crate) type GroupKey = (u64, u32);
 
-/// Where a group stands in a part of its topic.
+/// The position of a consumer group in a part of its topic. It changes when the group advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Position {
+    /// One partition in which the group has stored an offset.
     Stored {
         partition: u32,
         offset: Option<u64>,
         external_offset: Option<u64>,
     },
-    /// All partitions in which it has no offset. It moves there by storing a further one.
+    /// All partitions in which the group has no offset. `offsets` counts the others, so the
+    /// position changes when the group stores its first offset in a further partition.
     Untouched { offsets: usize },
 }
 
+/// A topic with its stream.
 type Place<'a> = (&'a Stream, &'a Topic);
 
-/// A consumer before it is known to be on the page.
+/// A consumer or consumer group with its lag. It becomes a full row only if it is on the page.
 struct Reader<'a> {
     place: Place<'a>,
     key: ConsumerKey,
     lag: u64,
     is_doubtful: bool,
-    /// By partition.
+    /// The partitions in which it has an offset, ascending by id.
     stored: Vec<PartitionLag>,
-    /// The topic's partitions as a group without offsets sees them, the fullest first.
+    /// The lag that a group without offsets has in each partition of the topic, the greatest first.
     unread: Rc<[PartitionLag]>,
 }
 
@@ -148,7 +156,8 @@ impl TopicName {
     }
 }
 
-/// The topics, by the ids of stream and topic, with a partition that may be further elsewhere.
+/// The topics, by stream id and topic id, with a partition in which this node may lag behind its
+/// peers.
 struct Behind(BTreeSet<(u32, u32)>);
 
 impl Behind {
@@ -170,7 +179,7 @@ impl Behind {
 }
 
 impl UsageQuery {
-    /// Whether it names one topic, which this user may read.
+    /// Whether the query names a single topic, and this user may read that topic.
     pub(crate) fn is_open_to(&self, metadata: &MetadataPlane, user_id: u32) -> bool {
         fn identifier(text: Option<&str>) -> Option<Identifier<'_>> {
             let number = text?.parse().ok().map(Identifier::Numeric);
@@ -185,6 +194,7 @@ impl UsageQuery {
         })
     }
 
+    /// Whether a topic or consumer passes the filter on names.
     fn takes(&self, (stream, topic): Place<'_>, consumer: impl FnOnce() -> String) -> bool {
         self.name.is_empty() || {
             let name = format!("{}/{}/{}", stream.name, topic.name, consumer());
@@ -198,7 +208,7 @@ impl UsageQuery {
     }
 }
 
-/// The offsets from `first` to `last` that lie in no gap.
+/// Counts the offsets from `first` to `last` that lie in no gap.
 fn messages_between(first: u64, last: u64, gaps: &[Range<u64>]) -> u64 {
     let unread = first..last.saturating_add(1);
     let within = |offsets: &Range<u64>| {
@@ -208,7 +218,7 @@ fn messages_between(first: u64, last: u64, gaps: &[Range<u64>]) -> u64 {
     within(&unread) - gaps.iter().map(within).sum::<u64>()
 }
 
-/// As in the paths of the HTTP API, a number is an id.
+/// Whether a filter selects this id or name. As in the paths of the HTTP API, a number is an id.
 fn is_meant(wanted: Option<&String>, id: u32, name: &str) -> bool {
     wanted.is_none_or(|it| it.parse().map_or(it == name, |number: u32| number == id))
 }
@@ -262,6 +272,7 @@ impl Reader<'_> {
 }
 
 impl<'a> Planes<'a> {
+    /// Returns the topics that the query's stream and topic select, or an error if one is missing.
     fn places(self, query: &UsageQuery) -> Result<Vec<Place<'a>>, ErrorCode> {
         let streams = self.metadata.state().streams().by_id().values();
         let streams = streams.filter(|it| is_meant(query.stream.as_ref(), it.id, &it.name));
@@ -276,7 +287,8 @@ impl<'a> Planes<'a> {
         }
     }
 
-    /// Visits the partitions that have their data here, and returns how many have not.
+    /// Calls `each` for the topic's partitions whose data is on this node. Returns the number of
+    /// other partitions.
     fn visit(
         self,
         (stream, topic): Place<'_>,
@@ -292,6 +304,7 @@ impl<'a> Planes<'a> {
         topic.partitions.len() - known.count()
     }
 
+    /// Builds one page of topics.
     pub(crate) fn topic_page(
         self,
         query: &UsageQuery,
@@ -328,6 +341,7 @@ impl<'a> Planes<'a> {
         })
     }
 
+    /// Builds one page of consumers and consumer groups.
     pub(crate) fn consumer_page(
         self,
         query: &UsageQuery,
@@ -357,8 +371,9 @@ impl<'a> Planes<'a> {
         })
     }
 
-    /// Visits each position of a group that has unread messages, and says whether the figures are
-    /// doubtful. Returns how many partitions and offsets it has looked at.
+    /// Calls `each` for every position at which a consumer group has unread messages, with whether
+    /// its lag is uncertain. Returns the number of partitions and offsets visited, as a measure of
+    /// the cost.
     pub(super) fn visit_unread(self, mut each: impl FnMut(GroupKey, Position, bool)) -> usize {
         let places = self.places(&UsageQuery::default()).unwrap_or_default();
         let mut visits = places.len();
@@ -385,6 +400,7 @@ impl<'a> Planes<'a> {
                 };
                 each(group, position, reader.is_doubtful);
             }
+            // The rest of the lag is in partitions where the group has no offset.
             if reader.lag > reader.stored.iter().map(|row| row.lag).sum::<u64>() {
                 let offsets = reader.stored.len();
                 each(group, Position::Untouched { offsets }, reader.is_doubtful);
@@ -393,7 +409,9 @@ impl<'a> Planes<'a> {
         visits
     }
 
-    /// A group is to read the whole topic; a consumer, the partitions where it has an offset.
+    /// Appends the topic's consumers and consumer groups to `all`. A group's lag covers the whole
+    /// topic, and a consumer's only the partitions in which it has an offset. Returns the number of
+    /// partitions whose data is not on this node.
     fn add_readers(
         self,
         place: Place<'a>,
@@ -402,7 +420,7 @@ impl<'a> Planes<'a> {
         all: &mut Vec<Reader<'a>>,
     ) -> usize {
         let groups = place.1.groups();
-        // Of each reader, the retained messages that it has read, and its offsets.
+        // For each reader: the number of retained messages that it has read, and its offsets.
         let mut readers: BTreeMap<_, (u64, Vec<PartitionLag>)> = (groups.keys())
             .filter_map(|id| Some((ConsumerKey::Group((*id).try_into().ok()?), <_>::default())))
             .collect();
@@ -417,7 +435,8 @@ impl<'a> Planes<'a> {
             unread.extend((!groups.is_empty()).then_some(whole));
             let gaps = self.partitions.of(group).gaps(group);
             let mut rows = BTreeMap::new();
-            // The keys ascend, so a group's own position comes before its external offset.
+            // The keys ascend, so a group's own offset comes before its external offset, and
+            // determines the lag.
             for (key, offset) in self.partitions.of(group).stored_offsets(group) {
                 // An external offset names the next message, as those of Kafka do.
                 let next = key.holds_from(offset).unwrap_or(offset);
@@ -433,6 +452,7 @@ impl<'a> Planes<'a> {
                 }
             }
             for (key, row) in rows {
+                // Skip the leftover offsets of deleted groups.
                 if matches!(key, ConsumerKey::Group(id) if !groups.contains_key(&id.into())) {
                     continue;
                 }

@@ -1,5 +1,6 @@
-//! Counts view changes. View numbers do not tell: a new partition starts above the views of
-//! deleted ones, and a handover skips views to reach its node.
+//! Counts view changes for the status report and the metrics. View numbers do not give the count: a
+//! new partition starts above the views of deleted ones, and a handover skips views to reach the
+//! chosen node.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ pub(crate) struct ViewChanges {
     pub(crate) partitions: u64,
 }
 
+/// The last seen view of each group, and the counts.
 #[derive(Debug, Default)]
 pub(super) struct Views {
     pub(super) last: BTreeMap<GroupId, View>,
@@ -20,7 +22,8 @@ pub(super) struct Views {
 }
 
 impl Views {
-    /// `created` is the first view of the group's current incarnation.
+    /// Records a group's view, and counts a view change if it has risen. `created` is the first
+    /// view of the group's current incarnation, and reaching it is no view change.
     pub(super) fn note(&mut self, group: GroupId, view: View, created: View) {
         let last = self.last.insert(group, view);
         let count = match group.is_metadata() {

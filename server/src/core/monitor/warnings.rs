@@ -1,19 +1,20 @@
-//! What an operator should mend, although the node may be ready.
+//! Warnings about problems that an operator should fix, although the node may be ready. This file
+//! filters out brief ones, and limits how often the others are logged.
 
 use serde::Serialize;
 use tracing::warn;
 
-/// Ticks between two log lines of one code.
+/// The interval between two log lines for the same kind of warning.
 const LOG_TICKS: u64 = 6_000;
 
-/// Something that is wrong, and its remedy.
+/// A warning: a problem and its remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Notice {
-    /// For programs.
+    /// A stable identifier for programs.
     pub(crate) code: &'static str,
     pub(crate) message: String,
     pub(crate) advice: &'static str,
-    /// The cluster is not healthy while it lasts.
+    /// Whether the cluster counts as unhealthy while the warning lasts.
     pub(crate) is_serious: bool,
 }
 
@@ -27,22 +28,26 @@ impl Notice {
         }
     }
 
-    /// Figures in the message may change from one check to the next; the advice does not.
+    /// Identifies a warning across checks. The message is left out, because its figures may change.
     fn kind(&self) -> (&'static str, &'static str) {
         (self.code, self.advice)
     }
 }
 
-/// A warning counts from the second check in a row that finds it: a report may just be late.
+/// The current warnings. One is reported only when two checks in a row find it, because a peer's
+/// node report may just be late.
 #[derive(Debug, Default)]
 pub(super) struct Warnings {
+    /// The warnings that the last check found.
     found: Vec<Notice>,
+    /// The warnings that the last two checks both found.
     pub(super) lasting: Vec<Notice>,
-    /// What was logged within the last minute, and when.
+    /// The kinds of warnings that were logged within the last minute, and when.
     logged: Vec<((&'static str, &'static str), u64)>,
 }
 
 impl Warnings {
+    /// Records the result of a check, and logs the lasting warnings that are due.
     pub(super) fn note(&mut self, found: Vec<Notice>, tick: u64) {
         let before = std::mem::replace(&mut self.found, found);
         let has_lasted = |it: &&Notice| before.iter().any(|old| old.kind() == it.kind());
