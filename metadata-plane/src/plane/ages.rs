@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use biplane_vsr::constants::TICK_MICROS;
+use biplane_vsr::constants::{TICK_MICROS, ticks_from_secs};
 use biplane_wire::request::MetadataBody;
 use biplane_wire::{Operation, PrepareHeader};
 
@@ -16,7 +16,7 @@ use crate::state::MetadataState;
 use crate::state::users::{Token, User};
 
 /// The interval at which the entries of deleted tokens are removed.
-const SWEEP_TICKS: u64 = 6_000;
+const SWEEP_TICKS: u64 = ticks_from_secs(60);
 
 /// The ticks at which this replica applied the creation of users and access tokens.
 #[derive(Debug, Default)]

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_wire::ClientId;
 
 /// The interval between two attempts for one session.
-const RETRY_TICKS: u64 = 50;
+const RETRY_TICKS: u64 = ticks_from_millis(500);
 /// The time after which the plane gives up. The session then stays until the next login with its
 /// client id.
-const GIVE_UP_TICKS: u64 = 6_000;
+const GIVE_UP_TICKS: u64 = ticks_from_secs(60);
 
 /// The sessions that must be logged out.
 #[derive(Debug, Default)]

@@ -4,6 +4,7 @@
 use biplane_journal::{OpenError as JournalError, PairingError, ReadFileError};
 use biplane_journal::{PathError, SnapshotFileError, SuperblockError};
 use biplane_vsr::OpenError as ReplicaError;
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_vsr::sessions::{SLOTS_MAX, SLOTS_MIN};
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_DEFAULT, ReplicaId};
 use thiserror::Error;
@@ -117,11 +118,11 @@ impl Default for Timers {
     fn default() -> Self {
         Self {
             replica: biplane_vsr::Timers::default(),
-            repair_retry_ticks: 100,
-            repair_gap_debounce_ticks: 100,
-            forward_ticks: 500,
-            token_cleaner_ticks: 6_000,
-            superblock_stuck_ticks: 12_000,
+            repair_retry_ticks: ticks_from_secs(1) as u32,
+            repair_gap_debounce_ticks: ticks_from_secs(1) as u32,
+            forward_ticks: ticks_from_secs(5) as u32,
+            token_cleaner_ticks: ticks_from_secs(60) as u32,
+            superblock_stuck_ticks: ticks_from_secs(120) as u32,
         }
     }
 }
@@ -131,11 +132,11 @@ impl Timers {
     pub const fn tiny() -> Self {
         Self {
             replica: biplane_vsr::Timers::tiny(),
-            repair_retry_ticks: 10,
-            repair_gap_debounce_ticks: 10,
-            forward_ticks: 50,
-            token_cleaner_ticks: 60,
-            superblock_stuck_ticks: 1_000,
+            repair_retry_ticks: ticks_from_millis(100) as u32,
+            repair_gap_debounce_ticks: ticks_from_millis(100) as u32,
+            forward_ticks: ticks_from_millis(500) as u32,
+            token_cleaner_ticks: ticks_from_millis(600) as u32,
+            superblock_stuck_ticks: ticks_from_secs(10) as u32,
         }
     }
 }

@@ -5,11 +5,12 @@
 //! confirms once it has applied the commit point of a heartbeat. A primary confirms when a quorum
 //! has just acknowledged an op, or answered a peer query in its view.
 
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::Op;
 
 /// The least time between two confirmations on a primary. A deposed primary may still receive
 /// acknowledgements that were in flight, and they must not count as several proofs.
-const PAUSE_TICKS: u64 = 50;
+const PAUSE_TICKS: u64 = ticks_from_millis(500);
 
 /// The pending confirmation, and the rate limits for the next one.
 #[derive(Debug, Default)]

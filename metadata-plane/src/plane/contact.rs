@@ -7,6 +7,7 @@
 //! quorum has lost it, and then no group waits for the heartbeat timeout before it replaces that
 //! peer as primary. One broken link therefore deposes no primary.
 
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, Standing, TransferStage};
 use biplane_wire::{ReplicaFrame, ReplicaId, StateTransferTargetHeader, View};
 
@@ -16,12 +17,12 @@ use crate::io::Output;
 const QUERIES_PER_TIMEOUT: u64 = 5;
 /// The shorter interval between queries that applies for a while after a view began, a quorum was
 /// lost, or a link changed.
-const EAGER_TICKS: u64 = 2;
+const EAGER_TICKS: u64 = ticks_from_millis(20);
 
 /// A closed link counts as lost after the heartbeat timeout divided by this number.
 const LOST_PER_TIMEOUT: u64 = 10;
 /// The least time before a closed link counts as lost. It allows a few attempts to reconnect.
-const LOST_TICKS_MIN: u64 = 40;
+const LOST_TICKS_MIN: u64 = ticks_from_millis(400);
 
 /// What this node knows about one peer.
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use biplane_vsr::constants::TICK_MICROS;
+use biplane_vsr::constants::{TICK_MICROS, ticks_from_secs};
 use biplane_wire::request::{ChangePassword, DeletePersonalAccessTokenPrepared};
 use biplane_wire::{
     ClientId, Codec as _, Identifier, Operation, PrepareHeader, RequestNumber, Text8, xxh3,
@@ -21,7 +21,7 @@ use crate::state::users::{ROOT_USER_ID, Token};
 /// The number of removals that are remembered. A further one replaces the oldest.
 const REMOVALS_MAX: usize = 4_096;
 /// How long a session stays valid after it has deleted its own token.
-const GRACE_TICKS: u64 = 500;
+const GRACE_TICKS: u64 = ticks_from_secs(5);
 
 /// A fingerprint of one access token. It is equal on all replicas, and does not reveal the token.
 #[doc(hidden)]

@@ -11,6 +11,7 @@
 
 use std::collections::VecDeque;
 
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_vsr::{Membership, PeerQuery, ReplicaSet, TransferStage};
 use biplane_wire::{Op, Operation, PrepareHeader, StateTransferTargetHeader, View};
 
@@ -18,9 +19,9 @@ use super::MetadataPlane;
 use crate::io::Output;
 
 /// The timeout of a read index round in ticks. A request should not wait longer for one.
-pub const FRESHNESS_TICKS: u64 = 100;
+pub const FRESHNESS_TICKS: u64 = ticks_from_secs(1);
 /// The interval after which an unanswered query is sent again.
-const RESEND_TICKS: u64 = 10;
+const RESEND_TICKS: u64 = ticks_from_millis(100);
 
 /// Whether the local state includes what the cluster had acknowledged at some moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

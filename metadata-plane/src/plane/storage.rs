@@ -18,6 +18,7 @@ use biplane_journal::{
     WalOutput, snapshot_chunks,
 };
 use biplane_vsr::Input;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
 
 use super::config::OpenError;
@@ -27,7 +28,7 @@ use super::mark::{Mark, MarkState};
 /// The ids of this plane's disk queues all have this bit, and differ in the lowest bits.
 const QUEUES: u64 = 1 << 61;
 /// The pause before a failed write of a snapshot is retried.
-const SNAPSHOT_RETRY_TICKS: u32 = 100;
+const SNAPSHOT_RETRY_TICKS: u32 = ticks_from_secs(1) as u32;
 /// The token of the disk requests that create the folder and update the recovery mark.
 const TOKEN_FOLDER: u64 = 0;
 

@@ -11,6 +11,7 @@ use std::fmt;
 use biplane_journal::DiskError;
 use biplane_repair as repair;
 use biplane_state_transfer as transfer;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::GroupId;
 use serde::Serialize;
 use tracing::{info, warn};
@@ -19,12 +20,12 @@ use super::planes::Planes;
 use crate::core::traces::Transfers;
 
 /// The interval between two checks.
-pub(super) const CHECK_TICKS: u64 = 100;
+pub(super) const CHECK_TICKS: u64 = ticks_from_secs(1);
 /// The number of checks between two progress lines for one group.
 const LINE_CHECKS: u64 = 5;
 /// The time without progress after which a group counts as stuck. It is also the interval between
 /// two warnings.
-const STUCK_TICKS: u64 = 6_000;
+const STUCK_TICKS: u64 = ticks_from_secs(60);
 /// The most groups that get their own line in one check. The rest are only counted.
 const NAMED_MAX: usize = 8;
 
@@ -192,7 +193,7 @@ impl CatchUps {
         if still >= STUCK_TICKS && seen.warned.is_none_or(|at| now - at >= STUCK_TICKS) {
             seen.warned = Some(now);
             return Line::Stuck {
-                seconds: still / 100,
+                seconds: still / ticks_from_secs(1),
             };
         }
         if is_busy && seen.checks.is_multiple_of(LINE_CHECKS) {
@@ -307,7 +308,7 @@ impl CatchUps {
         let ended = self.ended(&lagging, tick);
         for (group, ticks) in ended.iter().take(NAMED_MAX) {
             let name = planes.group_name(*group);
-            info!(%group, ?name, "caught up after {} s", ticks / 100);
+            info!(%group, ?name, "caught up after {} s", ticks / ticks_from_secs(1));
         }
         if let Some(more) = ended.len().checked_sub(NAMED_MAX + 1) {
             info!("and {} more groups have caught up", more + 1);

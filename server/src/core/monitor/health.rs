@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use biplane_metadata_plane::MetadataPlane;
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_vsr::{Status, Unready, mutated};
 use biplane_wire::View;
 use tracing::{info, warn};
@@ -12,18 +13,18 @@ use super::planes::{Planes, status_name};
 use super::readiness::{Conditions, Readiness};
 
 /// The interval between two checks of a ready node.
-const READY_TICKS: u64 = 5;
+const READY_TICKS: u64 = ticks_from_millis(50);
 /// The least interval between two checks of a node that is not ready.
-const UNREADY_TICKS: u64 = 2;
+const UNREADY_TICKS: u64 = ticks_from_millis(20);
 /// A check costs time per unready group, so this many of them delay the next one by a tick.
 const GROUPS_PER_TICK: u64 = 1000;
 /// The least interval between two log lines about the reasons of a node that stays unready.
-const REASONS_LOG_TICKS: u64 = 100;
+const REASONS_LOG_TICKS: u64 = ticks_from_secs(1);
 /// The interval between two warnings about the same reason.
-const WARNING_TICKS: u64 = 6000;
+const WARNING_TICKS: u64 = ticks_from_secs(60);
 /// How long a reason with advice must last before it causes a warning, unless it needs an operator
 /// anyway. Normal elections and first boots have such reasons for a while.
-const ADVICE_TICKS: u64 = 1500;
+const ADVICE_TICKS: u64 = ticks_from_secs(15);
 
 /// This node's role, status and view in the metadata group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use biplane_partition_plane::{ConsumerKey, Hold, PartitionPlane};
+use biplane_vsr::constants::ticks_from_secs;
 
 use super::Notice;
 use super::planes::Planes;
@@ -13,7 +14,7 @@ use super::planes::Planes;
 /// The most consumers that get a warning. Those that pin the most bytes come first.
 const HOLDERS_NAMED_MAX: usize = 10;
 /// The least interval between two checks.
-const CHECK_TICKS: u64 = 100;
+const CHECK_TICKS: u64 = ticks_from_secs(1);
 /// A check visits every group, so this many of them delay the next one by a tick.
 const GROUPS_PER_TICK: u64 = 20;
 

@@ -3,12 +3,13 @@
 //! rate-limited.
 
 use biplane_partition_plane::Loss;
+use biplane_vsr::constants::ticks_from_secs;
 use tracing::warn;
 
 /// The most log lines in one period. A power cut can affect every partition at once.
 const LINES_MAX: u64 = 50;
 /// The length of a period of the rate limit.
-const PERIOD_TICKS: u64 = 1000;
+const PERIOD_TICKS: u64 = ticks_from_secs(10);
 
 /// The count of losses since the start, and the state of the rate limit.
 #[derive(Debug, Default)]

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use biplane_vsr::constants::TICK_MICROS;
+use biplane_vsr::constants::{TICK_MICROS, ticks_from_secs};
 
 use super::planes::Planes;
 use super::usage::{ConsumerRow, GroupKey, Position, UsagePage};
 
 /// The least interval between two samples.
-const SAMPLE_TICKS: u64 = 100;
+const SAMPLE_TICKS: u64 = ticks_from_secs(1);
 /// The interval grows by `SAMPLE_TICKS` for this many partitions and offsets, which bounds the cost
 /// of sampling.
 const VISITS_PER_PERIOD: u64 = 250;

@@ -1,11 +1,12 @@
 //! Warnings about problems that an operator should fix, although the node may be ready. This file
 //! filters out brief ones, and limits how often the others are logged.
 
+use biplane_vsr::constants::ticks_from_secs;
 use serde::Serialize;
 use tracing::warn;
 
 /// The interval between two log lines for the same kind of warning.
-const LOG_TICKS: u64 = 6_000;
+const LOG_TICKS: u64 = ticks_from_secs(60);
 
 /// A warning: a problem and its remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
