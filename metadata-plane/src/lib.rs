@@ -52,7 +52,7 @@
 //! | `Refused(RequestAlreadyApplied)` (59) | The reply is no longer kept. | reads the state |
 //! | any other `Refused` | A retry would be refused too. | reports the error |
 //! | `Output::Evicted` | The session or the request is invalid. | registers again |
-//! | `Transient`, to a register or logout | It has one of the two transient codes above. | retries |
+//! | `Transient`, to a register or logout | As the two transient refusals above. | retries |
 //!
 //! # Updating and deleting a stream
 //!

@@ -3,7 +3,7 @@
 //! | Damaged | Loss | Recovery in a cluster |
 //! |---|---|---|
 //! | records of the log | those ops | the replica repairs them, and never nacks them |
-//! | the snapshot | the state | the replica still votes, and serves clients once it has the state again |
+//! | the snapshot | the state | the replica still votes, and serves once it has the state |
 //! | a superblock | its view and log view | the replica is amnesic |
 //!
 //! A damaged file is quarantined by a rename, not deleted. A replica without peers refuses to
