@@ -47,7 +47,7 @@ impl MajorityClock {
     /// Combines the `own` clock with those that `peers` have reported, in a cluster of `nodes`
     /// nodes.
     ///
-    /// `mute` is the number of peers that will never report a clock. For expiry, each of them
+    /// `silent_peers` is the number of peers that will never report a clock. For expiry, each
     /// counts as the earliest known clock.
     pub fn of(nodes: u8, own: u64, peers: impl Iterator<Item = u64>, mute: usize) -> Self {
         let majority = usize::from(nodes) / 2 + 1;

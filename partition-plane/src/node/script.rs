@@ -50,8 +50,8 @@ impl Script {
         script
     }
 
-    /// Starts a sequence that only removes files and syncs their folders. A missing path counts as a
-    /// success, because a partition may be deleted before its folders were created.
+    /// Starts a sequence that only removes files and syncs their folders. A missing path counts as
+    /// a success, because a partition may be deleted before its folders were created.
     pub(crate) fn start_removal(queues: Queues, steps: Vec<DiskOp>, cx: &mut Context) -> Self {
         Self {
             is_removal: true,

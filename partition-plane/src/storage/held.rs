@@ -60,8 +60,8 @@
 //!   `a_crash_at_any_step_of_a_stop_takes_nothing`.
 //! - A restarted replica knows which ops of its prepare log are committed without asking a peer.
 //!   `held.rs`: `a_node_that_restarts_alone_serves_what_it_held`.
-//! - A deferred op counts as write backlog until its log has synced it, so deferring never widens
-//!   what a crash can lose. `held.rs`:
+//! - A deferred op counts as write backlog until its log has synced it, so the bounds on what a
+//!   crash can lose still hold. `held.rs`:
 //!   `a_message_that_the_log_does_not_sync_ages_and_goes_to_the_segment`; `tail.rs`:
 //!   `a_record_ages_until_it_is_written_and_synced`.
 //! - A record stays in the tail log until a sync round has made the partition's files durable.

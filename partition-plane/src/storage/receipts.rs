@@ -1,6 +1,6 @@
 //! Saves a partition's receipts when the node stops.
 //!
-//! Receipts record the outcome of recent sends, so that a client's retry is recognised after the
+//! Receipts record the last send of each session, so that a client's retry is recognised after the
 //! restart. The write is neither synced nor repeated, because losing it costs only what a crash
 //! does: a retry is reported as uncertain.
 
