@@ -12,6 +12,7 @@
 //! This file only routes. A part never calls another one: it queues work, and [`Core::step`] runs
 //! the queue until it is empty. The parts may read the committed metadata.
 
+mod accessors;
 mod agreement;
 pub(crate) mod audit;
 #[doc(hidden)]
@@ -53,9 +54,9 @@ use std::collections::VecDeque;
 
 use biplane_journal::DiskRequest;
 use biplane_metadata_plane::{MetadataPlane, io as metadata};
-use biplane_partition_plane::{self as partition, PartitionPlane};
+use biplane_partition_plane as partition;
 use biplane_vsr::ReplicaSet;
-use biplane_wire::{GroupId, Operation, ReplicaId};
+use biplane_wire::Operation;
 use tracing::{debug, info};
 
 use self::agreement::{Agreement, Feature};
@@ -72,7 +73,7 @@ pub use self::io::{
 };
 pub use self::monitor::Health;
 use self::monitor::{Conditions, Monitor, Planes};
-use self::network::{LinkFigures, Network, RoundTrips};
+use self::network::{Network, RoundTrips};
 pub use self::open::OpenFailure;
 pub(crate) use self::open::damaged_files;
 use self::orphans::Orphans;
@@ -524,73 +525,5 @@ impl Core {
             out,
         };
         handler(&mut self.clients, &mut step)
-    }
-
-    /// Ticks since the start.
-    pub fn tick(&self) -> u64 {
-        self.tick
-    }
-
-    /// Whether readiness is overdue because a [`ShardJob`] has not ended. If that lasts, its thread
-    /// hangs.
-    pub fn waits_for_shard(&self) -> bool {
-        self.is_check_wanted
-    }
-
-    /// For whom the [`Output::Job`] with this token runs.
-    pub fn job_owner(&self, token: u64) -> Option<JobOwner> {
-        self.pending.owner(token)
-    }
-
-    /// The metadata plane, to inspect.
-    pub fn metadata(&self) -> &MetadataPlane {
-        &self.metadata
-    }
-
-    /// The partition plane of the first shard, to inspect. With one shard it has all groups.
-    pub fn partitions(&self) -> &PartitionPlane {
-        self.shards.first().plane()
-    }
-
-    /// The partition planes that no [`ShardJob`] has, to inspect.
-    pub fn partition_planes(&self) -> impl Iterator<Item = &PartitionPlane> {
-        self.shards.present().map(shard::Shard::plane)
-    }
-
-    /// The plane that has this partition, or would have it; `None` while a [`ShardJob`] has it.
-    pub fn partition_plane(&self, group: GroupId) -> Option<&PartitionPlane> {
-        self.shards.plane_of(group)
-    }
-
-    /// Both planes, for reports; `None` while a job has a shard.
-    pub(crate) fn planes(&self) -> Option<Planes<'_>> {
-        Planes::of(&self.metadata, &self.shards)
-    }
-
-    pub(crate) fn members(&self) -> Vec<MemberRow> {
-        clients::members(&self.metadata, &self.sessions)
-    }
-
-    pub(crate) fn sessions_evicted(&self) -> u64 {
-        self.clients.crowding.evicted()
-    }
-
-    /// The user as whom a connection has logged in.
-    pub(crate) fn user_on(&self, connection: ConnectionId) -> Option<u32> {
-        self.sessions.user_of(connection)
-    }
-
-    pub(crate) fn link_figures(&self, peer: ReplicaId) -> LinkFigures {
-        self.network.figures(
-            peer,
-            self.agreement
-                .round_trips(peer)
-                .and_then(RoundTrips::micros),
-        )
-    }
-
-    /// Clients are told the ports that the driver really bound.
-    pub(crate) fn set_identity(&mut self, identity: crate::config::Identity) {
-        self.policy.identity = identity;
     }
 }

@@ -1,0 +1,81 @@
+//! The accessors of `Core`, through which the driver and the simulator read its state between two
+//! steps. They serve status pages, metrics and checks, and do not step the core.
+
+use biplane_metadata_plane::MetadataPlane;
+use biplane_partition_plane::PartitionPlane;
+use biplane_wire::{GroupId, ReplicaId};
+
+use super::monitor::Planes;
+use super::network::{LinkFigures, RoundTrips};
+use super::{ConnectionId, Core, JobOwner, MemberRow, clients, shard};
+
+impl Core {
+    /// Returns the number of ticks since the start.
+    pub fn tick(&self) -> u64 {
+        self.tick
+    }
+
+    /// Whether the readiness check is overdue because a [`ShardJob`](super::ShardJob) has not
+    /// ended. If that lasts, the job's thread hangs.
+    pub fn waits_for_shard(&self) -> bool {
+        self.is_check_wanted
+    }
+
+    /// Returns for whom the [`Output::Job`](super::Output::Job) with this token runs.
+    pub fn job_owner(&self, token: u64) -> Option<JobOwner> {
+        self.pending.owner(token)
+    }
+
+    /// Returns the metadata plane, for inspection.
+    pub fn metadata(&self) -> &MetadataPlane {
+        &self.metadata
+    }
+
+    /// Returns the partition plane of the first shard. With one shard it has all groups.
+    pub fn partitions(&self) -> &PartitionPlane {
+        self.shards.first().plane()
+    }
+
+    /// Returns the partition planes that are not lent to another thread.
+    pub fn partition_planes(&self) -> impl Iterator<Item = &PartitionPlane> {
+        self.shards.present().map(shard::Shard::plane)
+    }
+
+    /// Returns the plane that has this partition, or would have it. Returns `None` while its shard
+    /// is lent to another thread.
+    pub fn partition_plane(&self, group: GroupId) -> Option<&PartitionPlane> {
+        self.shards.plane_of(group)
+    }
+
+    /// Returns both planes for reports, or `None` while a shard is lent.
+    pub(crate) fn planes(&self) -> Option<Planes<'_>> {
+        Planes::of(&self.metadata, &self.shards)
+    }
+
+    pub(crate) fn members(&self) -> Vec<MemberRow> {
+        clients::members(&self.metadata, &self.sessions)
+    }
+
+    pub(crate) fn sessions_evicted(&self) -> u64 {
+        self.clients.crowding.evicted()
+    }
+
+    /// Returns the user that a connection has logged in as.
+    pub(crate) fn user_on(&self, connection: ConnectionId) -> Option<u32> {
+        self.sessions.user_of(connection)
+    }
+
+    pub(crate) fn link_figures(&self, peer: ReplicaId) -> LinkFigures {
+        self.network.figures(
+            peer,
+            self.agreement
+                .round_trips(peer)
+                .and_then(RoundTrips::micros),
+        )
+    }
+
+    /// Sets the roster that clients are told, once it has the ports that the driver really bound.
+    pub(crate) fn set_identity(&mut self, identity: crate::config::Identity) {
+        self.policy.identity = identity;
+    }
+}
