@@ -6,6 +6,7 @@
 
 use biplane_repair as repair;
 use biplane_state_transfer::PullBudget;
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
 use super::pace::Pace;
 use crate::config::limits::Limits;
@@ -15,11 +16,11 @@ const REPAIRS_LIVE_MAX: u32 = 64;
 const REPAIRS_ARMED_MAX: u32 = 16;
 /// The time for which each step of a segment split keeps other groups from beginning one. Only one
 /// runs at a time, because each copy may need the space of a whole segment.
-const SHED_TURN_TICKS: u64 = 500;
+const SHED_TURN_TICKS: u64 = ticks_from_secs(5);
 /// The most prepare logs of a node that may begin a compaction in one period, and the length of
 /// that period.
 const TIDIED_MAX: usize = 8;
-pub(crate) const TIDY_TURN_TICKS: u64 = 50;
+pub(crate) const TIDY_TURN_TICKS: u64 = ticks_from_millis(500);
 
 /// The bytes that a plane has fetched in state transfers and not written yet. The groups report
 /// them again in each tick, so a closed group cannot leak any.

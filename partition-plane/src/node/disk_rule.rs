@@ -6,7 +6,7 @@
 //! overload, the producer throttle keeps the node away from the bounds.
 
 use biplane_vsr::Timers;
-use biplane_vsr::constants::TICK_MICROS;
+use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis};
 
 use super::arrears::{Arrears, DiskPace};
 use super::pacing::{DiskGrant, Pacing};
@@ -15,7 +15,7 @@ use crate::config::options::RecoveryOptions;
 
 /// The least bound on the age of unwritten data. A shorter one would withhold acknowledgements
 /// during every flush.
-const WRITE_TICKS_MIN: u64 = 5;
+const WRITE_TICKS_MIN: u64 = ticks_from_millis(50);
 
 /// The least number of syncs in a group's sync round: its segment, `checkpoints` and
 /// `segments.end`.

@@ -3,10 +3,11 @@
 //! Such a consumer got its offset from another cluster history, for example before a restore. It
 //! will skip the new messages that get the offsets below its own, so the operator needs a warning.
 
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::GroupId;
 
 /// The least time between two warnings.
-const WARNING_TICKS: u64 = 6_000;
+const WARNING_TICKS: u64 = ticks_from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Overreach {

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_vsr::Begins;
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_wire::GroupId;
 
 /// The initial and largest window, and the smallest one, in elections for the whole node.
@@ -23,9 +24,9 @@ const WINDOW_MAX: usize = 512;
 const WINDOW_MIN: usize = 64;
 /// The time after which `DoViewChange` messages are about to be resent. An election that takes
 /// longer is waiting for other elections, not for its own messages.
-const SLOW_TICKS: u64 = 40;
+const SLOW_TICKS: u64 = ticks_from_millis(400);
 /// The time after which an election no longer counts against the window.
-const TIMEOUT_TICKS: u64 = 100;
+const TIMEOUT_TICKS: u64 = ticks_from_secs(1);
 /// The number of groups that may begin to probe in one tick while a peer is disconnected.
 const QUESTIONS_PER_TICK: u32 = 48;
 

@@ -5,6 +5,8 @@
 //! a token bucket. Each tick grants bytes: any number while the write backlog is short, the disk's
 //! rate when the backlog is at its target, and less beyond that.
 
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
+
 use super::arrears::Arrears;
 
 /// The bytes per tick that a disk is assumed to sync until its rate has been measured.
@@ -12,7 +14,7 @@ const ASSUMED_RATE: u64 = 120_000;
 /// The least size of a sync that is measured. Smaller syncs show the disk's latency, not its rate.
 const MEASURED_BYTES_MIN: u64 = 1 << 20;
 /// The busy time over which the rate is averaged.
-const RATE_TICKS: u64 = 400;
+const RATE_TICKS: u64 = ticks_from_secs(4);
 /// The backlog up to which producers are never throttled, on any disk.
 const FREE_BYTES_MIN: u64 = 4 << 20;
 /// The backlog from which groups sync without a pause, on any disk. A sync round counts only when
@@ -26,7 +28,7 @@ const SYNC_BYTES_MAX: u64 = 96 << 20;
 /// rate would shorten the rounds further.
 const GROUPS_PER_TICK: u64 = 5;
 /// The time for which an unused grant is kept.
-const BURST_TICKS: u64 = 10;
+const BURST_TICKS: u64 = ticks_from_millis(100);
 
 /// How many bytes the planes of a node may acknowledge ahead of its disk during one tick. It comes
 /// from [`DiskRule::grant`](crate::DiskRule::grant). The default has no limit.

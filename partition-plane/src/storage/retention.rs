@@ -13,7 +13,7 @@ pub(crate) mod rule;
 
 use std::collections::BTreeMap;
 
-use biplane_vsr::constants::TICK_MICROS;
+use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis};
 use biplane_vsr::{Admission, mutated};
 
 use self::remover::Remover;
@@ -26,7 +26,7 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 
 /// The delay before a pass is repeated whose result is not yet confirmed, proposed or carried out.
-const RETRY_TICKS: u64 = 10;
+const RETRY_TICKS: u64 = ticks_from_millis(100);
 
 /// The retention state of one group.
 pub(crate) struct Retention {

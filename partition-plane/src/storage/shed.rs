@@ -16,6 +16,7 @@ mod split;
 use std::collections::VecDeque;
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskReply};
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
 use self::split::{Split, Taken};
 use crate::log::partition::Partition;
@@ -23,9 +24,9 @@ use crate::node::context::{Context, NEVER};
 use crate::node::script::{Progress, Script};
 
 /// The least time between two checks of whether a group with gap batches can begin a split.
-const LOOK_TICKS: u64 = 50;
+const LOOK_TICKS: u64 = ticks_from_millis(500);
 /// The delay after a failed attempt.
-const RETRY_TICKS: u64 = 6_000;
+const RETRY_TICKS: u64 = ticks_from_secs(60);
 
 /// What the group's other state machines are doing to its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use biplane_journal::retry::Backoff;
 use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Op, View};
 
 use super::anchor::Anchor;
@@ -26,7 +27,7 @@ use crate::node::queues;
 /// The flushed bytes at which a round begins without waiting for the sync delay.
 const ROUND_BYTES: u64 = 64 << 20;
 /// Rounds that are due together are spread over this time, so that no tick starts thousands.
-const SPREAD_TICKS: u64 = 4;
+const SPREAD_TICKS: u64 = ticks_from_millis(40);
 
 /// Acknowledged data that is written and not synced.
 #[derive(Debug, Default, Clone, Copy)]

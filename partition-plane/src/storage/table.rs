@@ -4,6 +4,7 @@
 //! So the rewrite of a large table waits until it is worth its cost.
 
 use biplane_journal::{Chunk, DiskOp};
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::xxh3;
 
 use crate::format::ledger::TABLE_NAME;
@@ -19,7 +20,7 @@ const DRAFT_FILE: &str = "segments.table.draft.tmp";
 const LARGE_BYTES: u64 = 256 << 10;
 /// A larger table waits until this many times its size has been flushed, or for `WAIT_TICKS`.
 const FLUSHED_FACTOR: u64 = 8;
-const WAIT_TICKS: u64 = 6_000;
+const WAIT_TICKS: u64 = ticks_from_secs(60);
 
 /// What a sync round does with the table.
 #[derive(Debug, PartialEq, Eq)]

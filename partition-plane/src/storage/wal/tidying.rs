@@ -4,6 +4,7 @@
 //! already removed from the segments.
 
 use biplane_journal::Wal;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::Op;
 
 use crate::format::batch::BatchHeader;
@@ -13,7 +14,7 @@ use crate::node::context::{Context, NEVER};
 use crate::storage::retention::rule;
 
 /// The time between two checks of a log that may be worth a rewrite.
-const REVIEW_TICKS: u64 = 500;
+const REVIEW_TICKS: u64 = ticks_from_secs(5);
 /// The file sizes from which an idle log and a busy log are rewritten.
 const IDLE_BYTES: u64 = 1 << 20;
 const BUSY_BYTES: u64 = 16 << 20;
