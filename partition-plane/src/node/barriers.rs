@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use biplane_wire::{Command, GroupId, Message, ReplicaId};
 
-use super::io::{Output, Outputs};
 use crate::config::spec::GroupSpec;
+use crate::node::io::{Output, Outputs};
 
 /// A frame that waits until its receiver has learned of its group.
 struct Held {

@@ -55,7 +55,7 @@ pub(crate) struct Budgets {
 
 impl Budgets {
     /// Returns the budgets of one of a node's `planes`. The `limits` must be divided already.
-    pub(super) fn new(planes: usize, limits: &Limits) -> Self {
+    pub(in crate::node) fn new(planes: usize, limits: &Limits) -> Self {
         let part = |whole: u32| whole.div_ceil(u32::try_from(planes).unwrap_or(u32::MAX));
         let pulled = u32::try_from(limits.transfers_pulled_max).unwrap_or(u32::MAX);
         Self {

@@ -6,12 +6,12 @@
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
 
-use super::io::Outputs;
 use super::rows::{DormantViews, Known};
 use super::shared_file::SharedFile;
 use super::tail::Tail;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::paths::Paths;
+use crate::node::io::Outputs;
 use crate::recovery::{Recovered, Views};
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct SharedFiles {
 }
 
 impl SharedFiles {
-    pub(super) fn new(identity: NodeIdentity) -> Self {
+    pub(in crate::node) fn new(identity: NodeIdentity) -> Self {
         Self {
             dormant: SharedFile::new(identity),
             registry: SharedFile::new(identity),

@@ -41,7 +41,7 @@ pub(crate) struct Holders {
 
 impl Holders {
     /// Returns the share of one of a node's `planes`.
-    pub(super) fn new(options: &RecoveryOptions, planes: usize) -> Self {
+    pub(in crate::node) fn new(options: &RecoveryOptions, planes: usize) -> Self {
         let count_max = (options.holders_max / planes).max(1);
         Self {
             hold_ticks: options.hold_ticks,

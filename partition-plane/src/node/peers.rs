@@ -31,7 +31,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new() -> Self {
+    pub(in crate::node) fn new() -> Self {
         Self {
             eager: ReplicaSet::EMPTY,
             linked_elsewhere: ReplicaSet::EMPTY,

@@ -29,7 +29,7 @@ impl RetentionPolicy {
     }
 
     /// Whether a group rolls segments before they are full, which needs a marker in the log.
-    pub(super) fn is_prompt(&self, group: GroupId) -> bool {
+    pub(in crate::node) fn is_prompt(&self, group: GroupId) -> bool {
         self.is_logged && self.prompt.contains(&group)
     }
 

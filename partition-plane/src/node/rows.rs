@@ -7,10 +7,10 @@
 use biplane_journal::{QueueId, SuperblockRecord};
 use biplane_wire::{Op, View};
 
-use super::queues::Queues;
 use super::shared_file::Row;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;
+use crate::node::queues::Queues;
 use crate::recovery::Views;
 
 /// The path of the file that lists the partitions which have run on a node, relative to the data

@@ -7,11 +7,11 @@
 use biplane_journal::retry::Steps;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
 
-use super::context::Context;
-use super::io::Output;
 use super::queues::Queues;
 use crate::format::removal::{self, Reason};
 use crate::format::{owner, purge_record};
+use crate::node::context::Context;
+use crate::node::io::Output;
 
 /// The effect of a disk completion on a sequence.
 #[derive(Debug, PartialEq, Eq)]

@@ -22,10 +22,10 @@ use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskView, QueueId
 use biplane_wire::GroupId;
 
 use self::relay::Role;
-use super::io::{Output, Outputs};
 use crate::config::limits::Limits;
 use crate::config::spec::NodeIdentity;
 use crate::format::paths;
+use crate::node::io::{Output, Outputs};
 
 /// The size of the largest file that is read.
 const BYTES_MAX: u64 = 1 << 30;

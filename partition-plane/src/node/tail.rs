@@ -30,12 +30,12 @@ use self::inherited::Inherited;
 pub(crate) use self::relay::{Intake, Relayed};
 use self::relay::{Parcel, Status};
 use self::writer::Writer;
-use super::arrears::Debts;
-use super::findings::Findings;
 use crate::config::options::{Loss, LossCause, RecoveryOptions};
 use crate::config::spec::GroupSpec;
 use crate::format::checkpoint::OpViews;
 use crate::format::tail::{Incarnation, Record};
+use crate::node::arrears::Debts;
+use crate::node::findings::Findings;
 use crate::recovery::{self, Recovered};
 
 /// Collects the requests of a plane's groups for the tail log, and knows the log's last status.
