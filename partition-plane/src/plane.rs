@@ -27,6 +27,7 @@ mod released;
 mod scrub;
 mod serving;
 mod shared_files;
+mod shared_writes;
 pub(crate) mod siblings;
 mod slots;
 mod sweep;

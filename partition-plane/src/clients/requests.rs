@@ -4,6 +4,8 @@
 //! it to the replica. A proposed request stays in [`Clients`] until it is applied, denied or
 //! canceled by a view change, so that each request gets exactly one reply.
 
+mod auto_commit;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use biplane_vsr as vsr;
@@ -22,7 +24,7 @@ use crate::format::cipher;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::fingerprint::Digest;
 use crate::format::offset_request::OffsetRequest;
-use crate::format::own_request::{self, OWN_TOKEN};
+use crate::format::own_request::OWN_TOKEN;
 use crate::format::poll_reply::PollReply;
 use crate::format::reply::{self, Origin};
 use crate::format::status;
@@ -486,62 +488,6 @@ impl Clients {
         for Admitted { token, header, .. } in self.admitted.drain(..) {
             reject(token, &header, status::NOT_COMMITTED, part, cx);
         }
-    }
-
-    /// Proposes an op that stores the offset which an auto-commit poll has reached. The error is
-    /// the status that refuses the poll. The consumer then gets no messages, so its offset must not
-    /// move.
-    pub(crate) fn auto_commit(
-        &mut self,
-        (key, offset): (ConsumerKey, u64),
-        may_propose: bool,
-        part: &mut Partition,
-        cx: &mut Context,
-    ) -> Result<(), u32> {
-        let offsets = &part.state.offsets;
-        if offsets.committed(key) >= Some(offset) {
-            return Ok(());
-        }
-        if !offsets.has_room(key) {
-            return Err(status::TOO_MANY_OFFSETS);
-        }
-        if vsr::mutated!(OffsetRaisedBeforeRefusal) {
-            part.state.offsets.raise_eager(key, offset);
-            // The real refusals below are too rare for the simulator to hit, so add one.
-            if part.replica.status().requests_queued > 0 {
-                return Err(status::NOT_ACCEPTED);
-            }
-        }
-        if part.replica.is_primary() {
-            if !may_propose || lacks_file(key, part, cx) {
-                return Err(status::NOT_ACCEPTED);
-            }
-            // Keep one op in flight per key, and merge later offsets into the next one.
-            if let Some(next) = self.auto_commits.get_mut(&key) {
-                *next = Some(offset).max(*next);
-            } else {
-                let request = own_request::frame(part.id(), 1, key, Some(offset));
-                part.propose(OWN_TOKEN, request, cx)?;
-                self.auto_commits.insert(key, None);
-            }
-        }
-        part.state.offsets.raise_eager(key, offset);
-        Ok(())
-    }
-
-    pub(crate) fn has_auto_commits(&self) -> bool {
-        !self.auto_commits.is_empty()
-    }
-
-    /// Ends the auto-commit that was just applied. Returns the next offset to store for its key, if
-    /// any.
-    pub(crate) fn next_auto_commit(
-        &mut self,
-        prepare: &PrepareHeader,
-        part: &Partition,
-    ) -> Option<(ConsumerKey, u64)> {
-        let key = applied_key(prepare, part)?;
-        Some((key, self.auto_commits.remove(&key)??))
     }
 }
 

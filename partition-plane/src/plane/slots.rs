@@ -11,8 +11,8 @@
 //! incarnation.
 
 use biplane_journal::{DiskCompletion, DiskOp};
-use biplane_vsr::{self as vsr, Unready};
-use biplane_wire::{GroupId, Op, ReplicaFrame};
+use biplane_vsr::Unready;
+use biplane_wire::{GroupId, ReplicaFrame};
 
 use super::PartitionPlane;
 use super::shared_files::Memory;
@@ -24,11 +24,10 @@ use crate::group::Group;
 use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::queues::Queues;
-use crate::node::rows::{DormantViews, Known};
+use crate::node::rows::Known;
 use crate::node::script::{Progress, Script};
-use crate::node::shared_file::{Change, Row as _};
 use crate::recovery::strays::Fate;
-use crate::recovery::{Recovered, Verdict, Views};
+use crate::recovery::{Recovered, Verdict};
 use crate::storage::opening::Opening;
 
 /// A group in one of its phases. The variants are boxed, because there are tens of thousands of
@@ -443,83 +442,6 @@ impl PartitionPlane {
                     == Some(Progress::Done)
                 {
                     self.finish_closing(group);
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Handles a completed write of a shared file, and resumes the groups that waited for it.
-    pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
-        let now = self.cx.now;
-        if done.queue == Known::QUEUE {
-            for change in self.cx.files.registry.complete(done, now, &self.cx.limits) {
-                self.on_registry(change);
-            }
-            self.cx.files.registry.pump(now, &mut self.cx.out);
-        } else if done.queue == Views::QUEUE {
-            for change in self.cx.files.views.complete(done, now, &self.cx.limits) {
-                self.on_views(change);
-            }
-            self.cx.files.views.pump(now, &mut self.cx.out);
-        } else {
-            for change in self.cx.files.dormant.complete(done, now, &self.cx.limits) {
-                self.on_dormant(change);
-            }
-            self.cx.files.dormant.pump(now, &mut self.cx.out);
-        }
-    }
-
-    /// Returns the slot of the incarnation that a change was for.
-    fn slot_of<R>(&self, change: &Change<R>) -> Option<&Slot> {
-        let slot = self.slots.get(&change.group);
-        slot.filter(|slot| slot.revision() == Some(change.revision))
-    }
-
-    pub(super) fn on_views(&mut self, change: Change<Views>) {
-        if let Some(views) = change.row.filter(|_| self.slot_of(&change).is_some()) {
-            self.visit(change.group, |group, cx| group.step(views.persisted(), cx));
-        }
-    }
-
-    pub(super) fn on_registry(&mut self, change: Change<Known>) {
-        self.amnesia.on_registered(&change, &mut self.cx);
-        let group = change.group;
-        match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
-            (Some(Slot::Marking(_)), Some(true)) => {
-                if let Some(Slot::Marking(marking)) = self.slots.remove(&group) {
-                    self.unsettled.remove(&group);
-                    self.begin_opening(marking.0, marking.1);
-                }
-            }
-            (Some(Slot::Refused(_)), Some(true)) => self.on_marked_for_refill(group),
-            (Some(Slot::Registering(_)), Some(_)) => self.run(group),
-            (Some(Slot::Running(_)), Some(false)) => {
-                if let Some(known) = change.row {
-                    self.visit(group, |group, cx| group.on_registered(known, cx));
-                }
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn on_dormant(&mut self, change: Change<DormantViews>) {
-        let group = change.group;
-        match (self.slot_of(&change), change.row) {
-            (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => self.run(group),
-            (Some(Slot::Running(_)), Some(row)) => {
-                // A dormant group has no log on disk, so its row has no commit point.
-                let persisted = vsr::Input::ViewPersisted {
-                    view: row.view,
-                    log_view: row.log_view,
-                    commit_max: Op::ZERO,
-                };
-                self.visit(group, |group, cx| group.step(persisted, cx));
-            }
-            (Some(Slot::Running(_)), None) => {
-                let has_files = self.visit(group, Group::on_row_removed);
-                if has_files == Some(true) {
-                    self.release_parked(group);
                 }
             }
             _ => {}

@@ -1,0 +1,95 @@
+//! Resumes the groups that waited for a write of a file that all partitions share.
+//!
+//! There are three such files: the registry of the partitions that have run on this node, the views
+//! of partitions with files, and the views of dormant ones. A group may open, vote or create its
+//! own files only once its row is durable.
+
+use biplane_journal::DiskCompletion;
+use biplane_vsr as vsr;
+use biplane_wire::Op;
+
+use super::PartitionPlane;
+use super::slots::Slot;
+use crate::group::Group;
+use crate::node::rows::{DormantViews, Known};
+use crate::node::shared_file::{Change, Row as _};
+use crate::recovery::Views;
+
+impl PartitionPlane {
+    /// Handles a completed write of a shared file, and resumes the groups that waited for it.
+    pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
+        let now = self.cx.now;
+        if done.queue == Known::QUEUE {
+            for change in self.cx.files.registry.complete(done, now, &self.cx.limits) {
+                self.on_registry(change);
+            }
+            self.cx.files.registry.pump(now, &mut self.cx.out);
+        } else if done.queue == Views::QUEUE {
+            for change in self.cx.files.views.complete(done, now, &self.cx.limits) {
+                self.on_views(change);
+            }
+            self.cx.files.views.pump(now, &mut self.cx.out);
+        } else {
+            for change in self.cx.files.dormant.complete(done, now, &self.cx.limits) {
+                self.on_dormant(change);
+            }
+            self.cx.files.dormant.pump(now, &mut self.cx.out);
+        }
+    }
+
+    /// Returns the slot of the incarnation that a change was for.
+    fn slot_of<R>(&self, change: &Change<R>) -> Option<&Slot> {
+        let slot = self.slots.get(&change.group);
+        slot.filter(|slot| slot.revision() == Some(change.revision))
+    }
+
+    pub(super) fn on_views(&mut self, change: Change<Views>) {
+        if let Some(views) = change.row.filter(|_| self.slot_of(&change).is_some()) {
+            self.visit(change.group, |group, cx| group.step(views.persisted(), cx));
+        }
+    }
+
+    pub(super) fn on_registry(&mut self, change: Change<Known>) {
+        self.amnesia.on_registered(&change, &mut self.cx);
+        let group = change.group;
+        match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
+            (Some(Slot::Marking(_)), Some(true)) => {
+                if let Some(Slot::Marking(marking)) = self.slots.remove(&group) {
+                    self.unsettled.remove(&group);
+                    self.begin_opening(marking.0, marking.1);
+                }
+            }
+            (Some(Slot::Refused(_)), Some(true)) => self.on_marked_for_refill(group),
+            (Some(Slot::Registering(_)), Some(_)) => self.run(group),
+            (Some(Slot::Running(_)), Some(false)) => {
+                if let Some(known) = change.row {
+                    self.visit(group, |group, cx| group.on_registered(known, cx));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_dormant(&mut self, change: Change<DormantViews>) {
+        let group = change.group;
+        match (self.slot_of(&change), change.row) {
+            (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => self.run(group),
+            (Some(Slot::Running(_)), Some(row)) => {
+                // A dormant group has no log on disk, so its row has no commit point.
+                let persisted = vsr::Input::ViewPersisted {
+                    view: row.view,
+                    log_view: row.log_view,
+                    commit_max: Op::ZERO,
+                };
+                self.visit(group, |group, cx| group.step(persisted, cx));
+            }
+            (Some(Slot::Running(_)), None) => {
+                let has_files = self.visit(group, Group::on_row_removed);
+                if has_files == Some(true) {
+                    self.release_parked(group);
+                }
+            }
+            _ => {}
+        }
+    }
+}
