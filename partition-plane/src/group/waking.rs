@@ -93,23 +93,47 @@ impl Group {
     /// Returns the next tick that a state machine other than the replica needs. A tick in the past
     /// means that one is busy and needs every tick.
     fn machines_wake(&self, cx: &Context) -> u64 {
+        // This pattern must not have `..`. A new field of `Group` then fails to compile until it
+        // is asked for its deadline below, or is listed here as needing none.
+        let Self {
+            part,
+            storage,
+            clients,
+            lines,
+            polls,
+            purge,
+            transfer,
+            offers,
+            older,
+            repair,
+            // `healing_wake` covers these two.
+            healing: _,
+            held_target: _,
+            // These have no timers. They act only on an input, or in the `settle` after it.
+            inheritance: _,
+            membership: _,
+            torn_folders: _,
+            contact: _,
+            // This stores the result.
+            clock: _,
+        } = self;
         let now = cx.now;
         // Under load the log or the storage is busy, so checking them first skips the others.
         if self.is_log_busy() {
             return 0;
         }
-        let wake = self.storage.wake(&self.part, cx);
+        let wake = storage.wake(part, cx);
         if wake <= now {
             return wake;
         }
-        wake.min(while_busy(self.clients.confirmations.awaits_disk()))
-            .min(while_busy(!self.lines.is_empty()))
-            .min(self.repair.wake(&self.part, self.is_dormant(), now))
-            .min(self.polls.wake())
-            .min(self.purge.wake())
-            .min(self.transfer.wake())
-            .min(self.offers.wake())
-            .min(self.older.wake(&self.part))
+        wake.min(while_busy(clients.confirmations.awaits_disk()))
+            .min(while_busy(!lines.is_empty()))
+            .min(repair.wake(part, self.is_dormant(), now))
+            .min(polls.wake())
+            .min(purge.wake())
+            .min(transfer.wake())
+            .min(offers.wake())
+            .min(older.wake(part))
             .min(self.healing_wake())
     }
 
