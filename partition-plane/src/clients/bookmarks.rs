@@ -3,13 +3,14 @@
 //! lookup, and reads nothing twice.
 
 use biplane_journal::ReadBytes;
+use biplane_vsr::constants::ticks_from_secs;
 
 use crate::node::context::NEVER;
 
 /// The number of bookmarks that a partition keeps.
 const BOOKMARKS_MAX: usize = 16;
 /// How long a bookmark is kept.
-pub(super) const BOOKMARK_TICKS: u64 = 1_000;
+pub(super) const BOOKMARK_TICKS: u64 = ticks_from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Bookmark {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use biplane_journal::DiskCompletion;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::PartitionKey;
 
 use super::bookmarks::Bookmarks;
@@ -21,7 +22,7 @@ use crate::node::io::{Output, PollQuery};
 use crate::node::terms::Terms;
 
 /// The minimum time between two warnings about a message that does not decrypt.
-const DECRYPT_WARNING_TICKS: u64 = 6_000;
+const DECRYPT_WARNING_TICKS: u64 = ticks_from_secs(60);
 /// While this many reads of timed-out polls are still queued, a new poll may not read from disk.
 /// Otherwise retries would lengthen the queue until no poll ended in time.
 const OVERDUE_READS_MAX: usize = 8;

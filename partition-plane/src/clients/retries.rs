@@ -5,6 +5,7 @@
 //! numbers at 1. Only the content shows which. So replicas remember a *fingerprint* of recent
 //! requests: the login that sent the request, and a digest of its content.
 
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::{self, Producer};
 use biplane_wire::{FrameBuffer, Operation, PrepareHeader, RoutedRequestHeader};
 
@@ -18,7 +19,7 @@ use crate::node::context::Context;
 use crate::node::fingerprints::RequestKey;
 
 /// The minimum time between two warnings about a reused request number.
-const REUSE_WARNING_TICKS: u64 = 100;
+const REUSE_WARNING_TICKS: u64 = ticks_from_secs(1);
 /// The number of latest ops that are searched for the first copy of a retried send.
 const SEARCHED_OPS_MAX: usize = 4096;
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use biplane_journal::DiskPath;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::GroupId;
 
 use super::cipher::SharedCipher;
@@ -71,7 +72,7 @@ pub struct RecoveryOptions {
 impl Default for RecoveryOptions {
     fn default() -> Self {
         Self {
-            sync_delay_ticks: 500,
+            sync_delay_ticks: ticks_from_secs(5),
             stopped_cleanly: false,
             cipher: None,
             force_lead: ForceLead::None,
@@ -96,7 +97,7 @@ impl RecoveryOptions {
         Self {
             offset_lease: 1 << 16,
             scrub_bytes_per_second: 8 << 20,
-            scrub_interval_ticks: 24 * 3_600 * 100,
+            scrub_interval_ticks: ticks_from_secs(24 * 3_600),
             ..Self::default()
         }
     }

@@ -5,6 +5,7 @@
 //! 7.4). [`Partition::check_committed`] first verifies that an op continues what this replica has.
 //! That catches a replica whose data differs from the group's before it serves any.
 
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Message, Op, Operation, PrepareHeader, v12};
 
 use super::history::Replay;
@@ -22,7 +23,7 @@ use crate::node::context::Context;
 use crate::node::reasons::Divergence;
 
 /// The time within which backups learn of a commit. Until then they cannot flush the op.
-const COMMIT_NOTICE_TICKS: u32 = 5;
+const COMMIT_NOTICE_TICKS: u32 = ticks_from_millis(50) as u32;
 
 /// What the group must do with the next committed op.
 pub(crate) enum Next {

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_vsr::{Membership, PeerQuery, Quorums, ReplicaSet};
 use biplane_wire::{GroupId, Op, ReplicaId, StateTransferTargetHeader};
 
@@ -23,7 +24,7 @@ const WINDOW: usize = 512;
 /// refuses writes for a moment.
 const GATHER_WINDOW: usize = 64;
 /// The interval between the queries of one attempt, and the duration of the attempt.
-const ASK_TICKS: u64 = 8;
+const ASK_TICKS: u64 = ticks_from_millis(80);
 const ATTEMPT_TICKS: u64 = 4 * ASK_TICKS;
 /// Delays, counted in report intervals: before the retry of an attempt that found the successor not
 /// ready, and between two handovers of one group to the same node. The latter doubles each time.

@@ -1,13 +1,14 @@
 //! Measures whether clients keep this node busy. A busy node does not hash segments in advance for
 //! state transfers, so that this background work does not slow clients down.
 
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::ReplicaFrame;
 
 use crate::node::io::Input;
 
 /// The sampling interval, and the number of requests in one interval that makes a node busy.
 /// Together they are 100 requests a second.
-const SAMPLE_TICKS: u64 = 10;
+const SAMPLE_TICKS: u64 = ticks_from_millis(100);
 const BUSY: u64 = 10;
 
 /// Counts client requests, including those that arrive as prepares from a primary.

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_vsr::{Membership, PeerQuery};
 use biplane_wire::{GroupId, Op, StateTransferTargetHeader, View};
 
@@ -19,11 +20,11 @@ use crate::node::context::Context;
 use crate::node::io::Outputs;
 
 /// How long a read waits for its group to open, and then again for the primary's answer.
-const ANSWER_TICKS: u64 = 100;
+const ANSWER_TICKS: u64 = ticks_from_secs(1);
 /// How long a read waits in total if the primary has answered.
-const CATCH_UP_TICKS: u64 = 300;
+const CATCH_UP_TICKS: u64 = ticks_from_secs(3);
 /// The interval at which an unanswered query is sent again.
-const RESEND_TICKS: u64 = 10;
+const RESEND_TICKS: u64 = ticks_from_millis(100);
 
 /// Reports that a barrier has ended: the replica is up to date, or the time limit has passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

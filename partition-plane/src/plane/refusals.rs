@@ -6,6 +6,7 @@
 //! group has a primary, because that shows that the data exists elsewhere.
 
 use biplane_vsr::PeerQuery;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId};
 
 use super::PartitionPlane;
@@ -15,7 +16,7 @@ use crate::recovery::strays::Fate;
 use crate::recovery::{Recovered, Verdict};
 
 /// The interval between two attempts to read the unavailable folders.
-const RETRY_TICKS: u64 = 200;
+const RETRY_TICKS: u64 = ticks_from_secs(2);
 
 /// Whether the host calls `retry_unavailable`, and so runs recovery jobs that it did not start by
 /// opening a log.

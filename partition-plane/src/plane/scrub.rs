@@ -8,6 +8,7 @@
 
 use std::cmp::Reverse;
 
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
@@ -21,9 +22,9 @@ use crate::recovery::ledger::Damage;
 const TICKS_PER_SECOND: u64 = 1_000 / biplane_vsr::constants::TICK_MILLIS;
 const MICROS_PER_TICK: u64 = 10_000;
 /// The tick of the first pass. The delay leaves the disk to the node's start.
-const FIRST_TICK: u64 = TICKS_PER_SECOND;
+const FIRST_TICK: u64 = ticks_from_secs(1);
 /// How long a pass waits for groups that are being opened.
-const OPENING_TICKS: u64 = 60 * TICKS_PER_SECOND;
+const OPENING_TICKS: u64 = ticks_from_secs(60);
 /// Groups visited in one tick at most.
 const VISITS_MAX: usize = 64;
 /// Every read counts as at least this many bytes, so many small files are paced too.

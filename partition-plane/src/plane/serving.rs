@@ -9,6 +9,7 @@
 use std::ops::Bound;
 
 use biplane_state_transfer::ProvideOutput;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
@@ -19,9 +20,9 @@ use crate::node::io::Output;
 /// Groups checked in one tick.
 const CHECKED_MAX: usize = 64;
 /// The pause between two scans of all groups.
-const REST_TICKS: u64 = 3_000;
+const REST_TICKS: u64 = ticks_from_secs(30);
 /// How long a peer that came back still counts as down. By then it has asked for what it lacks.
-const BACK_TICKS: u64 = 1_000;
+const BACK_TICKS: u64 = ticks_from_secs(10);
 
 /// The scan for groups with segments whose digests are not known.
 #[derive(Debug, Default)]
