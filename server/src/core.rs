@@ -1,4 +1,6 @@
-//! The node without IO: the server's driver and the simulator both run this.
+//! The logic of a node, without I/O. The server's driver and the simulator both run it, so the
+//! simulator tests the code that ships. Time, the disk, partition recovery and password hashing are
+//! inputs and outputs.
 //!
 //! ```text
 //!            ┌──────────────── Core::step ─────────────────┐
@@ -11,6 +13,33 @@
 //!
 //! This file only routes. A part never calls another one: it queues work, and [`Core::step`] runs
 //! the queue until it is empty. The parts may read the committed metadata.
+//!
+//! | Part | What it does, and the state that it owns |
+//! |---|---|
+//! | `agreement` | what the nodes derive from each other's reports; see below |
+//! | `audit` | writes every audit line; counts refusals and limits their lines |
+//! | `boot` | before the core opens: reads markers and operator commands, salvages redo files |
+//! | `clients` | connections, sessions, waiting requests and consumer group members |
+//! | `shard` | one partition plane with its recovery and memory; exchanges only owned values |
+//! | `shards` | routing to the shards, their queues, poll admission and the one group commit |
+//! | `budget` | divides the memory budget into shares; no state |
+//! | `network` | the load and delay of each link, which extend the timers; the link scheduler |
+//! | `disk` | the write backlog and the sync rate; the disk scheduler and the disk reserve |
+//! | `file_kinds` | the table of all kinds of files, by which the simulator damages them; no state |
+//! | `fair_share` | the rule by which users share a pool |
+//! | `disk_space` | the disk space that the messages in memory will need |
+//! | `export` | answers `biplane backup` from committed metadata and the shards; no state |
+//! | `monitor` | readiness, counters, stalled groups and what was logged; only reads the planes |
+//! | `orphan_offsets` | the periodic search for the offsets of deleted consumer groups |
+//! | `stop` | the phase of a graceful stop |
+//! | `topology` | translates committed metadata into inputs of the shards; no state |
+//!
+//! The agreement covers the cluster history, the feature level, the encryption keys in use, the
+//! phase of a freeze, whether the folder is an old copy, which peers count as connected, which node
+//! should lead, coalesced heartbeats and the time.
+//!
+//! Each part that owns state has a `check_invariants`. `invariants.rs` joins them for the
+//! simulator.
 
 mod accessors;
 mod agreement;
@@ -85,7 +114,7 @@ use self::shards::Shards;
 use self::stop::{Progress, Stop};
 pub(crate) use self::topology::group_specs;
 
-/// One node. The same inputs give the same outputs.
+/// One node, as a deterministic state machine: the same inputs give the same outputs.
 pub struct Core {
     policy: Policy,
     metadata: MetadataPlane,
@@ -99,8 +128,9 @@ pub struct Core {
     orphans: Orphans,
     stop: Stop,
     tick: u64,
-    /// The own wall clock of the current step, and the time that the node goes by.
+    /// This node's own wall clock at the current step.
     own_micros: u64,
+    /// The time that the node uses, which the agreement derives from the nodes' clocks.
     wall_micros: u64,
     /// [`MetadataPlane::user_updates`] when connections were last checked.
     user_updates: u64,
@@ -108,7 +138,7 @@ pub struct Core {
     lacks_inodes: bool,
     backlog: Backlog,
     room: room::Room,
-    /// Readiness is to be checked as soon as all shards are here.
+    /// A readiness check is waiting until no shard is lent.
     is_check_wanted: bool,
     /// The peers that the shards know to be gone.
     gone: ReplicaSet,
@@ -119,10 +149,12 @@ pub struct Core {
 }
 
 impl Core {
-    /// Takes one input at this time (microseconds since the epoch) and appends what follows.
+    /// Processes one input at this time, in microseconds since the epoch, and appends the resulting
+    /// outputs to `out`.
     #[inline]
     pub fn step(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
-        // Every turn of the driver repeats these, and nothing follows from them at once.
+        // The driver repeats these inputs in every turn, and they cause no output at once. So they
+        // skip the cost of `dispatch`.
         match input {
             Input::DiskRoom(bytes) => self.room.set_free(bytes),
             Input::Threads(threads) => self.shards.set_threads(threads),
@@ -157,7 +189,8 @@ impl Core {
                         self.room.note_frame(&frame);
                         self.queue_plane(partition::Input::Frame { from, frame });
                     }
-                    // An operation that no plane has, or a group that is no partition.
+                    // The frame has an operation that no plane knows, or a group that is no
+                    // partition.
                     None => {}
                 }
                 self.run(out);
@@ -238,6 +271,7 @@ impl Core {
         tick.is_silent = self.agreement.is_silent();
         self.work.push_back(Work::TickMetadata(tick));
         self.run(out);
+        // The metadata plane has ticked first, because the shards' conditions depend on its state.
         let known = std::mem::replace(&mut self.gone, self.metadata.gone_peers());
         for peer in self.gone.minus(known).iter() {
             self.queue_shard(shard::Input::Gone(peer));
@@ -288,7 +322,7 @@ impl Core {
     }
 
     fn advance_stop(&mut self, out: &mut Vec<Output>) {
-        // No shard leaves a node that stops.
+        // Waiting is safe: a stopping node lends no more shards, so all are soon back.
         let Some(planes) = Planes::of(&self.metadata, &self.shards) else {
             return;
         };
@@ -307,7 +341,8 @@ impl Core {
         }
     }
 
-    /// Now, or at the end of the first batch that finds all shards here.
+    /// Checks readiness now or, if a shard is lent, at the end of the first batch that finds all
+    /// shards back.
     fn check_health(&mut self, out: &mut Vec<Output>) {
         let planes = Planes::of(&self.metadata, &self.shards);
         self.is_check_wanted = planes.is_none();
@@ -329,7 +364,7 @@ impl Core {
         }
     }
 
-    /// Acts on the shards, and runs all that follows.
+    /// Runs `action` on the shards, and then all work that results from it.
     fn with_shards(
         &mut self,
         action: impl FnOnce(&mut Shards, &mut Vec<shard::Output>),
@@ -501,7 +536,7 @@ impl Core {
         self.queue_shard(shard::Input::Plane(input));
     }
 
-    /// Runs a handler of clients, which leaves its work for the planes in the queue.
+    /// Runs a client handler, which leaves its work for the planes in the queue.
     #[inline]
     fn serve<T>(
         &mut self,

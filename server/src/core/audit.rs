@@ -1,8 +1,9 @@
-//! Who did what: a log line for each change, and for refusals a count and a limited number of lines
-//! (docs/security.md has the fields).
+//! The audit log, which records who did what. Every change gets a line. Refusals are counted, and
+//! their lines are rate limited so that a client cannot flood the log. docs/security.md lists the
+//! fields.
 //!
-//! A line never holds what a client sent as a credential. A name that matches no user or token may
-//! be a mistyped secret, so it is left out too.
+//! A line never contains what a client sent as a credential. A name that matches no user or token
+//! may be a mistyped secret, so it is left out too.
 
 pub(crate) mod logins;
 pub(crate) mod requests;
@@ -16,15 +17,15 @@ use tracing::{info, warn};
 const TARGET: &str = "biplane_audit";
 /// Stands for a name that the node does not know.
 const UNKNOWN: &str = "?";
-/// Limited lines of one kind in a window, and how many of them may be alike.
+/// The most rate-limited lines of one kind in a window, and how many of them may be alike.
 const LINES_MAX: usize = 15;
 const ALIKE_MAX: usize = 3;
 const WINDOW_TICKS: u64 = 6_000;
-/// Ticks from the first line that is left out to the line that counts them.
+/// The time from the first omitted line to the summary that counts the omitted lines.
 const SUMMARY_TICKS: u64 = 1_000;
-/// While a flood lasts, each window and each such pause is twice the last one, up to this.
+/// While a flood lasts, each window and each summary delay is twice the last one, up to this.
 const PERIOD_TICKS_MAX: u64 = 48_000;
-/// Bytes of an object or a detail; the rest is cut.
+/// The most bytes of an object or a detail. The rest is cut off.
 const FIELD_BYTES_MAX: usize = 4_096;
 
 /// Why a login or a request was refused.
@@ -52,7 +53,7 @@ pub(crate) const REASONS: [&str; 8] = [
     "missing_right",
 ];
 
-/// Who asked.
+/// The sender of a request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Actor {
     user: String,
@@ -78,19 +79,19 @@ impl Actor {
         }
     }
 
-    /// The session has logged in at another node, perhaps with a token.
+    /// Marks the token as unknown, for a session that logged in at another node.
     pub(super) fn note_foreign_login(&mut self) {
         UNKNOWN.clone_into(&mut self.token);
     }
 }
 
-/// What was asked for.
+/// What a request asked for.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Deed {
     action: String,
     object: String,
     detail: String,
-    /// The object names no known user or token, so only a success shows it.
+    /// The object names no known user or token, so it is logged only if the request succeeds.
     is_unverified: bool,
 }
 
@@ -124,21 +125,23 @@ fn shortened(mut text: String) -> String {
     text
 }
 
-/// What became of a deed.
+/// The result of an audited request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Done,
-    /// The node admitted the change, and lost the lead before it committed.
+    /// The node admitted the change, and stopped being the primary before it committed.
     Unknown,
-    /// With the name of the error.
+    /// The request failed with the error of this name.
     Failed(&'static str),
     LoginRefused(Reason),
-    /// With the missing right.
+    /// The user lacks the permission of this name.
     Forbidden(&'static str),
-    /// A 0.12 session has logged in with a token, which the primary cannot name.
+    /// A 0.12 session has logged in with a token at a backup. The backup logs that, because the
+    /// primary cannot name the token.
     LoggedIn,
 }
 
+/// A period whose length doubles while lines keep being omitted.
 #[derive(Debug, Default)]
 struct Period {
     ticks: u64,
@@ -157,7 +160,7 @@ impl Period {
     }
 }
 
-/// The limited lines of one kind in the present window, each as a digest.
+/// The rate limiter of one kind of line. It keeps a hash of each line in the current window.
 #[derive(Debug, Default)]
 struct Window {
     period: Period,
@@ -178,7 +181,8 @@ impl Window {
     }
 }
 
-/// Each kind of line has its own limit, so that a flood of one kind hides no other.
+/// The refusal counters and rate limiters. Each kind of line has its own limit, so that a flood of
+/// one kind hides no other.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
     refusals: [u64; REASONS.len()],
@@ -188,12 +192,12 @@ pub(crate) struct Audit {
     logins: Window,
     omitted: u64,
     summary: Period,
-    /// The op of the last change that has its line. A retry gets the same reply again.
+    /// The op of the last change that was logged. A retry gets the same reply, and no second line.
     last_op: u64,
 }
 
 impl Audit {
-    /// In the order of [`REASONS`].
+    /// Returns the number of refusals for each reason, in the order of [`REASONS`].
     pub(super) fn refusals(&self) -> [u64; REASONS.len()] {
         self.refusals
     }
@@ -251,7 +255,7 @@ impl Audit {
         }
     }
 
-    /// Says how many lines were left out.
+    /// Logs how many lines were omitted.
     pub(super) fn flush(&mut self) {
         if self.omitted > 0 {
             let omitted = std::mem::take(&mut self.omitted);

@@ -1,11 +1,12 @@
-//! The start of a node: what it makes of the markers, orders and damage in its data folder.
+//! The start of a node. It evaluates the marker files, operator commands and damage in the data
+//! folder, which say how the last run ended and how far the files can be trusted.
 //!
 //! 1. [`Core::boot`] brings the folder up to date, reads the markers, and opens the core.
 //! 2. The driver binds its ports. If it fails, the next start finds the same markers.
 //! 3. [`begin_run`] removes the markers, so that a crash of the running node leaves none.
 //! 4. After a clean stop, [`end_run`] leaves the marker that says so.
 //!
-//! Every change is one disk request, and may be repeated after a power cut.
+//! Every change is one disk request, and is safe to repeat after a power cut.
 
 mod folder;
 pub(crate) mod formats;
@@ -29,15 +30,17 @@ use super::counters::{self, Counters};
 use super::root_order::RootOrder;
 use super::{Core, OpenFailure, Output, Setup, checked_json};
 
-/// Exists from a stop that wrote and synced everything until the next start.
+/// The marker that exists from a stop that wrote and synced everything until the next start.
 pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
-/// Exists while `biplane restore` fills the folder, and says how far it has come.
+/// The marker that exists while `biplane restore` fills the folder. It records the progress.
 pub(crate) const RESTORING: &str = "restore.unfinished";
-/// The same file from the end of the restore until the first start, so that it can be repeated.
+/// The name of that marker from the end of the restore until the first start, during which the
+/// restore can be repeated.
 pub(crate) const UNUSED: &str = "restore.unused";
 
 impl Core {
-    /// As [`Core::open`], with all that the folder says about this start.
+    /// Opens the core like [`Core::open`], after applying the markers and operator commands in the
+    /// folder to `setup`.
     ///
     /// # Errors
     /// The files cannot be trusted, or the disk fails.
@@ -48,6 +51,7 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
+        // This comes first, so that nothing changes a folder that a later build has written.
         levels::check(folder.view())?;
         sync_inherited(folder)?;
         PartitionPlane::check_shared_files(folder.view()).map_err(FileError::from)?;
@@ -76,7 +80,8 @@ impl Core {
         {
             check_metadata_exists(folder)?;
         }
-        // The operator vouches that no absent node has anything later than the backup.
+        // By forcing this node to lead, the operator asserts that no absent node has anything later
+        // than the backup.
         if force_lead.covers_metadata() && read(folder, RESTORED_MARK)?.is_some() {
             let path = folder::path(RESTORED_MARK);
             let parent = path.parent().expect("the mark is in a folder");
@@ -96,8 +101,9 @@ impl Core {
     }
 }
 
-/// Marks a folder that its last run found to be an old copy. One that is marked, new or forced to
-/// lead gives up its counter: the peers would take it for an old copy after the next crash.
+/// Marks the folder as amnesic if its last run found it to be an old copy. A folder that is marked,
+/// new or forced to lead then drops its progress counter, or the peers would take it for an old
+/// copy after the next crash.
 fn settle_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), FileError> {
     let stored = Counters::read(folder.view());
     if stored.must_rejoin && !starts_anew {
@@ -115,7 +121,8 @@ fn settle_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), Fil
     folder::write(folder, counters::FILE, &checked_json::encode(&settled))
 }
 
-/// What a killed process has written reads like the rest, and this one would take it for durable.
+/// Syncs the whole folder after an unclean stop. What a killed process has written may be only in
+/// the page cache, where this process would read it and assume that it is durable.
 fn sync_inherited(folder: &mut dyn Folder) -> Result<(), FileError> {
     let path = folder::path("metadata");
     let has_run = !folder.view().list(&path)?.is_empty();
@@ -135,7 +142,8 @@ fn has_metadata(folder: &dyn Folder) -> Result<bool, FileError> {
         .any(|entry| names.contains(&entry.name.as_str())))
 }
 
-/// Without its metadata, a single node would give the folders of its partitions to new topics.
+/// Refuses a single node that has run before and lost its metadata. It would give the folders of
+/// its partitions to new topics.
 fn check_metadata_exists(folder: &dyn Folder) -> Result<(), FileError> {
     if has_metadata(folder)? {
         return Ok(());
@@ -157,7 +165,8 @@ pub(crate) fn check_restored(folder: &dyn Folder) -> Result<(), FileError> {
     })
 }
 
-/// Removes the markers that hold for one start. It must succeed before the core takes an input.
+/// Removes the markers that are valid for one start only. It must succeed before the core gets its
+/// first input.
 ///
 /// # Errors
 /// The disk fails.
@@ -188,7 +197,7 @@ pub fn end_run(folder: &mut dyn Folder) -> Result<(), FileError> {
     folder::write(folder, CLEAN_STOP, "")
 }
 
-/// Removes the mark by which a partition's `directory` belongs to another history.
+/// Removes the file that assigns a partition's `directory` to another cluster history.
 pub(crate) fn adopt(folder: &mut dyn Folder, directory: &str) -> Result<(), FileError> {
     let path = folder::path(&format!("{directory}/{}", FolderOwner::FILE));
     folder::execute(folder, DiskOp::Remove { path })?;
@@ -196,18 +205,20 @@ pub(crate) fn adopt(folder: &mut dyn Folder, directory: &str) -> Result<(), File
     folder::execute(folder, DiskOp::SyncDir { path })
 }
 
-/// Marks the folder of a stopped node that may lack what it has acknowledged. The node neither
+/// Marks the folder of a stopped node that may lack ops that it has acknowledged. The node neither
 /// votes nor leads until it has caught up with its peers.
 ///
 /// # Errors
 /// The disk fails.
 pub fn rejoin(folder: &mut dyn Folder) -> Result<(), FileError> {
-    // The mark comes first: without it, a missing registry would vouch for the old partitions.
+    // The marker is written first. Without it, a start that finds no partition registry would trust
+    // the old partitions.
     folder::write(folder, RECOVERY_MARK, "")?;
     folder::remove(folder, &[REGISTRY_FILE, CLEAN_STOP])
 }
 
-/// Leaves the order to reset root's password. The node removes it once it is done or void.
+/// Writes the operator command to reset root's password. The node removes the file once the command
+/// is done or no longer applies.
 pub(crate) fn order_root_password(
     folder: &mut dyn Folder,
     order: &RootOrder,

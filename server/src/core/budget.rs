@@ -1,27 +1,27 @@
-//! The memory budget and its shares.
+//! Divides the node's memory budget into fixed shares, so that no load can exhaust its memory.
 //!
-//! The budget is divided into fixed shares. None of them is freed by taking from another, so they
-//! cannot deadlock. The core enforces two of them: `shard/prepares.rs` admits writes, and
-//! `shards/polls.rs` admits polls. The shares are the node's: one busy shard may use all of them.
+//! No share needs memory from another in order to free its own, so they cannot deadlock. The core
+//! enforces the shares of prepares, where it admits writes to a shard, and of replies, where it
+//! admits polls. The shares belong to the whole node, so one busy shard may use all of them.
 
 use super::{Core, Setup};
 
-/// Largest poll reply, unless the budget asks for less.
+/// The size of the largest poll reply, unless the budget allows less.
 const POLL_BYTES_MAX: usize = 48 << 20;
 
 /// How a budget is divided, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Shares {
-    /// The budget.
+    /// The whole budget.
     pub total: usize,
-    /// What every connection needs.
+    /// The fixed memory of all connections.
     pub connections: usize,
-    /// Larger read buffers.
+    /// Read buffers that have grown beyond that.
     pub buffers: usize,
     /// Requests from their first byte to their reply.
     pub requests: usize,
-    /// Polls under way, and replies until they are written.
+    /// Polls in progress, and replies until they are written.
     pub replies: usize,
     /// Prepares that are not committed or not flushed.
     pub pending: usize,
@@ -31,9 +31,9 @@ pub struct Shares {
     pub to_peer: usize,
     /// Frames of peers that wait for the core.
     pub from_peers: usize,
-    /// Memory of frames that waits for the next frame.
+    /// Freed frame buffers that are kept for reuse.
     pub recycled: usize,
-    /// No share, but the size at which a poll reply ends.
+    /// The size at which a poll reply ends. This is a limit and not a share.
     pub poll: usize,
 }
 
@@ -64,7 +64,7 @@ impl Setup {
         self.memory = Some(shares);
         let limits = &mut self.partitions.limits;
         limits.poll_bytes_max = limits.poll_bytes_max.min(shares.poll);
-        // A partition whose files cannot be written leaves a part to the others.
+        // A partition whose files cannot be written must leave part of the share to the others.
         let unflushed = (shares.pending / 4 * 3) as u64;
         limits.unflushed_bytes_max = limits.unflushed_bytes_max.min(unflushed);
         let parked = shares.pending.max(limits.message_bytes_max);
@@ -72,7 +72,7 @@ impl Setup {
     }
 }
 
-/// What the driver must know after each batch of inputs.
+/// The backpressure that the driver must apply, which it reads after each batch of inputs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pressure {
@@ -82,7 +82,7 @@ pub struct Pressure {
     pub polls_wait: bool,
 }
 
-/// Bytes held, and how often the budget intervened.
+/// The bytes in memory, and how often the budget has intervened.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MemoryReport {
     pub(crate) waiting: usize,
@@ -96,7 +96,7 @@ pub(crate) struct MemoryReport {
 }
 
 impl Core {
-    /// What the memory budget asks of the driver.
+    /// Returns the backpressure that the memory budget asks of the driver.
     pub fn pressure(&self) -> Pressure {
         let prepares = self.shards.first().prepares();
         Pressure {
@@ -105,12 +105,13 @@ impl Core {
         }
     }
 
-    /// Whether the driver should hold back frames of partitions until a shard's job has ended.
+    /// Whether the driver should stop passing on frames of partitions until a shard's job has
+    /// ended.
     pub fn is_backlogged(&self) -> bool {
         self.shards.is_backlogged()
     }
 
-    /// Of the shards that no job has.
+    /// Returns the memory use of the shards that are not lent to another thread.
     pub(crate) fn memory(&self) -> MemoryReport {
         let mut report = MemoryReport::default();
         if let Some(polls) = &self.shards.polls {

@@ -1,5 +1,5 @@
-//! The format of small records: the XXH3 of their JSON in 16 hexadecimal digits, a line feed, and
-//! that JSON.
+//! The file format of the core's small records, which is JSON with a checksum so that damage is
+//! detected. A file has the XXH3 of its JSON in 16 hexadecimal digits, a line feed, and that JSON.
 
 use biplane_journal::{DiskPath, DiskView, read_file};
 use biplane_wire::xxh3;
@@ -13,7 +13,7 @@ pub(super) fn encode(record: &impl Serialize) -> String {
     format!("{:016x}\n{json}", xxh3(json.as_bytes()))
 }
 
-/// `None` if the file is missing or damaged.
+/// Reads a record. Returns `None` if the file is missing or damaged.
 pub(super) fn read<T: DeserializeOwned>(disk: &dyn DiskView, path: &DiskPath) -> Option<T> {
     let bytes = read_file(disk, path, FILE_BYTES_MAX).ok()??;
     decode(std::str::from_utf8(bytes.as_bytes()).ok()?)

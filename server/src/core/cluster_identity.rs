@@ -1,4 +1,5 @@
-//! What tells a cluster from every other, whatever their names and addresses.
+//! The random id that distinguishes a cluster from every other, even one with the same names and
+//! addresses. A caller can name the id, so that it does not act on another cluster by mistake.
 
 use biplane_partition_plane::{History, Kinship};
 use biplane_wire::xxh3;
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// asks for the identity.
 pub(crate) const KEYWORD: &str = "biplane-cluster";
 
-/// The id of a [`History`] as the primary of a view has proposed it. Of two, the greater holds.
+/// The id of a [`History`], with the view whose primary proposed it. Of two, the greater wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ClusterIdentity {
     view: u32,
@@ -16,8 +17,8 @@ pub(crate) struct ClusterIdentity {
 }
 
 impl ClusterIdentity {
-    /// The `latest` number in the primary's view. A new number comes from the replica's
-    /// incarnation, which is drawn anew at every start.
+    /// Proposes the `latest` id again in the primary's view. If there is none, a new id is derived
+    /// from the replica's incarnation, which is random at every start.
     pub(super) fn propose(primary: &biplane_vsr::Replica, latest: Option<Self>) -> Self {
         let latest = latest.unwrap_or_else(|| Self {
             view: 0,
@@ -29,7 +30,8 @@ impl ClusterIdentity {
         }
     }
 
-    /// The confirmed `number`, in a form that outranks `known` at older builds too.
+    /// Returns the confirmed `number`, with a view that also makes older builds prefer it to
+    /// `known`.
     pub(super) fn prevailing(number: u64, known: Option<Self>) -> Self {
         let outranking = |known: Self| known.view.saturating_add((known.number != number).into());
         Self {
@@ -43,7 +45,7 @@ impl ClusterIdentity {
     }
 }
 
-/// Whether two identities, as nodes print them, name one history.
+/// Whether two identities, as nodes print them, name the same cluster history.
 pub(crate) fn is_same(meant: &str, found: &str) -> bool {
     let history = |text| History::with_id(u64::from_str_radix(text, 16).ok());
     history(meant).compare(history(found)) == Kinship::Same

@@ -1,4 +1,10 @@
-//! How far each node has come, as one node stores and reports it.
+//! The progress counters by which nodes detect that one of them has started from an old copy of its
+//! data folder, such as a restored disk snapshot.
+//!
+//! A running node raises its counter regularly, and syncs it before it reports it. Every node
+//! stores the highest counter that it knows of each node. A crash therefore never takes a folder
+//! below what the peers remember, but an old copy is below it. A lapse is a time in which a node
+//! ran an older build that has no counters.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +19,18 @@ pub(super) const FILE: &str = "roster.progress";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Counters {
-    /// That of this folder. `None` for a folder that does not claim to continue its node's past.
+    /// The counter of this folder, or `None` if the folder does not claim to continue its node's
+    /// earlier runs.
     pub(super) own: Option<u64>,
-    /// The highest that each node is known to have synced, this node too.
+    /// The highest counter that each node, including this one, is known to have synced.
     pub(super) reached: BTreeMap<u8, u64>,
     /// The last counter of each node before it was seen with a build without counters.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) lapsed: BTreeMap<u8, u64>,
-    /// Such a build has used this folder since its counter last rose.
+    /// A build without counters has used this folder since its counter last rose.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_lapsed: bool,
-    /// The folder is an old copy, and the next start marks it so.
+    /// The folder is an old copy, and the next start marks it as amnesic.
     pub(super) must_rejoin: bool,
 }
 
@@ -32,7 +39,8 @@ impl Counters {
         DiskPath::new(FILE).expect("letters and a dot")
     }
 
-    /// A folder without the file predates all counters. A damaged file proves nothing.
+    /// Reads the file. A folder without it predates all counters, and so has counter 0. A damaged
+    /// file proves nothing, and gives no counter.
     pub(super) fn read(disk: &dyn DiskView) -> Self {
         let is_missing = matches!(disk.len(&Self::path()), Ok(None));
         checked_json::read(disk, &Self::path()).unwrap_or(Self {
@@ -41,7 +49,7 @@ impl Counters {
         })
     }
 
-    /// Takes what `peer` has reported of a roster of so many `nodes`.
+    /// Merges the counters that `peer` has reported, in a cluster of `nodes` nodes.
     pub(super) fn merge(&mut self, peer: ReplicaId, theirs: &Self, nodes: u8) {
         let own = theirs.own.as_ref().map(|counter| (&peer.0, counter));
         for (node, counter) in theirs.reached.range(..nodes).chain(own) {
@@ -55,18 +63,19 @@ impl Counters {
         (self.reached).retain(|node, counter| self.lapsed.get(node) < Some(&*counter));
     }
 
-    /// `node` runs a build without counters.
+    /// Records that `node` runs a build without counters.
     pub(super) fn note_lapse(&mut self, node: ReplicaId) {
         self.lapsed.extend(self.reached.remove_entry(&node.0));
     }
 
-    /// Such a build has used this folder, and other nodes may have got new disks meanwhile.
+    /// Records that a build without counters has used this folder. The other nodes' counters are
+    /// dropped, since they may have got new disks meanwhile.
     pub(super) fn note_own_lapse(&mut self) {
         self.reached.clear();
         self.has_lapsed = true;
     }
 
-    /// Whether `node` has been further than the folder with these counters.
+    /// Whether `node` is known to have got further than `folder`, which is then an old copy.
     pub(super) fn has_passed(&self, node: ReplicaId, folder: &Self) -> bool {
         folder.own.is_some_and(|counter| {
             let has_only_counted = counter > 0 && !folder.has_lapsed;
@@ -75,7 +84,8 @@ impl Counters {
         })
     }
 
-    /// Counting by the clock lets a copy that has worked since outrank the life that it replaced.
+    /// Raises this folder's counter, at least to the wall clock. Using the clock lets a copy that
+    /// has run since outrank the folder that it replaced.
     pub(super) fn advance(&mut self, own: ReplicaId, wall_micros: u64) {
         let known = self.reached.get(&own.0).max(self.lapsed.get(&own.0));
         let last = self.own.max(known.copied());

@@ -1,7 +1,9 @@
-//! How a node uses a disk that has a rate, a delay and a queue.
+//! Adapts the node to a disk with limited throughput and latency, so that a slow or full disk
+//! neither starves urgent requests nor lets unsynced data grow without bound.
 //!
-//! The driver runs a [`Scheduler`] for the requests of the core. The core watches the age of what
-//! it has acknowledged and the disk still lacks, and holds back acknowledgements by it.
+//! The driver runs a [`Scheduler`] that orders the core's disk requests. The core watches the age
+//! of the data that it has acknowledged but not synced, and withholds acknowledgements when that
+//! grows too old.
 
 mod backlog;
 mod reserve;

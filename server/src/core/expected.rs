@@ -1,5 +1,6 @@
-//! How the conditions of an HTTP write reach the core: in the context of its request, which a
-//! metadata write has no other use for. A field that is 0 expects nothing.
+//! Carries the preconditions of a conditional HTTP write, such as the expected number of
+//! partitions, from the listener to the core. They are encoded in the context fields of the request
+//! header, which a metadata write does not use otherwise. A field that is 0 means no precondition.
 
 use biplane_metadata_plane::Expected;
 use biplane_wire::v12::Context;

@@ -1,7 +1,9 @@
-//! Answers `biplane backup`: from committed metadata, or by a task for the shards.
+//! Answers the queries of `biplane backup`, either from the committed metadata or by a task for the
+//! shards. A query asks for a metadata snapshot, for a survey (the view and committed range of a
+//! list of partitions), or for the batches of one partition.
 //!
-//! The node keeps nothing between two queries. Only committed state leaves it, and messages leave
-//! as the batches that are stored.
+//! The node keeps no state between two queries. It exports only committed state, and messages as
+//! the batches that are stored.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::snapshot::{TableImage, encode_snapshot};
@@ -18,11 +20,11 @@ pub(crate) use super::shard::export::{
 use super::shard::export::{TOKEN_BIT, Task};
 use super::{Account, Core, Export, Exported, Output, shard, user_of};
 
-/// Partitions in one survey.
+/// The most partitions in one survey.
 pub(crate) const SURVEY_PARTITIONS_MAX: usize = 256;
 
 impl Export {
-    /// The root user's survey of the first partitions that `metadata` has.
+    /// Builds a query, as the root user, for the state of the first partitions in `metadata`.
     #[doc(hidden)]
     pub fn survey(metadata: &MetadataPlane) -> Self {
         let groups = metadata.state().topology().take(SURVEY_PARTITIONS_MAX);
@@ -37,7 +39,7 @@ impl Export {
         }
     }
 
-    /// The root user's read of a partition from its primary in `view`.
+    /// Builds a query, as the root user, that reads a partition from its primary in `view`.
     #[doc(hidden)]
     pub fn read(metadata: &MetadataPlane, group: GroupId, view: View, from: u64) -> Option<Self> {
         Some(Self {
@@ -53,7 +55,7 @@ impl Export {
 }
 
 impl Exported {
-    /// The batches of a read, one after the other.
+    /// Returns the batches of a read, concatenated.
     #[doc(hidden)]
     pub fn batches(&self) -> Option<Vec<u8>> {
         match &self.0 {
@@ -83,6 +85,8 @@ impl Core {
                 return answer(Err(ErrorCode::InvalidCommand));
             }
             Query::Survey(query) => {
+                // A node that lags cannot tell a deleted partition from one that it does not know
+                // yet.
                 let knows = metadata.commit_min().0 >= query.op;
                 let standing = |it: &Incarnation| match knows && !exists(metadata, it) {
                     true => Standing::Superseded,
@@ -115,22 +119,23 @@ impl Core {
     }
 }
 
-/// Whether the poll with this token is a read of a backup.
+/// Whether the poll with this token is a read for `biplane backup`.
 pub(super) fn owns(token: u64) -> bool {
     token & TOKEN_BIT != 0
 }
 
-/// The answer to the read whose poll has this token.
+/// Converts the reply to the poll with this token into the answer to its read.
 pub(super) fn polled(token: u64, reply: PollReply) -> Output {
     let batches = match reply.status {
-        // The first part is the prefix of a poll reply.
+        // The first part is the prefix of a poll reply, and contains no batch.
         0 => Ok(Reply::Batches(reply.body.into_iter().skip(1).collect())),
         _ => Err(ErrorCode::TransientNotAccepted),
     };
     Output::Exported(token & !TOKEN_BIT, Exported(batches))
 }
 
-/// A backup holds every message and every password hash.
+/// Checks the permissions for a backup. It needs all three, because it contains every message and
+/// every password hash.
 pub(super) fn may_back_up(metadata: &MetadataPlane, account: Account) -> Result<(), ErrorCode> {
     if metadata.is_recovering() || !metadata.is_topology_settled() {
         return Err(ErrorCode::TransientNotAccepted);

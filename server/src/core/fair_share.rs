@@ -1,12 +1,13 @@
-//! The rule by which users share a pool: none can take all of it.
+//! Shares a limited pool, such as memory, among users so that none can take all of it. There are no
+//! fixed quotas: a user may take most of what is free, but always leaves a part to the next one.
 
 use std::collections::BTreeMap;
 
-/// A holder takes more only while it has less than so many times what is free. So the first gets
-/// seven eighths of the pool, and the next seven eighths of the rest.
+/// A user gets more only while it has less than this many times what is free. So the first user
+/// gets seven eighths of the pool, and the next seven eighths of the rest.
 const FACTOR: usize = 7;
 
-/// What each holder has of one pool.
+/// A pool, and how much of it each user has.
 #[derive(Debug, Default)]
 pub(crate) struct FairShare<K> {
     capacity: usize,
@@ -23,7 +24,8 @@ impl<K: Ord + Copy> FairShare<K> {
         }
     }
 
-    /// Whether `holder` gets `amount`. An empty pool gives any amount.
+    /// Gives `amount` to a user if the rule allows it, and returns whether it did. An unused pool
+    /// grants any amount.
     pub(crate) fn take(&mut self, holder: K, amount: usize) -> bool {
         let free = self.capacity.saturating_sub(self.used);
         let held = self.held.get(&holder).copied().unwrap_or(0);
@@ -42,7 +44,7 @@ impl<K: Ord + Copy> FairShare<K> {
             .extend((held > amount).then(|| (holder, held - amount)));
     }
 
-    /// `taken` is all that the holders have yet to give back.
+    /// `taken` lists everything that the users have yet to give back.
     pub(crate) fn check_invariants(&self, taken: impl Iterator<Item = (K, usize)>) {
         let mut held = BTreeMap::new();
         for (holder, amount) in taken {

@@ -1,4 +1,5 @@
-//! The table of all kinds of files in a data folder, with what protects each one.
+//! The table of all kinds of files in a data folder. For each it says how damage and absence are
+//! detected, and how the content is recovered, so that no file is added without such a plan.
 //!
 //! Tests fail when a real or simulated folder has a file that this table lacks, and when
 //! docs/protocol/storage.md differs from it. The simulator chooses its damage by [`Role`].
@@ -23,7 +24,7 @@ pub enum Role {
     Derived,
     /// What a start needs to know of the last run, such as views or the newest ops.
     State,
-    /// What the nodes have agreed on outside the logs, or an operator has ordered.
+    /// What the nodes have agreed on outside the logs, or an operator command.
     Setting,
     /// Nothing: no start relies on its content.
     Scratch,
@@ -47,13 +48,13 @@ pub struct FileKind {
 }
 
 impl FileKind {
-    /// The kind of the file at this path below a data folder.
+    /// Returns the kind of the file at this path below a data folder.
     pub fn of(path: &str) -> Option<&'static Self> {
         FILE_KINDS.iter().find(|kind| kind.matches(path))
     }
 
     fn matches(&self, path: &str) -> bool {
-        // The parts of `streams/S/topics/T/partitions/P/NAME` behind the partition's folder.
+        // Takes `NAME` from `streams/S/topics/T/partitions/P/NAME`.
         let in_partition = path.splitn(7, '/').nth(6);
         self.pattern
             .split(' ')
@@ -99,7 +100,7 @@ const NORMAL: &str = "nothing: absence is normal";
 const ANY_START: &str = "each start";
 const PEERS: &str = "the peers";
 
-/// The first row that matches a path counts.
+/// All kinds of files. The first row that matches a path counts.
 #[rustfmt::skip]
 pub static FILE_KINDS: &[FileKind] = &[
     kind("**.fenced **.fenced.*/**", Role::Scratch, UNREAD),

@@ -1,11 +1,12 @@
-//! The record of `biplane freeze`, which each node stores and reports.
+//! The record of `biplane freeze`, which stops applications so that a final backup is complete.
+//! Each node stores the record and sends it in its node reports.
 //!
 //! ```text
-//!   Open ─ order ─► Closing ─► Sealed ─► Complete ─ order ─► Thawing ─► Open
+//!   Open ─ command ─► Closing ─► Sealed ─► Complete ─ command ─► Thawing ─► Open
 //! ```
 //!
-//! Of two records the greater holds, so they need no log. They are no part of the metadata, and so
-//! of no backup.
+//! Records are totally ordered and the greater one wins, so they need no replicated log. They are
+//! not part of the metadata, so a cluster that is restored from a backup is not frozen.
 
 use biplane_journal::{DiskPath, DiskView};
 use biplane_wire::View;
@@ -19,13 +20,13 @@ pub(crate) const REFUSAL: &str = "An operator has frozen the cluster; retry";
 /// The id of every freeze that stands in for a damaged file. Any other id names one freeze.
 pub(crate) const UNREADABLE_ID: &str = "0000000000000000";
 
-/// In the order in which they follow each other.
+/// The phases of a freeze, in the order in which they follow each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Phase {
     /// Nodes refuse applications, and answer what they have admitted.
     Closing,
-    /// Nodes confirm no write any more, and help no peer to commit that still might.
+    /// Nodes confirm no more writes, and do not help a peer that still might to commit.
     Sealed,
     /// A majority is sealed, and has committed and synced the same ops.
     Complete,
@@ -35,19 +36,20 @@ pub(super) enum Phase {
     Open,
 }
 
+/// The state of the last freeze. Records compare by their fields in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The metadata view of the primary that took the last order. So an order outranks those that
-    /// earlier primaries had no time to tell.
+    /// The metadata view of the primary that accepted the last operator command. A command
+    /// therefore outranks those that earlier primaries had no time to announce.
     view: u32,
     serial: u64,
     pub(super) phase: Phase,
-    /// When the last freeze was ordered, in microseconds since the epoch. It also names that one.
+    /// When the last freeze was requested, in microseconds since the epoch. This is also its id.
     pub(super) since: u64,
 }
 
 impl Record {
-    /// Stands in for a damaged file, and yields to the record of any order.
+    /// Stands in for a damaged file. The record of any operator command outranks it.
     const UNREADABLE: Self = Self {
         view: 0,
         serial: 1,
@@ -59,7 +61,7 @@ impl Record {
         DiskPath::new(FILE).expect("letters and a dot")
     }
 
-    /// `None` for a damaged file.
+    /// Reads the record. Returns `None` if the file is damaged.
     pub(super) fn read(disk: &dyn DiskView) -> Option<Self> {
         match disk.len(&Self::path()) {
             Ok(None) => Some(Self::default()),
@@ -67,7 +69,8 @@ impl Record {
         }
     }
 
-    /// A successor may be serving, so damage must not undo a freeze.
+    /// Treats a damaged record as frozen. A successor cluster may be serving by now, so damage must
+    /// not undo a freeze.
     pub(super) fn or_frozen(stored: Option<Self>) -> Self {
         stored.unwrap_or(Self::UNREADABLE)
     }
@@ -102,6 +105,7 @@ impl Record {
         }
     }
 
+    /// Repeats the last command in a later view, so that it outranks an unannounced opposite one.
     fn repeat(self, view: View) -> Self {
         match view.0 > self.view {
             true => self.order(view, self.phase),
@@ -118,10 +122,11 @@ impl Record {
         }
     }
 
-    /// Takes what a peer knows.
+    /// Merges the record of a peer.
     pub(super) fn merge(self, other: Self) -> Self {
         let merged = self.max(other);
-        // The two orders have crossed. Applications may have been served in between.
+        // An undo and a repeated freeze have crossed. Applications may have been served in between,
+        // so the freeze gets a new id and must complete again.
         let is_revived = !self.is_frozen() && merged.is_frozen() && merged.since == self.since;
         match is_revived && self != Self::default() {
             true => Self {
@@ -133,15 +138,15 @@ impl Record {
     }
 }
 
-/// What `biplane status` and `biplane freeze` are told.
+/// The state of a freeze, as `biplane status` and `biplane freeze` receive it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FreezeReport {
     pub(crate) state: FreezeState,
-    /// Of the last freeze, also when that is undone.
+    /// The id of the last freeze, even if it has been undone.
     pub(crate) id: Option<String>,
     /// Microseconds since the epoch.
     pub(crate) since: u64,
-    /// What keeps the last order from being carried out.
+    /// What keeps the last operator command from being carried out.
     pub(crate) waits_for: Option<String>,
 }
 

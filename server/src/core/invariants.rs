@@ -1,14 +1,15 @@
-//! What must hold of the core between any two steps, and once its clients have gone.
+//! Checks the invariants that hold between any two steps of the core, and finds state that has
+//! leaked once all clients are gone.
 //!
-//! Each part checks its own state. The simulator calls this every few steps; it walks all
-//! connections and requests, so a server does not.
+//! Each part checks its own state. The simulator runs these checks every few steps. A server does
+//! not, because they walk all connections and requests.
 
 use super::Core;
 
 /// Names something that a part still keeps for clients.
 pub(super) type Leftover = Option<&'static str>;
 
-/// The first name whose count is not zero.
+/// Returns the first name whose count is not zero.
 pub(super) fn first_left<const N: usize>(counts: [(&'static str, usize); N]) -> Leftover {
     counts
         .into_iter()

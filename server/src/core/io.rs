@@ -1,4 +1,6 @@
-//! What goes into the core and what comes out of it.
+//! The inputs and outputs of the core. The core does no I/O, so time, frames, disk access,
+//! partition recovery and password hashing all cross this interface, to the server's driver or to
+//! the simulator.
 
 mod export;
 
@@ -24,13 +26,13 @@ use super::shard::{Recovered, Recovery, ShardDone, ShardJob};
 /// Names a client connection for as long as the process lives.
 pub type ConnectionId = u64;
 
-/// One cause for the core to act.
+/// An event that the driver passes to the core.
 #[non_exhaustive]
 pub enum Input {
     /// Ten milliseconds passed.
     Tick,
-    /// The driver has passed on all that had arrived. The core starts the gathered disk work and
-    /// checks its health.
+    /// The driver has passed on all inputs that had arrived. The core starts the disk work that it
+    /// has batched, and checks its health.
     EndOfBatch,
     /// A frame from this peer.
     Frame(ReplicaId, ReplicaFrame),
@@ -45,8 +47,8 @@ pub enum Input {
     Unwritten(usize),
     /// Completes an [`Output::Recover`].
     Recovered(Recovered),
-    /// Threads that may run shards from now on, the core's own included. With 1, as at the start,
-    /// the core steps all shards itself.
+    /// The number of threads that may run shards from now on, including the core's own. With 1, as
+    /// at the start, the core steps all shards itself.
     Threads(usize),
     /// Completes an [`Output::RunShard`].
     ShardDone(ShardDone),
@@ -56,8 +58,8 @@ pub enum Input {
     Client(ConnectionId, ClientInput),
     /// Asks whose credential this is; [`Output::Identified`] repeats the number.
     Identify(u64, Credential),
-    /// The same for a send whose credential has a session on this node. The metadata primary
-    /// answers without asking its peers.
+    /// Like [`Input::Identify`], for a send whose credential has a session on this node. The
+    /// metadata primary answers without a read index.
     Recognize(u64, Credential),
     /// Ends a session for this operator; [`Output::Evicted`] repeats the number.
     Evict(u64, Account, Evictee),
@@ -69,33 +71,34 @@ pub enum Input {
     Stop,
     /// Completes an [`Output::Disconnect`].
     Disconnected,
-    /// Sends are refused once they and the messages in memory exceed so many bytes.
+    /// The free disk space for messages, in bytes. Sends are refused once they and the unwritten
+    /// messages in memory exceed it.
     DiskRoom(u64),
-    /// An operator says who should lead, or whether the cluster serves.
+    /// An operator command about which node should lead, or whether the cluster serves.
     Steer(Steering),
-    /// How the link to this peer stands; it comes before each tick.
+    /// The load of the link to this peer. The driver sends it before each tick.
     #[doc(hidden)]
     LinkLoad(ReplicaId, LinkLoad),
     /// Whether the disk has too few inodes for more files.
     InodesLow(bool),
-    /// What the disk has synced so far; it comes before each tick.
+    /// The totals of what the disk has synced so far. The driver sends them before each tick.
     #[doc(hidden)]
     Syncs(super::disk::SyncTotals),
 }
 
-/// An order of `biplane drain`, `biplane lead` or `biplane freeze`.
+/// An operator command of `biplane drain`, `biplane lead` or `biplane freeze`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Steering {
-    /// The node hands over all groups and takes none, until it restarts.
+    /// The node hands over all groups that it leads, and leads none until it restarts.
     Drain,
-    /// It may lead again.
+    /// The node may lead again.
     Undrain,
-    /// The metadata primary hands over to this node, if that is fit.
+    /// The metadata primary hands over to this node, if that node is able to lead.
     Lead(ReplicaId),
     /// The metadata primary makes the cluster refuse all applications.
     Freeze,
-    /// It makes the cluster serve them again.
+    /// The metadata primary makes the cluster serve applications again.
     Thaw,
 }
 
@@ -104,7 +107,7 @@ pub enum Steering {
 pub enum ClientInput {
     /// The connection was accepted from this address.
     Opened(SocketAddr, TransportKind),
-    /// A request that passed typed decode.
+    /// A request whose header has been decoded and validated.
     Request(Typed<RequestHeader>),
     /// One read for a user whom the driver has authenticated. The core closes the connection
     /// after the reply.
@@ -171,8 +174,9 @@ pub enum Output {
         /// The next start may trust all files: see `Setup::partition_options`.
         is_clean: bool,
     },
-    /// For the [`Scheduler`](super::network::Scheduler) of every link. A driver that keeps the
-    /// order of all [`Output::SendPartition`] has nothing to do.
+    /// The [`Scheduler`](super::network::Scheduler) of every link must drop the queued frames of
+    /// these deleted partitions. A driver that keeps the order of all [`Output::SendPartition`] has
+    /// nothing to do.
     #[doc(hidden)]
     Withdraw(Ended),
 }
@@ -183,11 +187,12 @@ pub enum Output {
 pub enum Halt {
     /// The metadata plane stopped.
     Metadata(HaltReason),
-    /// Committed metadata contradicts the cluster's in this way.
+    /// The node's committed metadata contradicts the cluster's. The text says how.
     Conflict(String),
     /// This partition stopped, and why.
     Partition(GroupId, String),
-    /// The data folder is an old copy. The host starts the node again, which then refills.
+    /// The data folder is an old copy. The host starts the node again, which then recovers from its
+    /// peers.
     OldCopy,
 }
 
@@ -226,7 +231,7 @@ pub enum JobResult {
     Verified(Option<Arc<str>>),
     /// A password hash or a token.
     Text(String),
-    /// Figures of the host.
+    /// Statistics of the machine and the process.
     Host(Box<HostFacts>),
     /// A ZIP archive.
     Archive(Vec<u8>),
@@ -262,11 +267,11 @@ pub struct Mapped {
     pub(crate) issued_at: u64,
 }
 
-/// What a token of the HTTP API says.
+/// The claims in a token of the HTTP API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Issued {
     pub(crate) user_id: u32,
-    /// [`Account::created_at`]; older servers do not write it.
+    /// The user's [`Account::created_at`]. Older servers do not write it.
     pub(crate) created_at: Option<u64>,
     /// Seconds since the epoch.
     pub(crate) issued_at: u64,
@@ -278,7 +283,7 @@ pub struct Issued {
     pub(crate) session_tag: u64,
 }
 
-/// One creation of a user. Ids are used again after a deletion.
+/// A user, identified by id and creation time, because ids are reused after a deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Account {
@@ -306,9 +311,10 @@ pub struct Identified {
     pub account: Account,
     /// When the credential expires, in microseconds since the epoch.
     pub expires: Option<u64>,
-    /// Whether the metadata that says so is current.
+    /// Whether the metadata that the credential was checked against is current.
     pub freshness: Freshness,
-    /// Names the password or access token of a login that no current metadata has confirmed.
+    /// A fingerprint of the password or access token, if the login was checked against metadata
+    /// that may be stale. A later check compares it with current metadata.
     pub proof: Option<u64>,
     /// The access token that the credential is, or was made from.
     pub(crate) token: Option<TokenMark>,
@@ -353,7 +359,7 @@ pub enum ClientFrame {
 }
 
 impl ClientFrame {
-    /// Bytes on the wire.
+    /// Returns the size on the wire, in bytes.
     #[inline]
     pub fn size(&self) -> usize {
         match self {
@@ -365,7 +371,7 @@ impl ClientFrame {
         }
     }
 
-    /// The header and a copy of the body.
+    /// Returns the header and a copy of the body.
     pub fn to_header_and_body(&self) -> ([u8; HEADER_SIZE], Vec<u8>) {
         match self {
             Self::Message(message) => (*message.header_bytes(), message.body().to_vec()),
@@ -374,7 +380,8 @@ impl ClientFrame {
     }
 }
 
-/// What GetStats tells of the host. What the system does not tell is zero or empty.
+/// What `GetStats` reports about the machine and the process. A value that the operating system
+/// does not provide is zero or empty.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct HostFacts {

@@ -1,6 +1,8 @@
-//! The cluster's feature level, and the record of it that each node stores and reports.
+//! The cluster's feature level, and the record of it that each node stores and sends in its node
+//! reports. The level rises only when every node's build supports it, so the record also tracks
+//! each node's build and which nodes have ever joined.
 //!
-//! Records merge in any order to the same result, so they need no log and no quorum.
+//! Records merge to the same result in any order, so they need no log and no quorum.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,14 +16,14 @@ use super::cluster_identity::ClusterIdentity;
 
 pub(super) const FILE: &str = "roster.level";
 
-/// 0 stands for Apache Iggy and for all releases before 0.2.0.
+/// A feature level. Level 0 stands for Apache Iggy and for all releases before 0.2.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Level(pub(crate) u8);
 
 impl Level {
-    /// What 0.2.0 has. No key holds a cluster below it.
+    /// The level of release 0.2.0. No configuration key can keep a cluster below it.
     pub(super) const FIRST: Self = Self(1);
-    /// The highest that this build knows.
+    /// The highest level that this build knows.
     pub(super) const BUILD: Self = Self(4);
 }
 
@@ -43,7 +45,7 @@ pub(crate) struct LevelReport {
 /// The build that a node was last seen with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Sighting {
-    /// Whoever sees another build raises it.
+    /// A node that sees a different build increments this, so the later observation wins a merge.
     serial: u32,
     level: Level,
 }
@@ -51,7 +53,7 @@ struct Sighting {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
-    /// It never falls.
+    /// The cluster's level, which never falls.
     pub(super) level: Level,
     /// The nodes that have never had data. `None` once a build has taken part that does not keep
     /// this list.
@@ -59,14 +61,16 @@ pub(super) struct Record {
     builds: BTreeMap<u8, Sighting>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) identity: Option<ClusterIdentity>,
-    /// This folder began under a build that confirms identities, and has stored no confirmed one,
-    /// so its identity may still give way. It is not merged, and 0.3.0 drops it.
+    /// This folder was created by a build that confirms cluster identities, and has not stored a
+    /// confirmed one, so its identity may still be replaced. The flag is not merged, and release
+    /// 0.3.0 drops it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_founding: bool,
 }
 
 impl Record {
-    /// Of a folder without a past. If its cluster has one, the peers' records say so.
+    /// Returns the record of a new folder. If its cluster has run before, merging the peers'
+    /// records corrects it.
     pub(super) fn of_new_folder(nodes: u8) -> Self {
         Self {
             never_joined: Some((0..nodes).collect()),
@@ -87,7 +91,7 @@ impl Record {
         DiskPath::new(FILE).expect("letters and a dot")
     }
 
-    /// `None` if it is missing or damaged: the peers tell it again.
+    /// Returns `None` if the file is missing or damaged. The peers then report the record again.
     pub(super) fn read(disk: &dyn DiskView) -> Option<Self> {
         checked_json::read(disk, &Self::path())
     }
@@ -96,9 +100,10 @@ impl Record {
         checked_json::encode(self)
     }
 
-    /// Takes what a peer knows of a roster of so many `nodes`.
+    /// Merges the record of a peer, in a cluster of `nodes` nodes.
     pub(super) fn merge(&mut self, other: &Self, nodes: u8) {
-        // Later builds suspend what this one lacks, so its folder holds nothing above its level.
+        // The level is capped at this build's. Later builds suspend the features that this one
+        // lacks, so its folder contains nothing above its level.
         self.level = self.level.max(other.level.min(Level::BUILD));
         self.identity = self.identity.max(other.identity);
         match (&mut self.never_joined, &other.never_joined) {
@@ -137,7 +142,7 @@ impl Record {
         never_joined.is_none_or(|nodes| !nodes.contains(&node.0))
     }
 
-    /// The level of each node's build, as far as it is known.
+    /// Returns the level of each node's build, as far as it is known.
     pub(super) fn builds(&self) -> impl Iterator<Item = (ReplicaId, Level)> {
         let builds = self.builds.iter();
         builds.map(|(node, sighting)| (ReplicaId(*node), sighting.level))

@@ -1,9 +1,11 @@
-//! What the links to the peers carry, and how long they take.
+//! Measures the throughput and delay of the links to the peers, so that load on a slow network
+//! causes neither needless retransmissions nor elections.
 //!
 //! The driver runs a [`Scheduler`] for each connection, and passes its [`LinkLoad`] to the core
-//! with every tick. The nodes report their queues to each other. From those and the round trips
-//! follow the [`Delays`] that the timers of both planes wait for, and the shortcuts past slow
-//! links.
+//! with every tick. The nodes report their queueing delays to each other. From those and the round
+//! trips the core computes the [`Delays`] that extend the timers of both planes. It also chooses
+//! shortcuts: backups to which a primary sends its prepares directly, because the replication ring
+//! reaches them through a slow link.
 
 mod control_queue;
 mod ended;
@@ -34,15 +36,16 @@ use super::Output;
 use super::monitor::Notice;
 
 const TICKS_PER_SECOND: u64 = 1_000_000 / TICK_MICROS;
-/// Beats without a byte after which a peer that sends reports is silent.
+/// A peer that sends node reports counts as silent after this many intervals without a byte.
 const SILENT_BEATS: u64 = 3;
-/// Ticks after which the bytes that clients have sent count half.
+/// The half-life of the moving sum of bytes that clients have sent.
 const LOAD_HALF_LIFE_TICKS: u64 = 10;
-/// A node measures idle links only while those bytes would take the full link for so many ticks.
-/// Otherwise other frames fill it, and a shortcut would not help.
+/// A node probes idle links only while that sum would occupy the saturated link for this many
+/// ticks. Otherwise other frames saturate it, and a shortcut would not help.
 const LOAD_TICKS_MIN: u64 = 2;
 
-/// Ticks that frames wait for a link, at most and of late.
+/// The recent peak of the time that frames wait for a link, in ticks: `live` for prepares, and
+/// `catch_up` for repair and state transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Waits {
@@ -50,27 +53,27 @@ pub(super) struct Waits {
     catch_up: u32,
 }
 
-/// What a node reports of its link to one peer.
+/// What a node reports about its link to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Outlet {
     waits: Waits,
-    /// Ticks that control frames wait behind each other, at most and of late.
+    /// The recent peak of the time that control frames wait behind each other, in ticks.
     crowded: u32,
-    /// The bytes a second that it carries, if it is full.
+    /// The link's throughput in bytes per second, if it is saturated.
     limit: Option<u64>,
     is_shortcut: bool,
 }
 
-/// By peer, without the links of which there is nothing to say.
+/// The reported links by peer. Links with only default values are left out.
 pub(super) type Outlets = BTreeMap<u8, Outlet>;
 
 /// What the reports of a connected peer have shown.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Reported<'a> {
-    /// The longest of all its links.
+    /// The longest waits among all links of the peer.
     pub(super) waits: Waits,
-    /// A release that lacks them answers no padding either.
+    /// `None` for an older release, which does not answer bandwidth probes either.
     pub(super) outlets: Option<&'a Outlets>,
     pub(super) round_trip_micros: Option<u64>,
     pub(super) least_round_trip_micros: Option<u64>,
@@ -90,17 +93,17 @@ pub(crate) struct LinkFigures {
 #[derive(Debug, Default)]
 pub(super) struct Network {
     links: BTreeMap<ReplicaId, Link>,
-    /// Bytes that clients have sent to this node of late.
+    /// The decaying sum of the bytes that clients have sent to this node.
     load: u64,
 }
 
 impl Network {
-    /// A link began or ended.
+    /// Discards the measurements of a link that has connected or disconnected.
     pub(super) fn on_link(&mut self, peer: ReplicaId) {
         self.links.remove(&peer);
     }
 
-    /// `excess_micros` is that of the link's [`RoundTrips`].
+    /// Records a link's load for this tick. `excess_micros` comes from the link's [`RoundTrips`].
     pub(super) fn on_load(
         &mut self,
         peer: ReplicaId,
@@ -113,12 +116,13 @@ impl Network {
         link.note(load, excess_micros, config.timers.heartbeat.into(), now);
     }
 
-    /// A client sends messages to this node.
+    /// Records that a client sends messages to this node.
     pub(super) fn note_send(&mut self, bytes: usize) {
         self.load += bytes as u64;
     }
 
-    /// Whether the frame of the metadata group is padding, or its receipt.
+    /// Handles a frame of the metadata group if it is the padding of a bandwidth probe, or the
+    /// receipt for one. Returns whether it was.
     pub(super) fn hear(
         &mut self,
         from: ReplicaId,
@@ -145,7 +149,7 @@ impl Network {
         true
     }
 
-    /// The longest of all links, for peers that know no [`Outlets`].
+    /// Returns the longest waits of all links, for older peers that do not read the waits of each.
     pub(super) fn waits(&self, now: u64) -> Waits {
         let links = self.links.values().map(|link| link.outlet(now).waits);
         links.fold(Waits::default(), |longest, waits| Waits {
@@ -164,14 +168,15 @@ impl Network {
             .collect()
     }
 
-    /// See [`Delays::occupied`].
+    /// Returns the peers whose link is occupied by one long frame; see [`Delays::occupied`].
     pub(super) fn occupied(&self, now: u64) -> ReplicaSet {
         let is_busy = |link: &Link| link.sent.is_occupied(now) || link.received.is_occupied(now);
         let busy = self.links.iter().filter(|(_, link)| is_busy(link));
         busy.map(|(peer, _)| *peer).collect()
     }
 
-    /// Takes the connected peers, each with its reports if it sends any.
+    /// Chooses the shortcuts and returns the delays for this tick. `peers` are the connected peers,
+    /// each with its reports if it sends any.
     pub(super) fn tick<'a>(
         &mut self,
         peers: impl Iterator<Item = (ReplicaId, Option<Reported<'a>>)>,
@@ -214,8 +219,8 @@ impl Network {
         delays
     }
 
-    /// Follows a prepare of this node through `backups`, and measures the links to those of them
-    /// that lie behind a full one.
+    /// Follows the path of this node's prepares through `backups`, and decides for each whether it
+    /// gets a shortcut. Probes the direct links to the backups that lie behind a saturated link.
     fn choose_shortcuts(
         &mut self,
         backups: &[Node<'_>],

@@ -1,4 +1,5 @@
-//! Putting the core together from its setup and the files of the node.
+//! Constructs the core from its setup and the files of the node. It opens the metadata, replays the
+//! redo files and recovers the partitions that the metadata names.
 
 use std::collections::VecDeque;
 
@@ -23,19 +24,19 @@ use super::{Core, Input, Output, SHARDS_MAX, Setup, boot, room, topology};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenFailure {
-    /// The metadata.
+    /// The metadata cannot be opened.
     #[error("{}: {}", damaged_files(.0), .0)]
     Metadata(#[from] OpenError),
-    /// The redo files.
+    /// The redo files cannot be replayed.
     #[error(transparent)]
     Redo(#[from] ReplayError),
-    /// A marker or an order.
+    /// A marker file or an operator command cannot be used.
     #[doc(hidden)]
     #[error(transparent)]
     File(#[from] boot::FileError),
 }
 
-/// The files that an operator should look at when the metadata cannot be opened.
+/// Returns the files that an operator should examine when the metadata cannot be opened.
 pub(crate) fn damaged_files(error: &OpenError) -> &'static str {
     match error {
         OpenError::Superblock(_) => "metadata/superblock.a and superblock.b",
@@ -52,7 +53,7 @@ pub(crate) fn damaged_files(error: &OpenError) -> &'static str {
 
 impl Core {
     /// Opens the metadata and the partitions that it names. Only this function reads the disk
-    /// itself: no client or peer waits for the node yet.
+    /// directly, which is harmless because no client or peer waits for the node yet.
     ///
     /// # Errors
     /// The files cannot be trusted.
@@ -161,7 +162,7 @@ impl Core {
         while let Some(recovery) = core.shards.take_recovery(&mut core.shard_out) {
             core.step(wall_micros, Input::Recovered(recovery.run(disk)), out);
         }
-        // The planes assume that a link is up until they are told.
+        // The planes assume that a link is up until they are told otherwise.
         let (own, count) = (
             core.policy.identity.replica,
             core.policy.identity.replica_count(),

@@ -1,17 +1,18 @@
-//! Finds the offsets that have outlived their consumer group, and would hold messages for ever.
+//! Finds and deletes stored offsets whose consumer group no longer exists. Such an offset would pin
+//! messages against retention for ever.
 //!
-//! A partition misses the deletion of a group while it has no primary, or a full queue.
+//! A partition misses the deletion of a consumer group while it has no primary, or a full queue.
 
 use biplane_partition_plane::{ConsumerKey, Input};
 use biplane_wire::GroupId;
 
 use super::monitor::Planes;
 
-/// Least ticks between two searches.
+/// The minimum time between two searches.
 const SEARCH_TICKS: u64 = 500;
-/// So many partitions that a search has visited delay the next one by a tick.
+/// The next search is delayed by one tick for each this many partitions, which bounds its cost.
 const PARTITIONS_PER_TICK: u64 = 4;
-/// Deletes for one partition in one search, which leaves its queue to the clients.
+/// The most deletes for one partition in one search, so that its queue stays free for clients.
 const DELETES_MAX: usize = 8;
 
 #[derive(Debug, Default)]
@@ -23,7 +24,7 @@ pub(super) struct Orphans {
 }
 
 impl Orphans {
-    /// The deletes for the partitions that are led here, if a search is due.
+    /// Returns the deletes for the partitions that this node leads, if a search is due.
     pub(super) fn search(&mut self, planes: Planes<'_>, tick: u64) -> Vec<Input> {
         let metadata = planes.metadata;
         if tick < self.due || metadata.is_recovering() || !metadata.is_topology_settled() {
@@ -57,7 +58,8 @@ fn deletes(planes: Planes<'_>, group: GroupId) -> Option<impl Iterator<Item = In
     if !has_lost_groups || !plane.replica(group)?.is_primary() {
         return None;
     }
-    // No id is given out twice. A higher one is of a group that this node has yet to hear of.
+    // Group ids are never reused. An id from `next_group_id` on belongs to a group whose creation
+    // this node has not applied yet.
     let is_deleted = move |id: u64| id < topic.next_group_id && !topic.groups().contains_key(&id);
     let keys = plane.stored_offsets(group).into_iter().map(|(key, _)| key);
     let orphans = keys

@@ -1,8 +1,9 @@
-//! Disk space for the messages that are still in memory.
+//! Reserves disk space for the messages that are still in memory.
 //!
-//! A `replicated` message is acknowledged before it is written, so a node must not take more than
-//! its disk will hold. Asking the partitions what they hold is too slow for every send: the node
-//! adds up what comes in, and asks only when that sum nears the free space.
+//! A `replicated` message is acknowledged before it is written, so a node must not accept more than
+//! fits on its disk. Asking the partitions for their unwritten bytes is too slow for every send. So
+//! the node adds up what comes in, and recounts only when that sum exceeds a quarter of the free
+//! space or a send does not fit.
 
 use biplane_partition_plane::PartitionPlane;
 use biplane_wire::ReplicaFrame;
@@ -11,16 +12,16 @@ use super::Core;
 use super::invariants::Leftover;
 use super::monitor::Planes;
 
-/// Ticks between two counts while nothing comes in.
+/// The interval between two counts while nothing comes in.
 const IDLE_TICKS: u64 = 10;
 
 #[derive(Debug)]
 pub(super) struct Room {
-    /// Bytes that messages may take on the disk; unlimited until the driver tells.
+    /// The bytes that messages may take on the disk. Unlimited until the driver reports it.
     free: u64,
-    /// No more bytes than these wait to be written.
+    /// An upper bound on the bytes that wait to be written.
     owed: u64,
-    /// The tick of the last count, and its result.
+    /// The tick of the last count, and its result. A result of `u64::MAX` requests a new count.
     counted: (u64, u64),
 }
 
@@ -43,20 +44,21 @@ impl Room {
         self.free
     }
 
-    /// Whether a send of so many bytes fits. It counts if it does.
+    /// Reserves space for a send of this size, and returns whether it fits.
     pub(super) fn take(&mut self, bytes: usize) -> bool {
         let owed = self.owed.saturating_add(bytes as u64);
         let fits = owed <= self.free;
         if fits {
             self.owed = owed;
         } else if self.owed > 0 {
-            // The sum may be all that stands in its way.
+            // The sum is only an upper bound, so the send may fit after a recount.
             self.counted.1 = u64::MAX;
         }
         fits
     }
 
-    /// A backup takes what its primary has admitted.
+    /// Reserves space for a prepare without a check, since a backup must accept what its primary
+    /// has admitted.
     pub(super) fn note_frame(&mut self, frame: &ReplicaFrame) {
         if let ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_) = frame {
             self.owed = self.owed.saturating_add(frame.message().size() as u64);
@@ -82,14 +84,15 @@ impl Room {
         );
     }
 
-    /// A smaller sum is not counted again, so it may stay.
+    /// Reports a leak only above the threshold, because a smaller sum is never recounted.
     pub(super) fn leftover(&self) -> Leftover {
         (self.owed > self.free / 4).then_some("reserved disk space")
     }
 }
 
 impl Core {
-    /// Shards that are away come back for the next check of readiness at the latest.
+    /// Recounts the unwritten bytes if that is due and no shard is lent. Lent shards come back for
+    /// the next readiness check at the latest.
     pub(super) fn recount_room(&mut self) {
         if self.room.needs_count(self.tick)
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)

@@ -1,4 +1,6 @@
-//! The order that `recover root-password` leaves in the folder of a stopped node.
+//! The operator command that `biplane recover root-password` leaves in the folder of a stopped
+//! node, to reset a lost root password. After its start the node asks to become the metadata
+//! primary, so that it can make the change.
 
 use biplane_journal::{DiskPath, DiskView};
 use serde::{Deserialize, Serialize};
@@ -6,8 +8,8 @@ use tracing::warn;
 
 use super::checked_json;
 
-/// Two hashes of root's password. The order is void once the old one is gone, so a copy of the
-/// folder cannot undo a later change.
+/// The old and the new hash of root's password. The command no longer applies once the old hash is
+/// gone, so a copy of the folder cannot undo a later change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RootOrder {
     pub(crate) old_hash: String,

@@ -1,4 +1,5 @@
-//! What the core is started with: the configuration in the terms of its parts.
+//! Translates the server's configuration into the settings that the core and its planes are opened
+//! with. The server and the simulator share this code, so both run with the same limits and timers.
 
 use biplane_journal::GroupCommitConfig;
 use biplane_metadata_plane as metadata;
@@ -10,63 +11,63 @@ use super::level::Level;
 use super::used_keys::OtherKeys;
 use crate::config::{Config, Identity};
 
-/// The server version told to clients.
+/// The server version that clients are told.
 pub const SERVER_VERSION: &str = "0.9.0";
-/// The same as GetStats gives it: major * 1,000,000 + minor * 1,000 + patch.
+/// That version as `GetStats` encodes it: major * 1,000,000 + minor * 1,000 + patch.
 pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
 /// Verifying this many bytes of small messages takes about as long as a hop to another thread.
 const SHARD_JOB_BYTES_MIN: usize = 64 << 10;
-/// Two minutes; see [`partition::RecoveryOptions::hold_ticks`].
+/// How long a partition may defer a small flush; see [`partition::RecoveryOptions::hold_ticks`].
 const HOLD_TICKS: u64 = 12_000;
 
 /// What a core is opened with. A simulator may shrink limits and timers.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Setup {
-    /// Of the core itself.
+    /// The settings of the core itself.
     pub policy: Policy,
-    /// Of the metadata plane.
+    /// The settings of the metadata plane.
     pub metadata: metadata::Config,
     /// How the metadata plane starts.
     pub metadata_options: metadata::BootOptions,
-    /// Of the partition plane.
+    /// The settings of the partition plane.
     pub partitions: partition::Config,
     /// How partitions start. The driver sets `stopped_cleanly` when the previous process ended
     /// with a clean [`Output::Stopped`](super::Output::Stopped).
     pub partition_options: partition::RecoveryOptions,
-    /// Of the group commit of partitions.
+    /// The settings of the group commit, which batches the synced writes of all partitions.
     pub commit: GroupCommitConfig,
     /// The disk space that the driver releases when the disk is full.
     pub(crate) reserve_bytes: u64,
     /// Shards among which the partition groups are divided, 1 to
     /// [`SHARDS_MAX`](super::SHARDS_MAX). It may differ at every start.
     pub shards: usize,
-    /// The work from which on a shard is worth another thread, in bytes of batches.
+    /// The amount of work, in bytes of batches, from which on a shard is lent to another thread.
     pub shard_job_bytes_min: usize,
-    /// Lets a simulated node begin where a real one is after years.
+    /// The initial tick count. It lets a simulated node begin where a real one is after years.
     #[doc(hidden)]
     pub first_tick: u64,
     /// Set by [`Setup::limit_memory`].
     pub(super) memory: Option<super::Shares>,
-    /// What the node compares with its peers.
+    /// The settings that the node compares with those of its peers.
     pub(super) shared: Settings,
     pub(super) other_keys: OtherKeys,
     pub(super) root_password: Option<Password>,
 }
 
-/// The settings that no plane holds.
+/// The settings that belong to no plane.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Policy {
     /// This node and its roster.
     pub identity: Identity,
-    /// Personal access tokens per user.
+    /// The most personal access tokens per user.
     pub tokens_max: usize,
     /// Ticks between the heartbeats of a client.
     pub heartbeat_ticks: u64,
     /// Whether silent members of consumer groups are evicted.
     pub evicts_silent_members: bool,
-    /// Microseconds after which a member loses a partition that it does not let go of.
+    /// Microseconds after which a consumer group member loses a partition that it has not released.
     pub rebalance_micros: u64,
     /// Ticks for which a read waits for this node's metadata to reach what its client has seen.
     pub catch_up_ticks: u64,
@@ -74,7 +75,8 @@ pub struct Policy {
     pub stop_ticks: u64,
     /// Divides the size limits of segments and topics; 1 in the server.
     pub size_divisor: u64,
-    /// With more partitions than this, the node's reports replace most heartbeats of idle ones.
+    /// With more partitions than this, heartbeats are coalesced: the node's reports replace most
+    /// heartbeats of idle partitions.
     pub vouches_above: usize,
     /// `cluster.front`: the one address that binary clients are told for every node.
     pub(crate) front: Option<crate::config::Front>,
@@ -96,17 +98,17 @@ pub struct Host {
     pub page_cache_id: u64,
     /// For encryption at rest.
     pub cipher: Option<partition::cipher::SharedCipher>,
-    /// Tells the cipher's key from others.
+    /// The fingerprint that distinguishes the cipher's key from others.
     pub key_fingerprint: Option<String>,
     pub(crate) other_keys: OtherKeys,
     /// The root password that the node was started with.
     pub root_password: Option<String>,
-    /// New at every start.
+    /// Random numbers, which must be new at every start.
     pub random: [u64; 4],
 }
 
 impl Host {
-    /// With one shard, no cipher, and a page cache that is not known.
+    /// Creates a host with one shard, no cipher, and an unknown page cache.
     pub fn new(memory: super::Shares, random: [u64; 4]) -> Self {
         Self {
             memory,
@@ -122,7 +124,8 @@ impl Host {
 }
 
 impl Setup {
-    /// The whole setup of a server. [`Core::boot`](super::Core::boot) adds what its folder says.
+    /// Builds the full setup of a server. [`Core::boot`](super::Core::boot) adds what the markers
+    /// in its folder say.
     #[doc(hidden)]
     pub fn of_node(
         config: &Config,
@@ -148,15 +151,16 @@ impl Setup {
         setup
     }
 
-    /// A setup without memory budget, offset lease, scrub and held ops. `random` must be new at
-    /// every start.
+    /// Builds a setup without a memory budget, offset lease, scrub or deferred flushes. `random`
+    /// must be new at every start.
     pub fn new(
         config: &Config,
         identity: Identity,
         root: metadata::RootUser,
         random: [u64; 4],
     ) -> Self {
-        /// Commit intervals that a read waits for (chapter 07 section 7.1).
+        /// The number of commit intervals for which a read waits until the metadata has caught up
+        /// (spec chapter 07 section 7.1).
         const CATCH_UP_INTERVALS: u64 = 6;
         let [seed, high, low, salt] = random;
         let incarnation = u128::from(high) << 64 | u128::from(low) | 1;
@@ -199,7 +203,7 @@ impl Setup {
     }
 }
 
-/// The keys that a node reports. It warns when nodes differ in a limit.
+/// Returns the configuration keys that a node reports. A node warns if a peer's limits differ.
 fn reported_keys(config: &Config) -> Settings {
     let (metadata, partition) = (&config.metadata, &config.partition);
     let limits = [
@@ -314,15 +318,15 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
     }
 }
 
-/// How many transfers may be served at once (chapter 09 section 5.10). Each holds the chunk that is
-/// under way and the next two.
+/// Returns how many state transfers may be served at once (spec chapter 09 section 5.10). Each
+/// keeps the chunk in transit and the next two in memory.
 fn transfers_served(config: &Config) -> usize {
     const TRANSFER_BYTES: u64 = 3 * CHUNK_BYTES_MAX as u64 * CHUNK_PIECES_MAX as u64;
     let slots = config.partition.transfer_served_cache_bytes_max.0 / TRANSFER_BYTES;
     usize::try_from(slots).unwrap_or(usize::MAX).max(1)
 }
 
-/// Validated values fit; anything else becomes `max`.
+/// Converts to a narrower type. Validated values fit, and anything else becomes `max`.
 fn narrow<T, N: TryFrom<T>>(value: T, max: N) -> N {
     N::try_from(value).unwrap_or(max)
 }

@@ -1,7 +1,9 @@
-//! A set of partition groups with their recovery and their part of the memory budget.
+//! A shard: a subset of the node's partition groups, in a partition plane of their own, with their
+//! recovery and their part of the memory budget. Shards let a busy node use several threads.
 //!
 //! A shard borrows nothing and knows neither metadata nor connections. Requests, questions and
-//! topology reach it as owned values and leave it the same way, so it can move to another thread.
+//! topology changes reach it as owned values, and results leave it the same way, so it can move to
+//! another thread.
 
 pub(super) mod export;
 mod forwards;
@@ -27,7 +29,8 @@ use self::prepares::Prepares;
 use super::budget::Shares;
 use super::invariants::{Leftover, first_left};
 
-/// The shard of a group. The partitions of a topic take turns, and so do topics and streams.
+/// Returns the shard of a group. Consecutive partitions, topics and streams go to consecutive
+/// shards.
 pub(super) fn index_of(group: GroupId, count: usize) -> usize {
     match group.unpack() {
         Some(key) if count > 1 => {
@@ -49,19 +52,19 @@ pub(super) enum Input {
     /// The client of the writes with these tokens is gone.
     Withdraw(GroupId, Vec<u64>),
     Ask(u64, Question),
-    /// Its end is an answer with this token.
+    /// Starts a read barrier. Its end is an answer with this token.
     ReadBarrier(u64, GroupId, Recency),
     /// Begins the watch with this token, or ends it.
     Watch(u64, GroupId, Option<(PollQuery, Terms)>),
     Export(u64, Box<Task>),
     Tick(Box<Conditions>),
-    /// For the group commit, whose answers reach a shard as inputs of its plane.
+    /// A completion for the group commit, whose answers reach a shard as inputs of its plane.
     Disk(DiskCompletion),
     Create(Box<Log>),
     Rejoin(Box<Log>),
     Update(Box<Log>),
     Close(GroupId),
-    /// These are all groups.
+    /// Replaces the topology: these are all groups that exist.
     Replace(Vec<Log>),
     History(History),
     /// See [`PartitionPlane::sweep`].
@@ -80,9 +83,10 @@ pub(super) enum Input {
     BeginStop(Lead),
     /// See [`PartitionPlane::sync_all`].
     Sync,
-    /// For the first shard, rows to write; for any other, rows that were written.
+    /// Changes of the files that all partitions share. The first shard writes them, and any other
+    /// shard learns that they were written.
     Rows(Rows),
-    /// For the first shard: all shards have read their folders.
+    /// Lets the first shard write the shared files, since all shards have read their folders.
     ReleaseRows,
 }
 
@@ -103,30 +107,30 @@ impl Input {
 pub(super) enum Output {
     Plane(plane::Output),
     Watched(WatchReport),
-    /// The memory budget has no room for the request with this token.
+    /// The memory budget has no capacity for the request with this token.
     Unavailable(u64),
     Answer(u64, Answer),
-    /// The shard has added its groups to this survey.
+    /// The shard has added its groups to this survey of `biplane backup`.
     Surveyed(u64, Box<Task>),
     Rows(Rows),
     Job(ShardJob),
     Recover(Recovery),
     Lost(Loss),
-    /// Retention waits for a round of the read index.
+    /// Retention waits for a read index round.
     WantsRound,
 }
 
-/// What the rest of the node needs to know of partitions.
+/// A query about partitions from the rest of the node.
 pub(super) enum Question {
     Stats(Vec<GroupId>),
     Primary(GroupId),
-    /// With the incarnation, which the answer repeats.
+    /// The view and primary of a partition. The answer repeats the incarnation.
     Route((GroupId, u64)),
     /// Where this many sealed segments end. The answer repeats the revision of the topology.
     SealedEnd((GroupId, u64), u32),
-    /// Whether the last purge of each of these is committed in its log.
+    /// Whether each of these partitions has committed the marker of its last purge.
     Purged(Vec<GroupId>),
-    /// The stored offset of each of these.
+    /// The stored offset of each of these consumers.
     Stored(Vec<Cursor>),
 }
 
@@ -144,7 +148,7 @@ pub(super) enum Answer {
     Stored(Vec<(Cursor, Option<u64>)>),
 }
 
-/// Partition folders to read.
+/// A job that reads partition folders from the disk, in order to open their groups.
 #[derive(Debug)]
 pub struct Recovery {
     shard: usize,
@@ -174,9 +178,10 @@ pub(super) struct Shard {
     index: usize,
     count: usize,
     plane: PartitionPlane,
-    /// With a memory budget.
+    /// The memory accounting, if the node has a memory budget.
     prepares: Option<Prepares>,
-    /// Questions wait while folders are read: until then partitions would count as empty.
+    /// The questions that wait while folders are read, since partitions would look empty until
+    /// then.
     questions: Vec<(u64, Question)>,
     reading: Reading,
     forwards: Forwards,
@@ -193,7 +198,7 @@ enum Reading {
 }
 
 impl Shard {
-    /// Shard `index` of `count`.
+    /// Creates shard `index` of `count`.
     pub(super) fn new(
         index: usize,
         count: usize,
@@ -227,13 +232,13 @@ impl Shard {
         self.prepares.as_ref()
     }
 
-    /// What its groups hold in memory.
+    /// Returns what the shard's groups keep in memory.
     #[inline]
     pub(super) fn held(&self) -> Held {
         self.prepares().map_or_else(Held::default, Prepares::held)
     }
 
-    /// The time of the next steps, and what the other shards hold meanwhile.
+    /// Sets the time for the next steps, and the memory that the other shards use meanwhile.
     #[inline]
     pub(super) fn inform(&mut self, wall_micros: u64, elsewhere: Held) {
         self.wall_micros = wall_micros;
@@ -356,7 +361,7 @@ impl Shard {
         self.reading == Reading::Wanted
     }
 
-    /// The next folders to read, for a shard that [wants a recovery](Self::wants_recovery).
+    /// Returns the next folders to read, for a shard that [wants a recovery](Self::wants_recovery).
     pub(super) fn take_recovery(
         &mut self,
         commit: &GroupCommit,
@@ -379,7 +384,7 @@ impl Shard {
         self.plane.step(input, &mut self.plane_out);
     }
 
-    /// A running group of the same incarnation is only updated.
+    /// Opens a group from its folder. A running group of the same incarnation is only updated.
     fn rejoin(&mut self, log: Log) {
         self.plane.rejoin(log, &mut self.plane_out);
         self.want_recovery();
@@ -403,9 +408,10 @@ impl Shard {
         logs.into_iter().for_each(|log| self.rejoin(log));
     }
 
-    /// Passes on the plane's outputs.
+    /// Passes on the plane's outputs, and answers the questions that can be answered.
     fn settle(&mut self, out: &mut Vec<Output>) {
-        // A client waits for acknowledgements, not yet for what goes down the chain.
+        // Acknowledgements go first: a client waits for them, but not yet for the prepares that are
+        // forwarded along the ring.
         if self.plane_out.iter().skip(1).any(is_acknowledgement) {
             self.plane_out
                 .sort_by_key(|output| !is_acknowledgement(output));
@@ -494,7 +500,7 @@ impl Shard {
     }
 }
 
-/// A shard, its inputs and its outputs can move to another thread.
+/// Checks at compile time that a shard, its inputs and its outputs can move to another thread.
 const _: fn() = || {
     fn is_send<T: Send + 'static>() {}
     is_send::<(Shard, Input, Output)>();

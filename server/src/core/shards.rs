@@ -1,4 +1,5 @@
-//! All partition groups of the node, divided among shards that can run on other threads.
+//! All partition groups of the node, divided among shards that can run on other threads. To the
+//! rest of the core they look like one partition plane.
 //!
 //! ```text
 //!              ┌─► shard 0 ───────────────────────────┐
@@ -6,9 +7,10 @@
 //!              └─► queue ─► shard n, here or as a job ┘
 //! ```
 //!
-//! A shard has one owner at a time. While it has little to do, the core steps it itself: a hop to
-//! another thread costs more than a small request. With enough work it leaves as a [`ShardJob`],
-//! and its further inputs wait in order until it is back. Shard 0 never leaves.
+//! A shard has one owner at a time. While it has little to do, the core steps it inline, because a
+//! hop to another thread costs more than a small request. With enough work it is lent as a
+//! [`ShardJob`](super::ShardJob), and its further inputs wait in order until it is back. Shard 0 is
+//! never lent.
 //!
 //! One group commit serves all shards and shard 0 writes the shared files, so nothing on disk
 //! depends on the number of shards.
@@ -33,23 +35,23 @@ use super::budget::Shares;
 use super::invariants::{Leftover, first_left};
 use super::shard::{Held, Input, Output, Recovery, Shard, index_of};
 
-/// Shards of one node at most.
+/// The most shards of one node.
 pub const SHARDS_MAX: usize = 64;
-/// Distance between the disk queues of two shards. A plane's own numbers stay far below, and the
-/// class of a queue stays as it is.
+/// The distance between the disk queue numbers of two shards. A plane's own numbers stay far below
+/// it, and adding it does not change the class of a queue.
 const QUEUE_SPAN: u64 = plane::QueueClass::PERIOD << 48;
 /// The bits of a queue's number below those that name its plane.
 const QUEUE_NUMBER: u64 = u64::MAX >> 2;
 
 struct Slot {
-    /// `None` while a job has it.
+    /// The shard, or `None` while it is lent.
     shard: Option<Box<Shard>>,
     queue: Queue,
-    /// As of its last step.
+    /// The shard's memory use as of its last step.
     held: Held,
-    /// As of the start of its last job.
+    /// The shard's write backlog as of the start of its last job.
     arrears: Arrears,
-    /// As of that, or of the last tick.
+    /// The progress of the shard's scrub as of the start of its last job, or of the last tick.
     passes: Passes,
 }
 
@@ -59,7 +61,7 @@ impl Slot {
         here.unwrap_or(self.arrears)
     }
 
-    /// Gives the shard away, and keeps what a tick asks of it.
+    /// Takes the shard out, and keeps the figures that a tick needs while it is away.
     fn lend(&mut self) -> Option<Box<Shard>> {
         let shard = self.shard.take()?;
         self.arrears = shard.plane().arrears();
@@ -80,18 +82,19 @@ pub(super) struct Shards {
     slots: Vec<Slot>,
     /// Gathers the synced writes of all groups.
     commit: GroupCommit,
-    /// With a memory budget.
+    /// The admission of polls, if the node has a memory budget.
     pub(super) polls: Option<Polls>,
-    /// The sum of all slots.
+    /// The sum of the memory use of all slots.
     held: Held,
     lending: Lending,
     start: Start,
     /// Questions that went to several shards, by token.
     gatherings: BTreeMap<u64, Gathering>,
-    /// Passes of the scrub over all shards.
+    /// The number of scrub passes that all shards have completed.
     passes: u64,
     wall_micros: u64,
-    /// What one shard's outputs mean for another. Empty between steps, like the next two.
+    /// Inputs for one shard that result from the outputs of another. Empty between steps, like the
+    /// next two fields.
     relayed: VecDeque<(usize, Input)>,
     shard_out: Vec<Output>,
     disk_out: Vec<DiskRequest>,
@@ -155,18 +158,18 @@ impl Shards {
         first.expect("the first shard never leaves")
     }
 
-    /// The shards that no job has.
+    /// Returns the shards that are not lent.
     pub(super) fn present(&self) -> impl Iterator<Item = &Shard> {
         self.slots.iter().filter_map(|slot| slot.shard.as_deref())
     }
 
-    /// Of all shards, as of their last steps.
+    /// Returns the write backlog of all shards. A lent shard counts as of the start of its job.
     pub(super) fn arrears(&self) -> Arrears {
         let each = self.slots.iter().map(Slot::arrears);
         each.fold(Arrears::default(), Arrears::plus)
     }
 
-    /// The plane of a group, unless a job has it.
+    /// Returns the plane of a group, unless its shard is lent.
     pub(super) fn plane_of(&self, group: GroupId) -> Option<&PartitionPlane> {
         let slot = &self.slots[index_of(group, self.slots.len())];
         slot.shard.as_deref().map(Shard::plane)
@@ -178,7 +181,7 @@ impl Shards {
         self.settle(out);
     }
 
-    /// Starts one write for all that was gathered, and the next recoveries.
+    /// Starts the next recoveries, and one write for all that the group commit has gathered.
     pub(super) fn end_batch(&mut self, out: &mut Vec<Output>) {
         while let Some(recovery) = self.take_recovery(out) {
             out.push(Output::Recover(recovery));
@@ -190,11 +193,12 @@ impl Shards {
         }
         self.commit.flush(&mut self.disk_out);
         self.settle(out);
-        // The driver reads the node's pressure from the first shard.
+        // The driver reads the node's backpressure from the first shard, which needs current
+        // totals.
         self.inform(0);
     }
 
-    /// The next folders to read. Each shard runs one recovery at a time.
+    /// Returns the next folders to read. Each shard runs one recovery at a time.
     pub(super) fn take_recovery(&mut self, out: &mut Vec<Output>) -> Option<Recovery> {
         for index in 0..self.slots.len() {
             let shard = self.slots[index].shard.as_deref_mut();
@@ -213,7 +217,7 @@ impl Shards {
         None
     }
 
-    /// Bytes of replies that clients have yet to read.
+    /// Sets the bytes of replies that clients have yet to read.
     #[inline]
     pub(super) fn set_unwritten(&mut self, bytes: usize) {
         if let Some(polls) = &mut self.polls {
@@ -226,13 +230,14 @@ impl Shards {
         self.polls.as_ref().is_some_and(Polls::is_waiting)
     }
 
-    /// Runs a poll that has waited for memory; false when none can run.
+    /// Runs a poll that has waited for memory. Returns false if none can run.
     pub(super) fn resume_poll(&mut self, out: &mut Vec<Output>) -> bool {
         let Some(poll) = self.polls.as_mut().and_then(Polls::next) else {
             return false;
         };
         let index = self.index_for(&poll);
-        // It came before all that waits there, and must not meet a later topic with the same id.
+        // The poll skips the shard's queue. It arrived before those inputs, and behind them it
+        // could read a later topic with the same id.
         match self.slots[index].shard {
             Some(_) => self.run_here(index, poll, out),
             None => self.slots[index].queue.push_front(poll),
@@ -241,7 +246,7 @@ impl Shards {
         true
     }
 
-    /// Tells a shard that is here the time, and what the others hold.
+    /// Gives a shard that is not lent the time, and the memory use of the other shards.
     #[inline]
     fn inform(&mut self, index: usize) {
         let slot = &mut self.slots[index];
@@ -266,7 +271,8 @@ impl Shards {
         self.absorb(index, out);
     }
 
-    /// Takes the outputs of a shard that is here.
+    /// Routes the outputs of a shard that is not lent: to the group commit, to other shards, or to
+    /// `out`.
     fn absorb(&mut self, index: usize, out: &mut Vec<Output>) {
         let (count, slot) = (self.slots.len(), &mut self.slots[index]);
         if let Some(shard) = &slot.shard {
@@ -304,7 +310,8 @@ impl Shards {
         self.shard_out = outputs;
     }
 
-    /// Gives the shards what the group commit and their siblings have for them.
+    /// Delivers the inputs that the group commit and other shards have produced, until none is
+    /// left.
     fn settle(&mut self, out: &mut Vec<Output>) {
         loop {
             if let Some(mut done) = self.commit.next_answer() {
@@ -347,7 +354,8 @@ impl Shards {
         }
     }
 
-    /// The writes in the lines of all partitions; `None` while a shard has inputs to take.
+    /// Returns the number of writes that wait for admission in all partitions, or `None` while a
+    /// shard is lent or has queued inputs.
     pub(super) fn waiting_writes(&self) -> Option<usize> {
         let of_slot = |slot: &Slot| {
             let shard = slot.shard.as_ref().filter(|_| slot.queue.is_empty())?;

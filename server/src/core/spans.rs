@@ -1,21 +1,21 @@
-//! What a log line is about, beyond what it says itself: the node, and the frame or the request
-//! that was being served when it was written. The planes name their group; that it came to it by
-//! this peer and this operation only the loop knows.
+//! The tracing spans that give log lines their context: the node, and the frame or request that was
+//! being served. The planes log their group, but only the core knows which peer or operation led to
+//! a line.
 //!
-//! The node's span is always there. Those of frames and requests cost something each time, so they
-//! exist only where the filter lets `debug` through.
+//! The node's span always exists. The spans of frames and requests cost something each time, so
+//! they exist only if the log filter enables `debug`.
 
 use biplane_wire::{ReplicaFrame, ReplicaId, RequestHeader};
 use tracing::{Span, debug_span, info_span};
 
 use super::io::ConnectionId;
 
-/// Around everything the loop does.
+/// Returns the span around everything that the event loop does.
 pub(crate) fn node(replica: ReplicaId) -> Span {
     info_span!("node", node = replica.0)
 }
 
-/// Around what a replica's frame brings about.
+/// Returns the span around the handling of a replica's frame.
 pub(super) fn frame(peer: ReplicaId, frame: &ReplicaFrame) -> Span {
     let op = || match frame {
         ReplicaFrame::Prepare(typed) | ReplicaFrame::RepairPrepare(typed) => {
@@ -34,7 +34,7 @@ pub(super) fn frame(peer: ReplicaId, frame: &ReplicaFrame) -> Span {
     )
 }
 
-/// Around what a client's request brings about.
+/// Returns the span around the handling of a client's request.
 pub(crate) fn request(connection: ConnectionId, header: &RequestHeader) -> Span {
     debug_span!("request", connection, operation = ?header.operation())
 }

@@ -1,5 +1,6 @@
-//! The graceful stop: hand over the groups, answer the clients, disconnect, then write and sync
-//! everything.
+//! The state machine of a graceful stop. The node hands over the groups that it leads, answers its
+//! clients, disconnects, and then writes and syncs everything. So the peers need no heartbeat
+//! timeout, and the next start can trust the files.
 
 use biplane_journal::{DiskCompletion, DiskReply};
 use biplane_partition_plane::PartitionPlane;
@@ -21,7 +22,8 @@ enum Phase {
     HandingOver,
     /// New requests are refused, and those that were read get their answers, until this tick.
     Draining(u64),
-    /// Peers and clients go first: they would wait for a node that only writes to its disk.
+    /// Peers and clients are disconnected before the flush, or they would wait for a node that only
+    /// writes to its disk.
     Disconnecting,
     Flushing,
     Stopped,
@@ -35,12 +37,13 @@ pub(super) enum Progress {
     Stopped { is_clean: bool },
 }
 
-/// Ticks between two counts of what is left to save.
+/// The interval at which the progress of the final flush is checked.
 const COUNT_TICKS: u64 = 10;
-/// Ticks for the last answers. A client that does not read, or a lost quorum, would take for ever.
+/// The time limit for the last replies. Without it, a client that does not read or a lost quorum
+/// would block the stop for ever.
 const DRAIN_TICKS: u64 = 100;
 
-/// How much of the saving is done, at the last tick at which it had moved.
+/// The progress of the final flush, as of the last tick at which it advanced.
 #[derive(Clone, Copy)]
 struct Saved {
     tick: u64,
@@ -51,17 +54,17 @@ struct Saved {
 /// How far a stop has come.
 pub(super) struct Stop {
     phase: Phase,
-    /// Tick at which it began.
+    /// The tick at which the stop began.
     began: u64,
-    /// Ticks for the whole stop; the handover gets half at most. Saving goes on beyond them until
-    /// it has stood still for the other half.
+    /// The ticks for the whole stop, of which the handover gets at most half. The flush continues
+    /// beyond them, until it has made no progress for half of the budget.
     budget: u64,
     saved: Option<Saved>,
     next_count: u64,
-    /// A request has failed during the saving, so those that succeed may only be repetitions.
+    /// A disk request has failed during the flush, so those that succeed may only be retries.
     is_retrying: bool,
     is_halted: bool,
-    /// It ended before everything was written and synced.
+    /// The stop ended before everything was written and synced.
     has_unsaved: bool,
     has_peers: bool,
     /// The previous process wrote and synced everything before it ended.
@@ -87,7 +90,7 @@ impl Stop {
         }
     }
 
-    /// False when the node is stopping already.
+    /// Begins the stop. Returns false if the node is already stopping.
     pub(super) fn begin(&mut self, tick: u64) -> bool {
         let is_first = self.phase == Phase::Running;
         if is_first {
@@ -97,7 +100,7 @@ impl Stop {
         is_first
     }
 
-    /// A successor is chosen; true the first time.
+    /// Begins the handover, once a successor is chosen. Returns true only the first time.
     pub(super) fn begin_handover(&mut self) -> bool {
         let is_first = self.phase == Phase::Choosing;
         if is_first {
@@ -106,7 +109,8 @@ impl Stop {
         is_first
     }
 
-    /// False when the core has not asked for it.
+    /// Begins the flush once the driver has disconnected. Returns false if the core has not asked
+    /// for that.
     pub(super) fn disconnected(&mut self) -> bool {
         let is_awaited = self.phase == Phase::Disconnecting;
         if is_awaited {
@@ -115,7 +119,7 @@ impl Stop {
         is_awaited
     }
 
-    /// Reports the first reason only. A stop under way waits for nothing more.
+    /// Reports the first reason for a halt. A stop in progress then waits for nothing more.
     pub(super) fn halt(&mut self, reason: Halt, out: &mut Vec<Output>) {
         if !std::mem::replace(&mut self.is_halted, true) {
             out.push(Output::Halt(reason));
@@ -130,7 +134,7 @@ impl Stop {
         self.phase != Phase::Running
     }
 
-    /// Whether the node has let go of peers and clients.
+    /// Whether the node has stopped talking to peers and clients.
     pub(super) fn is_offline(&self) -> bool {
         !matches!(
             self.phase,
@@ -191,7 +195,8 @@ impl Stop {
         }
     }
 
-    /// Each write and sync of a partition is progress: one group may have thousands of files.
+    /// Counts each write and sync of a partition as progress, because one group may have thousands
+    /// of files.
     pub(super) fn note_completion(&mut self, done: &DiskCompletion, tick: u64) {
         let Some(saved) = &mut self.saved else {
             return;
@@ -218,8 +223,9 @@ impl Stop {
         }
     }
 
-    /// After a crash, the next start must still treat unopened partitions as crashed. In a cluster
-    /// that includes refused ones, whose last checkpoint may be that of an earlier stop.
+    /// Whether this run has opened every partition. If it began after a crash, the next start must
+    /// still treat unopened partitions as crashed. In a cluster that includes partitions that
+    /// refused to open, whose last checkpoint may be that of an earlier stop.
     fn has_opened_all(&self, planes: Planes<'_>) -> bool {
         let is_unopened = |why| match why {
             Unready::Opening | Unready::Unavailable => true,
@@ -227,7 +233,7 @@ impl Stop {
             _ => false,
         };
         let mut unready = planes.partitions.unready();
-        // An op that is not applied again yet may create a partition that has run here.
+        // An op that has not been replayed yet may create a partition that has run here.
         let replica = planes.metadata.replica();
         replica.commit_min() >= self.first_head.min(replica.op_head())
             && planes.metadata.is_topology_settled()

@@ -1,5 +1,6 @@
-//! Translates committed metadata into inputs of the shard, in commit order (chapter 06 section
-//! 2.2). The two planes do not know each other.
+//! Translates committed metadata changes into inputs of the shards, in commit order (spec chapter
+//! 06 section 2.2). This is how a partition is opened, updated or closed on every node. The two
+//! planes do not know each other, and no message between nodes creates a group.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::{Durability, TopicSettings};
@@ -42,7 +43,8 @@ pub(super) fn translate(
     }
 }
 
-/// The whole topology: at the start, and after the state was replaced.
+/// Returns the input with the whole topology, for the start and after the metadata state was
+/// replaced.
 pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
     let specs = metadata.state().topology();
     Input::Replace(specs.map(|spec| log(&spec, metadata, policy)).collect())
@@ -61,7 +63,7 @@ fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     log
 }
 
-/// All partitions, as a node that starts on `state` opens them.
+/// Returns all partitions, as a node that starts on `state` opens them.
 pub(crate) fn group_specs(state: &MetadataState) -> Vec<GroupSpec> {
     let specs = state.topology().map(|spec| group_spec(&spec, 1));
     specs.collect()

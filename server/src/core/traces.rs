@@ -1,6 +1,6 @@
-//! The spans that telemetry exports. Each lasts until it is dropped; the subscriber reads the
-//! clock, not the core. They are never entered, so log lines do not show them, and there are none
-//! for a send or a poll of the binary protocol.
+//! The spans that OpenTelemetry exports as traces. Each lasts until it is dropped, and the
+//! subscriber reads the clock, so the core needs none. They are never entered, so log lines do not
+//! show them. A send or a poll of the binary protocol has no span.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -32,12 +32,12 @@ pub(crate) fn boot<T, E: Display>(boot: impl FnOnce() -> Result<T, E>) -> Result
     boot().inspect_err(|error| fail(&span, error))
 }
 
-/// Reading a batch of partitions from the disk.
+/// Returns the span for reading a batch of partitions from the disk.
 pub(crate) fn partition_recovery() -> Span {
     exported!("partition recovery")
 }
 
-/// A metadata operation on the primary, from its submission to its reply.
+/// Returns the span of a metadata operation on the primary, from its submission to its reply.
 pub(super) fn metadata_operation(operation: Operation, user_id: u32) -> Span {
     exported!(
         "metadata operation",
@@ -61,7 +61,8 @@ pub(super) fn note_outcome(span: &Span, outcome: &Outcome) {
     }
 }
 
-/// The times in which the metadata group has no working view, and the node is not ready.
+/// The spans of the periods in which the metadata group has no working view, or the node is not
+/// ready.
 #[derive(Debug, Default)]
 pub(super) struct Phases {
     status: Option<(Status, Span)>,
@@ -93,7 +94,8 @@ impl Phases {
 pub(super) struct Transfers(BTreeMap<(GroupId, &'static str, u8), Span>);
 
 impl Transfers {
-    /// `running` has the group, the kind of work, and the replica that serves it.
+    /// Starts and ends spans to match `running`, which lists the group, the kind of work, and the
+    /// replica that serves it.
     pub(super) fn note(
         &mut self,
         running: impl Iterator<Item = (GroupId, &'static str, u8)>,

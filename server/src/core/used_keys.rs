@@ -1,5 +1,6 @@
-//! Which keys have encrypted a cluster's messages. Nodes store and report this record, and backups
-//! keep it. It names each key by its fingerprint.
+//! The record of which keys have encrypted a cluster's messages, so that no node starts without a
+//! key that stored messages need. It names each key by its fingerprint. Nodes store and report the
+//! record, and backups keep it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;
@@ -12,15 +13,15 @@ use super::checked_json;
 /// Retired keys that a record remembers.
 const RETIRED_MAX: usize = 16;
 
-/// How far a key has come. Of two, the greater is the later.
+/// The stage of a key's use. Of two values, the greater is the later.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Period {
-    /// Rises when the cluster goes back to the key.
+    /// Increases when the cluster goes back to the key.
     pub(super) number: u32,
     /// No message under the key has a later timestamp. `None` while nodes may encrypt with it.
     pub(super) ended_at: Option<u64>,
-    /// All messages of that age are gone.
+    /// All messages up to that timestamp are gone.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_unneeded: bool,
 }
@@ -38,19 +39,20 @@ pub(crate) struct KeyUse {
 pub(crate) struct UsedKeys(pub(super) BTreeMap<String, KeyUse>);
 
 impl UsedKeys {
-    /// It exists once the key has changed.
+    /// The file of the record. It exists only once the key has changed.
     pub(crate) const FILE: &str = "encryption.keys";
 
     pub(super) fn path() -> DiskPath {
         DiskPath::new(Self::FILE).expect("letters and a dot")
     }
 
-    /// Empty if the file is missing or damaged: messages and peers tell it again.
+    /// Returns an empty record if the file is missing or damaged. Stored messages and the peers
+    /// then restore it.
     pub(crate) fn read(disk: &dyn DiskView) -> Self {
         checked_json::read(disk, &Self::path()).unwrap_or_default()
     }
 
-    /// The content of its file, if it needs one.
+    /// Returns the content of the file, if one is needed.
     pub(crate) fn encode(&self) -> Option<Vec<u8>> {
         (!self.is_unchanged()).then(|| checked_json::encode(self).into_bytes())
     }
@@ -72,7 +74,7 @@ impl UsedKeys {
         self.0.len() < 2
     }
 
-    /// The keys without which no node starts.
+    /// Returns the keys without which no node starts.
     pub(crate) fn required(&self) -> impl Iterator<Item = &String> {
         (self.0.iter()).filter_map(|(key, usage)| (!usage.is_retired).then_some(key))
     }
@@ -86,14 +88,14 @@ impl UsedKeys {
         (self.0.get(key)).is_some_and(|usage| usage.period.ended_at.is_none())
     }
 
-    /// The one key to name where a format has room for no more.
+    /// Returns the key to name where a format has space for only one.
     pub(crate) fn latest(&self) -> Option<String> {
         self.required()
             .max_by_key(|key| self.is_current(key))
             .cloned()
     }
 
-    /// Whether both can be of one cluster: they share a key, or neither has any.
+    /// Whether both records can belong to one cluster: they share a key, or neither has any.
     pub(crate) fn is_related(&self, other: &Self) -> bool {
         self.is_empty() && other.is_empty() || self.0.keys().any(|key| other.0.contains_key(key))
     }
@@ -108,7 +110,7 @@ impl UsedKeys {
         }
     }
 
-    /// Forgets the oldest retired keys, so that the record always fits a report.
+    /// Forgets the oldest retired keys, so that the record always fits into a node report.
     pub(super) fn trim(&mut self) {
         while self.0.len() - self.required().count() > RETIRED_MAX {
             let retired = self.0.iter().filter(|(_, usage)| usage.is_retired);

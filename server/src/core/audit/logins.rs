@@ -1,4 +1,5 @@
-//! Why a login was refused. The client is told less, so the reason is looked up afterwards.
+//! Finds out why a login was refused, for the audit log. The client gets a less specific error on
+//! purpose, so the exact reason is looked up in the metadata afterwards.
 
 use std::net::SocketAddr;
 
@@ -8,19 +9,19 @@ use biplane_metadata_plane::{MetadataPlane, TokenMark};
 use super::{Actor, Reason, Verdict};
 use crate::core::io::{Credential, Issued};
 
-/// What a refused client has shown.
+/// The credential that a refused client has presented.
 pub(crate) enum Shown {
     /// A password for this name.
     Password(String),
     /// An access token with this hash.
     Token(blake3::Hash),
-    /// A genuine token of the HTTP API.
+    /// A token of the HTTP API with a valid signature.
     Issued(Issued),
-    /// The same after its expiry.
+    /// A token of the HTTP API with a valid signature that has expired.
     Expired(Issued),
     /// A trusted issuer's token for this user.
     Mapped(u32),
-    /// No login of a protocol that is served.
+    /// The request is not a valid login in any protocol version that is served.
     Nonsense,
 }
 
@@ -38,6 +39,7 @@ impl Shown {
         }
     }
 
+    /// Returns who tried to log in, and why that was refused.
     pub(crate) fn explain(
         &self,
         metadata: &MetadataPlane,
@@ -78,7 +80,7 @@ impl Shown {
                 (users.by_id().get(&owner), Some(mark), reason)
             }
             Self::Issued(token) | Self::Expired(token) => {
-                // The id may be another user's by now. Root's tokens name no time.
+                // The id may belong to another user by now. Root's tokens have no creation time.
                 let is_same =
                     |user: &&User| user.id == 0 || token.created_at == Some(user.created_at);
                 let user = users.by_id().get(&token.user_id).filter(is_same);

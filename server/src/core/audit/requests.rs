@@ -1,4 +1,5 @@
-//! A client's request in the words of an audit line. Ids become names, since ids are used again.
+//! Describes a client's request for the audit log: its action, its object, and the permission that
+//! it needs. Numeric ids become names, because ids are reused after a deletion.
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::users::UserStatus;
@@ -11,7 +12,7 @@ use biplane_wire::{
 
 use super::Deed;
 
-/// The narrowest right that allows a request.
+/// Returns the name of the narrowest permission that allows a request.
 pub(in crate::core) fn right_for(header: &RequestHeader) -> &'static str {
     use ClientCode as C;
     let Some(command) = command_of(header) else {
@@ -54,7 +55,7 @@ pub(in crate::core) fn right_for(header: &RequestHeader) -> &'static str {
     }
 }
 
-/// `owner` is the user whose tokens the request means.
+/// Describes a request. If it concerns access tokens, `owner` is the user whose tokens they are.
 pub(in crate::core) fn describe(
     state: &MetadataState,
     header: &RequestHeader,
@@ -101,7 +102,7 @@ pub(in crate::core) fn describe(
     Deed::new(action, object.unwrap_or_default())
 }
 
-/// The names of the flags that are set, with commas.
+/// Joins the names of the flags that are set with commas.
 macro_rules! granted {
     ($flags:expr; $($name:ident)+) => {{
         let names = [$($flags.$name.then_some(stringify!($name))),+];
@@ -109,12 +110,13 @@ macro_rules! granted {
     }};
 }
 
-/// What does not exist keeps the name or number that the client gave.
+/// Looks up names in the metadata. An object that does not exist keeps the name or number that the
+/// client gave.
 #[derive(Clone, Copy)]
 pub(crate) struct Names<'a>(pub(crate) &'a MetadataState);
 
 impl Names<'_> {
-    /// A stream, and perhaps a topic and a consumer group in it.
+    /// Returns `stream`, `stream/topic` or `stream/topic/group`.
     pub(crate) fn path(self, path: &[Identifier<'_>]) -> String {
         match *path {
             [] => String::new(),
@@ -238,7 +240,7 @@ impl Names<'_> {
         }
     }
 
-    /// The global rights, and then those for each stream and topic.
+    /// Lists the global permissions, and then those for each stream and topic.
     fn rights(self, permissions: OptionalPermissions<'_>) -> String {
         let all = permissions
             .0
@@ -271,7 +273,7 @@ fn status(byte: u8) -> String {
     .to_owned()
 }
 
-/// Each with a space in front.
+/// Formats options as `key=value`, each with a space in front.
 fn options(block: Options<'_>) -> String {
     let shown = |(key, value): (&str, TlvField<'_>)| {
         let number = value

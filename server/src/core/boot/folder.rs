@@ -1,7 +1,8 @@
-//! The data folder of a node that does not run, and the small files that steer its next start.
+//! Blocking access to the data folder of a node that is not running, and to the marker files that
+//! control its next start.
 //!
-//! Every change is synced before its function returns: a marker that a power cut takes back, or
-//! brings back, would make the node trust data that it must not trust.
+//! Every change is synced before its function returns. If a power cut removed a marker or brought
+//! one back, the node could trust data that it must not trust.
 
 use std::io;
 
@@ -9,12 +10,13 @@ use biplane_journal::{
     Chunk, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskView, ReadFileError, read_file,
 };
 
-/// Largest marker that is read. An order for every partition by name fits.
+/// The size of the largest marker that is read. An operator command that lists every partition
+/// fits.
 const MARKER_BYTES_MAX: u64 = 64 << 20;
 
 /// A disk whose caller waits for each request.
 pub trait Folder {
-    /// For reading.
+    /// Returns read access to the folder.
     fn view(&self) -> &dyn DiskView;
 
     /// Executes a request that changes the folder.
@@ -23,7 +25,7 @@ pub trait Folder {
     /// The disk fails, or has lost power.
     fn execute(&mut self, op: &DiskOp) -> io::Result<()>;
 
-    /// Makes durable what a process that was killed has written.
+    /// Syncs every file and directory, which makes the writes of a killed process durable.
     ///
     /// # Errors
     /// The disk has lost power.
@@ -34,7 +36,7 @@ pub trait Folder {
                 match parent.join(&entry.name) {
                     Ok(path) if entry.is_dir => folders.push(path),
                     Ok(path) => self.execute(&DiskOp::Sync { path })?,
-                    // No plane writes such a name.
+                    // No plane writes a file with an illegal name, so it needs no sync.
                     Err(_) => {}
                 }
             }
@@ -53,7 +55,7 @@ pub struct FileError {
     pub(crate) source: io::Error,
 }
 
-// `OpenFailure` was released with these traits, and nothing changes an error once it is made.
+// `OpenFailure` was released with these traits. They are sound, since an error never changes.
 impl std::panic::UnwindSafe for FileError {}
 impl std::panic::RefUnwindSafe for FileError {}
 
@@ -79,7 +81,7 @@ pub(super) fn execute(folder: &mut dyn Folder, op: DiskOp) -> Result<(), FileErr
     })
 }
 
-/// The text of a marker; `None` when it does not exist.
+/// Returns the text of a marker, or `None` if it does not exist.
 pub(crate) fn read(folder: &dyn Folder, name: &str) -> Result<Option<String>, FileError> {
     match read_file(folder.view(), &path(name), MARKER_BYTES_MAX) {
         Ok(bytes) => Ok(bytes.map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned())),
@@ -97,8 +99,8 @@ pub(super) fn write(folder: &mut dyn Folder, name: &str, text: &str) -> Result<(
     execute(folder, DiskOp::Replace { path, data })
 }
 
-/// Removes markers at the top of the folder. The sync is also for those that are absent: a process
-/// that was killed may have removed them.
+/// Removes markers at the top of the folder. It syncs even if they are absent, because a killed
+/// process may have removed them without a sync.
 pub(super) fn remove(folder: &mut dyn Folder, names: &[&str]) -> Result<(), FileError> {
     for name in names {
         execute(folder, DiskOp::Remove { path: path(name) })?;

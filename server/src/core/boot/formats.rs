@@ -1,11 +1,13 @@
-//! A data folder that an older release has used since this one.
+//! Detects that an older release has used the data folder since this one, and deletes the derived
+//! files that are outdated as a result.
 //!
-//! Some files describe others, and older releases do not keep them up to date. Each data format
-//! therefore leaves a marker in the runtime folder. At its start, a release removes all files there
-//! except the markers that it knows, and then writes its configuration. So the newest marker tells
-//! which release ran last, and a configuration without any marker means the first release.
+//! Derived files describe other files, and older releases do not keep them up to date. Each data
+//! format therefore leaves a marker in the runtime folder. At its start, a release removes all
+//! files there except the markers that it knows, and then writes its configuration. So the newest
+//! marker shows which release ran last, and a configuration without any marker means the first
+//! release.
 //!
-//! An empty runtime folder says nothing: a tmpfs is empty after each reboot.
+//! An empty runtime folder proves nothing, because a tmpfs is empty after each reboot.
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskView, WITNESS_SUFFIX};
 use biplane_partition_plane::CHECKPOINTS_FILE;
@@ -23,11 +25,11 @@ pub(crate) const CURRENT_CONFIG: &str = "current_config.toml";
 /// A data format, and the files that it has added.
 struct Format {
     marker: &'static str,
-    /// Ends of file names.
+    /// The suffixes of the names of the derived files.
     derived: &'static [&'static str],
 }
 
-/// Ascending.
+/// The data formats, oldest first.
 const FORMATS: [Format; 2] = [
     Format {
         marker: "format.3",
@@ -39,16 +41,16 @@ const FORMATS: [Format; 2] = [
     },
 ];
 
-/// Missing when a build without feature levels has run since this one.
+/// The marker that is missing if a build without feature levels has run since this one.
 pub(crate) const LEVELS_MARKER: &str = "levels";
 
-/// The markers, oldest first.
+/// Returns the names of the markers, oldest first.
 fn markers() -> impl DoubleEndedIterator<Item = &'static str> {
     let of_formats = FORMATS.iter().map(|format| format.marker);
     of_formats.chain([LEVELS_MARKER])
 }
 
-/// The files of the runtime folder that the driver must leave for [`upgrade`] to read.
+/// Returns the files of the runtime folder that the driver must leave for [`upgrade`] to read.
 pub(crate) fn evidence() -> Vec<&'static str> {
     markers().chain([CURRENT_CONFIG]).collect()
 }
@@ -58,7 +60,7 @@ fn exists(view: &dyn DiskView, runtime: &DiskPath, name: &str) -> bool {
     path.is_ok_and(|path| matches!(view.len(&path), Ok(Some(_))))
 }
 
-/// The derived files that the release that last used this runtime folder did not keep up to date.
+/// Returns the suffixes of the derived files that the last release to run did not keep up to date.
 /// A missing marker below the newest one is damage, and no sign of an older release.
 pub(crate) fn outdated_files(view: &dyn DiskView, runtime: &DiskPath) -> Vec<&'static str> {
     let present = markers().enumerate();
@@ -83,13 +85,13 @@ fn may_be_outdated(view: &dyn DiskView, runtime: &DiskPath) -> bool {
     level <= Level::FIRST && is_directory(view, runtime)
 }
 
-/// Whether that release was one before data format 3, which leaves the marker of the clean stop
-/// before it, however it ends itself.
+/// Whether the last release predates data format 3. Such a release leaves an earlier clean-stop
+/// marker in place even if it crashes, so the marker cannot be trusted.
 pub(crate) fn ignored_clean_stop(outdated: &[&str]) -> bool {
     outdated.contains(&WITNESS_SUFFIX)
 }
 
-/// Deletes the derived files that are outdated, which the planes make anew.
+/// Deletes the derived files that are outdated. The planes rebuild them.
 pub(super) fn upgrade(folder: &mut dyn Folder) -> Result<(), FileError> {
     let runtime = folder::path(RUNTIME);
     let outdated = outdated_files(folder.view(), &runtime);
@@ -131,7 +133,7 @@ pub(super) fn mark(folder: &mut dyn Folder) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Removes the derived files below a directory; how many there were.
+/// Removes the derived files below a directory, and returns how many there were.
 fn remove_derived(
     folder: &mut dyn Folder,
     directory: DiskPath,
@@ -155,7 +157,7 @@ fn remove_derived(
     Ok(here + below)
 }
 
-/// Unlike an entry of a listing, this follows a link.
+/// Whether `path` is a directory. Unlike the entry of a listing, this follows a symbolic link.
 fn is_directory(view: &dyn DiskView, path: &DiskPath) -> bool {
     view.len(path)
         .is_err_and(|error| error.kind == DiskErrorKind::WrongKind)

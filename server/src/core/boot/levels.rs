@@ -1,4 +1,6 @@
-//! What a start makes of the stored feature level.
+//! Checks and initializes the stored feature level when a node starts. A build must not open files
+//! that use features it does not know, and must not trust a record that an older build has left
+//! stale.
 
 use std::io;
 
@@ -10,7 +12,7 @@ use crate::core::checked_json;
 use crate::core::counters::{self, Counters};
 use crate::core::level::{FILE, Level, Record};
 
-/// Refuses a folder that a later build has used at a level that this one would misread.
+/// Refuses a folder that a later build has used at a feature level that this one would misread.
 pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
     let stored = Record::read(view).unwrap_or_default().level;
     if stored <= Level::BUILD {
@@ -27,8 +29,10 @@ pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
     })
 }
 
-/// Drops what 0.2.0 has left stale: nodes may have joined, or changed builds or disks since.
-/// That release has its own file for level 1, and a higher level never falls.
+/// Drops the level record and the peers' progress counters if release 0.2.0 has run since this
+/// build. That release does not update them, and nodes may have joined, or changed builds or disks.
+/// Nothing is lost, because it has its own file for level 1. A higher level is kept, as it never
+/// falls.
 pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
     let marker = format!("{RUNTIME}/{LEVELS_MARKER}");
     if folder::read(folder, &marker)?.is_some() {
@@ -43,7 +47,7 @@ pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Records, before the node can join anything, that its folder has no past.
+/// Records that the folder is new, before the node can join a cluster.
 pub(super) fn begin(folder: &mut dyn Folder, nodes: u8) -> Result<(), FileError> {
     match folder.view().len(&Record::path())? {
         Some(_) => Ok(()),

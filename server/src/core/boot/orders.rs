@@ -1,5 +1,6 @@
-//! The order that `recover force-lead` or `recover accept-damage` leaves for the next start: a text
-//! file with one line per group, or the line `all`.
+//! The operator commands that `biplane recover force-lead` and `biplane recover accept-damage`
+//! leave in the folder of a stopped node, for its next start. Such a command is called an order
+//! here. It is a text file with one line per group, or the line `all`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,11 +13,11 @@ use crate::core::monitor::group_number;
 
 const ALL: &str = "all";
 
-/// What an operator has ordered.
+/// The kind of an operator command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OrderKind {
-    /// The node leads groups that find no primary.
+    /// The node becomes the primary of groups that cannot elect one.
     ForceLead,
     /// The node gives up damaged messages that no peer has.
     AcceptDamage,
@@ -25,12 +26,12 @@ pub enum OrderKind {
 impl OrderKind {
     pub(crate) const ALL: [Self; 2] = [Self::ForceLead, Self::AcceptDamage];
 
-    /// The subcommand of `biplane recover`.
+    /// Returns the subcommand of `biplane recover`.
     pub(super) fn command(self) -> &'static str {
         self.file().trim_end_matches(".order")
     }
 
-    /// The name of its file in the data folder.
+    /// Returns the name of the command's file in the data folder.
     pub(crate) fn file(self) -> &'static str {
         match self {
             Self::ForceLead => "force-lead.order",
@@ -39,17 +40,18 @@ impl OrderKind {
     }
 }
 
-/// The groups that an order covers.
+/// An operator command, as the set of groups that it applies to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Order {
-    /// Every group.
+    /// The command applies to every group.
     pub(crate) all: bool,
-    /// Groups by name, the metadata group included.
+    /// The groups that it names, which may include the metadata group.
     groups: BTreeSet<GroupId>,
 }
 
 impl Order {
-    /// Adds `groups`, or all if there are none, to the order in `folder`, and returns that.
+    /// Adds `groups`, or all groups if the slice is empty, to the command stored in `folder`.
+    /// Returns the resulting command.
     ///
     /// # Errors
     /// The file cannot be read or written, or has a line that names no group.
@@ -65,7 +67,7 @@ impl Order {
         Ok(order)
     }
 
-    /// An empty order when there is no file.
+    /// Reads the stored command, which is empty if there is no file.
     pub(super) fn read(folder: &dyn Folder, kind: OrderKind) -> Result<Self, FileError> {
         let text = folder::read(folder, kind.file())?.unwrap_or_default();
         Self::parse(&text).ok_or_else(|| FileError {
@@ -78,12 +80,12 @@ impl Order {
         !self.all && self.groups.is_empty()
     }
 
-    /// The part for the metadata plane.
+    /// Whether the command applies to the metadata group.
     pub(super) fn covers_metadata(&self) -> bool {
         self.all || self.groups.contains(&GroupId::METADATA)
     }
 
-    /// The part for the partition plane.
+    /// Returns the partitions that the command applies to.
     pub(super) fn partitions(&self) -> ForceLead {
         let mut groups = self.groups.clone();
         groups.remove(&GroupId::METADATA);
@@ -106,7 +108,7 @@ impl Order {
         Some(order)
     }
 
-    /// The groups as an operator writes them.
+    /// Returns the groups as an operator writes them.
     pub(crate) fn names(&self) -> Vec<String> {
         match self.all {
             true => vec![ALL.to_owned()],
@@ -114,7 +116,7 @@ impl Order {
         }
     }
 
-    /// The content of the file.
+    /// Returns the content of the file.
     fn text(&self) -> String {
         self.names().into_iter().map(|name| name + "\n").collect()
     }

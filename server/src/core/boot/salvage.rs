@@ -1,8 +1,9 @@
-//! A start on redo files that are damaged, or have writes for folders that are missing.
+//! Salvages redo files at the start, if they are damaged or have writes for folders that are
+//! missing.
 //!
-//! A lost batch held writes of any prepare log, so the node no longer knows what it acknowledged.
-//! It keeps every write that is left and recovers from its peers, as after `recover rejoin`. Only
-//! nodes with peers have redo files.
+//! A lost batch of a redo file may have had writes for any prepare log, so the node no longer knows
+//! what it acknowledged. It keeps every write that is left and recovers from its peers, as after
+//! `recover rejoin`. Only nodes with peers have redo files.
 
 use biplane_journal::{DiskOp, DiskPath, Replay};
 use biplane_partition_plane::recovery::kept_writes;
@@ -13,8 +14,8 @@ use super::folder::{self, FileError, Folder};
 use crate::core::agreement::Feature;
 use crate::core::level::Record;
 
-/// Saves what a plain replay would lose. Files that cannot be read are left to the opening of the
-/// core, which reports them. Returns the files whose damage or absence may have cost writes.
+/// Saves the writes that a plain replay would lose. Returns the files whose damage or absence may
+/// have cost writes. Unreadable files are left to `Core::open`, which reports them.
 pub(super) fn secure_redo(
     folder: &mut dyn Folder,
     unique: u64,
@@ -46,8 +47,10 @@ pub(super) fn secure_redo(
     Ok(lost)
 }
 
-/// Puts the intact writes of damaged redo files in place, and renames the files.
+/// Applies the intact writes of damaged redo files, and renames the files to `*.fenced`.
 fn set_aside(replay: &Replay, folder: &mut dyn Folder, unique: u64) -> Result<(), FileError> {
+    // The node is marked first, so that a crash cannot remove the evidence of the damage and leave
+    // the node trusting its logs.
     if !mutated!(SalvageMarksLast) {
         super::rejoin(folder)?;
     }

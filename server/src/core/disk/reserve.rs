@@ -1,13 +1,15 @@
-//! How the files of a node share the reserve that it releases when its disk is full.
+//! Divides the disk reserve among the kinds of files. The reserve is space that a node sets apart,
+//! and releases when its disk is full.
 //!
 //! Writes of messages are retried until they succeed, and would use up the reserve before an
-//! operator could log in and delete a topic. But some of them stand between the node and free
-//! space, so each kind may use the reserve down to a floor of its own.
+//! operator could log in and delete a topic. But some of those writes must complete before the node
+//! can free any space. So each kind of file may use the reserve down to its own floor.
 
 use biplane_journal::DiskPath;
 
-/// Whether a file is a segment, an index, a prepare log, the tail log or staged by a transfer.
-/// A driver lets these use only a part of the space that it has reserved for a full disk.
+/// Whether a file contains messages or belongs to them: a segment, an index, a prepare log, the
+/// tail log, or a file staged by a state transfer. A driver lets these use only a part of the space
+/// that it has reserved for a full disk.
 #[must_use]
 pub fn holds_messages(path: &DiskPath) -> bool {
     let path = path.as_str();
@@ -15,8 +17,8 @@ pub fn holds_messages(path: &DiskPath) -> bool {
     path.starts_with("streams/") && marks.iter().any(|mark| path.contains(mark))
 }
 
-/// The bytes of a released `reserve` that must stay free when a request makes this file grow.
-/// `is_replaced` says that the request writes the whole file anew.
+/// Returns the bytes of a released `reserve` that must stay free when a request makes this file
+/// grow. `is_replaced` says that the request rewrites the whole file.
 #[doc(hidden)]
 #[must_use]
 pub fn reserve_floor(path: &DiskPath, is_replaced: bool, reserve: u64) -> u64 {
@@ -26,18 +28,20 @@ pub fn reserve_floor(path: &DiskPath, is_replaced: bool, reserve: u64) -> u64 {
     } else if is_replaced || !holds_messages(path) {
         0
     } else if name.contains("/prepares-") {
-        // Purges, deletions and the markers of retention wait for prepare logs.
+        // Prepare logs get more than segments, because purges, deletions and retention markers must
+        // be logged before they free space.
         reserve / 4
     } else if name.contains(".staging") || name.contains(".tail") {
         reserve
     } else {
-        // A consumer offset is stored only behind the messages that were acknowledged before it.
+        // Segments get a part, because a consumer offset is stored only after the messages that
+        // were acknowledged before it.
         reserve / 2
     }
 }
 
-/// The bytes of a `reserve` that prepare logs can use and segments cannot. The redo files defer no
-/// more than these.
+/// Returns the bytes of a `reserve` that prepare logs can use and segments cannot. The redo files
+/// defer no more than this.
 pub(in crate::core) fn redo_share(reserve: u64) -> u64 {
     reserve / 4
 }

@@ -1,9 +1,10 @@
-//! Which disk request runs next.
+//! Chooses which disk request runs next, so that bulk work does not delay the writes and syncs that
+//! clients wait for.
 //!
-//! A queue runs one request at a time, on any free thread. Each class of requests has a bounded
-//! number of threads, so a crowd of one class never keeps another from the disk. Syncs that wait in
-//! a crowd share one sync of the file system. While writes or syncs are late, cold reads and
-//! transfers run one at a time.
+//! Requests belong to queues. A queue runs one request at a time, on any free thread. Each class of
+//! requests has a bounded number of threads, so a burst in one class never starves another. When
+//! many syncs wait, they share one sync of the whole file system. While writes or syncs are late,
+//! uncached reads and state transfers run one at a time.
 
 mod restraint;
 #[cfg(test)]
@@ -19,9 +20,9 @@ use self::restraint::{LATE_TICKS, Restraint};
 const URGENT_THREADS: usize = 8;
 const WRITE_THREADS: usize = 4;
 const OTHER_THREADS: usize = 8;
-/// Bytes of a write that follows its predecessor without waiting for a turn.
+/// The size of the largest write that may run right after its predecessor, without being scheduled.
 const SMALL_WRITE_MAX: u64 = 64 << 10;
-/// A sync of one file costs a disk about as much as writing so many bytes.
+/// Syncing one file costs a disk about as much as writing this many bytes.
 const SYNC_COST_BYTES: u64 = 256 << 10;
 
 /// Work for one thread.
@@ -34,7 +35,7 @@ pub enum Job {
     Shared(Vec<DiskRequest>),
 }
 
-/// In the order in which free threads take them.
+/// The classes of requests, in the order in which free threads take them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
     /// Metadata, the redo file, and the files that all partitions share.
@@ -47,11 +48,11 @@ enum Class {
     Other,
     /// Any other sync.
     Sync,
-    /// Those, when they run together.
+    /// Requests of class `Sync` while they run as one shared sync.
     Shared,
     /// Reads of polls, peers and the scrub that may need the disk.
     Cold,
-    /// What a state transfer spools.
+    /// Background reads and unsynced background writes, such as the staging of a state transfer.
     Spool,
 }
 
@@ -105,7 +106,7 @@ impl Class {
 struct Line {
     waiting: VecDeque<DiskRequest>,
     class: Class,
-    /// Its place among the ready queues of its class.
+    /// The queue's position among the ready queues of its class.
     ticket: u64,
     /// The tick at which it became ready.
     since: u64,
@@ -118,7 +119,7 @@ struct Lane {
     ready: BTreeMap<u64, QueueId>,
     /// Requests in the ready queues.
     waiting: usize,
-    /// Queues that run.
+    /// The number of queues that are running.
     running: usize,
 }
 
@@ -126,9 +127,11 @@ struct Lane {
 #[derive(Debug)]
 pub struct Scheduler {
     syncs_max: usize,
-    /// So many waiting syncs are shared; `None` where the file system cannot do that.
+    /// The number of waiting syncs from which on they are shared, or `None` if the file system
+    /// cannot do that.
     crowd: Option<usize>,
-    /// So many more must wait, because a shared sync writes out all dirty pages.
+    /// The number of syncs that must wait in addition, because a shared sync also writes out all
+    /// dirty pages.
     crowd_extra: usize,
     lines: BTreeMap<QueueId, Line>,
     lanes: [Lane; Class::ALL.len()],
@@ -138,8 +141,8 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// With `syncs_max` threads for the syncs that acknowledgements wait for, and as many for all
-    /// others. Twice as many of those make a crowd.
+    /// Creates a scheduler with `syncs_max` threads for the syncs that acknowledgements wait for,
+    /// and as many for all other syncs. The latter are shared once twice that number wait.
     pub fn new(syncs_max: usize) -> Self {
         Self {
             syncs_max,
@@ -153,12 +156,12 @@ impl Scheduler {
         }
     }
 
-    /// From now on each request has its own sync.
+    /// Gives each request its own sync from now on.
     pub fn stop_sharing(&mut self) {
         self.crowd = None;
     }
 
-    /// The time, in ticks. Without it no request is ever late.
+    /// Sets the time, in ticks. Without these calls no request is ever late.
     pub fn tick(&mut self, now: u64) {
         self.now = self.now.max(now);
         let is_late = |line: &Line| !line.class.is_bulk() && self.now - line.since >= LATE_TICKS;
@@ -166,12 +169,13 @@ impl Scheduler {
             .tick(self.now, || self.lines.values().any(is_late));
     }
 
-    /// Whether the disk should be given no more to read than a request asks for.
+    /// Whether the driver should read no more from the disk than a request asks for.
     pub(crate) fn restrains_reads(&self) -> bool {
         self.restraint.is_on(self.now)
     }
 
-    /// Weighs a shared sync against the dirty pages of all programs, if syncs wait in a crowd.
+    /// Updates the cost of a shared sync from the dirty pages of all programs. Calls `dirty_bytes`
+    /// only if enough syncs wait to be shared.
     pub(crate) fn weigh_sharing(&mut self, dirty_bytes: impl FnOnce() -> u64) {
         if self.is_crowd(0) {
             self.crowd_extra = (dirty_bytes() / SYNC_COST_BYTES) as usize;
@@ -203,7 +207,8 @@ impl Scheduler {
         }
         let lane = &mut self.lanes[line.class as usize];
         lane.waiting += 1;
-        // Acknowledged messages would wait for the sync ahead of them, and so for the whole crowd.
+        // Acknowledged messages would wait for the sync ahead of them in their queue, and so for
+        // all waiting syncs. The queue therefore moves to a higher class.
         if is_flush && line.class == Class::Sync {
             lane.ready.remove(&line.ticket);
             lane.waiting -= line.waiting.len();
@@ -212,7 +217,7 @@ impl Scheduler {
         }
     }
 
-    /// The same for a read that the page cache can answer, which need not wait for cold ones.
+    /// Submits a read that the page cache can answer, which need not wait behind uncached reads.
     pub fn submit_cached(&mut self, read: DiskRequest) {
         match self.is_idle(read.queue) && Class::of(&read).is_bulk() {
             true => self.make_ready(read.queue, Class::Other, VecDeque::from([read])),
@@ -235,7 +240,7 @@ impl Scheduler {
         self.lines.insert(queue, line);
     }
 
-    /// Whether [`Self::next_job`] has one.
+    /// Whether [`Self::next_job`] would return a job.
     pub fn has_job(&self) -> bool {
         self.next_class().is_some()
     }
@@ -257,7 +262,7 @@ impl Scheduler {
         })
     }
 
-    /// Work for a free thread. [`Self::finish`] follows for each of its requests.
+    /// Returns work for a free thread. Call [`Self::finish`] for each of its requests afterwards.
     pub fn next_job(&mut self) -> Option<Job> {
         let class = self.next_class()?;
         if class != Class::Shared {
@@ -275,7 +280,8 @@ impl Scheduler {
         Some(Job::Shared(requests))
     }
 
-    /// The first request of the oldest queue that is ready in one class. It runs in the other.
+    /// Starts the first request of the oldest queue that is ready in class `ready_in`, and counts
+    /// it as running in class `runs_in`.
     fn start(&mut self, ready_in: Class, runs_in: Class) -> Option<DiskRequest> {
         let lane = &mut self.lanes[ready_in as usize];
         let (_, queue) = lane.ready.pop_first()?;
@@ -298,8 +304,8 @@ impl Scheduler {
         line.waiting.pop_front()
     }
 
-    /// The next request of a queue that runs, if it is a small write. Those that end a flush then
-    /// complete together with its first.
+    /// Returns the next request of a running queue, if it is a small write. The small writes at the
+    /// end of a flush then complete together with its first write.
     pub fn next_small_write(&mut self, queue: QueueId) -> Option<DiskRequest> {
         self.take_next_if(queue, Self::is_small_write)
     }
@@ -310,7 +316,7 @@ impl Scheduler {
             if (1..=SMALL_WRITE_MAX).contains(&Chunk::total(data)))
     }
 
-    /// A request of this queue has completed.
+    /// Records that a request of this queue has completed.
     ///
     /// # Panics
     /// When none was running.
@@ -329,11 +335,11 @@ impl Scheduler {
     }
 }
 
-/// Whether a request may become durable before its like in the same queue.
+/// Whether a request may become durable before earlier such requests of its queue.
 fn is_unordered(request: &DiskRequest) -> bool {
     match request.op {
         DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => true,
-        // The redo file holds these writes until all of them are synced.
+        // The redo file keeps these writes until all of them are synced.
         DiskOp::Write { .. } => GroupCommit::owns(request.queue),
         _ => false,
     }

@@ -1,4 +1,5 @@
-//! A query of `biplane backup` as an input, and its answer as an output.
+//! The public wrappers in which a query of `biplane backup` enters the core and its answer leaves
+//! it. They keep the query and reply types private to the crate.
 
 use biplane_wire::ErrorCode;
 

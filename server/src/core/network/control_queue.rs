@@ -1,7 +1,9 @@
-//! The small frames of partitions, in the order in which they came.
+//! The FIFO queue of the small control frames that partitions send to one peer, such as
+//! acknowledgements, heartbeats and view change messages.
 //!
 //! Primaries and elections repeat their frames on a timer. When thousands of them fill a link, the
-//! copies would pile up faster than it carries them, so a frame takes the place of its predecessor.
+//! copies would pile up faster than it carries them. So a newer frame replaces the queued one, and
+//! keeps its position.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,13 +12,16 @@ use biplane_wire::{
     StartViewChangeHeader, StartViewHeader, View, xxh3,
 };
 
+/// The key under which a newer frame replaces a queued one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
-    /// A group, and the command of a frame of its election.
+    /// A group, and the command of one of its view change messages.
     Step(GroupId, u8),
-    /// A heartbeat does not pass the `StartView` of its view.
+    /// The view is part of the key, so that a heartbeat cannot overtake the `StartView` of its
+    /// view.
     Heartbeat(GroupId, View),
-    /// The hash of a query or of its answer. Several run at once, so only a twin takes its place.
+    /// The hash of a query or of its answer. Several run at once, so only an identical frame
+    /// replaces one.
     Query(u64),
 }
 
@@ -28,7 +33,7 @@ enum Entry {
 
 #[derive(Debug, Default)]
 pub(super) struct ControlQueue {
-    /// Each with the tick at which its place was taken.
+    /// The queue. Each entry has the tick at which it was first queued.
     entries: VecDeque<(u64, Entry)>,
     latest: BTreeMap<Subject, Message>,
 }
@@ -38,18 +43,18 @@ impl ControlQueue {
         self.entries.len()
     }
 
-    /// The tick since which the next frame has had its place.
+    /// Returns the tick at which the first entry was queued.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.entries.front().map(|(since, _)| *since)
     }
 
-    /// No later frame takes the place of one that waits now.
+    /// Keeps later frames from replacing those that are queued now.
     pub(super) fn fix_order(&mut self) {
         self.entries =
             std::iter::from_fn(|| self.oldest().zip(self.pop().map(Entry::Frame))).collect();
     }
 
-    /// Returns the frame that this one replaces.
+    /// Queues a frame, and returns the frame that it replaces.
     pub(super) fn push(&mut self, message: Message, now: u64) -> Option<Message> {
         let Some(subject) = subject_of(&message) else {
             self.entries.push_back((now, Entry::Frame(message)));

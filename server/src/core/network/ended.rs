@@ -1,4 +1,7 @@
-//! The partitions whose frames must not follow the next barrier.
+//! The set of deleted partitions whose queued frames a link must drop. Partition ids are reused, so
+//! a node sends a barrier frame to tell a peer that no frame of a deleted partition follows. A
+//! frame that stayed queued could arrive after that barrier, and be mistaken for one of the new
+//! partition.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +11,9 @@ use biplane_wire::GroupId;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ended {
-    /// These.
+    /// These partitions were deleted.
     Groups(BTreeSet<GroupId>),
-    /// The whole topology was replaced, so it may be any.
+    /// The whole topology was replaced, so any partition may have been deleted.
     Any,
 }
 

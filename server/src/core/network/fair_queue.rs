@@ -1,8 +1,9 @@
-//! Frames of many groups, in order within each group, and fair by bytes between groups.
+//! Queues the frames of many groups for one link, in order within each group, and fairly by bytes
+//! between groups.
 //!
-//! This is weighted fair queueing. Each frame is stamped with the virtual time at which it would be
-//! complete if all waiting groups shared the link evenly, and the earliest goes first. So beside
-//! busy groups a small frame waits for hardly more than the one that is being written.
+//! This is weighted fair queueing. Each frame gets the virtual time at which it would finish if all
+//! waiting groups shared the link evenly, and the earliest goes first. So beside busy groups, a
+//! small frame waits for hardly more than the frame that is being written.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,11 +20,11 @@ pub(super) struct Waiting {
 
 #[derive(Debug, Default)]
 pub(super) struct FairQueue {
-    /// Each frame with its stamp. No group's queue is empty.
+    /// Each frame with its virtual finish time. No group's queue is empty.
     groups: BTreeMap<GroupId, VecDeque<(u64, Waiting)>>,
-    /// The stamp of each group's first frame.
+    /// The virtual finish time of each group's first frame.
     heads: BTreeSet<(u64, GroupId)>,
-    /// Bytes that a group would have sent which was always waiting.
+    /// The bytes that a group would have sent if it had always had frames waiting.
     virtual_time: u64,
     len: usize,
     bytes: usize,
@@ -52,7 +53,7 @@ impl FairQueue {
         frames.any(|(_, waiting)| waiting.message.header_bytes() == message.header_bytes())
     }
 
-    /// The tick at which the frame was queued that has waited longest.
+    /// Returns the tick at which the longest-waiting frame was queued.
     pub(super) fn oldest(&self) -> Option<u64> {
         let firsts = self.groups.values().filter_map(VecDeque::front);
         firsts.map(|(_, waiting)| waiting.since).min()
@@ -71,7 +72,7 @@ impl FairQueue {
         self.bytes += size;
     }
 
-    /// Drops the frames of these groups; their bytes.
+    /// Drops the frames of these groups, and returns their bytes.
     pub(super) fn withdraw(&mut self, ended: &Ended) -> usize {
         let before = self.bytes;
         self.heads.retain(|(_, group)| !ended.contains(*group));
@@ -89,7 +90,7 @@ impl FairQueue {
         before - self.bytes
     }
 
-    /// What [`Self::pop`] would return.
+    /// Returns what [`Self::pop`] would return, without removing it.
     pub(super) fn peek(&self) -> Option<&Waiting> {
         let (_, group) = self.heads.first()?;
         self.groups.get(group)?.front().map(|(_, waiting)| waiting)

@@ -1,24 +1,25 @@
-//! One direction of a link: its rate, and whether one long frame keeps all others from passing.
+//! Measures one direction of a link: its throughput, and whether one long frame blocks all others.
+//! Heartbeats wait behind such a frame, so their absence must not start an election.
 
 use super::{Moved, TICKS_PER_SECOND};
 
-/// Ticks over which the rate is measured: a second.
+/// The period over which the throughput is measured.
 const RATE_TICKS: u64 = TICKS_PER_SECOND;
-/// A frame is long once it has taken this share of the heartbeat timeout. Shorter ones delay no
+/// A frame is long once it has taken the heartbeat timeout divided by this. Shorter frames delay no
 /// heartbeat enough to matter, and must not hide a primary that is stuck.
 const LONG_PER_TIMEOUT: u64 = 4;
-/// The heartbeats that waited behind a long frame get this share to arrive.
+/// The heartbeats that waited behind a long frame get the timeout divided by this to arrive.
 const GRACE_PER_TIMEOUT: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Flow {
     moved: Moved,
-    /// Ticks since its last byte.
+    /// The ticks since the last byte.
     still_ticks: u64,
-    /// The tick at which the frame that is under way was first seen.
+    /// The tick at which the frame in transit was first seen.
     frame_since: Option<u64>,
     occupied_until: u64,
-    /// The tick and the bytes with which the present second began.
+    /// The tick and the byte count at which the current measuring period began.
     second: Option<(u64, u64)>,
     per_second: u64,
 }
@@ -67,7 +68,7 @@ mod tests {
 
     const TIMEOUT: u64 = 500;
 
-    /// A flow of 1,000 bytes a tick, in frames that take `frame_ticks`.
+    /// Returns a flow of 1,000 bytes a tick, in frames that take `frame_ticks` each.
     fn after(ticks: u64, frame_ticks: u64) -> Flow {
         let mut flow = Flow::default();
         for now in 1..=ticks {

@@ -1,19 +1,21 @@
-//! Whether prepares fill a link, and what it carries then. Only a full link shows its rate.
+//! Detects that prepares saturate a link, and estimates the link's capacity from what it carries
+//! then. Only a saturated link reveals its capacity. The node compares the estimate with other
+//! links to find a faster path for its prepares.
 
 use super::{LinkLoad, TICKS_PER_SECOND};
 
-/// Ticks of one sample of the rate.
+/// The length of a window, which gives one sample of the throughput.
 const WINDOW_TICKS: u64 = 20;
-/// A window gives a sample if prepares were waiting in so many of its ticks.
+/// A window gives a sample if prepares were waiting in this many of its ticks.
 const BACKED_UP_TICKS_MIN: u64 = WINDOW_TICKS / 4;
-/// The best of so many samples counts, so that one pause of the receiver does not.
+/// The best of this many samples counts, so that one pause of the receiver does not.
 const SAMPLES: usize = 3;
-/// A rate stands until it is off by more than one part in so many.
+/// The estimate changes only when it is off by more than one part in this many.
 const TOLERANCE: u64 = 4;
-/// Windows without a queue after which a link is no longer full.
+/// The number of windows without a queue after which a link is no longer saturated.
 const CALM_WINDOWS: u32 = 10;
-/// Round trips that are all this much longer than the least show a queue beyond the scheduler,
-/// on a link that carries so many bytes of prepares in a window.
+/// Round trips that are all this much longer than the minimum reveal a queue beyond the scheduler,
+/// if the link also carries `HIDDEN_QUEUE_BYTES` of prepares in a window.
 const HIDDEN_QUEUE_MICROS: u64 = 10_000;
 const HIDDEN_QUEUE_BYTES: u64 = 32 << 10;
 
@@ -31,14 +33,14 @@ pub(super) struct Fullness {
     /// What the link had carried when the window began.
     sent_bytes: u64,
     live_bytes: u64,
-    /// Bytes a second, the newest last.
+    /// Samples in bytes per second, the newest last.
     samples: Vec<u64>,
     calm_windows: u32,
     limit: Option<u64>,
 }
 
 impl Fullness {
-    /// A tick passed. The last round trips took `excess_micros` longer than on the idle link.
+    /// Records one tick. The last round trips took `excess_micros` longer than on the idle link.
     pub(super) fn note(&mut self, load: &LinkLoad, excess_micros: u64) {
         self.window.ticks += 1;
         self.window.busy_ticks += u64::from(load.queued_bytes > 0);
@@ -68,7 +70,7 @@ impl Fullness {
 
     fn sample(&mut self, bytes: u64, ticks: u64) {
         self.calm_windows = 0;
-        // A link that stands still shows no rate.
+        // A stalled link says nothing about its capacity.
         if bytes == 0 {
             return;
         }
@@ -77,7 +79,7 @@ impl Fullness {
         }
         self.samples.push(bytes * TICKS_PER_SECOND / ticks.max(1));
         let best = self.samples.iter().copied().max().unwrap_or(0);
-        // Each change is a report to every peer.
+        // Small changes are ignored, because each change causes a node report to every peer.
         let is_news = self
             .limit
             .is_none_or(|limit| best.abs_diff(limit) > limit / TOLERANCE);
@@ -86,7 +88,7 @@ impl Fullness {
         }
     }
 
-    /// The bytes a second that the link carries at most, if it is full.
+    /// Returns the link's capacity in bytes per second, if it is saturated.
     pub(super) fn limit(&self) -> Option<u64> {
         self.limit
     }

@@ -1,4 +1,6 @@
-//! What an idle link could carry, measured with [`Mark::Padding`] while another link is full.
+//! Measures the capacity of an idle link while another link is saturated, to learn whether sending
+//! prepares directly would be faster. The node sends a run of [`Mark::Padding`] frames, and times
+//! the receipt that the peer returns for the last one.
 
 use biplane_vsr::Config;
 use biplane_wire::marks::Mark;
@@ -8,22 +10,24 @@ use super::{Moment, TICK_MICROS};
 
 const SECOND_MICROS: u64 = 1_000_000;
 const PIECE_BYTES: u64 = 32 << 10;
-/// A run is what the full link carries in a span: long enough for TCP to gather speed, and for
-/// these bytes, but within these bounds.
+/// A run has the bytes that the saturated link carries in one span of time. The span is long enough
+/// for this many round trips, so that TCP can speed up, and for `SPAN_BYTES`, within the two bounds
+/// below.
 const SPAN_ROUND_TRIPS: u64 = 8;
 const SPAN_BYTES: u64 = 128 << 10;
 const SPAN_MICROS_MIN: u64 = 30_000;
 const SPAN_MICROS_MAX: u64 = 160_000;
 const RUN_BYTES_MAX: u64 = 4 << 20;
-/// Spans from one run to the next. The second comes early, since the first may have met a pause.
+/// The pauses between runs, in spans. The second run comes early, since a stall may have spoilt the
+/// first.
 const PAUSE_SPANS: [u64; 3] = [25, 400, 800];
 const PAUSE_MICROS_MAX: u64 = 60 * SECOND_MICROS;
-/// Ticks for which a rate counts.
+/// How long a measured rate stays valid.
 const RATE_TICKS: u64 = 500;
-/// Ticks without padding after prepares have shown the rate.
+/// How long no padding is sent after prepares have saturated the link and so shown its rate.
 const SHOWN_TICKS: u64 = 3_000;
 
-/// Padding that is under way.
+/// A run of padding whose receipt is outstanding.
 #[derive(Debug)]
 struct Run {
     began: Moment,
@@ -31,7 +35,7 @@ struct Run {
     round_trip_micros: u64,
 }
 
-/// The wait for the next run. It ends early once the full link is down to a third of `limit`.
+/// The wait for the next run. It ends early once the saturated link is down to a third of `limit`.
 #[derive(Clone, Copy, Debug)]
 struct Pause {
     until: u64,
@@ -49,12 +53,12 @@ pub(super) struct Gauge {
 }
 
 impl Gauge {
-    /// Bytes a second, if the link has shown them of late.
+    /// Returns the link's capacity in bytes per second, if it was measured recently.
     pub(super) fn rate(&self, now: u64) -> Option<u64> {
         (now < self.known_until).then_some(self.bytes_per_second)
     }
 
-    /// Prepares fill the link at this rate.
+    /// Records that prepares saturate the link at this rate.
     pub(super) fn note_full(&mut self, limit: u64, now: u64) {
         self.bytes_per_second = limit;
         self.known_until = now + RATE_TICKS;
@@ -65,7 +69,7 @@ impl Gauge {
         });
     }
 
-    /// The link carries all prepares with room to spare, which confirms its rate.
+    /// Keeps the measured rate valid, because the link carries all prepares with capacity to spare.
     pub(super) fn confirm(&mut self, now: u64) {
         if self.rate(now).is_some() {
             self.known_until = now + RATE_TICKS;
@@ -73,7 +77,8 @@ impl Gauge {
         self.pause = None;
     }
 
-    /// The padding that is due for a comparison with a link that is full at `limit`.
+    /// Returns the padding frames of a run, if one is due. `limit` is the rate of the saturated
+    /// link that this one is compared with.
     pub(super) fn pad(
         &mut self,
         limit: u64,
@@ -92,7 +97,8 @@ impl Gauge {
         let span = (SPAN_BYTES * SECOND_MICROS / limit)
             .max(SPAN_ROUND_TRIPS * round_trip_micros)
             .clamp(SPAN_MICROS_MIN, SPAN_MICROS_MAX);
-        // A run that is too short for its link tells little, so it is repeated less often.
+        // A run that is too short for its link's round trip says little, so it is repeated less
+        // often.
         let pause = PAUSE_SPANS[step] * span.max(SPAN_ROUND_TRIPS * round_trip_micros);
         let until = now.tick + pause.min(PAUSE_MICROS_MAX) / TICK_MICROS;
         self.pause = Some(Pause { until, limit, step });
@@ -124,7 +130,7 @@ impl Gauge {
     }
 }
 
-/// The answer to a piece of padding, if it is the last.
+/// Returns the receipt for a padding frame, if it is the last of its run.
 pub(super) fn receipt(piece: &StateChunkHeader, config: &Config) -> Option<Message> {
     let header = Mark::Receipt.header(config.cluster, config.replica, piece.offset());
     (piece.artifact() == 0).then(|| Message::sealed(header, &[]))

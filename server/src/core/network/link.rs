@@ -1,7 +1,9 @@
-//! One link of this node: what it has shown, and whether it is a shortcut.
+//! The measurements of this node's link to one peer, and the decision whether the link is a
+//! shortcut.
 //!
-//! On a *shortcut* a primary sends its prepares straight to a backup that the ring serves much
-//! worse. That costs a second copy, so it takes proof that the link is faster.
+//! Prepares normally travel from backup to backup along a ring. On a *shortcut* a primary also
+//! sends them directly to a backup that the ring serves much worse. That costs a second copy, so
+//! the link must first prove to be faster.
 
 use super::flow::Flow;
 use super::fullness::Fullness;
@@ -9,18 +11,18 @@ use super::gauge::Gauge;
 use super::peak::Peak;
 use super::{LinkLoad, Outlet, Waits};
 
-/// A shortcut stays while the ring is so many ticks behind twice its own wait.
+/// A shortcut stays while the waits on the ring exceed twice its own wait by this much.
 const BEHIND_TICKS: u64 = 25;
-/// Ticks that prepares wait for a link that is called slow. It was then busy for all of the last
-/// second that was measured.
+/// How long prepares must wait for a link before it is reported as slow. It was then busy for the
+/// whole second over which its throughput was last measured.
 const SLOW_TICKS: u32 = 200;
 
-/// How the prepares of this node get to a place in the ring.
+/// The path along which this node's prepares reach a position in the ring.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Supply {
-    /// With the least rate of the full links on the way, and the ticks in their queues.
+    /// The lowest rate of the saturated links on the path, and the sum of their waits in ticks.
     Flowing { limit: Option<u64>, waited: u64 },
-    /// A node on the way is silent.
+    /// A node on the path is silent.
     Cut,
 }
 
@@ -30,7 +32,7 @@ impl Supply {
         waited: 0,
     };
 
-    /// What is left of it behind one more link.
+    /// Returns the path extended by one more link.
     pub(super) fn through(self, outlet: Outlet) -> Self {
         match self {
             Self::Flowing { limit, waited } => Self::Flowing {
@@ -57,7 +59,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// A tick passed; see [`Fullness::note`].
+    /// Records one tick. The last round trips took `excess_micros` longer than on the idle link.
     pub(super) fn note(
         &mut self,
         load: &LinkLoad,
@@ -92,14 +94,15 @@ impl Link {
         }
     }
 
-    /// Decides whether it is a shortcut beside what the `ring` brings to the same peer.
+    /// Decides whether this link is a shortcut, compared with the `ring` path to the same peer.
     pub(super) fn compare(&mut self, ring: Supply, now: u64) -> bool {
         self.is_shortcut = match ring {
             Supply::Cut => true,
             Supply::Flowing { limit, waited } => {
                 let rates = limit.zip(self.gauge.rate(now));
                 let is_faster = rates.is_some_and(|(limit, rate)| rate / 2 >= limit);
-                // A link that has recovered still has its backlog.
+                // A ring link that has recovered still has its backlog, so the shortcut stays until
+                // that is gone.
                 let is_ahead = waited > 2 * u64::from(self.live.at(now)) + BEHIND_TICKS;
                 is_faster || (self.is_shortcut && is_ahead)
             }
@@ -107,12 +110,12 @@ impl Link {
         self.is_shortcut
     }
 
-    /// Whether only padding can show its rate.
+    /// Whether the link is neither queueing nor saturated, so that only a probe can measure it.
     pub(super) fn is_idle(&self) -> bool {
         self.queued_bytes == 0 && self.fullness.limit().is_none()
     }
 
-    /// Whether prepares pile up for it, and it carries less than two thirds of `busiest`.
+    /// Whether prepares pile up for the link while it carries less than two thirds of `busiest`.
     pub(super) fn is_slow(&self, busiest: u64) -> bool {
         self.backlog_ticks >= SLOW_TICKS && (1..busiest / 3 * 2).contains(&self.sent.per_second())
     }
@@ -134,7 +137,7 @@ mod tests {
 
     const RATE: u64 = 1_000_000;
 
-    /// A link for which prepares have piled up for so many ticks.
+    /// Returns a link for which prepares have piled up for this many ticks.
     fn full_for(ticks: u32) -> Link {
         let mut link = Link::default();
         for tick in 1..=ticks {

@@ -1,11 +1,12 @@
-//! The longest recent wait in a queue.
+//! Tracks the longest recent wait in a link's queue, by which the peers extend their timers.
 //!
-//! It is rounded up to a power of two, so that it seldom changes: each change is a report to every
-//! peer. It is held until the frame that waited can have passed the rest of the ring.
+//! The value is rounded up to a power of two, so that it seldom changes: each change causes a node
+//! report to every peer. It is kept until the frame that waited can have passed the rest of the
+//! replication ring, and then decays.
 
-/// Waits below so many ticks are those of any link.
+/// Waits below this many ticks are normal on any link, and are ignored.
 const TICKS_MIN: u32 = 2;
-/// A peak holds for so many times its length, and these ticks.
+/// A peak is kept for this many times its length, plus `KEEP_TICKS`.
 const HOLD_FACTOR: u64 = 3;
 const HOLD_TICKS: u64 = 50;
 
@@ -24,7 +25,8 @@ impl Peak {
         }
     }
 
-    /// After its hold a peak halves, so that a queue that has shortened is not taken for empty.
+    /// Returns the peak at tick `now`. An expired peak halves step by step, so that a queue that
+    /// has only shortened is not mistaken for an empty one.
     pub(super) fn at(&self, now: u64) -> u32 {
         let halvings = now.saturating_sub(self.until).div_ceil(HOLD_TICKS);
         let ticks = self

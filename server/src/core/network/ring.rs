@@ -1,18 +1,21 @@
-//! The connected nodes with the queues between them, and the delays that follow.
+//! Computes how much longer the replication timers must wait because of queues and round trips in
+//! the network. Prepares travel from the primary along a ring of the connected nodes, and each node
+//! reports the waits of its links.
 //!
-//! A timer waits only for the links that its own frames cross.
+//! A timer is extended only for the links that its own frames cross.
 
 use biplane_vsr::{Config, Delays, Quorums, Route};
 use biplane_wire::ReplicaId;
 
 use super::{Outlet, Reported, TICK_MICROS};
 
-/// Waits are known late, and leave out the buffers on the way. A timer that repeats a frame allows
-/// for so many times as much.
+/// The factor by which a retransmission timer multiplies the waits. They are reported late, and
+/// leave out the buffers on the way.
 const MARGIN: u64 = 2;
-/// Round trips that a chunk of a state transfer takes, so that it wastes a small part of the link.
+/// The round trips that one chunk of a state transfer should take, so that waiting for the next
+/// request wastes only a small part of the link.
 const CHUNK_ROUND_TRIPS: u64 = 12;
-/// The longest time for which a chunk may hold a link.
+/// The longest time for which a chunk may occupy a link.
 const CHUNK_MICROS_MAX: u64 = 250_000;
 
 pub(super) struct Node<'a> {
@@ -22,7 +25,8 @@ pub(super) struct Node<'a> {
 }
 
 impl Node<'_> {
-    /// Its link to `peer`. Where a node reports one wait for all links, any of them may have it.
+    /// Returns this node's link to `peer`. An older release reports one wait for all links, which
+    /// then counts for each.
     pub(super) fn outlet(&self, peer: ReplicaId) -> Outlet {
         let reported = self.reported.unwrap_or_default();
         match reported.outlets {
@@ -34,18 +38,18 @@ impl Node<'_> {
         }
     }
 
-    /// Microseconds that a prepare for `peer` waits here.
+    /// Returns the microseconds that a prepare for `peer` waits at this node.
     fn live(&self, peer: &Self) -> u64 {
         u64::from(self.outlet(peer.id).waits.live) * TICK_MICROS
     }
 
-    /// The same for repair and transfer.
+    /// Returns the microseconds that a frame of repair or state transfer for `peer` waits.
     fn catch_up(&self, peer: &Self) -> u64 {
         u64::from(self.outlet(peer.id).waits.catch_up) * TICK_MICROS
     }
 
-    /// Microseconds that a control frame for `peer` and its answer wait behind others of their
-    /// kind. Nothing is to be expected of a silent peer.
+    /// Returns the microseconds that a control frame for `peer` and its answer wait behind other
+    /// control frames. A silent peer adds nothing, since no answer is expected.
     fn crowded(&self, peer: &Self) -> u64 {
         let waits =
             [self.outlet(peer.id), peer.outlet(self.id)].map(|outlet| u64::from(outlet.crowded));
@@ -53,7 +57,7 @@ impl Node<'_> {
             .map_or(0, |_| waits.iter().sum::<u64>() * TICK_MICROS)
     }
 
-    /// Microseconds from the own node to this one and back.
+    /// Returns the round trip between the local node and this one, in microseconds.
     fn round_trip(&self) -> u64 {
         self.reported
             .and_then(|reported| reported.round_trip_micros)
@@ -61,7 +65,7 @@ impl Node<'_> {
     }
 }
 
-/// `ring` begins with the own node.
+/// Computes the delays of the local node, which is the first in `ring`.
 pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
     let own = &ring[0];
     let peers = &ring[1..];
@@ -121,7 +125,8 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
     delays
 }
 
-/// For each node behind the primary at `place`, the microseconds that a prepare waits on its way.
+/// Returns, for each node after the primary at index `position`, the microseconds that a prepare
+/// waits in queues on its way there.
 fn arrivals(ring: &[Node<'_>], place: usize) -> impl Iterator<Item = u64> {
     let primary = &ring[place];
     (1..ring.len()).scan(0, move |waited, step| {
@@ -129,14 +134,15 @@ fn arrivals(ring: &[Node<'_>], place: usize) -> impl Iterator<Item = u64> {
         let node = &ring[(place + step) % ring.len()];
         *waited = match primary.outlet(node.id).is_shortcut {
             true => primary.live(node),
-            // Single groups may pass the node before.
+            // Single groups may bypass the previous node, so the direct wait counts too.
             false => primary.live(node).max(*waited + before.live(node)),
         };
         Some(*waited)
     })
 }
 
-/// See [`Delays::nearest_quorum`].
+/// Returns the ticks that a prepare needs to reach the fastest quorum; see
+/// [`Delays::nearest_quorum`].
 fn nearest_quorum(ring: &[Node<'_>], config: &Config) -> Option<u32> {
     let backups = Quorums::new(config.replica_count).replication - 1;
     let last = usize::from(backups).checked_sub(1)?;
@@ -147,7 +153,7 @@ fn nearest_quorum(ring: &[Node<'_>], config: &Config) -> Option<u32> {
     queues.sort_unstable();
     round_trips.sort_unstable();
     let micros = MARGIN * queues.get(last)? + u64::from(backups) * round_trips.get(last)?;
-    // One tick more, since a prepare may leave just before the next.
+    // One tick is added, since a prepare may leave just before the next tick.
     Some(1 + u32::from(ticks(micros + TICK_MICROS / 2)))
 }
 

@@ -1,7 +1,7 @@
-//! The round trip of a link, measured with the node reports.
+//! Measures the round trip time of a link with the node reports, without extra frames.
 //!
-//! A report names the last one that its sender has heard, and how long ago. No clock of one node is
-//! compared with that of another.
+//! Each report echoes the serial of the last report that its sender received, and says how long ago
+//! that was. So the clock of one node is never compared with that of another.
 
 use std::collections::VecDeque;
 
@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::TICK_MICROS;
 
-/// Reports that may be under way at once and still give a sample.
+/// The most reports that can be in flight at once and still give a sample.
 const SENT_MAX: usize = 8;
-/// The median of so many samples counts, so that one pause of a process does not.
+/// The median of this many samples counts, so that one pause of a process does not.
 const SAMPLES: usize = 3;
 
 /// A time by the ticks and by the wall clock.
@@ -22,14 +22,14 @@ pub(in crate::core) struct Moment {
 }
 
 impl Moment {
-    /// Ticks bound what a jump of the wall clock can make of it.
+    /// Returns the elapsed wall time, capped by the elapsed ticks in case the clock has jumped.
     pub(super) fn micros_since(self, earlier: Self) -> u64 {
         let most = (self.tick - earlier.tick + 1) * TICK_MICROS;
         self.micros.saturating_sub(earlier.micros).min(most)
     }
 }
 
-/// The last report that a node has heard on a link.
+/// Names the last report that a node received on a link. `held_micros` is how long ago that was.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::core) struct Echo {
@@ -47,7 +47,7 @@ pub(in crate::core) struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// The report with this serial leaves; what it says of the peer's last one.
+    /// Records that the report with this serial is sent, and returns the echo to put into it.
     pub(in crate::core) fn send(&mut self, serial: u64, now: Moment) -> Option<Echo> {
         if self.sent.len() == SENT_MAX {
             self.sent.pop_front();
@@ -72,7 +72,7 @@ impl RoundTrips {
         }
     }
 
-    /// As it is now, with the queues on the way.
+    /// Returns the current round trip time, including the queues on the way.
     pub(in crate::core) fn micros(&self) -> Option<u64> {
         let mut sorted = [u64::MAX; SAMPLES];
         for (slot, sample) in sorted.iter_mut().zip(&self.samples) {
@@ -82,18 +82,18 @@ impl RoundTrips {
         Some(sorted[self.samples.len().checked_sub(1)? / 2])
     }
 
-    /// By how much the last two samples both exceed the least.
+    /// Returns by how much the last two samples both exceed the minimum.
     pub(in crate::core) fn excess_micros(&self) -> u64 {
         let recent = self.samples.iter().rev().take(2).min().zip(self.least);
         recent.map_or(0, |(recent, least)| recent - least)
     }
 
-    /// How long the peer's last report may have been under way.
+    /// Returns how long the peer's last report may have been in transit.
     pub(in crate::core) fn longest_micros(&self) -> u64 {
         self.samples.iter().copied().max().unwrap_or(0)
     }
 
-    /// As it is on an idle link.
+    /// Returns the minimum, which is the round trip time of the idle link.
     pub(in crate::core) fn least_micros(&self) -> Option<u64> {
         self.least
     }

@@ -1,4 +1,5 @@
-//! What waits for the connection to one peer, and what is written next.
+//! Queues the frames for the connection to one peer, and chooses which are written next. Priorities
+//! keep bulk data from delaying the frames that elections and commits depend on:
 //!
 //! ```text
 //!   1  metadata   all frames of that group: no partition is found or led without it
@@ -7,8 +8,8 @@
 //!      catch-up   repair and state transfer    ─┘  and fair between groups
 //! ```
 //!
-//! The control frames of many groups can fill a narrow link by themselves. On such a *crowded*
-//! link they leave half of the bytes to the frames of the third rank that came before them.
+//! The control frames of many groups can fill a narrow link by themselves. On such a *crowded* link
+//! they leave half of the bytes to the frames of priority 3 that were queued before them.
 
 #[cfg(test)]
 mod tests;
@@ -25,29 +26,31 @@ use super::control_queue::ControlQueue;
 use super::fair_queue::{FairQueue, Waiting};
 use super::{Ended, Waits};
 
-/// Frames of one kind that may wait. Heartbeats and votes of thousands of groups come in bursts.
+/// The most frames of one class that may wait. The heartbeats and view change messages of thousands
+/// of groups come in bursts.
 const FRAMES_MAX: usize = 16 << 10;
 /// Frames up to this size are bounded by their number alone.
 const SMALL_BYTES_MAX: usize = 4 << 10;
-/// Bytes at which a write takes no further frame, so that an urgent one never waits for long.
+/// The size at which a write takes no further frame, so that an urgent frame never waits for long.
 const WRITE_BYTES: usize = 128 << 10;
-/// Repair takes at most this share of the queue's bytes.
+/// Repair takes at most one in this many of the queue's bytes.
 const REPAIR_SHARE: usize = 4;
-/// Ticks without a written byte after which a link stands still. Nothing is under way on it then,
-/// so the time does not count as a wait.
+/// The time without a written byte after which a link counts as stalled. Nothing is in transit
+/// then, so further time does not count as a wait.
 const STILL_TICKS: u32 = 25;
-/// Ticks for which a burst of control frames has the link to itself.
+/// How long a burst of control frames has the link to itself.
 const BURST_TICKS: u32 = 25;
-/// Frames of a write after that. The link is narrow, and metadata waits for the whole write.
+/// The most frames in a write after that. The link is narrow, and metadata frames wait for the
+/// whole write.
 const CROWDED_WRITE_FRAMES: usize = 32;
 
-/// What became of a frame.
+/// The result of queueing a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Queued {
-    /// It waits, or its twin does.
+    /// The frame is queued, or an identical one already was.
     Waiting,
-    /// There is no room.
+    /// The queue is full.
     Dropped,
 }
 
@@ -59,23 +62,23 @@ pub struct Moved {
 }
 
 impl Moved {
-    /// So many bytes, which have completed so many frames.
+    /// Creates the totals from the bytes so far, and the frames that those have completed.
     pub fn new(bytes: u64, frames: u64) -> Self {
         Self { bytes, frames }
     }
 }
 
-/// How a connection stands at one tick.
+/// The load of a connection at one tick.
 #[derive(Debug, Clone, Copy)]
 pub struct LinkLoad {
     pub(super) sent: Moved,
     pub(super) received: Moved,
-    /// Of all prepares that were taken for a write.
+    /// The total bytes of all prepares that were taken for a write.
     pub(super) live_bytes: u64,
     pub(super) queued_bytes: usize,
-    /// Nothing in a tick in which the link has not moved.
+    /// The waits of the oldest frames, or zero in a tick in which no byte was sent.
     pub(super) waits: Waits,
-    /// The wait of the oldest prepare, also in such a tick.
+    /// The wait of the oldest prepare, even in a tick in which no byte was sent.
     pub(super) backlog_ticks: u32,
     /// The wait of the oldest control frame, if such frames are what fills the link.
     pub(super) crowded_ticks: u32,
@@ -85,7 +88,8 @@ pub struct LinkLoad {
 #[derive(Clone, Copy)]
 enum Class {
     Control,
-    /// It is control, but stays behind the group's prepares: its receiver would drop them after it.
+    /// A control frame that stays behind its group's prepares, because the receiver would drop them
+    /// after it.
     ViewChange(GroupId),
     Live(GroupId),
     CatchUp(GroupId),
@@ -129,12 +133,12 @@ struct Writing {
     catch_up_since: Option<u64>,
 }
 
-/// The time since the queue of control frames was last empty.
+/// The period since the queue of control frames was last empty.
 #[derive(Debug, Default)]
 struct Burst {
     /// Ticks in which mostly control frames were being written.
     ticks: u32,
-    /// Bytes by which they are ahead of the third rank, up to those of one write.
+    /// The bytes by which control frames are ahead of priority 3, capped at the size of one write.
     lead: i64,
 }
 
@@ -156,21 +160,21 @@ pub struct Scheduler {
     catch_up: FairQueue,
     /// Bytes by which live frames are ahead of catch-up, while both wait.
     live_lead: i64,
-    /// The group whose answer of repair is being queued whole.
+    /// The group whose repair response is being queued in full, regardless of the limits.
     whole_answer: Option<GroupId>,
     writing: Writing,
-    /// Of all frames that are not written yet.
+    /// The bytes of all frames that are not written yet.
     bytes: usize,
     sent: Moved,
     live_bytes: u64,
-    /// Ticks in which the link has moved, and those since its last byte.
+    /// A clock that counts only the ticks in which the link was not stalled.
     clock: u64,
     still_ticks: u32,
 }
 
 impl Scheduler {
-    /// Queues for `group_frames_max` frames of each group, and `bytes_max` bytes of all. One frame
-    /// may pass the second limit.
+    /// Creates queues for `group_frames_max` frames of each group, and `bytes_max` bytes in all.
+    /// One frame may exceed the second limit.
     pub fn new(group_frames_max: usize, bytes_max: usize) -> Self {
         Self {
             group_frames_max,
@@ -227,8 +231,9 @@ impl Scheduler {
         Queued::Waiting
     }
 
-    /// Whether the frame is of an answer that may pass the limits, as one large frame may. Apache
-    /// Iggy can use what follows `RangeEvicted` only if nothing of it is missing.
+    /// Returns whether the frame belongs to a repair response that may exceed the limits, as one
+    /// large frame may. Apache Iggy can use what follows `RangeEvicted` only if none of it is
+    /// missing.
     fn follow_whole_answer(&mut self, class: Class, message: &Message) -> bool {
         let Class::CatchUp(group) = class else {
             return false;
@@ -249,7 +254,7 @@ impl Scheduler {
         match class {
             _ if message.size() <= SMALL_BYTES_MAX => false,
             Class::Live(group) => self.live.contains(group, message),
-            // A whole answer is too long to search, and leaves no room anyway.
+            // A full repair response is too long to search, and leaves no capacity anyway.
             Class::CatchUp(group) if self.catch_up.len_of(group) > self.group_frames_max => false,
             Class::CatchUp(group) => self.catch_up.contains(group, message),
             Class::Control | Class::ViewChange(_) => false,
@@ -262,7 +267,8 @@ impl Scheduler {
             queue.len() < FRAMES_MAX && queue.len_of(group) < self.group_frames_max
         };
         match class {
-            // The prepares of its view must not arrive without it.
+            // The prepares of its view must not arrive without the `StartView`, so it gets extra
+            // capacity.
             Class::Live(_) if message.command() == Command::StartView => {
                 self.live.len() < 2 * FRAMES_MAX
             }
@@ -278,15 +284,16 @@ impl Scheduler {
         }
     }
 
-    /// Carries out an [`Output::Withdraw`](crate::core::Output::Withdraw). The next barrier
-    /// overtakes all but control frames, so the others of these partitions are dropped.
+    /// Carries out an [`Output::Withdraw`](crate::core::Output::Withdraw). The barrier frame that
+    /// follows a deletion overtakes all but control frames, so the other frames of these partitions
+    /// are dropped.
     pub fn withdraw(&mut self, ended: &Ended) {
         self.bytes -= self.live.withdraw(ended) + self.catch_up.withdraw(ended);
         self.control.fix_order();
     }
 
-    /// Appends the frames of the next write to `batch`, which then has at most `frames_max`. Once
-    /// they are on their way, [`Self::written`] follows.
+    /// Appends the frames of the next write to `batch`, which then has at most `frames_max`. Call
+    /// [`Self::written`] once the connection has taken them.
     pub fn take(&mut self, batch: &mut Vec<Message>, frames_max: usize) {
         let frames_max = match self.burst.is_lasting() {
             true => frames_max.min(batch.len() + CROWDED_WRITE_FRAMES),
@@ -310,7 +317,8 @@ impl Scheduler {
             self.burst = Burst::default();
             return self.take_body(u64::MAX);
         };
-        // No later frame may pass a barrier or a `StartView`.
+        // Only frames that are older than the first control frame may go first, because no later
+        // frame may overtake a barrier or a `StartView`.
         if self.burst.is_lasting()
             && self.burst.lead > 0
             && let Some(message) = self.take_body(since)
@@ -325,7 +333,7 @@ impl Scheduler {
         Some(message)
     }
 
-    /// The next frame of the third rank, if it was queued before that tick.
+    /// Takes the next frame of priority 3, if it was queued before the tick `before`.
     fn take_body(&mut self, before: u64) -> Option<Message> {
         let (waiting, kind) = self.next_body(before)?;
         let since = match kind {
@@ -354,7 +362,7 @@ impl Scheduler {
         }
         let waiting = queue.pop()?;
         let size = waiting.message.size() as i64;
-        // A kind that goes alone pays off its debt, and saves up nothing.
+        // A kind that has the link to itself makes up its deficit, but builds no credit.
         self.live_lead = match (kind, is_shared) {
             (Body::Live, true) => self.live_lead + size,
             (Body::CatchUp, true) => self.live_lead - size,
@@ -364,15 +372,15 @@ impl Scheduler {
         Some((waiting, kind))
     }
 
-    /// The connection has taken all frames of the last [`Self::take`].
+    /// Records that the connection has taken all frames of the last [`Self::take`].
     pub fn written(&mut self) {
         let written = std::mem::take(&mut self.writing);
         self.bytes -= written.bytes;
         self.sent.frames += written.frames;
     }
 
-    /// A tick passed, and the connection has taken `sent_bytes` since it began. The result is for
-    /// [`Input::LinkLoad`](crate::core::Input::LinkLoad).
+    /// Advances one tick. `sent_bytes` is what the connection has taken since it began. The result
+    /// is for [`Input::LinkLoad`](crate::core::Input::LinkLoad).
     pub fn tick(&mut self, sent_bytes: u64, received: Moved) -> LinkLoad {
         let has_moved = std::mem::replace(&mut self.sent.bytes, sent_bytes) != sent_bytes;
         self.still_ticks = match has_moved || self.bytes == 0 {
@@ -400,7 +408,7 @@ impl Scheduler {
         }
     }
 
-    /// Ticks since the earlier of the two.
+    /// Returns the ticks since the earlier of the two.
     fn waited(&self, ticks: [Option<u64>; 2]) -> u32 {
         let oldest = ticks.into_iter().flatten().min().unwrap_or(self.clock);
         u32::try_from(self.clock - oldest).unwrap_or(u32::MAX)
@@ -413,12 +421,12 @@ impl Scheduler {
         }
     }
 
-    /// Frames that wait to be taken.
+    /// Returns the number of frames that wait to be taken.
     pub fn frames(&self) -> usize {
         self.metadata.len() + self.control.len() + self.live.len() + self.catch_up.len()
     }
 
-    /// Bytes of the frames that are not written yet.
+    /// Returns the bytes of the frames that are not written yet.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -1,4 +1,6 @@
-//! The queries of `biplane backup`, their replies, and the part of them that a shard answers.
+//! The queries of `biplane backup`, their replies, and the part of them that a shard answers. A
+//! backup run first surveys the nodes, to find each partition's primary and committed range, and
+//! then reads the batches from that primary.
 
 use std::ops::Range;
 
@@ -8,11 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::used_keys::UsedKeys;
 
-/// Consumer offsets after which a survey leaves out the extents of further partitions.
+/// The number of consumer offsets after which a survey reports only the view of further partitions.
 const SURVEY_OFFSETS_MAX: usize = 100_000;
-/// Bytes after which a read takes no further batch.
+/// The size after which a read takes no further batch.
 pub(crate) const READ_BYTES_MAX: usize = 4 << 20;
-/// Tells the polls of reads from those of clients, whose tokens count up from 0.
+/// The bit that distinguishes the poll tokens of backup reads from those of clients, which count up
+/// from 0.
 pub(in crate::core) const TOKEN_BIT: u64 = 1 << 62;
 
 #[derive(Debug)]
@@ -30,7 +33,7 @@ pub(crate) enum Reply {
     Batches(Vec<BodyPart>),
 }
 
-/// A partition from one purge to the next. Its ids alone are used again.
+/// Identifies a partition from one purge to the next. Its ids are not enough, as they are reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Incarnation {
     pub(crate) group: u64,
@@ -44,12 +47,12 @@ pub(crate) struct SurveyQuery {
     /// The metadata op at which the partitions existed.
     pub(crate) op: u64,
     pub(crate) partitions: Vec<Incarnation>,
-    /// How far the node is to sync each of the partitions, if at all. 0.3.0 ignores it.
+    /// How far the node must sync each of the partitions, if at all. Release 0.3.0 ignores it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) sync: Vec<SyncGoal>,
 }
 
-/// What a primary had committed when a run fixed the end of its partition.
+/// What a primary had committed when a backup run fixed the end of its partition.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct SyncGoal {
     view: u32,
@@ -85,12 +88,12 @@ pub(crate) struct ReadQuery {
     pub(crate) bytes: usize,
 }
 
-/// Where the replicas of one node stand.
+/// The state of one node's replicas.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Survey {
     pub(crate) cluster: String,
     pub(crate) node: String,
-    /// Of the key for encryption at rest.
+    /// The fingerprint of the key for encryption at rest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key_fingerprint: Option<String>,
     #[serde(default, skip_serializing_if = "UsedKeys::is_unchanged")]
@@ -103,25 +106,26 @@ pub(crate) struct Survey {
     pub(crate) history: Option<u64>,
     /// A digest of the hash that root's password had when this node was set up.
     pub(crate) first_root: Option<u64>,
-    /// The id of the freeze that this node is under, once it knows the freeze to be complete: no
-    /// application gets anything more acknowledged, and all that was admitted is committed. A
+    /// The id of the freeze that this node is under, once it knows the freeze to be complete:
+    /// nothing more is acknowledged to any application, and all that was admitted is committed. A
     /// freeze after an undo has another id.
     ///
-    /// A run is final if any node gave an id before the run took the metadata, and a majority of
-    /// the nodes gives the same id after the run's last copy. A minority proves nothing then, since
-    /// it may have missed an undo; no node serves again before a majority has stored that. The
-    /// metadata must be as current as in any run: a node that gives the id may lag. Sessions and
-    /// the cluster's own work, such as retention, still add ops under a freeze.
+    /// A backup run is final if any node gave an id before the run took the metadata, and a
+    /// majority of the nodes gives the same id after the run's last copy. A minority proves nothing
+    /// then, since it may have missed an undo; no node serves again before a majority has stored
+    /// that. The metadata must be as current as in any run, because a node that gives the id may
+    /// lag. Sessions and the cluster's own work, such as retention, still add ops under a freeze.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) freeze: Option<String>,
     pub(crate) metadata: Standing,
-    /// In the order of the query.
+    /// The status of each partition, in the order of the query.
     pub(crate) partitions: Vec<Standing>,
-    /// One for each goal of the query. 0.3.0 gives none.
+    /// One state for each sync goal of the query. Release 0.3.0 gives none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) syncs: Vec<SyncState>,
 }
 
+/// What a survey reports about one replica.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Standing {
@@ -152,18 +156,18 @@ pub(crate) struct Lead {
     pub(crate) applied: u64,
     pub(crate) first: u64,
     pub(crate) end: u64,
-    /// Offsets that no batch has.
+    /// The offsets that an offset jump has skipped, and that no batch has.
     pub(crate) skips: Vec<Range<u64>>,
-    /// Those, and the offsets of gap batches. 0.2.0 does not tell.
+    /// `skips`, and the offsets of gap batches. Release 0.2.0 does not report them.
     pub(crate) gaps: Option<Vec<Range<u64>>>,
-    /// Offsets whose batches are damaged on this node. 0.3.0 does not tell.
+    /// Offsets whose batches are damaged on this node. Release 0.3.0 does not report them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) holes: Vec<Range<u64>>,
     pub(crate) offsets: Offsets,
 }
 
 impl Lead {
-    /// How many of these offsets have a message.
+    /// Returns how many of these offsets have a message.
     pub(crate) fn count(&self, offsets: Range<u64>) -> u64 {
         let overlap = |other: &Range<u64>| {
             (other.end.min(offsets.end)).saturating_sub(other.start.max(offsets.start))
@@ -203,7 +207,7 @@ impl Offsets {
 
 /// The part of a query that the shards answer.
 pub(in crate::core) enum Task {
-    /// Each shard in turn fills in the standings of its groups.
+    /// Each shard in turn fills in the status of its groups.
     Survey {
         query: SurveyQuery,
         survey: Box<Survey>,
@@ -214,7 +218,7 @@ pub(in crate::core) enum Task {
 }
 
 impl Task {
-    /// The one group that it concerns.
+    /// Returns the group of a read. A survey concerns all shards.
     pub(in crate::core) fn group(&self) -> Option<GroupId> {
         match self {
             Self::Survey { .. } => None,
@@ -222,7 +226,7 @@ impl Task {
         }
     }
 
-    /// The answer to a survey that has passed all shards.
+    /// Returns the answer to a survey that has passed all shards.
     pub(in crate::core) fn finish(self) -> Reply {
         match self {
             Self::Survey { survey, .. } => Reply::Survey(survey),
@@ -230,7 +234,8 @@ impl Task {
         }
     }
 
-    /// Returns a survey for the next shard. The answer to a read comes later, as a poll reply.
+    /// Runs the task on one shard. A survey is returned, for the next shard. The answer to a read
+    /// comes later, as a poll reply.
     pub(in crate::core) fn run(
         mut self: Box<Self>,
         number: u64,
@@ -268,7 +273,7 @@ impl Task {
     }
 }
 
-/// Works towards the goals of the partitions that this plane has, and notes their `states`.
+/// Syncs the partitions of this plane towards their goals, and updates their `states`.
 fn sync(
     query: &SurveyQuery,
     states: &mut [SyncState],

@@ -1,23 +1,23 @@
-//! Batches the prepares that a backup passes on to the last node of a ring of three.
+//! Batches the prepares that a backup forwards to the last node of a replication ring of three.
 //!
-//! The backup's own acknowledgement completes the quorum, so no client waits for that node. Waking
-//! it for each small prepare, and the primary for each of its acknowledgements, would take a third
-//! of the cluster's CPU time.
+//! The backup's own acknowledgement completes the quorum, so no client waits for the last node.
+//! Waking that node for each small prepare, and the primary for each of its acknowledgements, would
+//! take a third of the cluster's CPU time.
 
 use biplane_partition_plane::Output;
 use biplane_wire::Command;
 
-/// Bytes of prepares from which on they leave.
+/// The size at which the buffered prepares are sent.
 const BYTES_MAX: usize = 64 << 10;
 
-/// The prepares that wait, in order.
+/// The buffered prepares, in order.
 #[derive(Default)]
 pub(super) struct Forwards {
     waiting: Vec<Output>,
     bytes: usize,
 }
 
-/// The size of the frame that `output` sends, if it has this command.
+/// Returns the size of the frame that `output` sends, if it has this command.
 fn size_of(output: &Output, command: Command) -> Option<usize> {
     match output {
         Output::Send { message, .. } if message.command() == command => Some(message.size()),
@@ -30,8 +30,9 @@ pub(super) fn is_acknowledgement(output: &Output) -> bool {
 }
 
 impl Forwards {
-    /// Takes the forwards out of the `outputs` of a prepare, if they also acknowledge it. A backup
-    /// that must sync first does not: the last node may then be the faster one.
+    /// Moves the forwarded prepares from `outputs` into the buffer, if `outputs` also has an
+    /// acknowledgement. A backup that must sync first has none yet. It forwards at once, because
+    /// the last node may then be the faster one.
     pub(super) fn hold(&mut self, outputs: &mut Vec<Output>) {
         if !outputs.iter().any(is_acknowledgement) {
             return self.release(outputs);
@@ -45,8 +46,8 @@ impl Forwards {
         }
     }
 
-    /// Puts them in front of the `outputs` of any other input. So they wait for a tick at most, and
-    /// no frame of a later view passes them.
+    /// Puts the buffered prepares in front of the `outputs` of any other input. So they wait for a
+    /// tick at most, and no frame of a later view overtakes them.
     #[inline]
     pub(super) fn release(&mut self, outputs: &mut Vec<Output>) {
         if !self.waiting.is_empty() {
@@ -75,7 +76,8 @@ mod tests {
 
     use super::*;
 
-    /// The sizes of the prepares that leave with one whose body has `bytes`.
+    /// Forwards a prepare with a body of `bytes`, and returns the body sizes of those that are
+    /// sent.
     fn leaving(forwards: &mut Forwards, bytes: usize, is_acknowledged: bool) -> Vec<usize> {
         let prepare = Message::from_parts(PrepareHeader::new(Command::Prepare), &vec![0; bytes]);
         let ok = Message::sealed(PrepareOkHeader::new(Command::PrepareOk), &[]);

@@ -1,4 +1,6 @@
-//! A shard on its way to another thread and back.
+//! The values in which a shard is lent to another thread and comes back. `ShardJob` owns the shard
+//! and its queued inputs, and `ShardDone` returns the shard with its outputs. A shard has one owner
+//! at a time, so it needs no lock.
 
 use std::fmt;
 
@@ -6,7 +8,7 @@ use biplane_partition_plane::PartitionPlane;
 
 use super::{Input, Output, Shard};
 
-/// A shard with the inputs that it is to take. It shares nothing with the core.
+/// A shard with the inputs that it must process. It shares nothing with the core.
 #[must_use = "the groups of the shard stand still until its result is back"]
 pub struct ShardJob {
     pub(in crate::core) thread: usize,
@@ -22,18 +24,18 @@ pub struct ShardDone {
 }
 
 impl ShardJob {
-    /// The thread that it is for: above 0, which is the core's own, and below the number of the
-    /// last [`Input::Threads`](crate::core::Input::Threads).
+    /// Returns the thread that should run the job. It is above 0, which is the core's own thread,
+    /// and below the number of the last [`Input::Threads`](crate::core::Input::Threads).
     pub fn thread(&self) -> usize {
         self.thread
     }
 
-    /// The groups of the shard, to inspect.
+    /// Returns the groups of the shard, for inspection.
     pub fn partitions(&self) -> &PartitionPlane {
         self.shard.plane()
     }
 
-    /// Steps the shard. It never blocks.
+    /// Steps the shard with each input. It never blocks.
     pub fn run(self) -> ShardDone {
         let (mut shard, mut outputs) = (self.shard, Vec::new());
         for input in self.inputs {

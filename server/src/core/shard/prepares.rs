@@ -1,13 +1,15 @@
-//! Bounds the prepares that all partitions of the node hold in memory.
+//! Bounds the memory that the prepares of all partitions of the node take.
 //!
-//! Flushed prepares are evicted, the oldest of the node first. Unflushed ones slow the producers;
-//! if that is not enough, a primary refuses sends and a backup drops prepares, which repair brings
-//! later. Groups are measured after every few megabytes, not at every prepare.
+//! Flushed prepares are a cache, from which the node's oldest are evicted first. Too many unflushed
+//! ones throttle the producers. If that is not enough, a primary refuses sends, and a backup drops
+//! prepares and repairs them later. Groups are measured after every few megabytes, not at every
+//! prepare.
 //!
-//! Prepare logs, last batches and what polls keep each have a part of the cache's share, and are
-//! released beyond it. Flushed prepares get what those leave.
+//! Three kinds of memory cannot simply be evicted: prepares that only a prepare log keeps, the last
+//! batch of each partition, and what polls keep. Each has a part of the cache's share, and is
+//! released when it exceeds that. Flushed prepares get what these leave.
 //!
-//! Each shard measures its own groups, and adds what the others held when it was last told.
+//! Each shard measures its own groups, and adds the last reported use of the other shards.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -20,27 +22,27 @@ use super::{Input, Output};
 use crate::core::budget::{MemoryReport, Shares};
 use crate::core::invariants::Leftover;
 
-/// Measurements while one share of pending prepares arrives.
+/// How often the groups are measured while prepares of the size of the pending share arrive.
 const MEASUREMENTS: usize = 16;
-/// Ticks for which producers are slowed at a stretch. A disk that does not catch up in this time
-/// may be stuck, and clients need a refusal to move to another node.
+/// The longest time for which producers are throttled without a break. A disk that does not catch
+/// up in this time may be stuck, and clients need a refusal to move to another node.
 const SLOWING_TICKS_MAX: u64 = 100;
-/// A node that takes in little for this many ticks shrinks its cache to a quarter.
+/// A node that receives little for this long shrinks its cache to a quarter.
 const QUIET_TICKS: u64 = 300;
-/// Longest turn of a repair.
+/// The longest time for which one group's repair may exceed the share.
 const TURN_TICKS: u64 = 1_000;
 /// The longest pipeline of a primary.
 const PIPELINE_MAX: u64 = 128;
-/// Ticks between measurements while a part of the cache is, or may become, too large.
+/// The interval between measurements while a part of the cache is, or may become, too large.
 const RELEASE_TICKS: u64 = 20;
 
 /// A part of the cache that eviction does not free.
 struct Part {
     kept: Kept,
     bytes: fn(&MemoryUse) -> usize,
-    /// Its limit, of the cache's share.
+    /// The part's limit, in eighths of the cache's share.
     eighths: usize,
-    /// Up to so many bytes of a group are not worth their release, and are outside the budget.
+    /// Up to this many bytes of a group are not worth releasing, and are outside the budget.
     floor: usize,
 }
 
@@ -68,7 +70,7 @@ const PARTS: [Part; 3] = [
 impl Part {
     fn counted(&self, held: &MemoryUse) -> usize {
         let above_floor = Some((self.bytes)(held)).filter(|bytes| *bytes > self.floor);
-        // Thousands of groups may each put off a small flush, so no floor applies to that.
+        // Thousands of groups may each defer a small flush, so no floor applies to deferred ops.
         let put_off = if self.kept == Kept::Logged {
             held.held
         } else {
@@ -82,16 +84,16 @@ impl Part {
     }
 }
 
-/// What some shards held at their last measurements.
+/// The memory use of one or more shards at their last measurements, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::core) struct Held {
-    /// Bytes.
+    /// The prepares that are not applied yet.
     uncommitted: usize,
     unflushed: usize,
     cached: usize,
-    /// By [`PARTS`].
+    /// The bytes of each of the [`PARTS`].
     kept: [usize; PARTS.len()],
-    /// Groups that repair beyond the share.
+    /// The number of groups whose repair may exceed the share.
     turns: usize,
 }
 
@@ -123,19 +125,19 @@ impl Held {
     }
 }
 
-/// The prepares of one shard.
+/// The memory accounting and admission of one shard.
 pub(in crate::core) struct Prepares {
     shares: Shares,
     shards: usize,
     pub(in crate::core) elsewhere: Held,
-    /// Groups that may hold prepares.
+    /// The groups that may keep prepares in memory.
     holders: BTreeSet<GroupId>,
     /// Bytes at the last measurement.
     uncommitted: usize,
     unflushed: usize,
     cached: usize,
     kept: [usize; PARTS.len()],
-    /// What the last measurement has found too much.
+    /// What the last measurement has chosen to release.
     surplus: Vec<(GroupId, Kept)>,
     /// Bytes admitted since the last measurement, and in this period of [`QUIET_TICKS`].
     unmeasured: usize,
@@ -145,7 +147,8 @@ pub(in crate::core) struct Prepares {
     /// Ticks for which the disk has been behind.
     behind_ticks: u64,
     is_disk_full: bool,
-    /// See [`Prepares::has_turn`]; with the tick at which it ends at the latest.
+    /// The group whose repair may exceed the share, and the tick at which its turn ends at the
+    /// latest.
     turn: Option<(GroupId, u64)>,
     tick: u64,
     refused: u64,
@@ -187,13 +190,13 @@ impl Prepares {
         }
     }
 
-    /// What the node holds.
+    /// Returns the memory use of the whole node.
     #[inline]
     fn total(&self) -> Held {
         self.held().plus(self.elsewhere)
     }
 
-    /// Whether the shard may have this input. Refusals go to `out`.
+    /// Returns whether the shard may process this input. Refusals go to `out`.
     pub(in crate::core) fn admits(
         &mut self,
         input: &Input,
@@ -227,7 +230,8 @@ impl Prepares {
         self.total().pending() > self.shares.pending
     }
 
-    /// Early enough that the requests which are already read still fit.
+    /// Whether so much is unflushed that producers should be throttled. The threshold leaves
+    /// capacity for the requests that have already been read.
     fn is_behind(&self) -> bool {
         self.total().unflushed + self.shares.requests > self.shares.pending / 8 * 7
     }
@@ -237,7 +241,8 @@ impl Prepares {
         self.is_behind() && self.behind_ticks < SLOWING_TICKS_MAX && !self.is_disk_full
     }
 
-    /// Offsets are small, and are stored even when messages are refused.
+    /// Admits a request unless it is a send and the share is full. Offsets are small, and are
+    /// stored even then.
     fn admits_request(
         &mut self,
         group: GroupId,
@@ -266,7 +271,8 @@ impl Prepares {
                 } else if continues_log(replica, header.op()) {
                     true
                 } else {
-                    // It would wait above a gap. Repair needs that, and gets the other half.
+                    // The prepare would wait in memory above a gap. Only repair needs that, so the
+                    // other half of the share is left to repair.
                     !is_live && (pending <= share || self.has_turn(group))
                 }
             }
@@ -275,8 +281,9 @@ impl Prepares {
         self.note(admits, group, frame.message().size())
     }
 
-    /// One group at a time repairs beyond the share, so that unfinished repairs cannot fill it for
-    /// good. Its turn ends when it has applied what it holds.
+    /// Returns whether `group` may repair beyond the share. One group at a time may, so that
+    /// unfinished repairs cannot fill the share for good. Its turn ends when it has applied the
+    /// prepares that it has.
     fn has_turn(&mut self, group: GroupId) -> bool {
         let turn = self.turn.filter(|(_, end)| self.tick < *end);
         if turn.is_none() && self.elsewhere.turns > 0 {
@@ -309,7 +316,7 @@ impl Prepares {
         if self.tick.is_multiple_of(RELEASE_TICKS) && self.may_keep_too_much() {
             self.measure(self.shares.cache, plane);
         }
-        // An idle shard makes room for the cache of a busy one.
+        // An idle shard must also measure, to give up its cache to a busy one.
         let is_crowding = self.elsewhere.cached > 0 && self.must_evict(self.shares.cache);
         if self.total().pending() > self.shares.pending / 2 || self.is_behind() || is_crowding {
             self.measure(self.shares.cache, plane);
@@ -322,7 +329,7 @@ impl Prepares {
         if self.tick.is_multiple_of(QUIET_TICKS) {
             let idle_cache = self.shares.cache / 4;
             let is_quiet = std::mem::take(&mut self.recent) < idle_cache / 4;
-            // Held ops become cache when they are flushed.
+            // Deferred ops count too, because they become cache when they are flushed.
             let [logged, ..] = self.total().kept;
             let held = self.total().pending() + self.total().cached + logged + self.unmeasured;
             if is_quiet && held > idle_cache {
@@ -337,14 +344,15 @@ impl Prepares {
         }
     }
 
-    /// What was pending, or has arrived since, may have become any part of the cache.
+    /// Whether a part of the cache may exceed its limit. What was pending at the last measurement,
+    /// or has arrived since, may have become any part.
     fn may_keep_too_much(&self) -> bool {
         let unsettled = (self.held().pending() + self.unmeasured) * self.shards;
         let mut parts = PARTS.iter().zip(self.total().kept);
         self.has_evicted || parts.any(|(part, bytes)| bytes + unsettled > part.limit(&self.shares))
     }
 
-    /// The node caches too much, and this shard more than an equal part.
+    /// Whether the node caches too much, and this shard more than an equal part.
     fn must_evict(&self, cache_max: usize) -> bool {
         let parts = PARTS.iter().zip(self.total().kept);
         let kept: usize = parts
@@ -354,7 +362,8 @@ impl Prepares {
         self.total().cached > most && self.cached > most / self.shards
     }
 
-    /// Chooses the largest holders of each part that is beyond its limit, down to half of that.
+    /// For each part that exceeds its limit, chooses the largest groups to release, until half of
+    /// the limit is left.
     fn find_surplus(&mut self, plane: &PartitionPlane) {
         self.surplus.clear();
         for (at, part) in PARTS.iter().enumerate() {
@@ -362,7 +371,8 @@ impl Prepares {
             if self.total().kept[at] <= limit {
                 continue;
             }
-            // Only its primary frees a last batch, and each node would choose others.
+            // Only its primary can free a last batch, and each node would choose different groups.
+            // So all are chosen.
             let most = if part.kept == Kept::Last {
                 0
             } else {
@@ -391,7 +401,7 @@ impl Prepares {
         }
     }
 
-    /// Adds up what the groups hold, and evicts what is cached beyond `cache_max`.
+    /// Adds up the memory of the groups, and evicts what is cached beyond `cache_max`.
     fn measure(&mut self, cache_max: usize, plane: &mut PartitionPlane) {
         (self.uncommitted, self.cached, self.unmeasured) = (0, 0, 0);
         if !mutated!(BudgetStaysFull) {
@@ -456,13 +466,14 @@ impl Prepares {
         );
     }
 
-    /// A smaller sum is not measured again, so it may stay.
+    /// Reports a leak only above the threshold, because a smaller sum is not measured again.
     pub(super) fn leftover(&self) -> Leftover {
         self.is_behind().then_some("memory for unflushed messages")
     }
 }
 
-/// Whether the replica holds every op between the applied one and `op`, and they are few.
+/// Whether the replica's log has every op between the last applied one and `op`, and those fit into
+/// a pipeline.
 fn continues_log(replica: &Replica, op: Op) -> bool {
     let mut between = replica.commit_min().0 + 1..op.0;
     between.end.saturating_sub(between.start) < PIPELINE_MAX

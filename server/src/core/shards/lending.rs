@@ -1,4 +1,6 @@
-//! Decides whether the inputs of a shard run here, wait, or leave with it as a job.
+//! Decides whether the inputs of a shard run inline, wait in its queue, or go to another thread
+//! together with the shard. A hop to another thread pays only for enough work, so each input has a
+//! weight, and a shard is lent once its queue is heavy enough.
 
 use std::collections::VecDeque;
 
@@ -12,7 +14,7 @@ use crate::core::shard::{Input, Output, ShardDone, ShardJob};
 /// Any request, frame or completion takes about as long as verifying this many bytes.
 const INPUT_BYTES: usize = 2 << 10;
 
-/// The work that an input brings, in bytes to verify.
+/// Returns the work that an input brings, in bytes to verify.
 fn weight(input: &Input) -> usize {
     let (Input::Plane(input) | Input::Request { input, .. }) = input else {
         return 0;
@@ -42,7 +44,8 @@ pub(super) struct Queue {
     inputs: VecDeque<Input>,
     weight: usize,
     frame_bytes: usize,
-    /// Inputs that open or close groups. They run here, so readiness never misses one.
+    /// The number of inputs that open or close groups. They run inline, so that readiness never
+    /// misses one.
     changes: usize,
 }
 
@@ -89,13 +92,13 @@ impl Queue {
 pub(super) struct Lending {
     /// Threads that the driver offers, the core's own included.
     threads: usize,
-    /// The weight from which on a job pays.
+    /// The weight from which on lending pays.
     weight_min: usize,
     /// Bytes of frames that may wait in all queues.
     frame_bytes_max: usize,
     /// More inputs may follow in this batch, so light ones wait for them.
     is_gathering: bool,
-    /// The core wants to read all shards, so none leaves.
+    /// The core wants to read all shards, so none is lent.
     is_recalling: bool,
     pub(super) is_stopping: bool,
 }
@@ -131,26 +134,28 @@ impl Shards {
         self.slots.iter().all(|slot| slot.queue.changes == 0)
     }
 
-    /// The batch is over, with all that its end has caused: light inputs wait for each other again.
+    /// Makes light inputs wait for each other again. Call it after everything that the end of a
+    /// batch causes.
     #[inline]
     pub(in crate::core) fn start_gathering(&mut self) {
         self.lending.is_gathering = true;
     }
 
-    /// No more inputs follow in this batch: what has waited for them runs.
+    /// Runs the inputs that have waited for others, since no more follow in this batch.
     pub(in crate::core) fn stop_gathering(&mut self, out: &mut Vec<Output>) {
         self.lending.is_gathering = false;
         self.pump_all(out);
     }
 
-    /// While this holds no shard leaves, so soon all are here.
+    /// Stops or resumes lending. While `is_recalling` is true no shard is lent, so all are soon
+    /// back.
     pub(in crate::core) fn recall(&mut self, is_recalling: bool, out: &mut Vec<Output>) {
         if std::mem::replace(&mut self.lending.is_recalling, is_recalling) && !is_recalling {
             self.pump_all(out);
         }
     }
 
-    /// A job has ended.
+    /// Takes back the shard of a finished job, and processes its outputs and queued inputs.
     pub(in crate::core) fn take_back(&mut self, done: ShardDone, out: &mut Vec<Output>) {
         let ShardDone { shard, mut outputs } = done;
         let index = shard.index();
@@ -161,6 +166,7 @@ impl Shards {
         self.settle(out);
     }
 
+    /// Runs an input inline if the shard has nothing queued and cannot be lent, and else queues it.
     pub(super) fn give(&mut self, index: usize, input: Input, out: &mut Vec<Output>) {
         let slot = &self.slots[index];
         if slot.shard.is_some() && slot.queue.inputs.is_empty() && !self.may_leave(index) {
@@ -187,7 +193,7 @@ impl Shards {
         self.settle(out);
     }
 
-    /// Works off the queue of a shard, as far as that is due.
+    /// Runs or lends the queued inputs of a shard, unless they should wait for more.
     fn pump(&mut self, index: usize, out: &mut Vec<Output>) {
         while self.slots[index].shard.is_some() && !self.slots[index].queue.inputs.is_empty() {
             let mut here = 1;
@@ -214,8 +220,9 @@ impl Shards {
         }
     }
 
-    /// How many inputs at the front of a queue can run elsewhere, and their weight. A poll can if
-    /// the budget has room for the largest reply: only the shard knows whether it needs less.
+    /// Returns how many inputs at the front of a queue can run on another thread, and their weight.
+    /// A poll can if the budget has capacity for the largest reply, since only the shard knows
+    /// whether it needs less.
     fn portable(&mut self, index: usize) -> (usize, usize) {
         let polls = &mut self.polls;
         let inputs = self.slots[index].queue.inputs.iter();

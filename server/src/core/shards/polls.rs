@@ -1,5 +1,6 @@
-//! Admission of polls. The size of a reply is known only afterwards, so a poll reserves the largest
-//! one, and waits while that does not fit beside the replies that clients have not read.
+//! Admits polls to the memory budget, so that slow readers cannot exhaust the node's memory. The
+//! size of a reply is known only afterwards. So a poll reserves the largest possible one, and waits
+//! while that does not fit beside the replies that clients have not read.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,7 +10,7 @@ use biplane_wire::GroupId;
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::{Input, Output};
 
-/// Ticks after which a poll that waits is refused; clients try again.
+/// How long a poll waits for memory before it is refused. Clients then try again.
 const WAIT_TICKS: u64 = 500;
 
 struct Waiting {
@@ -24,17 +25,17 @@ pub(in crate::core) struct Polls {
     reply_max: usize,
     /// What one poll may need: a reply, and the disk reads that reach beyond both its ends.
     reservation: usize,
-    /// The plane answers a poll within this many ticks, unless its group is still opening. Then it
-    /// holds no memory, and must not keep other polls waiting.
+    /// The plane answers a poll within this many ticks, unless its group is still opening. Such a
+    /// poll uses no memory, so its reservation expires and does not block other polls.
     run_ticks: u64,
     /// Polls with a reservation, and the tick at which it ends.
     running: BTreeMap<u64, u64>,
     waiting: VecDeque<Waiting>,
-    /// What the driver last reported, and the replies since.
+    /// The bytes of unread replies: what the driver last reported, plus the replies since.
     pub(in crate::core) unwritten: usize,
     tick: u64,
     pub(in crate::core) delayed: u64,
-    /// Replies that ended at `reply_max`.
+    /// The number of replies that were cut off at `reply_max`.
     pub(in crate::core) cut: u64,
 }
 
@@ -59,7 +60,7 @@ impl Polls {
         used == 0 || used + reservations * self.reservation <= self.capacity
     }
 
-    /// Whether [`Self::screen`] must see an input.
+    /// Whether an input must go through `admit_input`.
     #[inline]
     pub(in crate::core) fn concern(input: &Input) -> bool {
         match input {
@@ -68,7 +69,7 @@ impl Polls {
         }
     }
 
-    /// Returns an input if its shard may have it now. Refusals go to `out`.
+    /// Returns the input if its shard may process it now. Refusals go to `out`.
     pub(in crate::core) fn screen(
         &mut self,
         input: Input,
@@ -85,13 +86,15 @@ impl Polls {
                 let (token, group, source) = (*token, *group, plane.poll_source(*group, query));
                 let is_addition = terms.is_addition;
                 let admitted = self.admit(token, group, input, source);
-                // Its reply holds memory already, so it must not wait for more.
+                // A poll that adds to a reply must not wait, because that reply already uses
+                // memory.
                 if admitted.is_none() && is_addition {
                     self.refuse(|poll| poll.token == token, out);
                 }
                 return admitted;
             }
-            // The id may come back as another topic, with other permissions.
+            // Waiting polls are refused, since the id may be reused by a topic with other
+            // permissions.
             Input::Close(closed) => self.refuse(|poll| poll.group == *closed, out),
             Input::Replace(..) => self.refuse(|_| true, out),
             _ => {}
@@ -99,7 +102,8 @@ impl Polls {
         Some(input)
     }
 
-    /// Whether an input may run on another thread, unscreened. A poll gets a reservation for that.
+    /// Returns whether an input may run on another thread, where `admit_input` cannot see it. A
+    /// poll needs a reservation for that, which this makes if it fits.
     pub(in crate::core) fn covers(&mut self, input: &Input) -> bool {
         let Input::Request {
             token,
@@ -115,7 +119,7 @@ impl Polls {
         self.running.contains_key(token)
     }
 
-    /// Must see every output of the shards.
+    /// Ends the reservation of an answered poll. It must see every output of the shards.
     #[inline]
     pub(in crate::core) fn observe(&mut self, output: &Output) {
         match output {
@@ -127,7 +131,8 @@ impl Polls {
         }
     }
 
-    /// Polls that read the disk leave one reservation free, so readers of the tail pass them.
+    /// Admits a poll or queues it. Polls that read the disk leave one reservation free, so that
+    /// readers of the newest messages can overtake them.
     fn admit(
         &mut self,
         token: u64,

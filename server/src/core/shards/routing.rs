@@ -1,4 +1,6 @@
-//! Finds the shards that an input concerns, and joins their answers.
+//! Routes each input to the shards that it concerns. Most inputs name one group and go to its
+//! shard, and node-wide events go to all. A question about many groups is split, and the shards'
+//! answers are joined.
 
 use biplane_partition_plane as plane;
 use biplane_wire::GroupId;
@@ -29,7 +31,7 @@ impl Answer {
     }
 }
 
-/// The items of each shard.
+/// Splits `items` by the shard of their group.
 fn divide<T>(items: Vec<T>, count: usize, group: impl Fn(&T) -> GroupId) -> Vec<Vec<T>> {
     let mut parts: Vec<Vec<T>> = (0..count).map(|_| Vec::new()).collect();
     for item in items {
@@ -88,7 +90,7 @@ impl Shards {
         }
     }
 
-    /// The shard of an input that concerns one. A survey begins with the first.
+    /// Returns the shard of an input that concerns only one. A backup survey begins with the first.
     #[inline]
     pub(super) fn index_for(&self, input: &Input) -> usize {
         let group = match input {
@@ -133,7 +135,7 @@ impl Shards {
         self.commit.tick(&mut self.disk_out);
     }
 
-    /// Asks the shards that have a part, or the first if none has.
+    /// Asks each shard that has a part of the question, or the first shard if none has.
     fn ask_each<T>(
         &mut self,
         token: u64,
@@ -153,7 +155,7 @@ impl Shards {
         }
     }
 
-    /// The whole answer, once this was its last part.
+    /// Adds a shard's answer, and returns the whole answer if that was its last part.
     pub(super) fn gather(&mut self, token: u64, mut answer: Answer) -> Option<Output> {
         if let Some(gathering) = self.gatherings.remove(&token) {
             if let Some(earlier) = gathering.answer {

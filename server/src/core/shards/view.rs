@@ -1,4 +1,6 @@
-//! Read access to the groups of all shards, at a moment when no job has one.
+//! Read access to the groups of all shards as if they were in one plane, for readiness, metrics and
+//! the graceful stop. It is available only while no shard is lent to another thread. This file also
+//! combines the shards' scrub passes into passes of the node.
 
 use biplane_partition_plane::{Damage, PartitionPlane, ScrubTotals};
 use biplane_vsr::Unready;
@@ -14,10 +16,10 @@ pub(crate) struct Partitions<'a>(&'a Shards);
 #[derive(Default)]
 pub(super) struct Passes {
     pub(super) is_scrubbing: bool,
-    /// It has no groups, or the last process had verified them all.
+    /// The shard has no groups, or the previous process had verified them all.
     is_excused: bool,
     done: u64,
-    /// Those of them that a pass of the node has counted.
+    /// The passes in `done` that a pass of the node has already counted.
     counted: u64,
 }
 
@@ -30,13 +32,14 @@ impl Passes {
 }
 
 impl Shards {
-    /// `None` while a job has a shard.
+    /// Returns access to all partitions, or `None` while a shard is lent.
     pub(in crate::core) fn partitions(&self) -> Option<Partitions<'_>> {
         let is_whole = self.slots.iter().all(|slot| slot.shard.is_some());
         is_whole.then_some(Partitions(self))
     }
 
-    /// The node has made a pass when every shard has that needed one. Returns how many scrub now.
+    /// Counts a scrub pass of the node once every shard that needed a pass has completed one.
+    /// Returns how many shards are scrubbing now.
     pub(super) fn count_passes(&mut self) -> u64 {
         for slot in &mut self.slots {
             if let Some(shard) = &slot.shard {
@@ -61,25 +64,26 @@ impl<'a> Partitions<'a> {
         self.0.present().map(|shard| shard.plane())
     }
 
-    /// The plane that has this group, or would have it.
+    /// Returns the plane that has this group, or would have it.
     pub(in crate::core) fn of(self, group: GroupId) -> &'a PartitionPlane {
         let slot = &self.0.slots[index_of(group, self.0.slots.len())];
         slot.shard.as_ref().expect("all shards are here").plane()
     }
 
-    /// Every group that runs.
+    /// Returns every group that is running.
     pub(in crate::core) fn groups(self) -> impl Iterator<Item = GroupId> {
         self.planes().flat_map(PartitionPlane::groups)
     }
 
-    /// Ascending, so that the first few do not depend on the number of shards.
+    /// Returns the groups that are not ready, in ascending order, so that the first few do not
+    /// depend on the number of shards.
     pub(in crate::core) fn unready(self) -> impl Iterator<Item = (GroupId, Unready)> {
         let mut all: Vec<_> = self.planes().flat_map(PartitionPlane::unready).collect();
         all.sort_by_key(|(group, _)| *group);
         all.into_iter()
     }
 
-    /// Ascending too.
+    /// Returns the known damage, in ascending order of groups.
     pub(in crate::core) fn damage(self) -> impl Iterator<Item = Damage> {
         let mut all: Vec<_> = self.planes().flat_map(PartitionPlane::damage).collect();
         all.sort_by_key(|damage| damage.group);

@@ -1,14 +1,16 @@
-//! How many requests of bulk work may be at the disk beside live writes.
+//! Limits how many bulk requests (uncached reads and state transfers) run at once while live writes
+//! are late. The limit drops to one, and doubles step by step once nothing is late.
 //!
-//! A sync takes several turns in the disk's queue, each behind all reads that are in it. One read
-//! at a time still keeps the disk busy, so readers get all that writers leave.
+//! A sync passes through the disk's queue several times, each time behind all reads that are in it.
+//! One read at a time still keeps the disk busy, so readers get all the capacity that writers
+//! leave.
 
-/// Threads of each bulk class on a disk that keeps up.
+/// The threads of each bulk class on a disk that keeps up.
 const THREADS_MAX: usize = 8;
-/// A write or a sync that has not completed after so many ticks is late.
+/// A write or a sync is late if it has not completed after this time.
 pub(super) const LATE_TICKS: u64 = 10;
-/// The threads double after so many ticks without a late request: more than lie between two rounds
-/// of background syncs.
+/// The threads double after this time without a late request. It is longer than the time between
+/// two background sync rounds.
 const CALM_TICKS: u64 = 300;
 
 #[derive(Debug, Default)]
@@ -18,7 +20,7 @@ pub(super) struct Restraint {
 }
 
 impl Restraint {
-    /// `is_any_late` is not asked on every tick.
+    /// Checks for late requests. `is_any_late` is called only every few ticks.
     pub(super) fn tick(&mut self, now: u64, is_any_late: impl FnOnce() -> bool) {
         if now >= self.next_look {
             self.next_look = now + LATE_TICKS / 2;

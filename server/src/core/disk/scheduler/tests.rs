@@ -1,4 +1,5 @@
-//! The order in which disk requests run.
+//! Tests the order in which the disk scheduler starts requests: the priority of classes, shared
+//! syncs, and the throttling of bulk work. Each request is identified by its token.
 
 use biplane_journal::DiskPath;
 
@@ -39,7 +40,7 @@ fn read(queue: QueueId, token: u64) -> DiskRequest {
     DiskRequest { queue, token, op }
 }
 
-/// The tokens of each job that can start.
+/// Starts every job that can start, and returns the tokens of each.
 fn start_all(scheduler: &mut Scheduler) -> Vec<Vec<u64>> {
     let tokens = |job| match job {
         Job::One(request) => vec![request.token],
@@ -104,7 +105,7 @@ fn cold_reads_and_transfers_run_one_at_a_time_while_a_sync_is_late() {
     (2..=3).for_each(|group| scheduler.submit(write(queue(group, BACKGROUND), 20 + group, false)));
     assert_eq!(start_all(&mut scheduler), [[1], [22]]);
 
-    // Neither a cached read waits, nor one that follows a failed sync.
+    // Neither a cached read nor the read that follows a failed sync is throttled.
     scheduler.submit_cached(read(queue(10, READS), 10));
     scheduler.submit(read(queue(11, FILES), 11));
     assert_eq!(start_all(&mut scheduler), [[10], [11]]);

@@ -1,4 +1,5 @@
-//! The order and the limits of one connection's frames.
+//! Tests the order in which the link scheduler writes the frames of one connection, and the limits
+//! of its queues.
 
 use biplane_wire::{CommitHeader, View};
 
@@ -10,7 +11,7 @@ fn group(partition: u32) -> GroupId {
     GroupId::partition(1, 1, partition).expect("small ids")
 }
 
-/// A frame that is known by the number in its view.
+/// Builds a frame whose view field has a number by which the test recognises it.
 macro_rules! frame {
     ($header:ident, $command:ident, $group:expr, $number:expr, $bytes:expr) => {{
         let mut header = $header::new(Command::$command);
@@ -47,7 +48,7 @@ fn holding(frames: impl IntoIterator<Item = Message>) -> Scheduler {
     scheduler
 }
 
-/// The numbers of the frames of one write.
+/// Takes one write, and returns the numbers of its frames.
 fn write(scheduler: &mut Scheduler) -> Vec<u32> {
     let mut batch = Vec::new();
     scheduler.take(&mut batch, 256);
