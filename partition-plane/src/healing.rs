@@ -1,13 +1,14 @@
-//! Finding damage in the files of a running group, and repairing it from any good copy.
+//! Segment repair: finds damage in the files of a running replica, and overwrites it from any good
+//! copy. A segment with a sign of damage is a *suspect*, and a verified bad range is a *hole*.
 //!
 //! ```text
-//!   start, poll, peer ──► suspect ──┐                   ┌─► memory ─┐
-//!                                   ├─► inspect ─► hole ┼─► a peer ─┼─► written in place
-//!   scrub ──────────────────────────┘                   └─► a gap ──┘
+//!   startup, poll, peer ─► suspect ─┐                  ┌─► memory ────┐
+//!                                   ├─► verify ─► hole ┼─► a peer ────┼─► written in place
+//!   scrub ──────────────────────────┘                  └─► gap batch ─┘
 //! ```
 //!
-//! None of this touches the log, the views or the transfer stage: a damaged replica goes on
-//! acknowledging, voting and leading, and refuses only the polls that begin in a hole.
+//! None of this touches the log, the views or the state transfer. A damaged replica keeps
+//! acknowledging, voting and leading, and rejects only the polls that begin in a hole.
 
 mod estimate;
 mod fetch;
@@ -32,36 +33,38 @@ use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 use crate::storage::Storage;
 
-/// What the other machines of the group allow.
+/// The state of the group's other state machines, as far as it restricts segment repair.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Standing {
-    /// See [`crate::format::range_request::lineage`].
+    /// Identifies the partition's incarnation and purge generation. A peer's request must match it.
     pub(crate) lineage: u16,
-    /// A purge, an install or a restart takes the files.
+    /// Whether a purge, an install or a restart is changing the files.
     pub(crate) is_locked: bool,
-    /// The messages here are not the group's, or are about to be purged.
+    /// Whether the local messages are not the group's, or are about to be purged.
     pub(crate) is_foreign: bool,
-    /// A state transfer is being pulled, which a request to an older peer would end.
+    /// Whether a state transfer is being pulled. A repair request to an older peer would end it.
     pub(crate) is_pulling: bool,
-    /// The replica works in a view, and has compared its messages with the group's.
+    /// Whether the replica is in status Normal, and has compared its messages with the group's.
     pub(crate) is_in_step: bool,
 }
 
-/// The machines of one group that has, had or serves damage, or is being scrubbed.
+/// The segment repair state machines of one partition. They exist only while it has damage, serves
+/// a damaged peer, or is being scrubbed.
 #[derive(Default)]
 pub(crate) struct Healing {
     inspector: Inspector,
     mender: Mender,
     server: Server,
-    /// The last request of each peer, while held messages are being written. Told that they are not
-    /// here, the peer might give them up.
+    /// The last request of each peer, which waits while deferred messages are being flushed. If it
+    /// were told that they are not here, the peer might treat them as lost.
     postponed: BTreeMap<ReplicaId, ReplicaFrame>,
-    /// An operator accepts the loss of what cannot be repaired.
+    /// Whether an operator has accepted the loss of what cannot be repaired.
     is_accepting: bool,
 }
 
 impl Healing {
-    /// Verifies all segments, and replaces with gaps what no replica has.
+    /// Starts a repair that verifies all segments, and replaces with gap batches what no replica
+    /// can supply.
     pub(crate) fn accepting(part: &mut Partition) -> Self {
         let starts: Vec<u64> = part.stored_segments().map(|it| it.start).collect();
         part.faults.unchecked.extend(starts);
@@ -71,12 +74,12 @@ impl Healing {
         }
     }
 
-    /// Whether a group needs these machines.
+    /// Whether a partition needs these state machines.
     pub(crate) fn is_needed(part: &Partition) -> bool {
         part.faults.is_damaged() || !part.faults.unchecked.is_empty()
     }
 
-    /// Whether they can be dropped.
+    /// Whether the state machines have no work, and can be dropped.
     pub(crate) fn is_idle(&self, part: &Partition) -> bool {
         !Self::is_needed(part)
             && self.inspector.is_idle()
@@ -85,6 +88,7 @@ impl Healing {
             && self.postponed.is_empty()
     }
 
+    /// Returns the next tick at which these state machines must run.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
         match part.faults.suspects.is_empty() && part.faults.unchecked.is_empty() {
             true if self.inspector.has_result() => 0,
@@ -94,6 +98,7 @@ impl Healing {
         }
     }
 
+    /// Returns why damage makes the replica not ready, if it does.
     pub(crate) fn unready(&self, part: &Partition) -> Option<Unready> {
         let is_hopeless = self.mender.is_hopeless() && !part.faults.holes.is_empty();
         match is_hopeless && !self.is_accepting {
@@ -102,7 +107,7 @@ impl Healing {
         }
     }
 
-    /// Does what is due, after every step of the group.
+    /// Does the work that is due. The group calls this after every step.
     pub(crate) fn advance(
         &mut self,
         standing: Standing,
@@ -124,12 +129,12 @@ impl Healing {
         self.is_accepting &= Self::is_needed(part);
     }
 
-    /// One read of the scrub.
+    /// Starts the scrub's next read of this partition.
     pub(crate) fn scrub(&mut self, turn: Turn, part: &mut Partition, cx: &mut Context) -> Scrubbed {
         self.inspector.scrub(turn, part, cx)
     }
 
-    /// A completion; `false` when it is another machine's.
+    /// Handles a disk completion. Returns `false` if it belongs to another state machine.
     pub(crate) fn on_disk(
         &mut self,
         done: &DiskCompletion,
@@ -143,7 +148,7 @@ impl Healing {
         self.inspector.on_written(done, part);
         let written = self.mender.on_disk(done, part, cx);
         if let Some(Some(segment)) = written {
-            // It may have read the bytes as they were before.
+            // A verification in progress may have read the bytes from before the repair.
             self.inspector.forget(segment);
         }
         written.is_some()
@@ -156,6 +161,7 @@ impl Healing {
         Mark::of(frame.message().header_bytes()) == Some(Mark::Heal)
     }
 
+    /// Handles a peer's repair request, or its answer to a request from this replica.
     pub(crate) fn on_frame(
         &mut self,
         (from, frame): (ReplicaId, &ReplicaFrame),

@@ -1,15 +1,16 @@
-//! Purge of a partition: its messages and consumer offsets go, its offsets start at 0 again
-//! (chapter 06 section 15.3).
+//! Purges a partition: removes its messages and consumer offsets, and restarts its offsets at 0
+//! (spec chapter 06 section 15.3).
 //!
-//! A purge is committed in the metadata group, and every replica learns of it in its own time. But
-//! it happens at one op: the primary stops assigning offsets and puts a marker into its log (see
-//! [`Marker::Purge`]), and every replica purges when it applies that marker. Until then it answers
-//! as if it were empty. A replica that the log does not bring there installs a state from after it.
+//! A purge commits in the metadata group, and each replica learns of it at a different time. But
+//! all replicas must purge at the same op. So the primary stops assigning offsets and puts a marker
+//! into its log (see [`Marker::Purge`]), and each replica purges when it applies that marker. Until
+//! then it answers as if it were empty. A replica that cannot reach the marker through the log
+//! installs a later state by state transfer.
 //!
-//! An Apache Iggy primary writes no marker. Its first batch with base offset 0 stands for one.
+//! An Apache Iggy primary writes no marker. Its first batch with base offset 0 takes that role.
 //!
-//! `purge.floor` records a purge before anything is removed, and again when it has finished. A
-//! start finishes one that was interrupted (see [`crate::recovery`]).
+//! `purge.floor` records a purge before anything is removed, and again when it has finished.
+//! Startup finishes a purge that was interrupted (see [`crate::recovery`]).
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -28,23 +29,25 @@ use crate::node::context::{Context, while_busy};
 use crate::node::script::{Progress, Script};
 use crate::storage::Storage;
 
-/// The purge of one group.
+/// The purge state machine of one partition.
 #[derive(Debug, Default)]
 pub(crate) struct Purge {
     stage: Stage,
-    /// The generation that the files have seen, and the one that metadata has committed.
+    /// The purge generation of the files.
     applied: u64,
+    /// The purge generation that metadata has committed.
     wanted: u64,
-    /// Only `purge.gen` says that `applied` is above `wanted`. Either the metadata here is behind,
-    /// or that file is damaged and would hide the next purges.
+    /// Whether only `purge.gen`, which has no checksum, says that `applied` is above `wanted`.
+    /// Either this node's metadata is behind, or that file is damaged and would hide the next
+    /// purges.
     is_in_doubt: bool,
-    /// Tick since which a backup waits for the marker.
+    /// The tick since which a backup has been waiting for the marker.
     since: u64,
-    /// Applying the log came to this purge, perhaps while an earlier one is running.
+    /// The purge whose marker is next to be applied. An earlier purge may still be running.
     reached: Option<Target>,
 }
 
-/// What a purge is to do.
+/// The op and the generation of one purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
     /// The state after this op is empty.
@@ -56,27 +59,28 @@ pub(crate) struct Target {
 enum Stage {
     #[default]
     Idle,
-    /// The frontier 0 is being written.
+    /// The superblock is being written with the offset frontier 0.
     Frontier(Target),
-    /// The prepare log is replacing what it had at the op that will be recorded.
+    /// Waiting until the prepare log has dropped a replaced record at the purge's op.
     Log(Target),
-    /// Files are removed and created.
+    /// The old files are being removed, and the empty segment created.
     Files(Target, Script),
 }
 
 /// What the group has to do for its purge.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum PurgeEvent {
-    /// Cancel the state transfer and call [`Purge::begin`], unless files are being written.
+    /// Cancel any state transfer and call [`Purge::begin`], unless files are being written.
     Due(Target),
-    /// The partition is empty in memory: tell the other machines, then call [`Purge::retry`].
+    /// The partition is now empty in memory. Tell the other state machines, then call
+    /// [`Purge::retry`].
     Emptied,
-    /// No marker has come for a heartbeat timeout: fetch the primary's state.
+    /// No marker has come for a heartbeat timeout. Fetch the primary's state.
     NeedsTransfer,
 }
 
 impl Purge {
-    /// Of files that have seen the generation `applied`.
+    /// Creates the state machine for files of the purge generation `applied`.
     pub(crate) fn new(applied: u64, is_in_doubt: bool, part: &mut Partition, now: u64) -> Self {
         let mut purge = Self {
             applied,
@@ -87,11 +91,12 @@ impl Purge {
         purge
     }
 
+    /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self) -> u64 {
         while_busy(self.is_due() || self.is_in_doubt)
     }
 
-    /// The generation the files have seen.
+    /// Returns the purge generation of the files.
     pub(crate) fn applied(&self) -> u64 {
         self.applied
     }
@@ -116,27 +121,28 @@ impl Purge {
         self.is_wanted() || self.is_reached()
     }
 
-    /// Whether the log has come to a purge that is not over.
+    /// Whether the log has reached the marker of a purge that has not finished.
     pub(crate) fn is_reached(&self) -> bool {
         self.reached.is_some() || self.is_running()
     }
 
-    /// Whether messages from behind the marker are applied, and wait for the new files.
+    /// Whether messages that follow the marker are applied, but must wait for the new files.
     pub(crate) fn hides_messages(&self, part: &Partition) -> bool {
         matches!(self.stage, Stage::Files(..)) && part.state.committed_next > 0
     }
 
-    /// Whether files are being moved by a purge.
+    /// Whether a purge is changing the files.
     pub(crate) fn is_running(&self) -> bool {
         !matches!(self.stage, Stage::Idle)
     }
 
-    /// Whether offsets may be assigned: not while it is open where the present ones end.
+    /// Whether the primary may assign offsets. It may not while a purge is pending, because the
+    /// next offset is then undecided.
     pub(crate) fn allows_offsets(&self, part: &Partition) -> bool {
         !self.is_due() && !part.state.unapplied.has_purge()
     }
 
-    /// Metadata committed a purge.
+    /// Records that metadata has committed a purge.
     pub(crate) fn want(&mut self, generation: u64, part: &mut Partition, now: u64) {
         if generation > self.wanted {
             (self.wanted, self.since) = (generation, now);
@@ -144,7 +150,8 @@ impl Purge {
         }
     }
 
-    /// The messages in memory are of the new generation as soon as the old ones are gone.
+    /// Tells the partition whether its messages are still to be purged. Memory is of the new
+    /// generation as soon as it is emptied, before the files are.
     fn publish(&self, part: &mut Partition) {
         let generation = match &self.stage {
             Stage::Files(target, _) => target.generation,
@@ -153,22 +160,23 @@ impl Purge {
         part.state.owes_purge = self.wanted > generation;
     }
 
-    /// The next committed operation is a marker.
+    /// Records that the next op to apply is a purge marker.
     pub(crate) fn reach_marker(&mut self, op: Op, generation: u64) {
         self.reached = Some(Target { op, generation });
     }
 
-    /// The next committed operation is a batch at offset 0, without a marker before it.
+    /// Records that the next op to apply is a batch at offset 0 with no marker before it.
     pub(crate) fn reach_batch(&mut self, op: Op) {
         self.reach_marker(Op(op.0 - 1), self.wanted);
     }
 
-    /// The next committed operation may have changed. Applying finds a purge again.
+    /// Forgets the reached marker, because the next op to apply may have changed. Applying the log
+    /// will find it again.
     pub(crate) fn forget_reached(&mut self) {
         self.reached = None;
     }
 
-    /// A transfer brought the state of this generation.
+    /// Records that a state transfer has installed a state of this generation.
     pub(crate) fn on_installed(&mut self, generation: u64, part: &mut Partition) {
         self.applied = generation;
         self.is_in_doubt = false;
@@ -176,7 +184,7 @@ impl Purge {
         self.publish(part);
     }
 
-    /// A tick of a group that has files.
+    /// Advances the purge by one tick. Only a partition that has files calls it.
     pub(crate) fn tick(
         &mut self,
         part: &mut Partition,
@@ -205,7 +213,8 @@ impl Purge {
         None
     }
 
-    /// The metadata is current, and no file can have seen a purge that it lacks.
+    /// Lowers an unverified generation once the metadata is known to be current. The files cannot
+    /// have seen a purge that current metadata lacks.
     fn correct_generation(&mut self, part: &Partition) {
         self.is_in_doubt = false;
         if self.applied > self.wanted {
@@ -215,25 +224,27 @@ impl Purge {
         }
     }
 
-    /// Submits the disk work that waits.
+    /// Submits the disk work that is waiting.
     pub(crate) fn retry(&mut self, cx: &mut Context) {
         if let Stage::Files(_, script) = &mut self.stage {
             script.tick(cx);
         }
     }
 
-    /// A primary says in the log where the purge is, unless what it inherited or queued may say so.
+    /// Proposes the purge marker on the primary, unless an inherited or queued op may already be
+    /// one.
     fn propose_marker(&self, part: &mut Partition, cx: &mut Context) {
         let is_open = !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
         if !is_open && !part.state.unapplied.has_purge() {
             let generation = self.wanted;
             let marker = Marker::Purge { generation }.frame(part.id());
-            // Refused, it is proposed again on a later tick.
+            // If the marker is rejected, a later tick proposes it again.
             let _ = part.admit(OWN_TOKEN, marker, cx);
         }
     }
 
-    /// The frontier first: should anything after it be cut short, offsets start at 0 all the same.
+    /// Starts the purge by resetting the offset frontier in the superblock. That comes first, so
+    /// that offsets restart at 0 even if a crash interrupts the later steps.
     pub(crate) fn begin(
         &mut self,
         target: Target,
@@ -248,7 +259,7 @@ impl Purge {
         is_durable.then(|| self.on_frontier(0, part, storage))?
     }
 
-    /// The superblock carries `frontier` now.
+    /// Continues the purge once the superblock durably has `frontier`.
     pub(crate) fn on_frontier(
         &mut self,
         frontier: u64,
@@ -261,7 +272,7 @@ impl Purge {
         }
     }
 
-    /// Plans the disk work. Memory follows at once: from here on the partition is empty.
+    /// Plans the disk work, and empties the partition in memory at once.
     fn empty(
         &mut self,
         mut target: Target,
@@ -276,8 +287,8 @@ impl Purge {
             target.generation = target.generation.max(self.applied);
         }
         let Target { op, generation } = target;
-        // `segments.end` is emptied first. A start that finds it empty beside this floor knows that
-        // nothing was written after the purge.
+        // `segments.end` is emptied first. If startup finds it empty beside this `purge.floor`, it
+        // knows that nothing was written after the purge.
         let mut steps = Vec::from(part.reset_ledger(|_| false));
         steps.push(
             part.paths
@@ -305,9 +316,12 @@ impl Purge {
         state.replay = Replay::Over;
         state.reset(0, op);
         state.receipts.forget_producers();
-        // What stays in memory for repair holds messages that no longer exist.
+        // The prepares that stay in memory for journal repair contain purged messages, so polls and
+        // flushes must not use them.
         state.leave_to_disk(0);
         part.stats = PartitionStats::default();
+        // Without a prepare log, a checkpoint of the new generation precedes all other steps. It
+        // tells startup that this purge has begun.
         if part.state.is_in_memory() {
             let marker = part.replica.log().header(op).copied();
             steps.insert(
@@ -323,7 +337,7 @@ impl Purge {
         Some(PurgeEvent::Emptied)
     }
 
-    /// A completion of the files' queue.
+    /// Handles a disk completion of the partition's file queue.
     pub(crate) fn on_file(
         &mut self,
         done: &DiskCompletion,

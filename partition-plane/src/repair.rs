@@ -1,7 +1,8 @@
-//! Journal repair of a group: asking for missing operations and answering peers that lack some
-//! (chapter 04 sections 2.5 and 2.8), and deciding when repair is not enough.
+//! Journal repair for one partition: it requests missing prepares from peers, serves peers that
+//! lack some, and decides when repair is not enough (spec chapter 04 sections 2.5 and 2.8). The
+//! repair crate has the protocol, and this file connects it to the partition.
 //!
-//! No op is skipped: what the peers have evicted comes with a state transfer.
+//! A replica never skips an op. If its peers have evicted one, it falls back to a state transfer.
 
 use biplane_repair::{
     self as repair, GroupStatus, GroupView, HeldOp, Ingested, NoHistory, PrepareSource,
@@ -23,44 +24,45 @@ use crate::purge::Purge;
 use crate::restart::divergence;
 use crate::transfer::pull::Transfer;
 
-/// Ticks for which repair observes a replica that has just become Normal, idle or not.
+/// The number of ticks for which repair runs after a replica becomes Normal, even if it is idle.
 const OBSERVED_TICKS: u64 = 2;
-/// Ticks for which a backup refuses live batches before it tries another way.
+/// How long a backup rejects the primary's batches for their offsets before it escalates.
 const REFUSING_TICKS: u64 = 150;
 
-/// Bytes at which an answer ends. The peer asks for the rest at once.
+/// The size at which an answer ends. The peer requests the rest at once.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
-/// The repair of one group.
+/// The journal repair state machine of one partition.
 pub(crate) struct Repair {
     requester: Requester,
-    /// Tick of its last step. It gets none while nothing is missing.
+    /// The tick of the requester's last step. It is not stepped while nothing is missing.
     stepped_at: u64,
-    /// Tick since which the replica is in status Normal, if it is.
+    /// The tick since which the replica has been in status Normal, if it is.
     normal_since: Option<u64>,
-    /// Tick since which live batches are refused for their offsets.
+    /// The tick since which the replica has been rejecting the primary's batches for their offsets.
     refusing_since: Option<u64>,
-    /// How the last attempt to catch up ended, where it did not succeed.
+    /// Why the last attempt to catch up failed, if it did.
     trouble: Option<String>,
 }
 
 /// An input of the requester.
 pub(crate) enum RepairStep<'a> {
-    /// A session moves on, a gap that lasts opens one.
+    /// A tick: it advances a repair session, or opens one for a gap in the log that persists.
     Tick,
     /// The log may have changed.
     Advance,
-    /// A peer no longer has the start of what was asked.
+    /// A peer no longer has the first of the requested ops.
     Evicted(&'a RepairRangeReplyHeader),
-    /// A peer sent what it was going to send.
+    /// A peer has sent all that it will send.
     Done(&'a RepairRangeReplyHeader),
 }
 
-/// What the group has to do where repair is not enough.
+/// What the group has to do when journal repair is not enough.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Remedy {
     /// Fetch the whole state of this peer.
     Transfer(ReplicaId),
+    /// Treat the replica as diverged from its group.
     GiveUp(Divergence),
 }
 
@@ -88,8 +90,9 @@ impl Repair {
         }
     }
 
-    /// A dormant or amnesic replica has no log to repair, whatever its status: thousands of empty
-    /// groups may elect at once. The group itself takes every tick while its log lacks an op.
+    /// Returns the next tick at which repair must run. A dormant or amnesic replica has no log to
+    /// repair, whatever its status, and must not be woken: thousands of empty groups may elect at
+    /// once. The group itself runs on every tick while its log lacks an op.
     pub(crate) fn wake(&self, part: &Partition, is_dormant: bool, now: u64) -> u64 {
         let replica = &part.replica;
         let is_observed = match self.normal_since {
@@ -125,7 +128,7 @@ impl Repair {
         self.requester.prompt(repair_from);
     }
 
-    /// Steps the requester. Each of the outputs goes to [`Self::carry_out`].
+    /// Steps the requester. The caller passes each output to [`Self::carry_out`].
     pub(crate) fn step(
         &mut self,
         step: RepairStep<'_>,
@@ -182,9 +185,10 @@ impl Repair {
         None
     }
 
-    /// A backup that refuses the primary's batches can never acknowledge again by itself. When it
-    /// lacks messages it asks for the whole state; when it has messages the primary does not know,
-    /// it has diverged. Only an older primary, or damage, brings either about.
+    /// Escalates when a backup keeps rejecting the primary's batches for their offsets, because it
+    /// could never acknowledge again by itself. If it lacks messages, it requests a state transfer.
+    /// If it has messages that the primary does not know, it has diverged. Only an older primary or
+    /// damage causes either case.
     pub(crate) fn tick_refusals(
         &mut self,
         part: &mut Partition,
@@ -196,7 +200,7 @@ impl Repair {
             |it: &StampRefusal| [state.next_offset, state.committed_next].contains(&it.expected);
         let is_stuck = part.replica.is_normal() && !transfer.is_busy();
         let refused = state.refused_stamp.filter(|it| is_stuck && is_current(it));
-        // The repair that would close the gap below the batch may be under way.
+        // Allow time for a repair that may be fetching the ops below the batch.
         let patience = REFUSING_TICKS + u64::from(cx.peers.delays.catch_up);
         if refused.is_some() && cx.now - *self.refusing_since.get_or_insert(cx.now) < patience {
             return None;
@@ -206,14 +210,15 @@ impl Repair {
         if from > refused.expected && !(part.state.is_in_memory() && part.replica.leads()) {
             return Some(Remedy::Transfer(part.transfer_source(cx)));
         }
-        // A purge that metadata has just told of explains a batch at offset 0.
+        // A purge that metadata has just committed explains a batch at offset 0.
         let is_explained = from == 0 && part.state.owes_purge;
-        // A hole below the batch may hold a purge marker.
+        // A missing op below the batch may be a purge marker.
         let is_next = refused.op == part.replica.commit_min().next();
         (!is_explained && is_next).then_some(Remedy::GiveUp(Divergence::UnknownMessages { from }))
     }
 
-    /// A repaired prepare: byte 60 still says so. Unless it `fits` the prepare log it is not taken.
+    /// Handles a `RepairPrepare`, which still has that command in its header. The replica ingests
+    /// it only if it `fits` into the prepare log.
     pub(crate) fn on_prepare(
         &mut self,
         (from, message, fits): (ReplicaId, Message, bool),
@@ -233,7 +238,7 @@ impl Repair {
             Some(vsr::Ingest::Journaled) => Ingested::Stored,
             Some(vsr::Ingest::Duplicate) => Ingested::Duplicate,
             _ if !is_sound(&prepare) => return None,
-            // The log takes nothing when it is full, or far above what is applied.
+            // The log accepts nothing when it is full, or when the op is far above the applied one.
             None | Some(vsr::Ingest::Ignored(vsr::IngestRefusal::OutOfScope)) => {
                 Ingested::OutOfReach
             }
@@ -247,7 +252,7 @@ impl Repair {
     }
 }
 
-/// A peer lacks operations.
+/// Answers a peer's `RequestPrepares`.
 pub(crate) fn serve(
     from: ReplicaId,
     request: &RequestPreparesHeader,
@@ -259,18 +264,19 @@ pub(crate) fn serve(
         return cx.send(&part.spec, from, message);
     }
     let (status, log) = (part.replica.status(), part.replica.log());
-    // A log that an older release began may start from messages, or from a purge that it has no
-    // marker of. A peer without any op takes the state instead.
+    // A log that an older release began may start from existing messages, or from a purge that has
+    // no marker. So op 1 is not served, and a peer without any op uses state transfer.
     let useful = Op(1 + u64::from(part.state.history.has_base() || purge.applied() > 0));
     let retained_from = useful.max(log.first().unwrap_or(status.commit_min.next()));
     let (frames_max, mut room) = if request.from_op() >= retained_from {
         (cx.limits.repair_chunk_max, ANSWER_BYTES_MAX)
     } else if cx.peers.eager.contains(from) {
-        // Such a peer skips no op, so it takes the state and drops what follows.
+        // Such a peer starts a state transfer at `RangeEvicted`, and would drop any prepares.
         (0, 0)
     } else {
-        // Apache Iggy takes the state only once it holds all that is retained, and never asks for
-        // the rest of a part (chapter 04 section 2.11). The ring bounds this answer.
+        // Apache Iggy starts a state transfer only once it has all retained prepares, and never
+        // requests the rest of a partial answer (spec chapter 04 section 2.11). The size of the log
+        // in memory bounds this answer.
         (usize::MAX, usize::MAX)
     };
     let facts = ServeFacts {
@@ -299,6 +305,7 @@ pub(crate) fn serve(
     });
 }
 
+/// Returns the replica's state in the form that the repair crate expects.
 fn group_view(part: &Partition, purge: &Purge, transfer: &Transfer) -> GroupView {
     let status = part.replica.status();
     GroupView {
@@ -318,7 +325,7 @@ fn group_view(part: &Partition, purge: &Purge, transfer: &Transfer) -> GroupView
     }
 }
 
-/// The log as repair reads it.
+/// Adapts the log to the repair crate's interface for reading prepares.
 struct LogSource<'a>(&'a vsr::Log);
 
 impl PrepareSource for LogSource<'_> {
@@ -331,7 +338,7 @@ impl PrepareSource for LogSource<'_> {
     }
 }
 
-/// Whether a repaired prepare that is not journaled holds what its checksums say.
+/// Whether a repaired prepare that was not journaled matches its checksums.
 fn is_sound(prepare: &Message) -> bool {
     let header = prepare.header::<PrepareHeader>();
     let is_batch = header.operation() == Operation::SendMessages;

@@ -1,7 +1,8 @@
-//! Replacing the guessed end of a segment with what a peer knows.
+//! Replaces the estimated end of a damaged segment with what a peer knows.
 //!
-//! Without the table, a start knows only which offsets are missing between two segments. They may
-//! be the end of the first, further segments, or a gap that has lost its empty segment.
+//! Without `segments.table`, startup knows only which offsets are missing between two segments, and
+//! not their size. They may be the end of the first segment, whole further segments, or skipped
+//! offsets whose empty segment was lost.
 
 use crate::format::gap;
 use crate::format::segments::Segment;
@@ -9,17 +10,17 @@ use crate::format::walk::Hole;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
-/// The size of a peer's segment, and where the one after it starts.
+/// The size of a peer's segment, and the start of the segment after it.
 pub(super) type Bounds = (u64, Option<u64>);
 
-/// Whether a hole is the guessed end of its segment.
+/// Whether a hole is the estimated end of its segment.
 pub(super) fn is_guessed(hole: &Hole, part: &Partition) -> bool {
     let segment = part.segments.get(hole.segment);
     part.faults.estimated.contains(&hole.segment)
         && segment.is_some_and(|segment| segment.next == hole.offsets.end)
 }
 
-/// A peer has the segment named `start`.
+/// Adopts the bounds of a peer's segment at `start`, if they are consistent with the local hole.
 pub(super) fn correct(start: u64, (size, following): Bounds, part: &mut Partition) {
     let is_full = size >= part.spec.options.segment_size;
     let Some((segment, hole)) = part
@@ -40,7 +41,8 @@ pub(super) fn correct(start: u64, (size, following): Bounds, part: &mut Partitio
     }
 }
 
-/// A peer says that the offsets from the front of a guessed hole up to `end` were skipped.
+/// Recreates the empty segment that marks a gap. A peer has said that the offsets from the start of
+/// an estimated hole up to `end` were skipped.
 pub(super) fn restore_gap(hole: &Hole, end: u64, part: &mut Partition, cx: &mut Context) {
     let first = hole.offsets.start;
     let end = end.min(hole.offsets.end);
@@ -54,7 +56,7 @@ pub(super) fn restore_gap(hole: &Hole, end: u64, part: &mut Partition, cx: &mut 
         None => part.segments.insert(empty),
     }
     part.stats.messages_count = part.stats.messages_count.saturating_sub(end - first);
-    // Should this fail, the table lists the segment, or the next start asks again.
+    // A failure is harmless: the table lists the segment, or the next startup asks again.
     for step in part.paths.create_segment(first) {
         cx.submit(part.queues.files(), step);
     }
@@ -63,8 +65,8 @@ pub(super) fn restore_gap(hole: &Hole, end: u64, part: &mut Partition, cx: &mut 
     tracing::info!(group = %part.id(), first, last = end - 1, "missing offsets were skipped ones");
 }
 
-/// Gives a segment its size and next offset. Its offsets from `unexplained` on become a further
-/// segment of a guessed size.
+/// Sets a segment's size and next offset. Its former offsets from `unexplained` on become a further
+/// segment with an estimated size.
 fn end_segment(start: u64, (size, next): (u64, u64), unexplained: u64, part: &mut Partition) {
     let segment = part
         .segments

@@ -1,8 +1,10 @@
-//! Asking one peer for the bytes of one hole, or for its consumer offsets, and checking them.
+//! Fetches one hole (a damaged range of a segment), or the consumer offsets, from one peer, and
+//! verifies the answer.
 //!
-//! A hole is asked for by its bytes, which every peer serves that has a segment of the same name.
-//! If that fails, it is asked for by its offsets: from its front, and then from its back.
-//! Of a hole whose size is a guess, the peer is first asked whether its offsets were skipped.
+//! It first requests the hole by its byte positions, which works with every peer that has a segment
+//! of the same name. If that fails, it requests the hole by its offsets: from its front, and then
+//! from its back. If the size of the hole is only an estimate, it first asks the peer whether those
+//! offsets were skipped.
 
 use biplane_state_transfer::{ConsumerOffsets, artifact_kind};
 use biplane_wire::{
@@ -18,48 +20,50 @@ use crate::format::walk::Hole;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
-/// Most bytes of consumer offsets that are taken. An older peer sends a prepare with them.
+/// The maximum size of the consumer offsets artifact. An older peer includes a prepare in it.
 const OFFSETS_BYTES_MAX: u64 = 256 << 20;
 
-/// One conversation with a peer about one segment, or about the consumer offsets.
+/// One exchange with a peer about one segment, or about the consumer offsets.
 pub(super) struct Fetch {
     pub(super) peer: ReplicaId,
     pub(super) request: RangeRequest,
-    /// Tick at which the peer counts as silent.
+    /// The tick at which the request times out.
     pub(super) until: u64,
     nonce: u128,
-    /// Index and entry of the artifact in the peer's manifest, once that came.
+    /// The artifact's index and entry in the peer's manifest, once that has arrived.
     artifact: Option<(u32, ManifestEntry)>,
-    /// Of the segment, if that manifest lists it.
+    /// The bounds of the peer's segment, if that manifest lists it.
     bounds: Option<Bounds>,
-    /// That manifest has offered requests by offsets.
+    /// Whether that manifest says that the peer supports requests by offset.
     serves_offsets: bool,
-    /// Of the request under way, if it is by offsets.
+    /// The end of the hole that the current request names, if it is a request by offset.
     edge: Option<Edge>,
-    /// Bytes that do not make a batch yet, and the position of the first.
+    /// The received bytes that do not form a batch yet.
     bytes: Vec<u8>,
+    /// The position of the first of those bytes in the artifact.
     position: u64,
 }
 
-/// What a frame of the peer brought.
+/// The result of handling one frame from the peer.
 pub(super) enum Fetched {
-    /// It is not for this conversation, or more has been asked for.
+    /// The frame is not for this exchange, or more data has been requested.
     Pending,
-    /// The peer does not have it.
+    /// The peer does not have the data.
     Refused,
-    /// The manifest came. It may list the segment.
+    /// The manifest has arrived, with the bounds of the segment if it lists that.
     Listed(Option<Bounds>),
-    /// A hole whose size is a guess begins with skipped offsets, which end here.
+    /// A hole of estimated size begins with skipped offsets, which end at this offset.
     Gap(u64),
     /// No message ever had the offsets of the hole.
     Skipped,
     /// Verified batches, and the part of the hole that they fill.
     Batches(Hole, Vec<u8>),
-    /// The consumer offsets after this op.
+    /// The consumer offsets as of this op.
     Offsets(Op, Box<ConsumerOffsets>),
 }
 
 impl Fetch {
+    /// Starts the exchange by requesting the peer's manifest.
     pub(super) fn start(
         peer: ReplicaId,
         request: RangeRequest,
@@ -87,17 +91,17 @@ impl Fetch {
         }
     }
 
-    /// Asks for `hole` from its start; `false` when the peer cannot have it.
+    /// Requests `hole` from its start. Returns `false` if the peer cannot have it.
     pub(super) fn pull(&mut self, hole: &Hole, part: &Partition, cx: &mut Context) -> bool {
         (self.position, self.bytes) = (hole.bytes.start, Vec::new());
         self.edge = None;
         self.ask(hole.bytes.end, part, cx) || self.ask_next_edge(hole, part, cx)
     }
 
-    /// `false` when no way to ask is left.
+    /// Requests the hole by offset, from the next untried end. Returns `false` if none is left.
     fn ask_next_edge(&mut self, hole: &Hole, part: &Partition, cx: &mut Context) -> bool {
         let edge = match self.edge {
-            // The bytes of such a hole are a guess.
+            // Batches cannot be placed in a hole whose size is only an estimate.
             _ if !self.serves_offsets || part.faults.estimated.contains(&hole.segment) => {
                 return false;
             }
@@ -111,6 +115,7 @@ impl Fetch {
         true
     }
 
+    /// Requests the artifact's next bytes, up to `end`. Returns `false` if it has no more.
     fn ask(&mut self, end: u64, part: &Partition, cx: &mut Context) -> bool {
         let offset = self.position + self.bytes.len() as u64;
         let Some((artifact, entry)) = self.artifact.filter(|it| offset < it.1.length.min(end))
@@ -140,7 +145,8 @@ impl Fetch {
         self.until = cx.now + 3 * u64::from(cx.limits.repair_retry_ticks);
     }
 
-    /// `hole` is the one that is being pulled; `None` for the consumer offsets.
+    /// Handles a frame from the peer. `hole` is the one being fetched, or `None` for the consumer
+    /// offsets.
     pub(super) fn on_frame(
         &mut self,
         (from, frame): (ReplicaId, &ReplicaFrame),
@@ -199,6 +205,7 @@ impl Fetch {
                         false => Fetched::Pending,
                     };
                 }
+                // A peer whose own copy is damaged here answers from a later byte.
                 let is_within = hole.is_some_and(|hole| hole.bytes.contains(&offset));
                 if self.bytes.is_empty() && offset > self.position && is_within {
                     self.position = offset;
@@ -220,6 +227,7 @@ impl Fetch {
         }
     }
 
+    /// Handles the answer to a request by offset.
     fn at_edge(&mut self, edge: Edge, hole: &Hole, body: &[u8], part: &Partition) -> Fetched {
         if let Some(end) = range_request::decode_skip(body) {
             if estimate::is_guessed(hole, part) && end > hole.offsets.start {
@@ -296,9 +304,11 @@ fn offset_at(edge: Edge, hole: &Hole) -> u64 {
     }
 }
 
-/// The part of `hole` that the batches in front of `bytes` fill, if they are put at `position`.
+/// Verifies the batches at the start of `bytes`, and returns the part of `hole` that they fill if
+/// they are written at `position`.
 ///
-/// Batches of another history can have the same sizes and offsets, but not the same times.
+/// It checks the timestamps too: batches from a diverged replica can have the same sizes and
+/// offsets, but not the same timestamps.
 pub(super) fn fit(
     hole: &Hole,
     (position, bytes): (u64, &[u8]),

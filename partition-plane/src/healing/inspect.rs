@@ -1,5 +1,8 @@
-//! Verifying one segment from its first byte: at once for a suspect, read by read for the scrub.
-//! What it finds replaces what was known of the segment's holes, index, digest and sum.
+//! Verifies the segments of a running replica, one at a time and without blocking. A segment with a
+//! sign of damage (a suspect) is read at once; the scrub reads the others at its own rate.
+//!
+//! The result replaces what was known about the segment's holes, index, digest and sum. A bad index
+//! file is rebuilt.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,32 +20,32 @@ use crate::node::context::Context;
 use crate::recovery::scan::{self, BLOCK};
 use crate::storage::Storage;
 
-/// Failed reads of one block after which it counts as damaged.
+/// The number of failed reads of one block after which it counts as damaged.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// What came of a step of the scrub.
+/// The result of one step of the scrub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scrubbed {
-    /// A read of so many bytes began.
+    /// A read of this many bytes has started.
     Read(u64),
     Waiting,
     /// Every segment was verified.
     Done,
 }
 
-/// Why the scrub is at a group.
+/// Why the scrub visits a partition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Turn {
-    /// Its pass goes on from here, and the ledger follows it.
+    /// A regular pass continues from this position. The segment manifest records its progress.
     From(ScrubPlace),
-    /// It is not due, and small enough to be verified anyway. Nothing is recorded.
+    /// No pass is due, but the partition is small enough to verify anyway. No progress is recorded.
     Extra,
 }
 
-/// The scrub of one group.
+/// The scrub's pass over one partition.
 struct Sweep {
     turn: Turn,
-    /// The offsets whose segments it has yet to verify.
+    /// The offsets whose segments are yet to be verified.
     left: Range<u64>,
 }
 
@@ -55,7 +58,7 @@ impl Sweep {
         part.segments.get(location.start)
     }
 
-    /// Tells the ledger how far it is; whether that is to be written.
+    /// Stores the progress in the segment manifest. Returns whether that needs to be written.
     fn record(&self, part: &mut Partition) -> bool {
         let Turn::From(ScrubPlace { began, .. }) = self.turn else {
             return false;
@@ -71,28 +74,32 @@ impl Sweep {
     }
 }
 
+/// Runs at most one verification at a time for a partition.
 #[derive(Default)]
 pub(super) struct Inspector {
     job: Option<Job>,
     sweep: Option<Sweep>,
-    /// Writes of rebuilt indexes, by token, and their segments.
+    /// The segment start of each rebuilt index that is being written, by the write's token.
     rebuilding: BTreeMap<u64, u64>,
 }
 
+/// The verification of one segment.
 struct Job {
-    /// The segment when the job began.
+    /// The segment as it was when the job began.
     whole: Segment,
-    /// The [counter](crate::format::sums::Sums::counter) of its sum then.
+    /// The running counter of the segment's sum at that time, to account for later appends.
     counter: u64,
+    /// Whether the scrub starts the reads. Otherwise the job is urgent, and reads without a pause.
     is_paced: bool,
-    /// Set if only a part is verified.
+    /// Set if only a range of the segment is verified.
     spot: Option<SpotCheck>,
     walk: Walk,
     /// `None` until the index file is read.
     index: Option<IndexCheck>,
-    /// The read under way: its token, and what the walk asked for.
+    /// The read in progress: its token, its leading bytes that only align it, and the wanted
+    /// length.
     read: Option<(u64, u64, u64)>,
-    /// After a medium error, what the walk asked for is gathered block by block.
+    /// After a medium error, the wanted bytes are read block by block and collected here.
     gathered: Option<Vec<u8>>,
     backoff: Backoff,
 }
@@ -110,12 +117,13 @@ impl Inspector {
         self.job = None;
     }
 
-    /// Gives up the job if it reads `segment`; it begins again.
+    /// Cancels the job if it reads `segment`. It will start again.
     pub(super) fn forget(&mut self, segment: u64) {
         self.job.take_if(|job| job.whole.start == segment);
     }
 
-    /// Takes the result of a job, and reads for an urgent one; whether new damage was found.
+    /// Applies the result of a finished job, and starts the next read of an urgent one. Returns
+    /// whether new damage was found.
     pub(super) fn advance(
         &mut self,
         part: &mut Partition,
@@ -124,7 +132,8 @@ impl Inspector {
     ) -> bool {
         let mut is_new = false;
         self.job.take_if(|job| job.is_outdated(part));
-        // A flush under way has planned with the length of the index file.
+        // The result may change the length of the index file, on which a running flush of the
+        // active segment has based its plan.
         let is_ready =
             |job: &mut Job| job.is_done() && (job.whole.sealed || !storage.flusher.is_busy());
         if let Some(job) = self.job.take_if(is_ready) {
@@ -148,6 +157,7 @@ impl Inspector {
         let faults = &part.faults;
         let urgent = faults.suspects.first().or(faults.unchecked.last());
         if let Some(segment) = urgent.and_then(|start| part.segments.get(*start)) {
+            // An urgent job displaces that of the scrub, which repeats its segment later.
             if self.job.as_ref().is_none_or(|job| job.is_paced) {
                 self.job = Some(Job {
                     spot: SpotCheck::of(segment, part, cx),
@@ -161,6 +171,7 @@ impl Inspector {
         is_new
     }
 
+    /// Starts the scrub's next read, unless a read or an urgent job is in progress.
     pub(super) fn scrub(&mut self, turn: Turn, part: &mut Partition, cx: &mut Context) -> Scrubbed {
         let from = match turn {
             Turn::From(place) => place.below,
@@ -181,7 +192,7 @@ impl Inspector {
         read.map_or(Scrubbed::Waiting, Scrubbed::Read)
     }
 
-    /// A completion that may be that of a rebuilt index, which memory then need not keep.
+    /// Handles the completed write of a rebuilt index, if it is one. Memory then need not keep it.
     pub(super) fn on_written(&mut self, done: &DiskCompletion, part: &mut Partition) {
         if let Some(start) = self.rebuilding.remove(&done.token)
             && done.result.is_ok()
@@ -190,7 +201,7 @@ impl Inspector {
         }
     }
 
-    /// A completion; `false` when it is not the job's.
+    /// Handles a completed read. Returns `false` if it is not the job's.
     pub(super) fn on_read(&mut self, done: &DiskCompletion, cx: &Context) -> bool {
         let Some(job) = &mut self.job else {
             return false;
@@ -246,7 +257,7 @@ impl Job {
         }
     }
 
-    /// Whether its segment is gone, or a peer has corrected its estimated size.
+    /// Whether the job's segment is gone, or a peer has corrected its estimated size.
     fn is_outdated(&self, part: &Partition) -> bool {
         let segment = part.segments.get(self.whole.start);
         segment.is_none_or(|it| self.whole.sealed && it.size != self.whole.size)
@@ -260,7 +271,7 @@ impl Job {
         self.index.is_some() && (is_passed || self.walk.want(0).is_none())
     }
 
-    /// Starts the next read, if it can; its length.
+    /// Starts the next read, if one can start, and returns its length.
     fn read(&mut self, part: &Partition, cx: &mut Context) -> Option<u64> {
         if self.read.is_some() || self.is_done() || !self.backoff.is_over(cx.now) {
             return None;
@@ -274,7 +285,7 @@ impl Job {
             (at, len) = (at + gathered.len() as u64, len - gathered.len() as u64);
             len = len.min(BLOCK - at % BLOCK);
         }
-        // From the start of a block, so that the read can go around the page cache.
+        // Align the read to a block, so that it can bypass the page cache.
         let skip = if len > BLOCK { at % BLOCK } else { 0 };
         let read = DiskOp::Read {
             path,
@@ -285,6 +296,7 @@ impl Job {
         Some(len)
     }
 
+    /// Processes the bytes of a read: first the index file, then the log.
     fn take(&mut self, bytes: &[u8], asked: u64, cx: &Context) {
         self.backoff = Backoff::default();
         let Some(index) = &mut self.index else {
@@ -308,7 +320,7 @@ impl Job {
             .feed(bytes, wanted, |at, header| index.on_batch(at, header));
     }
 
-    /// Whether it found damage that was not known.
+    /// Applies the result to the partition. Returns whether it found damage that was not known.
     fn finish(
         mut self,
         rebuilding: &mut BTreeMap<u64, u64>,
@@ -321,6 +333,7 @@ impl Job {
             return report(found, part, storage, cx);
         }
         let (group, whole, faults) = (part.id(), self.whole, &mut part.faults);
+        // Keep the hash state of the last segment, so that a state transfer can continue it.
         if !self.is_paced
             && part
                 .segments
@@ -329,6 +342,7 @@ impl Job {
         {
             part.prefix.clone_from(&self.walk.digest);
         }
+        // The segment may have grown during the job, so add the batches that the walk did not read.
         let appended = part
             .segments
             .sums
@@ -381,7 +395,8 @@ impl Job {
     }
 }
 
-/// Counts the new holes, and has the table follow; whether there are any.
+/// Counts the new holes, and schedules an update of `segments.table`. Returns whether there are
+/// any.
 fn report(found: u64, part: &Partition, storage: &mut Storage, cx: &mut Context) -> bool {
     cx.findings.scrub.found += found;
     storage.syncer.schedule(part, cx);

@@ -1,5 +1,8 @@
-//! Filling holes and replacing lost consumer offsets: in rounds, each of which offers every hole to
-//! every connected peer. So replicas that are all damaged, in different places, heal each other.
+//! Fills the holes (damaged ranges) in a partition's segments, and replaces lost consumer offsets.
+//!
+//! It works in rounds, each of which requests every hole from every connected peer. So replicas
+//! that are all damaged, in different places, repair each other. If no good copy turns up and an
+//! operator accepts the loss, gap batches fill the hole.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskPath, DiskReply};
 use biplane_state_transfer::ConsumerOffsets;
@@ -18,33 +21,37 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::script::{Progress, Script};
 
-/// Fruitless rounds after which any peer is to answer, and a peer's gap is taken.
+/// The number of unsuccessful rounds after which a request sets `insists`. Peers that are not up to
+/// date then answer too, and a peer's gap batches are accepted.
 const ROUNDS_INSIST: u32 = 3;
-/// Fruitless rounds after which no good copy is taken to be left.
+/// The number of unsuccessful rounds after which no good copy is assumed to exist.
 const ROUNDS_MAX: u32 = 8;
-/// How much longer the pause between two rounds is from then on.
+/// The factor by which the pause between two rounds grows from then on.
 const SLOWDOWN: u64 = 10;
-/// Fruitless rounds after which a consumer offset is given up. A peer that is still catching up
-/// cannot supply its copy yet.
+/// The number of unsuccessful rounds after which a consumer offset is reported as lost. It is
+/// higher because a peer that is still catching up cannot supply its copy yet.
 const ROUNDS_OFFSETS: u32 = 20;
 
+/// The state machine that repairs one hole at a time.
 #[derive(Default)]
 pub(super) struct Mender {
     stage: Stage,
     fetch: Option<Fetch>,
-    /// The peer whose turn it is, and the segment and byte from which on it has not been asked.
+    /// The position in the round: the peer, and the segment and byte from which on it has not been
+    /// asked yet.
     turn: (u8, (u64, u64)),
-    /// Rounds in a view since damage was last found or repaired.
+    /// The rounds completed in status Normal since damage was last found or repaired.
     rounds: u32,
-    /// Tick at which the next round begins.
+    /// The tick at which the next round begins.
     rest_until: u64,
-    /// Every replica was connected for the last round.
+    /// Whether every replica was connected at the end of the last round.
     has_asked_all: bool,
-    /// What was applied here when consumer offsets were first asked for.
+    /// The applied op when consumer offsets were first requested. A peer's copy must not be older.
     applied: Option<Op>,
-    /// Lost consumer offsets as a peer had them after an op. They count once that is applied here.
+    /// The lost consumer offsets as a peer had them at an op. They are restored once this replica
+    /// has applied that op.
     offered: Option<(Op, Vec<(ConsumerKey, u64)>)>,
-    /// Where the bytes go that a gap replaces.
+    /// The quarantine folder for the bytes that gap batches replace.
     fenced: Option<DiskPath>,
 }
 
@@ -52,11 +59,11 @@ pub(super) struct Mender {
 enum Stage {
     #[default]
     Idle,
-    /// For this hole, or for the consumer offsets.
+    /// Waiting for a peer to send this hole or, with `None`, the consumer offsets.
     Fetching(Option<Hole>),
-    /// The damaged bytes are read before this gap batch replaces them.
+    /// Reading the damaged bytes, to quarantine them before this gap batch replaces them.
     Saving(u64, Hole, Vec<u8>),
-    /// Batches are written over this part of a hole.
+    /// Writing batches over this part of a hole.
     Writing(Script, Hole, Patch),
 }
 
@@ -66,7 +73,7 @@ enum Patch {
     Messages,
     /// Gap batches for offsets that were skipped, or that retention has dropped.
     Filler,
-    /// Gap batches for messages that are given up.
+    /// Gap batches for messages whose loss was accepted.
     Loss,
 }
 
@@ -79,6 +86,7 @@ impl Mender {
         if self.is_idle() { self.rest_until } else { 0 }
     }
 
+    /// Whether enough rounds have failed to assume that no replica has a good copy.
     pub(super) fn is_hopeless(&self) -> bool {
         self.rounds >= ROUNDS_MAX && self.has_asked_all
     }
@@ -87,11 +95,13 @@ impl Mender {
         (self.stage, self.fetch) = (Stage::Idle, None);
     }
 
-    /// New damage was found.
+    /// Restarts the rounds, because new damage was found.
     pub(super) fn start_over(&mut self) {
         (self.rounds, self.rest_until) = (0, 0);
     }
 
+    /// Starts the next repair if none is running. It prefers a copy in memory, then gap batches
+    /// where no messages are needed, and only then asks a peer.
     pub(super) fn advance(
         &mut self,
         standing: Standing,
@@ -101,7 +111,7 @@ impl Mender {
     ) {
         match &mut self.stage {
             Stage::Fetching(_) if self.fetch.as_ref().is_none_or(|it| cx.now >= it.until) => {
-                // A silent peer would be waited for at every hole.
+                // Skip the peer for this round, or each further hole would wait for its timeout.
                 self.turn = (self.turn.0 + 1, (0, 0));
                 self.abandon();
             }
@@ -145,7 +155,7 @@ impl Mender {
         }
     }
 
-    /// Asks for the next hole, or moves on to the next peer or round.
+    /// Requests the next hole, or moves on to the next peer or round.
     fn ask_next(&mut self, standing: Standing, part: &mut Partition, cx: &mut Context) {
         let (peer, from) = (ReplicaId(self.turn.0), self.turn.1);
         if peer.0 >= cx.identity.replica_count {
@@ -168,6 +178,7 @@ impl Mender {
         request.insists = self.rounds >= ROUNDS_INSIST;
         self.turn.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
         let needs_manifest = part.faults.estimated.contains(&request.segment);
+        // Reuse the open exchange if it is with the same peer about the same segment.
         self.fetch
             .take_if(|fetch| needs_manifest || (fetch.peer, fetch.request) != (peer, request));
         match (&mut self.fetch, &hole) {
@@ -184,6 +195,7 @@ impl Mender {
         self.stage = Stage::Fetching(hole);
     }
 
+    /// Counts the round and schedules the next. Gives up lost consumer offsets that no peer has.
     fn end_round(&mut self, part: &mut Partition, cx: &mut Context) {
         (self.turn, self.fetch) = ((0, (0, 0)), None);
         self.has_asked_all = cx.peers.absent().is_empty();
@@ -209,7 +221,7 @@ impl Mender {
         }
     }
 
-    /// A manifest, a refusal or a chunk.
+    /// Handles a peer's answer: a manifest, a refusal or a chunk.
     pub(super) fn on_answer(
         &mut self,
         from: ReplicaId,
@@ -232,9 +244,10 @@ impl Mender {
                     self.stage = Stage::Idle;
                 }
             }
-            // Retention or an inspection may have changed the hole meanwhile.
+            // Retention or a verification may have changed the hole meanwhile.
             (Fetched::Batches(filled, bytes), Some(hole)) if part.faults.holes.contains(hole) => {
-                // What is left of a hole that is filled from its back lies in front.
+                // If the hole is being filled from its back, the remainder lies before the new
+                // data.
                 let is_at_back = filled.bytes.end == hole.bytes.end;
                 let rest = if is_at_back {
                     hole.bytes.start
@@ -272,7 +285,8 @@ impl Mender {
         }
     }
 
-    /// Begins to replace the front of the first hole with a gap; `false` when there is none.
+    /// Begins to replace the start of the first hole with a gap batch. Returns `false` if it
+    /// cannot.
     fn accept(&mut self, part: &Partition, cx: &mut Context) -> bool {
         let Some(hole) = part.faults.holes.first() else {
             return false;
@@ -289,6 +303,7 @@ impl Mender {
         true
     }
 
+    /// Overwrites a part of a hole, after the given `steps`.
     fn write(
         &mut self,
         (filled, bytes): (Hole, Vec<u8>),
@@ -305,12 +320,13 @@ impl Mender {
             Reason::Damaged
         };
         steps.push(reason.overwrite(path, filled.bytes.start, data));
-        // The file may have been missing.
+        // The file may have been missing, so that this write creates it.
         steps.extend((filled.bytes.start == 0).then(|| part.paths.sync_dir()));
         self.stage = Stage::Writing(Script::start(part.queues, steps, cx), filled, patch);
     }
 
-    /// A completion; `None` when it is another machine's, and the segment if that has changed.
+    /// Handles a disk completion. Returns `None` if it belongs to another state machine. The inner
+    /// value is the start of the segment that has changed, if one has.
     pub(super) fn on_disk(
         &mut self,
         done: &DiskCompletion,
@@ -353,7 +369,8 @@ impl Mender {
                     self.stage = Stage::Writing(script, filled, patch);
                     return Some(None);
                 }
-                // What it took to get this far is kept for the rest of the hole.
+                // Progress lowers the count, but the rest of the hole still gets insisting
+                // requests.
                 if patch == Patch::Messages {
                     self.rounds = self.rounds.min(ROUNDS_INSIST);
                 }
@@ -368,29 +385,30 @@ impl Mender {
     }
 }
 
-/// The gap batch for the front of a hole, and the part that it fills.
+/// Returns the part at the start of a hole that one gap batch fills, and that batch.
 fn gap_batch(hole: &Hole, part: &Partition) -> Option<(Hole, Vec<u8>)> {
     let batch = hole.gap_batches(part.key.partition).next()?;
     let filled = fetch::fit(hole, (hole.bytes.start, &batch), true, part).ok()?;
     Some((filled, batch))
 }
 
-/// Whether the hole is known to have held only gap batches.
+/// Whether the hole is known to have contained only gap batches for skipped offsets.
 fn is_of_filler(hole: &Hole, part: &Partition) -> bool {
     let mut fillers = part.segments.gap_runs.iter().filter(|run| run.is_filler());
     fillers
         .any(|run| run.offsets.start <= hole.offsets.start && hole.offsets.end <= run.offsets.end)
 }
 
-/// Whether retention has dropped its messages. They stay here if their segment ends later than the
-/// primary's did.
+/// Whether retention has dropped the hole's messages. They remain on this replica if their segment
+/// ends later than the primary's did.
 fn is_dropped(hole: &Hole, part: &Partition) -> bool {
     let below = part.state.drops.applied;
     let segment = part.segments.get(hole.segment);
     hole.offsets.end <= below && segment.is_some_and(|segment| segment.next > below)
 }
 
-/// The first batch of some hole, if its prepare is still in memory.
+/// Returns the first batch of any hole whose prepare is still in memory, with the part that it
+/// fills.
 fn in_memory(part: &Partition) -> Option<(Hole, Vec<u8>)> {
     let resident = &part.state.resident;
     part.faults.holes.iter().find_map(|hole| {
@@ -401,7 +419,7 @@ fn in_memory(part: &Partition) -> Option<(Hole, Vec<u8>)> {
     })
 }
 
-/// Takes a part that was written out of its hole.
+/// Shrinks or removes a hole after a part of it was written.
 fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
     let (group, faults) = (part.id(), &mut part.faults);
     let contains = |hole: &Hole| {
@@ -429,6 +447,7 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
         .filter(|it| !it.bytes.is_empty());
     faults.holes.splice(at..=at, rest);
     cx.provider.forget(group);
+    // Gap batches differ from the original bytes, so the digest and the sum no longer apply.
     if let Some(segment) = part
         .segments
         .get_mut(hole.segment)
@@ -441,7 +460,7 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
         }
     }
     if faults.holes_in(hole.segment).next().is_none() {
-        // It counts as damaged until it has been read back.
+        // The segment counts as damaged until it has been read back.
         faults.suspects.insert(hole.segment);
     }
     let (segment, next_offset) = (hole.segment, hole.offsets.end);
@@ -458,6 +477,7 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
     }
 }
 
+/// Returns those of a peer's consumer offsets that this replica has lost.
 fn lost_among(theirs: &ConsumerOffsets, part: &Partition) -> Vec<(ConsumerKey, u64)> {
     let (consumers, groups) = (theirs.consumers.iter(), theirs.groups.iter());
     let consumers = consumers.map(|row| (ConsumerKey::Consumer(row.id), row.offset));

@@ -1,5 +1,6 @@
-//! Answering a peer that repairs damage (see [`crate::format::range_request`]). Only batches that
-//! were verified after the read are sent.
+//! Serves a peer that is repairing a damaged segment, or lost consumer offsets (see
+//! [`crate::format::range_request`]). It verifies each batch after reading it, so that local damage
+//! never spreads to the peer.
 
 use std::collections::BTreeMap;
 
@@ -21,14 +22,14 @@ use crate::transfer::offers;
 /// A peer, and the nonce of its request.
 type Asker = (ReplicaId, u128);
 
-/// The reads under way, of each kind one per peer at most.
+/// The reads in progress: for each peer at most one by byte position, and one by offset.
 #[derive(Default)]
 pub(super) struct Server {
     reads: BTreeMap<ReplicaId, Read>,
     searches: BTreeMap<ReplicaId, Search>,
 }
 
-/// A request by offsets that waits for the disk.
+/// A request by offset that is waiting for the disk.
 struct Search {
     token: u64,
     nonce: u128,
@@ -36,19 +37,22 @@ struct Search {
     lookup: Lookup,
 }
 
+/// A request by byte position that is waiting for the disk.
 #[derive(Clone, Copy)]
 struct Read {
     token: u64,
     asker: Asker,
+    /// The number of purges and installs when the read began. A later one makes it obsolete.
     epoch: u64,
     segment: u64,
     position: u64,
-    /// Bytes that were read, and that may be sent.
+    /// The length of the read.
     len: u64,
+    /// The maximum size of the answer.
     len_max: u64,
 }
 
-/// The request, if this replica's bytes may answer it.
+/// Decodes a request, if this replica may answer it from its own files.
 fn admitted(nonce: u128, standing: Standing, part: &Partition) -> Option<RangeRequest> {
     RangeRequest::decode(nonce).filter(|request| {
         request.lineage == standing.lineage
@@ -58,7 +62,8 @@ fn admitted(nonce: u128, standing: Standing, part: &Partition) -> Option<RangeRe
     })
 }
 
-/// Sends a manifest with the segment and the one after it, if it is here, or a refusal.
+/// Sends a manifest that lists the requested segment and its successor, as far as they exist here,
+/// or the consumer offsets. Sends a refusal if the replica may not answer.
 pub(super) fn describe(asker: Asker, standing: Standing, part: &Partition, cx: &mut Context) {
     let entry = |kind, frontier, length| ManifestEntry {
         kind,
@@ -88,7 +93,7 @@ fn offsets(part: &Partition) -> Vec<u8> {
     offsets.encode().unwrap_or_default()
 }
 
-/// Without entries it is a refusal.
+/// Sends a manifest with these entries or, if there are none, a refusal.
 fn send_target((to, nonce): Asker, entries: &[ManifestEntry], part: &Partition, cx: &mut Context) {
     let mut header = StateTransferTargetHeader::new(Command::StateTransferTarget);
     header.frame.set_cluster(cx.identity.cluster);
@@ -110,6 +115,7 @@ fn send_target((to, nonce): Asker, entries: &[ManifestEntry], part: &Partition, 
     );
 }
 
+/// Sends a chunk or, if `bytes` is empty, a refusal.
 fn send_chunk(
     (to, nonce): Asker,
     (artifact, position): (u32, u64),
@@ -135,6 +141,7 @@ impl Server {
         self.reads.is_empty() && self.searches.is_empty()
     }
 
+    /// Handles a chunk request.
     pub(super) fn serve(
         &mut self,
         from: ReplicaId,
@@ -163,6 +170,7 @@ impl Server {
             return send_target(asker, &[], part, cx);
         };
         let mut end = position.saturating_add(request.length().into());
+        // Start after a local hole, and stop before the next one.
         for hole in part.faults.holes_in(segment.start) {
             if hole.bytes.contains(&position) {
                 position = hole.bytes.end;
@@ -227,7 +235,7 @@ impl Server {
         self.reads.insert(read.asker.0, read);
     }
 
-    /// A completion; `false` when it is not a read for a peer.
+    /// Handles a disk completion. Returns `false` if it is not a read for a peer.
     pub(super) fn on_read(
         &mut self,
         done: &DiskCompletion,
@@ -269,11 +277,12 @@ impl Server {
             }
         };
         let len = BatchHeader::read(bytes).map_or(0, |header| header.length);
+        // The first batch is longer than the read, so read it again in full.
         if good == 0 && error == BatchError::Incomplete && len > read.len && len <= read.len_max {
             self.read(Read { len, ..read }, part, cx);
             return true;
         }
-        // A gap batch need not begin where the peer's batches do, so this is no proof of damage.
+        // A gap batch need not begin where the peer's batches do, so this does not prove damage.
         if good == 0
             && part
                 .segments

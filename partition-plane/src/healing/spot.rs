@@ -1,5 +1,6 @@
-//! Verifying only the part of a large segment in which a poll has met damage, and the same part
-//! after its repair. Whatever that does not explain has the whole segment verified.
+//! Verifies only the range of a large segment in which a poll has found damage, and the same range
+//! after its repair. That avoids reading the whole segment. If the result does not explain the
+//! failure, the whole segment is verified after all.
 
 use crate::format::segments::Segment;
 use crate::format::walk::{Hole, IndexCheck, Walk};
@@ -7,16 +8,18 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::recovery::ledger::Spot;
 
-/// A segment that takes no more reads than this is verified whole.
+/// A segment that needs at most this many reads is always verified completely.
 const WHOLE_READS_MAX: u64 = 4;
 
+/// A verification that is limited to one suspect range.
 pub(super) struct SpotCheck {
     spot: Spot,
-    /// The byte at which the walk began.
+    /// The byte position at which the walk began.
     from: u64,
 }
 
 impl SpotCheck {
+    /// Returns a limited check, or `None` if the whole segment has to be verified.
     pub(super) fn of(segment: &Segment, part: &Partition, cx: &Context) -> Option<Self> {
         let spot = part.faults.spots.get(&segment.start)?.clone();
         let is_enough = segment.size > WHOLE_READS_MAX * cx.limits.read_chunk_bytes as u64
@@ -25,7 +28,7 @@ impl SpotCheck {
         is_enough.then_some(Self { spot, from: 0 })
     }
 
-    /// Has the walk begin at least one batch in front of the spot.
+    /// Makes the walk begin at an index entry at least one batch before the range.
     pub(super) fn begin(&mut self, index: &IndexCheck, whole: &Segment, walk: &mut Walk) {
         if let Some(entry) = index.before(self.spot.bytes.start)
             && entry.position > 0
@@ -36,25 +39,27 @@ impl SpotCheck {
         }
     }
 
+    /// Whether the walk has found good batches up to the end of the range.
     pub(super) fn is_passed_by(&self, walk: &Walk) -> bool {
         walk.segment.size >= self.spot.bytes.end
     }
 
-    /// Takes what the walk has found; the number of new holes.
+    /// Records what the walk has found, and returns the number of new holes.
     pub(super) fn finish(self, walk: Walk, whole: &Segment, part: &mut Partition) -> u64 {
         let group = part.id();
         let faults = &mut part.faults;
         let rest = Hole::behind(&walk.segment, whole).filter(|_| !self.is_passed_by(&walk));
         let holes: Vec<_> = walk.holes.into_iter().chain(rest).collect();
-        // The index has no checksum: only a good batch confirms its entry.
+        // The index has no checksum, so only a good batch at the starting entry confirms it.
         let is_anchored = self.from == 0 || holes.iter().all(|hole| hole.bytes.start > self.from);
         let is_explained =
             !self.spot.is_unexplained || holes.iter().any(|hole| faults.is_new(hole));
         if !is_anchored || !is_explained || !walk.gap_runs.is_empty() {
+            // The segment stays a suspect without a range, so it is verified completely next.
             faults.spots.remove(&whole.start);
             return 0;
         }
-        // It is read back after the repair.
+        // Keep the range of the holes, so that only it is read back after the repair.
         let spot = holes.first().zip(holes.last()).map(|(first, last)| Spot {
             bytes: first.bytes.start..last.bytes.end,
             is_unexplained: false,

@@ -1,12 +1,13 @@
-//! Noticing that the group has lost an op that this replica applied (chapter 06 section 18).
+//! Detects that a replica has diverged: its group has lost an op that the replica applied (spec
+//! chapter 06 section 18).
 //!
-//! With the `replicated` policy a quorum that fails at once can take acknowledged ops with it, and
-//! the others go on without them. The consensus core sees that in a `StartView` that names the
-//! applied op; otherwise the next op of the primary's log shows it. The replica then detaches, and
-//! takes the primary's state.
+//! With the `replicated` policy, a quorum that fails at once can lose acknowledged ops, and the
+//! group continues without them. The consensus core detects that if a `StartView` names the applied
+//! op. Otherwise the parent of the primary's next op shows it. The replica then detaches, and
+//! fetches the primary's state.
 //!
-//! With a prepare log it takes a quorum of old copies, or a forced lead. The consensus core only
-//! ignores the `StartView` of such a log, so [`Inheritance`] judges it.
+//! With a prepare log, divergence needs a quorum restored from old copies, or a forced lead. The
+//! consensus core merely ignores the `StartView` of such a log, so [`ForkDetector`] checks it.
 
 use biplane_vsr::Status;
 use biplane_wire::{Op, PrepareHeader, ReplicaId, StartViewHeader, Suffix, Typed};
@@ -16,15 +17,16 @@ use crate::log::partition::Partition;
 use crate::node::reasons::Divergence;
 use crate::recovery::Recovered;
 
-/// What the next view that a replica with a prepare log joins must contain.
+/// Remembers which ops the next view must contain, for a replica with a prepare log.
 #[derive(Debug)]
 pub(crate) struct Inheritance {
-    /// Committed before this start, or before the view that is being elected.
+    /// The highest op that was committed before this start, or before the current view change.
     committed: Op,
 }
 
 impl Inheritance {
-    /// No later prepare records the commit of the last batches, but their place in a segment does.
+    /// Computes the committed op after a restart. No later prepare records that the last batches
+    /// were committed, but their presence in a segment proves it.
     pub(crate) fn recovered(found: &Recovered, part: &Partition) -> Self {
         let recorded = part.replica.commit_max();
         let is_stored =
@@ -38,6 +40,7 @@ impl Inheritance {
         }
     }
 
+    /// Updates the committed op after the replica's status has changed.
     pub(crate) fn on_role(&mut self, part: &Partition) {
         self.committed = match part.replica.status().status {
             Status::Normal => Op::ZERO,
@@ -46,7 +49,7 @@ impl Inheritance {
         };
     }
 
-    /// A `StartView`, before it takes effect.
+    /// Checks a `StartView` for divergence, before the consensus core sees it.
     pub(crate) fn in_start_view(
         &self,
         frame: &Typed<StartViewHeader>,
@@ -59,7 +62,7 @@ impl Inheritance {
         let is_of_primary = header.frame.cluster() == config.cluster
             && header.frame.replica() == view.primary(config.replica_count)
             && view >= replica.view();
-        // No quorum elects the first primary, which may have begun again on an empty disk.
+        // No quorum elects the first primary, which may have restarted with an empty disk.
         let has_quorum = view > part.spec.created_view || header.commit() > Op::ZERO;
         if !(part.state.is_persisted() && is_of_primary && has_quorum) {
             return None;
@@ -70,7 +73,7 @@ impl Inheritance {
         } else if header.incarnation() == config.incarnation {
             self.committed
         } else {
-            // Later prepares of its own view may have overtaken the message.
+            // Later prepares of the same view may have overtaken this message.
             Op::ZERO
         };
         if header.op() < applied {
@@ -83,7 +86,7 @@ impl Inheritance {
     }
 }
 
-/// A live prepare, before it takes effect.
+/// Checks a prepare from the primary for divergence, before the consensus core sees it.
 pub(crate) fn in_prepare(header: &PrepareHeader, part: &Partition) -> Option<Divergence> {
     let replica = &part.replica;
     let is_of_view =
@@ -92,7 +95,8 @@ pub(crate) fn in_prepare(header: &PrepareHeader, part: &Partition) -> Option<Div
     found.filter(|_| is_of_view && header.identity_is_valid())
 }
 
-/// A repaired prepare that the log refused.
+/// Checks a repaired prepare that the log rejected. It is evidence only if it is known to belong to
+/// the group's log.
 pub(crate) fn in_repair(
     from: ReplicaId,
     header: &PrepareHeader,

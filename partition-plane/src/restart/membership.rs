@@ -1,21 +1,25 @@
-//! A replica's entry in the registry (see [`Known`]), and the end of its amnesia.
+//! Keeps a replica's row in the partition registry (`partitions.known`) up to date. The row says
+//! whether the replica is amnesic and, on a single node, which offsets are reserved.
+//!
+//! An amnesic replica that has caught up becomes a member only once its new row is durable.
 
 use crate::config::options::LossCause;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::rows::Known;
 
-/// What the registry says of one replica.
+/// What the registry says about one replica.
 #[derive(Debug)]
 pub(crate) struct Membership(Stage);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Stage {
-    /// It may have forgotten.
+    /// The replica may have lost ops that it acknowledged.
     Amnesic,
-    /// It is refilled, and that is being recorded.
+    /// The replica has caught up, and its new row is being written.
     Refilled,
-    /// It remembers, and this entry is durable. Without peers another may be on its way.
+    /// The replica is a member, and the first row is durable. On a single node the second may be
+    /// being written, to change the reserved offsets.
     Member(Known, Option<Known>),
 }
 
@@ -36,7 +40,8 @@ impl Membership {
         self.0 == Stage::Amnesic
     }
 
-    /// Without peers: the offset up to which a reservation is durable, whichever write lands.
+    /// On a single node: returns the offset up to which the reservation is durable, whether or not
+    /// a pending write completes.
     pub(crate) fn reserved(&self) -> u64 {
         match self.0 {
             Stage::Member(known, next) => known.reserved.min(next.unwrap_or(known).reserved),
@@ -44,8 +49,8 @@ impl Membership {
         }
     }
 
-    /// Keeps the registry up to date, after every step. While a purge is due, offsets that its
-    /// marker has taken back stay reserved.
+    /// Writes a new row if one is needed. The group calls this after every step. While a purge is
+    /// due, the offsets from before its marker stay reserved.
     pub(crate) fn maintain(
         &mut self,
         (is_refilled, is_purging): (bool, bool),
@@ -64,10 +69,12 @@ impl Membership {
         let mut wanted = Known::member(&part.spec, next_offset, &cx.options);
         self.0 = match self.0 {
             Stage::Amnesic if is_refilled => {
-                // As a member it would hide the loss from the next election.
+                // Report the loss now: as a member, the replica would hide it from the next
+                // election.
                 if part.state.is_in_memory() && part.replica.may_have_lost_all() {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }
+                // In a cluster, `reserved` is the number of refills, which the new row must keep.
                 let known = cx.files.registry.row(part.id(), part.spec.created_revision);
                 wanted.reserved = known.map_or(0, Known::refills);
                 Stage::Refilled
@@ -83,7 +90,7 @@ impl Membership {
         cx.files.registry.put(part.id(), wanted);
     }
 
-    /// The registry has an entry of a member; whether the amnesia ends by that.
+    /// Records that a member's row is durable. Returns whether that ends the amnesia.
     pub(crate) fn on_registered(&mut self, known: Known) -> bool {
         let ends = self.0 == Stage::Refilled;
         if ends || matches!(self.0, Stage::Member(_, Some(asked)) if asked == known) {

@@ -1,8 +1,9 @@
-//! Following an *older* primary: Apache Iggy, or a release without checkpoints.
+//! Lets a backup follow an *older* primary: Apache Iggy, or a Biplane release without checkpoints.
 //!
-//! Such a primary restarts its log at op 0, on whatever messages it has, and may purge without a
-//! marker. So op 0 says nothing of its state, and a backup that stands there, or whose primary
-//! does, compares the messages instead. The consensus core has the two rules that elections need.
+//! Such a primary restarts its log at op 0 on top of whatever messages it has, and may purge
+//! without a marker. So op 0 says nothing about its *base*, the state from which its log begins.
+//! When the backup or its primary is at op 0, the backup queries the primary and compares their
+//! messages instead. The consensus core has the two corresponding rules for elections.
 
 use biplane_vsr::{PeerQuery, Standing};
 use biplane_wire::{Op, StateTransferTargetHeader};
@@ -10,16 +11,17 @@ use biplane_wire::{Op, StateTransferTargetHeader};
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 
-/// Ticks between two queries of one group.
+/// The interval between two queries of one group.
 const RETRY_TICKS: u64 = 100;
 
-/// The query of a backup to a primary that may be an older one.
+/// A backup's query to a primary that may be an older one.
 #[derive(Debug)]
 pub(crate) struct Older {
-    /// The replica started at op 0 in a group that ran before, and no primary has said since that
-    /// the state at op 0 is empty.
+    /// Whether the replica started at op 0 in a group that ran before, and no primary has since
+    /// confirmed that the state at op 0 is empty.
     may_lack_base: bool,
     asked: Option<Box<PeerQuery>>,
+    /// The tick at which the next query may be sent.
     due: u64,
 }
 
@@ -27,10 +29,10 @@ pub(crate) struct Older {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Nothing,
-    /// Take the primary's state.
+    /// Fetch the primary's state.
     Pull,
-    /// Take the state here for that of op 0. Should the messages differ after all, the first batch
-    /// will not continue them.
+    /// Use the local state as the state at op 0. If the messages differ after all, the first batch
+    /// will not continue them, which reveals it.
     Attach,
 }
 
@@ -47,16 +49,17 @@ impl Older {
         self.may_lack_base
     }
 
-    /// The replica leads, or has a primary's state.
+    /// Records that the replica lacks no base: it is the primary, or has a primary's state.
     pub(crate) fn note_base(&mut self) {
         self.may_lack_base = false;
     }
 
-    /// The replica has a new primary.
+    /// Forgets the pending query, because the replica has a new primary.
     pub(crate) fn on_role(&mut self) {
         (self.asked, self.due) = (None, 0);
     }
 
+    /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
         let may_ask = self.may_lack_base || part.replica.is_detached() || part.state.owes_purge;
         if may_ask && part.replica.is_normal() {
@@ -66,8 +69,8 @@ impl Older {
         }
     }
 
-    /// Asks the primary, if something depends on its answer. Not during a transfer: a query makes
-    /// Apache Iggy replace its offer.
+    /// Queries the primary, if something depends on its answer. The caller must not call this
+    /// during a state transfer, because a query makes Apache Iggy replace its offer.
     pub(crate) fn tick(&mut self, part: &Partition, cx: &mut Context) {
         let (replica, primary) = (&part.replica, part.replica.primary());
         if !replica.is_normal() || replica.leads() || cx.now < self.due {
@@ -76,14 +79,14 @@ impl Older {
         self.may_lack_base &= !cx.peers.current().contains(primary);
         let is_known = cx.peers.has_shown_release(primary);
         let is_needed = match replica.is_detached() {
-            // It also tells a current primary that an empty state is worth offering.
+            // The query also tells a current primary that even an empty state is worth offering.
             true => replica.commit_max() == Op::ZERO,
             false => self.may_lack_base || part.state.owes_purge && !is_known,
         };
         self.due = cx.now + RETRY_TICKS;
         if is_needed {
             let random = (replica.config().seed ^ cx.token()).rotate_right(24);
-            // A repeat keeps its nonce, since the answer may take longer than the interval.
+            // A retry keeps its nonce, since the answer may take longer than the interval.
             let query = self
                 .asked
                 .get_or_insert_with(|| Box::new(PeerQuery::for_positions(random)));
@@ -91,7 +94,7 @@ impl Older {
         }
     }
 
-    /// `None` when the frame is no answer to this query.
+    /// Handles the primary's answer. Returns `None` if the frame does not answer this query.
     pub(crate) fn take_answer(
         &mut self,
         header: &StateTransferTargetHeader,
@@ -113,6 +116,7 @@ impl Older {
         })
     }
 
+    /// Compares the messages of an older primary with the local ones.
     fn compare(&mut self, older: &Standing, has_offered: bool, part: &Partition) -> Verdict {
         let has_log = older.commit_max > Op::ZERO;
         let own = if has_log {
@@ -120,7 +124,7 @@ impl Older {
         } else {
             part.state.committed_next
         };
-        // Apache Iggy does not say how far its messages reach, and offers none without a log.
+        // Apache Iggy does not report its last offset, and offers no messages without a log.
         let has_more = older.extent.map_or(has_offered, |extent| extent > own);
         let is_detached = part.replica.is_detached();
         if has_more || is_detached && (has_log || part.state.history.is_incomplete()) {

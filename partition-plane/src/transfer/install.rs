@@ -1,9 +1,9 @@
-//! Making a transferred state current, step by step, each durable before the next (chapter 04
-//! section 3.11).
+//! Installs a transferred state: replaces the replica's segments, consumer offsets and applied op
+//! with those of a peer (spec chapter 04 section 3.11).
 //!
-//! The order of the steps is data of the transfer crate; here each one becomes disk work, a
-//! superblock write or a change in memory. A step that fails is tried again: from the removal
-//! of the old segments on there is no way back.
+//! The state transfer crate defines the order of the steps. This file turns each step into disk
+//! work, a superblock write or a change in memory, and finishes it before the next. A step that
+//! fails is retried, because there is no way back once the old segments are being removed.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -35,7 +35,7 @@ use crate::recovery::scan::{self, BatchMark};
 use crate::storage::Storage;
 use crate::storage::superblock::Superblock;
 
-/// An install under way.
+/// An install in progress.
 #[derive(Debug)]
 pub(crate) struct Install {
     stage: Stage,
@@ -45,15 +45,15 @@ pub(crate) struct Install {
     segments: Vec<Segment>,
     sums: Sums,
     gap_runs: GapRuns,
-    /// Segments that stay where they are, by their start.
+    /// The starts of the local segments that stay in place.
     kept: BTreeSet<u64>,
-    /// What is yet to be appended to them, in order.
+    /// The staged bytes that are yet to be appended to those segments, in order.
     tails: VecDeque<Tail>,
-    /// A pulled segment has other batches than the replica.
+    /// Whether a pulled segment contradicts the replica's own batches.
     differs: bool,
-    /// The last batches of the segments, as far back as all of them are known.
+    /// The ids of the last batches of the new state, as far back as they are known without a gap.
     marks: Vec<BatchMark>,
-    /// The purge generation that the files had seen.
+    /// The purge generation of the files before the install.
     purged: u64,
 }
 
@@ -62,19 +62,19 @@ enum Stage {
     /// The next step may begin.
     Ready,
     Files(Script),
-    /// The superblock is being written with this frontier.
+    /// The superblock is being written with this offset frontier.
     Superblock(u64),
-    /// The prepare log is replacing what it had at the installed op.
+    /// The prepare log is replacing its record at the installed op.
     Log,
 }
 
-/// What the group has to do before the install goes on.
+/// What the group has to handle before the install continues.
 pub(crate) enum InstallEvent {
-    /// The old messages are gone: reads of them are void.
+    /// The old messages are gone, so reads of them are obsolete.
     HistoryDropped,
-    /// The state of this purge generation is visible.
+    /// The new state, of this purge generation, is now visible.
     Published(u64),
-    /// The replica moved on and has outputs.
+    /// The consensus core has moved to the installed op, and has outputs.
     Advanced,
     /// The last step is done.
     Done(Installed),
@@ -138,7 +138,8 @@ impl Install {
         }
         let mut steps = VecDeque::from(plan.steps());
         if part.state.is_in_memory() {
-            // A checkpoint needs the mark of an unfinished install as a prepare log does.
+            // Recovery from a checkpoint must also detect an unfinished install, so write the
+            // marker file here too.
             steps.push_front(InstallStep::BackUpPrepareLog);
             steps.push_back(InstallStep::RemoveBackup);
         }
@@ -158,7 +159,7 @@ impl Install {
         }
     }
 
-    /// A completion of the files' queue; whether the install can go on by it.
+    /// Handles a completion of the file queue. Returns whether the install can now continue.
     pub(crate) fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) -> bool {
         let Stage::Files(script) = &mut self.stage else {
             return false;
@@ -170,7 +171,8 @@ impl Install {
         self.resume_if(is_done)
     }
 
-    /// The superblock carries `frontier` now; whether the install can go on by that.
+    /// Records that the superblock durably has `frontier`. Returns whether the install can now
+    /// continue.
     pub(crate) fn on_frontier(&mut self, frontier: u64) -> bool {
         self.resume_if(matches!(self.stage, Stage::Superblock(it) if it == frontier))
     }
@@ -187,7 +189,7 @@ impl Install {
         self.stage = Stage::Files(Script::new(part.queues, ops.into_iter().collect()));
     }
 
-    /// Takes steps, and retries one that failed, until it has to wait or has an event.
+    /// Runs steps, or retries one that failed, until it has to wait or has an event.
     pub(crate) fn advance(
         &mut self,
         part: &mut Partition,
@@ -233,8 +235,8 @@ impl Install {
         }
     }
 
-    /// The purge generation of the state. An older peer may lack a purge that a prepare log has
-    /// passed for good.
+    /// Returns the purge generation of the new state. An older peer may lack a purge that the local
+    /// prepare log has irrevocably passed.
     fn generation(&self, part: &Partition) -> u64 {
         let passed = if part.state.is_in_memory() {
             0
@@ -259,14 +261,15 @@ impl Install {
             )
         };
         match step {
-            // Offsets are written from memory at their own step, which is retried until it
-            // succeeds; staging them would not make that safer.
+            // Consumer offsets are written from memory in their own step, which is retried until it
+            // succeeds. Staging them would not make that safer.
             InstallStep::StageOffsets
             | InstallStep::SweepStaging
             | InstallStep::WritePurgeGeneration(_) => {}
             InstallStep::ClearMemory if self.generation(part) == self.purged => {}
             InstallStep::ClearMemory => {
-                // A group can lose a purge with its marker, and a start would finish that one.
+                // A group can lose a purge with its marker. Startup would then finish that purge,
+                // unless `purge.floor` is removed.
                 let generation = self.generation(part);
                 let mut steps = Vec::new();
                 if generation < self.purged {
@@ -277,8 +280,8 @@ impl Install {
                 steps.extend(paths.record_purge(generation, op, revision));
                 self.write(steps, part);
             }
-            // The prepare log is not moved: what it holds stays true of a replica that is behind.
-            // A mark says to a restart that this was not finished, as the backup would.
+            // The prepare log needs no backup, because it stays valid for a replica that is behind.
+            // A marker file tells a restart that the install did not finish, as the backup would.
             InstallStep::BackUpPrepareLog => {
                 let (path, data) = (paths.file(INSTALL_MARK), Vec::new());
                 self.write([DiskOp::Replace { path, data }], part);
@@ -318,9 +321,10 @@ impl Install {
                 part.evict_all(cx);
                 return Some(InstallEvent::HistoryDropped);
             }
-            // Each follows its log, and all renames share the sync of the next step.
+            // Each index is renamed with its log, and all renames share the sync of the next step.
             InstallStep::RenameIndexes => {}
             InstallStep::RenameLog { base_offset } if self.kept.contains(&base_offset) => {
+                // A kept segment gets its staged tail appended. The step repeats for each disk op.
                 let tail = self
                     .tails
                     .front_mut()
@@ -338,9 +342,8 @@ impl Install {
             InstallStep::OpenSegments { next_offset } => self.open_segments(next_offset, part),
             InstallStep::ReplaceOffsets => self.replace_offsets(part),
             InstallStep::PublishCounters { next_offset } => {
-                // A server that was restarted has messages in its segments of ops that it knows to
-                // be in its log, and not yet to be committed again: they will be committed here
-                // too.
+                // A restarted peer may have messages in its segments whose ops it has not committed
+                // again yet. Those ops will commit here too, and must not be stored twice.
                 part.state.replay = match part.segments.bytes() {
                     0 => Replay::Over,
                     _ => Replay::Against(std::mem::take(&mut self.marks)),
@@ -361,8 +364,8 @@ impl Install {
                 prepare_checksum,
             } => {
                 part.replica.attach();
-                // A prepare that came along enters the log at the end, so that this replica can
-                // name it in a view change: until then it stands right below.
+                // If the op's prepare came with the state, it enters the log at the end, so that
+                // the replica can name it in a view change. Until then the replica is one op below.
                 let (op, checksum) = match (self.end().prepare, commit_op.previous()) {
                     (Some(prepare), Some(below)) if below >= part.replica.commit_min() => {
                         (below, Some(prepare.header::<PrepareHeader>().parent()))
@@ -392,7 +395,8 @@ impl Install {
         }
     }
 
-    /// The first and the last of the own segments with which the new state begins.
+    /// Returns the starts of the first and the last of the kept local segments with which the new
+    /// state begins.
     fn kept_front(&self, part: &Partition) -> Option<(u64, u64)> {
         let first = self.segments.first()?.start;
         let own = part.stored_segments().skip_while(|own| own.start < first);
@@ -402,15 +406,15 @@ impl Install {
         Some((first, same.last()?.1.start))
     }
 
-    /// Removes the segments that do not stay. They are quarantined if they may hold messages that
-    /// the group has lost.
+    /// Returns the ops that remove the segments that are not kept. They are quarantined instead if
+    /// they may contain messages that the group has lost.
     fn removal(
         &self,
         front: Option<(u64, u64)>,
         part: &Partition,
         cx: &mut Context,
     ) -> Vec<DiskOp> {
-        // The empty segments that begin the gaps of the front stay too.
+        // The empty segments that begin gaps within that kept range stay too.
         let begins_gap = |start: u64| {
             front.is_some_and(|(first, last)| (first..last).contains(&start))
                 && self
@@ -442,7 +446,7 @@ impl Install {
     }
 
     /// Whether the new state lacks messages that the replica has committed. A replica that was far
-    /// behind learns that only here.
+    /// behind learns only here that it has diverged.
     pub(super) fn is_of_fork(&self, part: &Partition) -> bool {
         if self.offsets.purge_generation != self.purged || part.state.history.is_incomplete() {
             return false;
@@ -463,18 +467,20 @@ impl Install {
         is_short || self.differs
     }
 
-    /// Whether the new state has skipped the offset before `end`, or not reached it.
+    /// Whether the new state has skipped the offset before `end`, or has not reached it.
     fn lacks_message_before(&self, end: u64) -> bool {
         end > self
             .segment_before(end)
             .map_or(self.plan.next_offset(), |new| new.next)
     }
 
-    /// The last new segment that starts below an offset.
+    /// Returns the last new segment that starts below an offset.
     fn segment_before(&self, offset: u64) -> Option<&Segment> {
         self.segments[..self.segments.partition_point(|new| new.start < offset)].last()
     }
 
+    /// Makes the new segments current. It creates an empty segment at the start of each gap, and at
+    /// `next_offset` if the last segment does not end there.
     fn open_segments(&mut self, next_offset: u64, part: &mut Partition) {
         let mut list: Vec<Segment> = Vec::new();
         let stored = std::mem::take(&mut self.segments);

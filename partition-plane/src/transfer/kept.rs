@@ -1,5 +1,6 @@
-//! The replica's own segments in a transfer: which of them need not be pulled, and what the ledger
-//! goes on saying of them during the install.
+//! Reuses the replica's own segments in a state transfer, so that catching up costs only what was
+//! missed. It decides which offered segments need not be pulled, and keeps them in the segment
+//! manifest during the install.
 
 use std::collections::BTreeSet;
 
@@ -41,12 +42,14 @@ impl Source<'_> {
     }
 }
 
-/// Bytes whose sync failed are pulled again like damaged ones.
+/// Whether a local segment can be kept. Bytes whose sync failed are pulled again, like damaged
+/// ones.
 pub(super) fn is_sound(segment: &Segment, part: &Partition) -> bool {
     !part.faults.affects(segment.start)
         && (!part.ledger.needs_rewrite || part.ledger.unsynced(segment).is_empty())
 }
 
+/// Returns the local segment that has the start, length and checksum of an offered one.
 pub(super) fn named_by<'a>(entry: &ManifestEntry, part: &'a Partition) -> Option<&'a Segment> {
     let own = part
         .segments
@@ -55,7 +58,8 @@ pub(super) fn named_by<'a>(entry: &ManifestEntry, part: &'a Partition) -> Option
     naming::names(entry, own, part.segments.sums.of(own)).then_some(own)
 }
 
-/// The last segment, as one of whose tail nothing is staged yet.
+/// Describes the last local segment as a staged one that a pull can continue. Returns `None` if it
+/// is not intact, or has no sum.
 pub(super) fn last(part: &Partition) -> Option<Staged> {
     let own = part
         .stored_segments()
@@ -76,8 +80,8 @@ pub(super) fn last(part: &Partition) -> Option<Staged> {
     })
 }
 
-/// Has the segments read that an offer by sums may list and that have none; whether the offer has
-/// to wait for a read.
+/// Schedules a read of each local segment that may match the offer, but has no sum yet. Returns
+/// whether the offer has to wait for such a read.
 pub(super) fn awaits_sums(offer: &Offer, part: &mut Partition) -> bool {
     if !part.faults.unchecked.is_empty() {
         return true;
@@ -98,9 +102,10 @@ pub(super) fn awaits_sums(offer: &Offer, part: &mut Partition) -> bool {
     !part.faults.unchecked.is_empty()
 }
 
-/// In place of the reset of the ledger files: keeps what the ledger knew `before` of the own
-/// segments `first..=last`, with which the new state begins. Otherwise the next round would sync
-/// them all, and a start before its end would read them all.
+/// Returns the disk ops that rewrite the segment manifest for an install, instead of clearing it.
+/// They keep what it said `before` about the local segments `first..=last`, with which the new
+/// state begins. Otherwise the next sync round would sync them all, and a restart before the end of
+/// that round would read them all.
 pub(super) fn relist(
     (first, last): (u64, u64),
     before: Ledger,
@@ -116,7 +121,7 @@ pub(super) fn relist(
         true => (before.synced, before.synced_sum),
         false => (own.summary(), part.segments.sums.of(own)),
     };
-    // Of the empty segments, the install leaves only those right behind messages.
+    // The install keeps an empty segment only if it directly follows messages.
     let ends: BTreeSet<_> = part
         .stored_segments()
         .flat_map(|own| [own.start, own.next])

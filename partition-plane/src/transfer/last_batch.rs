@@ -1,7 +1,9 @@
-//! Whether a transferred state continues the replica's own messages.
+//! Checks whether a transferred state continues the replica's own messages. If it does not, the
+//! replica has diverged, and its messages must be quarantined instead of deleted.
 //!
-//! A log is a chain, so a state that has the replica's last batch has all batches before it,
-//! wherever its segments begin. A batch of a fork may have the same offsets, but has another time.
+//! A log is a hash chain, so a state that has the replica's last batch also has all earlier ones,
+//! wherever its segments begin. A batch of a fork may have the same offsets, but has a different
+//! timestamp.
 
 use biplane_state_transfer::WalkedBatch;
 
@@ -17,7 +19,8 @@ pub(super) struct LastBatch {
 }
 
 impl LastBatch {
-    /// Passes over segments whose last batch is unknown, or is a gap batch.
+    /// Returns the partition's last batch. It skips segments whose last batch is unknown, or is a
+    /// gap batch.
     pub(super) fn of(part: &Partition) -> Option<Self> {
         if let Some(batch) = part.unwritten_ops().rfind(|entry| entry.count() > 0) {
             return Some(Self {
@@ -35,14 +38,16 @@ impl LastBatch {
         })
     }
 
-    /// Whether another batch stands in its place. `latest` is the highest timestamp of the pulled
-    /// segment so far, which differs from the batch's where an older primary's clock went back.
+    /// Whether `batch` covers this batch's last offset, but is a different batch. `latest` is the
+    /// highest timestamp of the pulled segment so far. It differs from the batch's own if an older
+    /// primary's clock went backwards.
     pub(super) fn is_displaced_by(self, batch: &WalkedBatch, latest: u64) -> bool {
         let end = batch.base_offset.saturating_add(batch.message_count.into());
         let is_same = end == self.end && [batch.base_timestamp, latest].contains(&self.timestamp);
         batch.base_offset < self.end && self.end <= end && !is_same
     }
 
+    /// Whether the batch's last offset lies in a run of gap batches.
     pub(super) fn ends_in(self, gap_runs: &[Run]) -> bool {
         gap_runs
             .iter()

@@ -1,4 +1,8 @@
-//! Whether an offer names its segments by their digests or by their sums.
+//! Chooses how a state transfer's offer identifies its segments: by digests or by sums.
+//!
+//! A digest is a hash of all bytes. Every peer understands it, but after a restart the segment may
+//! have to be read to compute it. A sum adds up the batch checksums and is kept up to date at no
+//! cost, but older peers do not know it.
 
 use biplane_state_transfer::{PARTITION_TOTAL_BYTES_MAX, artifact_kind, asks_for_sums};
 use biplane_wire::{MANIFEST_ENTRIES_MAX, ManifestEntry, RequestStateTransferHeader};
@@ -7,6 +11,7 @@ use crate::format::segments::Segment;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
+/// The kind of checksum that an offer lists for each segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Naming {
     Digests,
@@ -14,7 +19,8 @@ pub(crate) enum Naming {
 }
 
 impl Naming {
-    /// Sums, unless the scrub has yet to sum more of an older release's data than lacks a digest.
+    /// Returns the scheme that needs less reading here. That is sums, unless the scrub has yet to
+    /// compute them for more data (from an older release) than lacks a digest.
     pub(super) fn preferred(part: &Partition, cx: &Context) -> Self {
         let unread = |naming: Self| {
             naming
@@ -33,12 +39,13 @@ impl Naming {
         }
     }
 
-    /// Of the answer to a request.
+    /// Returns the scheme for the answer to a peer's request.
     pub(crate) fn for_peer(
         request: &RequestStateTransferHeader,
         part: &Partition,
         cx: &Context,
     ) -> Self {
+        // An older peer needs generated gap batches for skipped offsets, which have no sums.
         let needs_fillers = !cx.peers.know_jumps && part.segments.gaps().next().is_some();
         match cx.peers.know_sums && asks_for_sums(request) && !needs_fillers {
             true => Self::preferred(part, cx),
@@ -60,20 +67,21 @@ impl Naming {
         }
     }
 
-    /// The segments that have to be read first.
+    /// Returns the segments that have to be read to get their checksum.
     fn unnamed(self, part: &Partition) -> impl Iterator<Item = &Segment> {
         part.stored_segments()
             .filter(move |segment| self.checksum(segment, part).is_none())
     }
 
-    /// Whether all segments can be offered: to leave one out would look like retention. The
-    /// provider hashes those that are not damaged.
+    /// Whether all segments can be offered. Leaving one out would look like retention to the peer.
+    /// The provider computes missing digests itself, but not those of damaged segments.
     pub(crate) fn can_offer(self, part: &Partition) -> bool {
         self.unnamed(part)
             .all(|segment| self == Self::Digests && !part.faults.affects(segment.start))
     }
 
-    /// Has the segments read whose sums an offer lacks. A damaged one is read after its repair.
+    /// Schedules a read of the segments whose sums an offer lacks. A damaged one is read after its
+    /// repair.
     pub(crate) fn prepare(self, part: &mut Partition) {
         if self == Self::Sums {
             let starts = self.unnamed(part).map(|segment| segment.start);
@@ -85,7 +93,7 @@ impl Naming {
     }
 }
 
-/// Whether an entry names this segment, which has that sum.
+/// Whether a manifest entry has the length and the checksum of this segment, whose sum is `sum`.
 pub(super) fn names(entry: &ManifestEntry, segment: &Segment, sum: Option<u64>) -> bool {
     let checksum = if is_summed(entry) {
         sum

@@ -1,9 +1,10 @@
-//! Serving a state transfer: what a group offers and the bytes of its segments (chapter 04
-//! sections 3.5, 3.6 and 4.4).
+//! The sending side of a partition's state transfer: builds the offer, which lists the segments and
+//! consumer offsets, and reads the segments for the peer (spec chapter 04 sections 3.5, 3.6 and
+//! 4.4).
 //!
-//! Where messages come without a pause there is always one more that is not in a segment yet, and
-//! an offer would never be made. New requests are therefore held, for a moment and not for long,
-//! until the segments have all there is.
+//! An offer needs all applied messages to be in segments. Under a steady load there is always one
+//! that is not, so no offer would ever be made. New client requests are therefore queued for a
+//! short, bounded time, until the flush has caught up.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -28,23 +29,23 @@ use crate::node::context::{Context, while_busy};
 use crate::node::terms::Terms;
 use crate::recovery::scan;
 
-/// The serving side of a group's state transfers.
+/// The sending side of a partition's state transfers.
 #[derive(Debug, Default)]
 pub(crate) struct Offers {
     stage: Stage,
-    /// Tick before which client requests are not held again.
+    /// The tick before which client requests are not queued again.
     rest_until: u64,
-    /// Tick until which a peer that is behind may need what is evicted otherwise.
+    /// The tick until which a lagging peer may need prepares that would otherwise be evicted.
     behind_until: u64,
-    /// Reads of segments for peers. The provider gets them in this order.
+    /// The segment reads for peers. The provider receives their results in this order.
     reads: VecDeque<Read>,
     /// The walks that verify what is read.
     walks: VecDeque<Check>,
-    /// Start, size and sum of the last segment of the last offer, which may have grown since.
+    /// The start, size and sum of the last segment of the last offer, which may have grown since.
     offered_end: Option<(u64, u64, u64)>,
 }
 
-/// A walk over a segment from its first byte.
+/// The verification of a segment that is being read from its first byte.
 #[derive(Debug)]
 struct Check {
     segment: u64,
@@ -53,13 +54,15 @@ struct Check {
     walk: SegmentWalk,
 }
 
-/// Walks that are kept: one for the digests, one for each segment that a peer pulls or will pull
-/// next, and some that were given up.
+/// The maximum number of walks that are kept: one for the digests, one for each segment that a peer
+/// pulls or will pull next, and some abandoned ones.
 const WALKS_MAX: usize = 32;
 
 #[derive(Debug)]
 struct Read {
+    /// The token of the disk request.
     ours: u64,
+    /// The token by which the provider knows the read.
     theirs: u64,
     segment: u64,
     bytes: Range<u64>,
@@ -70,11 +73,11 @@ struct Read {
 enum Stage {
     #[default]
     Open,
-    /// Peers wait for a flush, at most until this tick.
+    /// Peers wait for a flush, at most until this tick. Client requests are queued meanwhile.
     Holding(u64, Box<Held>),
 }
 
-/// The peers that waited for an offer, and the client requests that waited with them.
+/// The peers that wait for an offer, and the client requests that are queued because of them.
 #[derive(Debug, Default)]
 pub(crate) struct Held {
     pub(crate) peers: BTreeMap<ReplicaId, RequestStateTransferHeader>,
@@ -90,7 +93,7 @@ impl Offers {
         matches!(self.stage, Stage::Holding(..))
     }
 
-    /// Where a client request waits, if it has to.
+    /// Returns the queue for client requests, if they have to wait now.
     pub(crate) fn held(&mut self) -> Option<&mut Held> {
         match &mut self.stage {
             Stage::Holding(_, held) => Some(held),
@@ -98,7 +101,8 @@ impl Offers {
         }
     }
 
-    /// Lets a peer wait for the flush; `false` when clients were held too recently.
+    /// Makes a peer wait for the flush. Returns `false` if client requests were queued too
+    /// recently.
     pub(crate) fn hold(
         &mut self,
         from: ReplicaId,
@@ -113,7 +117,7 @@ impl Offers {
             .is_some()
     }
 
-    /// Ends the wait once everything is in segments, or when that takes too long.
+    /// Ends the wait once everything is in segments, or after the timeout. Returns what was queued.
     pub(crate) fn release(&mut self, part: &Partition, cx: &Context) -> Option<Held> {
         let Stage::Holding(until, held) = &mut self.stage else {
             return None;
@@ -129,17 +133,19 @@ impl Offers {
         Some(held)
     }
 
-    /// A peer lacks something: what it will ask for next is kept a while longer.
+    /// Records that a peer is behind, so that the prepares it will request next stay in memory
+    /// longer.
     pub(crate) fn note_peer_behind(&mut self, cx: &Context) {
         self.behind_until = cx.now + cx.limits.peer_behind_ticks;
     }
 
-    /// It asks again only once the last answer has arrived.
+    /// Whether a peer was recently behind. It allows for the link's delay, because the peer asks
+    /// again only once the last answer has arrived.
     pub(crate) fn is_peer_behind(&self, cx: &Context) -> bool {
         self.behind_until > 0 && cx.now < self.behind_until + u64::from(cx.peers.delays.catch_up)
     }
 
-    /// Makes a peer an offer, or refuses as `gate` says.
+    /// Sends a peer an offer, or a refusal if `gate` says so.
     pub(crate) fn answer(
         &mut self,
         (from, request): (ReplicaId, &RequestStateTransferHeader),
@@ -161,7 +167,7 @@ impl Offers {
         self.carry_out(out, part, cx);
     }
 
-    /// A peer asks for a piece of an offered artifact.
+    /// Handles a peer's request for a chunk of an offered artifact.
     pub(crate) fn serve_chunk(
         &mut self,
         from: ReplicaId,
@@ -176,7 +182,7 @@ impl Offers {
         self.carry_out(out, part, cx);
     }
 
-    /// Hashes the segments whose digests are not known, before a peer asks.
+    /// Computes the missing digests of the segments before a peer asks for them.
     pub(crate) fn hash_ahead(&mut self, part: &Partition, cx: &mut Context) {
         let mut out = Vec::new();
         let artifacts = stored_artifacts(Naming::Digests, part);
@@ -184,7 +190,7 @@ impl Offers {
         self.carry_out(out, part, cx);
     }
 
-    /// Effects of the provider that concern this group.
+    /// Executes the provider's outputs for this partition.
     pub(crate) fn carry_out(
         &mut self,
         outputs: Vec<ProvideOutput>,
@@ -220,7 +226,7 @@ impl Offers {
         }
     }
 
-    /// A completion of a read queue.
+    /// Handles a completed read.
     pub(crate) fn on_read(
         &mut self,
         done: &DiskCompletion,
@@ -254,9 +260,10 @@ impl Offers {
         }
     }
 
-    /// Keeps damage out of digests and chunks. One walk sees all of a segment that is pulled whole,
-    /// and the read with the end of a bad batch is not served. A peer that finds one in a tail
-    /// pulls the segment whole.
+    /// Verifies the bytes of a read, to keep damage out of digests and chunks. One walk sees all of
+    /// a segment that is pulled whole, and the read that contains the end of a bad batch is not
+    /// served. A pull of only the tail is not verified here: a peer that finds a bad batch in it
+    /// pulls the whole segment.
     fn verify<'a>(
         &mut self,
         read: &Read,
@@ -279,7 +286,8 @@ impl Offers {
             }),
             at => at.and_then(|at| self.walks.remove(at)),
         };
-        // A wrong sum would fail every pull, so it is computed anew.
+        // Check the stored sum too. A wrong one would fail every pull, so a mismatch has it
+        // recomputed.
         let sum = match self.offered_end {
             _ if end == size => part
                 .segments
@@ -295,7 +303,7 @@ impl Offers {
             });
             fed.is_ok() && sum.is_none_or(|sum| sum == check.sum)
         });
-        // A segment ends with a batch.
+        // A segment must end at a batch boundary.
         let is_whole = |check: Check| check.walk.finish().is_ok();
         let is_sound = is_sound && check.take_if(|_| end == size).is_none_or(is_whole);
         if !is_sound || bytes.len() as u64 != end - start {
@@ -326,8 +334,9 @@ fn artifact(naming: Naming, part: &Partition, segment: &Segment) -> ArtifactSpec
     }
 }
 
-/// What can stand for the gaps behind the oldest message. Each has the name of an empty or absent
-/// segment, whose reads pace it.
+/// Returns the virtual segments of gap batches that can stand for the skipped offsets after the
+/// oldest message. Each has the name of an empty or absent segment, and the disk reads of that file
+/// limit how fast it is generated.
 fn fillers(part: &Partition) -> impl Iterator<Item = Filler> {
     let pieces = part.segments.gaps().flat_map(|gap| {
         let starts = gap.clone().step_by(Filler::OFFSETS_MAX as usize);
@@ -344,7 +353,8 @@ fn fillers(part: &Partition) -> impl Iterator<Item = Filler> {
     })
 }
 
-/// The segments as they are offered. An older peer takes only contiguous ones.
+/// Returns the segments to offer. An older peer accepts only contiguous ones, so its gaps are
+/// filled.
 fn artifacts(naming: Naming, part: &Partition, cx: &Context) -> Vec<ArtifactSpec> {
     let mut artifacts = stored_artifacts(naming, part);
     if !cx.peers.know_jumps {
@@ -363,7 +373,7 @@ fn artifacts(naming: Naming, part: &Partition, cx: &Context) -> Vec<ArtifactSpec
     artifacts
 }
 
-/// The consumer offsets as an offer has them, without the deduplication table.
+/// Returns the consumer offsets artifact of an offer, without the deduplication table.
 pub(crate) fn consumer_offsets(
     part: &Partition,
     purge_generation: u64,
@@ -383,6 +393,7 @@ pub(crate) fn consumer_offsets(
     }
 }
 
+/// Builds the offer: the segments, and the consumer offsets with the deduplication table.
 fn offer(
     naming: Naming,
     part: &Partition,

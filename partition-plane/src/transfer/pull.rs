@@ -1,5 +1,9 @@
-//! Pulling a state transfer: artifacts to staging files, checked as they come (chapter 04
-//! sections 3.7 and 3.11). [`super::install`] makes them current.
+//! The receiving side of a partition's state transfer, for a replica that journal repair cannot
+//! bring up to date (spec chapter 04 sections 3.7 and 3.11).
+//!
+//! The state transfer crate's `Puller` runs the protocol. This file passes the chunks to the spool,
+//! which writes them to staging files and verifies them. It then checks the state as a whole, and
+//! [`super::install`] makes it current.
 
 use std::collections::VecDeque;
 
@@ -24,24 +28,24 @@ use crate::node::context::{Context, while_busy};
 use crate::node::reasons::Divergence;
 use crate::recovery::Recovered;
 
-/// Retry intervals for which a replica is in step without a transfer before it removes what an
-/// earlier one has staged.
+/// The number of retry intervals for which a replica must be up to date without a transfer before
+/// it removes what an earlier one has staged.
 const UNUSED_RETRIES: u64 = 10;
 
 /// A command for the receiving side.
 pub(crate) enum Pull<'a> {
-    /// The log alone cannot bring this replica up to date: fetch the state of this peer.
+    /// Fetch the state of this peer, because the log alone cannot bring the replica up to date.
     Start(ReplicaId),
-    /// What is being pulled is not wanted any more. An install that runs goes on to its end.
+    /// Stop pulling. An install that has begun still runs to its end.
     Cancel,
     Tick,
     Target(ReplicaId, &'a Typed<StateTransferTargetHeader>),
     Chunk(ReplicaId, &'a Typed<StateChunkHeader>),
-    /// A request of the spool completed.
+    /// A disk request of the spool has completed.
     Staged(&'a DiskCompletion),
 }
 
-/// The receiving side of a group's state transfers.
+/// The receiving side of a partition's state transfers.
 pub(crate) struct Transfer {
     stage: Stage,
     puller: Puller,
@@ -49,19 +53,20 @@ pub(crate) struct Transfer {
     is_paused: bool,
     /// The tick since which nothing has needed the staged segments.
     unused_since: Option<u64>,
-    /// What was known to be committed, and held, when the offer came.
+    /// The highest op that was known to be committed, and within the log, when the offer arrived.
     known_at_offer: Op,
-    /// Attempts that ended, with the peer to repair from next, until the group takes them.
+    /// The attempts that have ended, each with the peer to repair from next, until the group
+    /// collects them.
     ended: VecDeque<(Ended, Option<ReplicaId>)>,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// The puller knows whether anything is pulled.
+    /// Idle or pulling; the puller knows which.
     Pulling,
-    /// An offer has come, and is yet to be compared with what is here.
+    /// An offer has arrived, and is yet to be compared with the local segments.
     Offered,
-    /// All artifacts are there; their writes may not be.
+    /// All artifacts have arrived. Their writes may still be in progress.
     Fetched(Box<Offer>),
     Installing(Box<Install>),
 }
@@ -118,18 +123,20 @@ impl Transfer {
         }
     }
 
-    /// Goes on with what the last process has staged.
+    /// Adopts the segments that the last process has staged, so that a transfer can continue them.
     pub(crate) fn resume(mut self, found: &mut Recovered) -> Self {
         let notes = std::mem::take(&mut found.staged_notes);
         self.spool = Spool::recovered(std::mem::take(&mut found.staged), notes);
         self
     }
 
+    /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self) -> u64 {
         while_busy(self.is_busy() || self.spool.has_files())
     }
 
-    /// A tick: frees the space of what is staged, once the replica has caught up without it.
+    /// Removes the staged segments once the replica has caught up without them. It runs on each
+    /// tick.
     pub(crate) fn expire_staged(&mut self, part: &Partition, cx: &mut Context) {
         let replica = &part.replica;
         let is_unused = self.spool.has_files()
@@ -151,7 +158,7 @@ impl Transfer {
         &self.puller
     }
 
-    /// Whether a transfer is wanted, scheduled or under way.
+    /// Whether a transfer is wanted, scheduled or in progress.
     pub(crate) fn is_busy(&self) -> bool {
         self.puller.stage() != transfer::Stage::Idle || self.puller.is_scheduled()
     }
@@ -172,8 +179,8 @@ impl Transfer {
         self.ended.pop_front()
     }
 
-    /// Gives the puller a command and carries out what it says. Chunk requests are held back while
-    /// the disk is behind.
+    /// Passes a command to the puller, and executes its outputs. Chunk requests pause while the
+    /// disk is behind.
     pub(crate) fn pull(&mut self, command: Pull<'_>, part: &mut Partition, cx: &mut Context) {
         let mut out = std::mem::take(&mut cx.scratch.pull);
         self.command(command, part, &mut out, cx);
@@ -181,7 +188,8 @@ impl Transfer {
         self.plan(part, cx);
     }
 
-    /// Compares a new offer with what is here, once that has been verified.
+    /// Compares a new offer with the local and staged segments, once those have been verified. The
+    /// puller then requests only the missing bytes.
     fn plan(&mut self, part: &mut Partition, cx: &mut Context) {
         let (Stage::Offered, Some(offer)) = (&self.stage, self.puller.offer()) else {
             return;
@@ -266,7 +274,7 @@ impl Transfer {
 
     fn carry_out(&mut self, mut out: Vec<PullOutput>, part: &mut Partition, cx: &mut Context) {
         let mut at = 0;
-        // Carrying out an output may make the puller say more: it is appended and comes up here.
+        // Executing an output may produce further ones, which are appended to `out`.
         while let Some(output) = out.get(at).cloned() {
             at += 1;
             self.carry_out_one(output, &mut out, part, cx);
@@ -275,7 +283,7 @@ impl Transfer {
         let was_paused = self.is_paused;
         self.is_paused = self.spool.is_behind(&cx.budgets);
         if self.is_paused {
-            // Each time, since the puller forgets a pause when an attempt ends.
+            // Repeat this each time, since the puller forgets a pause when an attempt ends.
             self.puller.set_paused(true, &mut out);
         } else if was_paused {
             self.puller.set_paused(false, &mut out);
@@ -340,8 +348,8 @@ impl Transfer {
         }
     }
 
-    /// Once everything is staged, checks it as a whole: the install begins or the attempt ends.
-    /// `purged` is the generation that the files have seen.
+    /// Once everything is staged, checks the state as a whole, and either begins the install or
+    /// ends the attempt. `purged` is the purge generation of the local files.
     pub(crate) fn judge(&mut self, purged: u64, part: &mut Partition, cx: &mut Context) {
         let offer = match &self.stage {
             Stage::Fetched(offer) if self.spool.is_settled() && self.puller.is_fetched() => offer,
@@ -375,9 +383,9 @@ impl Transfer {
         part: &Partition,
         cx: &Context,
     ) -> Result<Install, OfferRefusal> {
-        // Without a prepare log, another view may be of another history.
+        // Without a prepare log, the state of another view may belong to a diverged log.
         let is_in_view = part.replica.is_normal() && offer.view == part.replica.view();
-        // With one, what a later view has committed says nothing of the uncommitted ops here.
+        // With one, a later view's commits say nothing about the uncommitted ops in the local log.
         if part.state.is_in_memory() && !is_in_view || offer.view > part.replica.view() {
             return Err(OfferRefusal::OtherView);
         }
@@ -391,7 +399,8 @@ impl Transfer {
             .listed(offer, part)
             .ok_or(OfferRefusal::SegmentGone)?;
         let mut walked: Vec<_> = listed.iter().map(Source::walked).collect();
-        // From an older peer, offsets between two segments would be messages that it has lost.
+        // Allow gaps between segments, unless the peer may be an older one. There they would be
+        // messages that it has lost.
         if cx.peers.know_jumps {
             for at in 1..walked.len() {
                 walked[at - 1].next_offset = walked[at - 1].next_offset.max(walked[at].base_offset);
@@ -400,7 +409,7 @@ impl Transfer {
         let plan = transfer::check_partition(&PartitionInstallFacts {
             group: part.id(),
             commit_min: part.replica.commit_min(),
-            // Ops alone judge an offer: a later one has every effect of an earlier one.
+            // Compare only by op: the state at a later op has every effect of an earlier one.
             next_offset: 0,
             purge_applied: 0,
             purge_committed: 0,
@@ -411,15 +420,17 @@ impl Transfer {
         });
         let plan = plan.map_err(OfferRefusal::Invalid)?;
         let install = Install::new(plan, offsets, listed.into_iter(), purge_applied, part);
-        // An install keeps the prepare log, which may also have batches that no segment has yet.
+        // An install keeps the prepare log, which may have batches of the fork that no segment has
+        // yet. So such a replica cannot install over it.
         match part.state.is_persisted() && install.is_of_fork(part) {
             true => Err(OfferRefusal::Forked),
             false => Ok(install),
         }
     }
 
-    /// Whether an install that ends at `commit_op` takes back nothing that was known when the
-    /// offer came: it reaches that far, or the own log stands on it and stays.
+    /// Whether an install that ends at `commit_op` preserves every op that was known to be
+    /// committed when the offer arrived. Either it reaches that far, or the local log continues
+    /// from it and stays.
     fn goes_on_from(&self, commit_op: Op, checkpoint: &Checkpoint, replica: &vsr::Replica) -> bool {
         let above = replica.log().header(commit_op.next());
         match checkpoint {
@@ -432,7 +443,7 @@ impl Transfer {
         }
     }
 
-    /// The install has taken its last step: what was staged is current.
+    /// Ends the transfer after the last step of the install.
     pub(crate) fn finish_install(&mut self, commit_op: Op, part: &mut Partition, cx: &mut Context) {
         self.stage = Stage::Pulling;
         let (group, pulled) = (part.id(), self.puller.progress());
@@ -445,18 +456,21 @@ impl Transfer {
     }
 }
 
-/// What this replica knows to be committed, as far as its log reaches.
+/// Returns the highest op that this replica knows to be committed, capped at the head of its log.
 fn known_committed(replica: &vsr::Replica) -> Op {
     replica.commit_max().min(replica.op_head())
 }
 
-/// The lowest op at which an offer may end.
+/// Returns the lowest op at which an acceptable offer may end.
 ///
-/// Where messages come fast, heartbeats tell of more than any offer holds. What this replica may
-/// have acknowledged ends with its log, which does not grow meanwhile: an offer that reaches that
-/// far, or all that is committed, takes no acknowledgement back. Nor does one from which the own
-/// log goes on without a hole, because an install keeps what stands on it: a primary without the
-/// messages that its log continues has no peer that could apply more.
+/// Under load, heartbeats announce a higher commit point than any offer has, so that cannot be the
+/// bound. An offer only must not undo an acknowledgement. What this replica may have acknowledged
+/// ends with its log, which does not grow meanwhile. So an offer is safe if it reaches the head of
+/// that log, or the commit point.
+///
+/// A lower offer is safe too if the local log continues from it without a missing op, because an
+/// install keeps those ops. A primary needs this if it lacks the messages that its log continues:
+/// no peer could apply more than it has.
 fn lowest_offer(replica: &vsr::Replica) -> Op {
     let (log, mut lowest) = (replica.log(), known_committed(replica));
     let mut above = log.header(lowest.next());

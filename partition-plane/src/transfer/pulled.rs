@@ -1,4 +1,6 @@
-//! One segment in staging files, and the walk that verifies what is added to it.
+//! One segment that a state transfer is pulling into staging files. It collects chunks into large
+//! writes, verifies each batch after it is written, builds the index, and notices batches that
+//! contradict the replica's own.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_state_transfer::{SegmentWalk, WalkedBatch};
@@ -13,42 +15,45 @@ use crate::format::staged::{Relation, Staged};
 use crate::log::partition::Partition;
 use crate::recovery::scan::{self, BatchMark};
 
-/// Bytes of a staging file that are written before they are made durable.
+/// The number of bytes that are written to a staging file between two syncs.
 const SYNC_BYTES: u64 = 32 << 20;
 
 pub(super) type Chunks = Vec<Typed<StateChunkHeader>>;
 
+/// A segment in staging files, complete or not.
 #[derive(Debug)]
 pub(super) struct Pulled {
     pub(super) staged: Staged,
-    /// Its last batches, as far as they are remembered.
+    /// The ids of its last batches, as far as they are still kept.
     pub(super) marks: Vec<BatchMark>,
-    /// Tells its last pull from earlier ones, whose requests may be under way.
+    /// The number of its latest pull. Disk requests of earlier pulls may still be in progress.
     pub(super) number: u64,
-    /// The own batch in whose place it has another.
+    /// The replica's last batch, if the pulled segment has a different batch at that offset.
     pub(super) displaced: Option<LastBatch>,
-    /// The last entries of its index, which the file lacks.
+    /// The last index entries, which are not written to the staged index file yet.
     unwritten_index: Vec<u8>,
     work: Option<Box<Work>>,
 }
 
-/// One pull of the segment.
+/// The state of one pull of the segment.
 #[derive(Debug)]
 struct Work {
     entry: ManifestEntry,
-    /// The byte at which it began, and the one that comes next.
+    /// The byte position at which the pull began.
     first: u64,
+    /// The byte position of the next chunk.
     received: u64,
     walk: SegmentWalk,
     gaps: Finder,
-    /// Chunks that wait to be written, and the byte at which they begin.
+    /// The chunks that wait to be written.
     gathered: Chunks,
+    /// The byte position at which those chunks begin.
     written: u64,
-    /// Writes under way.
+    /// The number of writes in progress, whose chunks are not verified yet.
     unwalked: u32,
     /// Set when no more chunks follow.
     ending: Option<Ending>,
-    /// Bytes written since the last sync was asked for, and whether one is under way.
+    /// The number of bytes written since the last sync was requested.
     unsynced: u64,
     is_syncing: bool,
 }
@@ -62,16 +67,18 @@ pub(super) enum Ending {
 /// What a pull needs next.
 pub(super) enum Need {
     Nothing,
+    /// A sync of what is written so far, while the pull continues.
     SyncAhead,
-    /// It is over, and its whole batches are to be made durable.
+    /// The pull is over, and its complete batches must be made durable.
     Save(Ending),
 }
 
 /// Why staged data cannot be used.
 pub(super) enum SpoolError {
-    /// The bytes are not the segment of this entry.
+    /// The bytes are not the segment that this entry describes.
     NoSegment(ManifestEntry),
-    /// The same of a pull that began behind bytes that were here, which may be the wrong ones.
+    /// The same, for a pull that continued bytes that were already here. Those may be the wrong
+    /// ones.
     Misfit(ManifestEntry),
     /// A write failed.
     Disk,
@@ -98,7 +105,7 @@ impl Pulled {
         }
     }
 
-    /// Begins to pull what the artifact has behind the staged bytes.
+    /// Begins to pull the bytes of the artifact that follow the staged ones.
     pub(super) fn begin(&mut self, entry: ManifestEntry, number: u64, batch_bytes_max: u64) {
         let segment = &self.staged.segment;
         self.number = number;
@@ -117,13 +124,14 @@ impl Pulled {
         }));
     }
 
-    /// The byte that comes next, if this artifact is being pulled.
+    /// Returns the position of the next chunk, if this artifact is being pulled.
     pub(super) fn position_in(&self, entry: &ManifestEntry) -> Option<u64> {
         let work = self.work.as_ref()?;
         (work.entry == *entry && work.ending.is_none()).then_some(work.received)
     }
 
-    /// Whether no pull is under way, and an own segment that it continues is as it was.
+    /// Whether no pull is in progress, and the local segment that it continues, if any, is
+    /// unchanged.
     pub(super) fn is_usable(&self, part: &Partition) -> bool {
         let own = part.segments.get(self.staged.segment.start);
         self.work.is_none()
@@ -135,8 +143,8 @@ impl Pulled {
             }
     }
 
-    /// Whether it shows that the replica has messages of a fork. Gap batches show nothing: they
-    /// replace damage on single replicas.
+    /// Whether the segment shows that the replica has messages of a fork. Gap batches prove
+    /// nothing, because they replace damage on individual replicas.
     pub(super) fn contradicts(&self, part: &Partition) -> bool {
         let gap_runs = &self.staged.gap_runs;
         let has_other_front = match (
@@ -150,7 +158,7 @@ impl Pulled {
             }
             _ => false,
         };
-        // A purge may have taken the own messages since the pull.
+        // A purge may have removed the local messages since the pull.
         let is_current =
             |own: LastBatch| LastBatch::of(part) == Some(own) && !own.ends_in(gap_runs);
         has_other_front || self.displaced.is_some_and(is_current)
@@ -160,7 +168,7 @@ impl Pulled {
         naming::names(entry, &self.staged.segment, Some(self.staged.sum))
     }
 
-    /// Takes the next chunk; the bytes that wait to be written.
+    /// Adds the next chunk, and returns the number of bytes that wait to be written.
     pub(super) fn gather(&mut self, chunk: Typed<StateChunkHeader>) -> Option<u64> {
         let work = self.work.as_mut()?;
         work.received += chunk.body().len() as u64;
@@ -168,7 +176,8 @@ impl Pulled {
         Some(work.received - work.written)
     }
 
-    /// The write of those bytes. [`Self::walk`] follows it.
+    /// Returns the write of the waiting chunks. The caller passes them to [`Self::walk`]
+    /// afterwards.
     pub(super) fn write_gathered(&mut self, paths: &Paths) -> Option<(DiskOp, Chunks)> {
         let work = self
             .work
@@ -191,13 +200,13 @@ impl Pulled {
         paths::write(index, position, vec![Chunk::from(entries)], true)
     }
 
-    /// No more chunks follow; whether any were expected.
+    /// Records that no more chunks follow. Returns whether any were expected.
     pub(super) fn end(&mut self, ending: Ending) -> bool {
         let work = self.work.as_mut().filter(|work| work.ending.is_none());
         work.map(|work| work.ending = Some(ending)).is_some()
     }
 
-    /// The sync ahead is done; whether the pull still goes on.
+    /// Records that the intermediate sync has completed. Returns whether the pull is still running.
     pub(super) fn on_synced(&mut self) -> bool {
         self.work
             .as_mut()
@@ -233,6 +242,8 @@ impl Pulled {
         Ok(())
     }
 
+    /// Returns what the pull needs next. When it ends, compares the segment with its manifest
+    /// entry.
     pub(super) fn advance(&mut self) -> Result<Need, SpoolError> {
         if let Some(work) = self
             .work
@@ -242,7 +253,7 @@ impl Pulled {
                 return Ok(Need::Save(Ending::Interrupted));
             }
             if !naming::is_summed(&work.entry) {
-                // The puller has compared it.
+                // The puller has already verified the digest.
                 self.staged.segment.digest = Some(work.entry.checksum);
             } else if biplane_vsr::mutated!(DigestUnchecked) {
                 self.staged.sum = work.entry.checksum;
@@ -263,6 +274,7 @@ impl Pulled {
     }
 }
 
+/// Adds a verified batch to the staged segment, and its index entry, if it gets one, to `index`.
 fn append(staged: &mut Staged, batch: &WalkedBatch, index: &mut Vec<u8>) {
     let segment = &mut staged.segment;
     let position = segment.size;
@@ -281,6 +293,7 @@ fn append(staged: &mut Staged, batch: &WalkedBatch, index: &mut Vec<u8>) {
         segment.index_size += INDEX_ENTRY_BYTES as u64;
     }
     staged.sum = staged.sum.wrapping_add(batch.checksum);
+    // The pulled bytes begin with the local segment after all.
     if staged.relation == Relation::Contradicts(staged.front()) {
         staged.relation = Relation::Replaces;
     }

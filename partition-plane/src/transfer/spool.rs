@@ -1,12 +1,13 @@
-//! Segments on their way in: chunks go to staging files, and are walked over once they are
-//! written (chapter 04 section 3.11).
+//! The spool of a state transfer: writes the chunks of incoming segments to staging files, and
+//! verifies them after the write (spec chapter 04 section 3.11).
 //!
-//! The request for the next chunk leaves before the last one is checked: the peer reads and
-//! sends while this node writes and verifies. Chunks are gathered and written several at once,
-//! because disks take large pieces more quickly. What is written is made durable piece by piece,
-//! so that the sync at the end, which everything waits for, finds little left to do.
+//! The request for the next chunk is sent before the last one is verified, so the peer reads and
+//! sends while this node writes and verifies. Several chunks are written at once, because large
+//! writes are faster. The files are synced along the way, so that the final sync, which everything
+//! waits for, has little left to do.
 //!
-//! What is verified outlives its attempt, and the process: any later offer by sums continues it.
+//! Verified bytes survive a failed attempt and a restart. Any later offer that identifies its
+//! segments by sums continues them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,48 +26,49 @@ use crate::node::budgets::Budgets;
 use crate::node::context::Context;
 use crate::recovery::scan::MARKS_MAX;
 
-/// Requests under way at which no further chunk is asked for.
+/// The number of disk requests in progress at which no further chunk is requested.
 const WRITES_MAX: usize = 28;
-/// The same for their bytes, which the pulls of a plane share.
+/// The same limit in bytes, which all pulls of a plane share.
 const WRITE_BYTES_MAX: usize = 32 << 20;
 
 /// The start of a segment and the number of one pull of it.
 type Attempt = (u64, u64);
 
-/// What a request of the spool was for.
+/// What a disk request of the spool is for.
 #[derive(Debug)]
 enum Purpose {
     Segment(Attempt, Step),
     Notes,
-    /// A file that stays is removed by the next start.
+    /// A removal. It may fail, because the next startup removes what is left.
     Removal,
 }
 
 #[derive(Debug)]
 enum Step {
-    /// Chunks, to be walked over.
+    /// A write of these chunks, which are verified afterwards.
     Chunks(Chunks),
-    /// Durability of so much of the log, ahead of the end.
+    /// An intermediate sync, which makes this much of the segment durable.
     SyncAhead(Box<Staged>),
-    /// The last step before so much can be noted.
+    /// The last step before the progress log may record this much of the segment.
     Saved(Box<Staged>),
     Other,
 }
 
-/// What is kept of a transfer until it is installed.
+/// The data of a state transfer until it is installed.
 #[derive(Debug, Default)]
 pub(super) struct Spool {
     segments: BTreeMap<u64, Pulled>,
     notes: Notes,
     offsets: MemorySpool,
-    /// The digests that the puller takes to be here.
+    /// The entries that the puller believes to be here already, identified by their digests.
     held: Vec<ManifestEntry>,
-    /// The last own segment when the offer came, of which the puller may ask for the tail.
+    /// The last local segment when the offer arrived. The puller may request only its tail.
     prefix: Option<Box<Staged>>,
-    /// Start of the segment that a tail did not fit. It is pulled whole from then on.
+    /// The start of the segment that a pulled tail did not match. It is pulled whole from then on.
     misfit: Option<u64>,
-    /// The last saved segments with the number of their marks, and the total of those.
+    /// The start of each recently saved segment, with the number of its batch ids.
     marked: VecDeque<(u64, usize)>,
+    /// The total of those numbers.
     marks: usize,
     requests: BTreeMap<u64, Purpose>,
     numbers: u64,
@@ -82,7 +84,7 @@ impl Spool {
         }
     }
 
-    /// Bytes of the writes that are under way.
+    /// Returns the size of the writes that are in progress.
     pub(super) fn unwritten_bytes(&self) -> usize {
         let chunks = self.requests.values().flat_map(|purpose| match purpose {
             Purpose::Segment(_, Step::Chunks(chunks)) => chunks.as_slice(),
@@ -91,8 +93,8 @@ impl Spool {
         chunks.map(|chunk| chunk.body().len()).sum()
     }
 
-    /// Whether so much is under way that the peer should wait. A group that has fetched all gives
-    /// up its place among those that pull, but its writes still count for the plane.
+    /// Whether so much is in progress that the peer should wait. A partition that has fetched
+    /// everything no longer counts as pulling, but its writes still count for the plane.
     pub(super) fn is_behind(&self, budgets: &Budgets) -> bool {
         let share = WRITE_BYTES_MAX / budgets.pulls.live().max(1) as usize;
         self.requests.len() >= WRITES_MAX
@@ -100,7 +102,7 @@ impl Spool {
             || budgets.unwritten.bytes() >= WRITE_BYTES_MAX
     }
 
-    /// Whether nothing is under way.
+    /// Whether no disk request is in progress.
     pub(super) fn is_settled(&self) -> bool {
         self.requests.is_empty()
     }
@@ -113,7 +115,8 @@ impl Spool {
         self.requests.contains_key(&token)
     }
 
-    /// The segments of an offer, in its order; `None` if retention took one or it has grown.
+    /// Returns the source of each segment of an offer, in order. Returns `None` if retention has
+    /// removed a local one, or it has grown.
     pub(super) fn listed<'a>(
         &'a self,
         offer: &Offer,
@@ -128,13 +131,13 @@ impl Spool {
         segments_of(offer).map(source).collect()
     }
 
-    /// The consumer offsets of an offer.
+    /// Returns the consumer offsets artifact of an offer.
     pub(super) fn offsets(&self, offer: &Offer) -> Option<&[u8]> {
         let is_offsets = |entry: &&ManifestEntry| entry.kind == artifact_kind::CONSUMER_OFFSETS;
         self.offsets.get(offer.entries.iter().find(is_offsets)?)
     }
 
-    /// The install of an offer begins, and sees to the notes and to the files that it uses.
+    /// Leaves the progress log and the offer's staging files to the install, and removes the rest.
     pub(super) fn hand_over(&mut self, offer: &Offer, part: &Partition, cx: &mut Context) {
         for entry in segments_of(offer) {
             let pulled = self.segments.get(&entry.frontier);
@@ -146,7 +149,7 @@ impl Spool {
         self.clear(part, cx);
     }
 
-    /// Removes all that is staged.
+    /// Removes everything that is staged.
     pub(super) fn clear(&mut self, part: &Partition, cx: &mut Context) {
         if self.notes.bytes() > 0 {
             self.remove_notes(part, cx);
@@ -180,7 +183,7 @@ impl Spool {
         }
     }
 
-    /// Frees the space of the segments that an offer does not have.
+    /// Removes the staged segments that an offer does not list.
     pub(super) fn remove_unlisted(&mut self, offer: &Offer, part: &Partition, cx: &mut Context) {
         let listed: BTreeSet<_> = segments_of(offer).map(|entry| entry.frontier).collect();
         self.retain(
@@ -190,27 +193,28 @@ impl Spool {
         );
     }
 
-    /// Looks at the last own segment anew.
+    /// Updates `prefix` from the last local segment.
     pub(super) fn note_prefix(&mut self, part: &Partition) {
         self.prefix = kept::last(part).map(Box::new);
     }
 
-    /// That segment, unless a tail did not fit it.
+    /// Returns that segment, unless a pulled tail did not match it.
     fn fitting_prefix(&self) -> Option<&Segment> {
         Some(&self.prefix.as_ref()?.segment).filter(|own| self.misfit != Some(own.start))
     }
 
-    /// Whether a staged segment can be built on.
+    /// Whether a staged segment can be reused or continued.
     fn is_sound(pulled: &Pulled, part: &Partition) -> bool {
         let own = part.segments.get(pulled.staged.segment.start);
         pulled.is_usable(part)
             && (pulled.staged.skipped() == 0 || own.is_some_and(|own| kept::is_sound(own, part)))
     }
 
-    /// Tells the puller what an offer by digests need not bring.
+    /// Tells the puller which segments it need not pull, for an offer that uses digests.
     pub(super) fn hold_digests(&mut self, puller: &mut Puller, part: &Partition) {
         for entry in &self.held {
-            // Its outputs need no action: no offer lists the entry yet.
+            // Withdraw the previous entries. No offer lists them yet, so the outputs need no
+            // action.
             puller.disprove(entry, &mut Vec::new());
         }
         self.note_prefix(part);
@@ -237,8 +241,8 @@ impl Spool {
         puller.hold(self.held.iter().copied());
     }
 
-    /// How many of the first bytes of a summed segment are here, as far as can be told before the
-    /// rest has come.
+    /// Returns how many leading bytes of an offered segment are already here. For a partial match
+    /// this is an assumption, which the sum confirms once the rest has arrived.
     pub(super) fn bytes_held(&self, entry: &ManifestEntry, part: &Partition) -> u64 {
         let pulled = self
             .segments
@@ -263,14 +267,14 @@ impl Spool {
 
     fn submit(&mut self, op: DiskOp, purpose: Purpose, part: &Partition, cx: &mut Context) {
         let queue = match purpose {
-            // Chunks that follow shall not wait for it.
+            // Use another queue, so that the following chunks do not wait for the sync.
             Purpose::Segment(_, Step::SyncAhead(_)) => part.queues.files(),
             _ => part.queues.spool(),
         };
         self.requests.insert(cx.submit(queue, op), purpose);
     }
 
-    /// Takes the next bytes of an artifact; `None` when they continue nothing.
+    /// Handles the next chunk of an artifact. Returns `None` if it continues no known bytes.
     pub(super) fn take_chunk(
         &mut self,
         entry: &ManifestEntry,
@@ -289,7 +293,7 @@ impl Spool {
             .get(&start)
             .and_then(|pulled| pulled.position_in(entry));
         if position != Some(offset) {
-            // The puller begins again when a tail has led to another digest.
+            // The puller starts over when a pulled tail has led to the wrong digest.
             self.misfit = position.map(|_| start).or(self.misfit);
             self.begin(entry, offset, part, cx)?;
         }
@@ -301,7 +305,8 @@ impl Spool {
         Some(())
     }
 
-    /// Begins to pull a segment at `offset`: behind what is staged, behind the own one, or anew.
+    /// Begins to pull a segment at byte `offset`: after the staged bytes, after the local segment,
+    /// or from the start.
     fn begin(
         &mut self,
         entry: &ManifestEntry,
@@ -342,7 +347,7 @@ impl Spool {
         }
     }
 
-    /// The segment in front of `offset`, where nothing of it is staged.
+    /// Returns the state of a segment before byte `offset`, if nothing of it is staged.
     fn unstaged(&self, entry: &ManifestEntry, offset: u64) -> Option<Staged> {
         let own = self.prefix.as_deref();
         let own = own
@@ -350,7 +355,7 @@ impl Spool {
         if offset > 0 {
             return own.filter(|own| own.segment.size == offset).cloned();
         }
-        // Its tail may also have failed because the peer's copy was damaged.
+        // A mismatch does not prove a fork yet: the peer's copy of the tail may have been damaged.
         let doubted = own.filter(|_| self.misfit == Some(entry.frontier));
         Some(Staged {
             segment: Segment::empty(entry.frontier),
@@ -369,7 +374,7 @@ impl Spool {
         }
     }
 
-    /// The last chunk of a segment has just been taken; `false` when none was being pulled.
+    /// Handles the end of a segment's chunks. Returns `false` if that segment was not being pulled.
     pub(super) fn end_segment(
         &mut self,
         entry: &ManifestEntry,
@@ -384,24 +389,24 @@ impl Spool {
             .is_some_and(|pulled| pulled.end(Ending::Whole))
     }
 
-    /// The attempt is over. What has come of unfinished segments is saved.
+    /// Ends the attempt, and saves what has arrived of unfinished segments.
     pub(super) fn interrupt(&mut self, part: &Partition, cx: &mut Context) {
         let segments = self.segments.iter_mut();
         let open = segments
             .filter_map(|(start, pulled)| pulled.end(Ending::Interrupted).then_some(*start));
         for start in open.collect::<Vec<_>>() {
             self.write_gathered(start, part, cx);
-            // Only a whole segment is compared with its entry.
+            // This cannot fail, because only a complete segment is compared with its entry.
             let _ = self.advance(start, part, cx);
         }
     }
 
-    /// The puller has no more use for an artifact. A later offer may have one for a segment.
+    /// Drops an artifact that the puller no longer needs. Segments stay, for a later offer.
     pub(super) fn discard(&mut self, entry: &ManifestEntry) {
         self.offsets.discard(entry);
     }
 
-    /// A request of the spool completed.
+    /// Handles the completion of one of the spool's disk requests.
     pub(super) fn complete(
         &mut self,
         done: &DiskCompletion,
@@ -423,7 +428,8 @@ impl Spool {
         let result = match &done.result {
             Ok(_) if pulled.number != number => Ok(()),
             Ok(_) => self.take_step(start, step, part, cx),
-            // Also that of an earlier pull: its sync may have been given this one's error.
+            // A failure of an earlier pull counts too: its sync may have received this pull's
+            // error.
             Err(error) => {
                 tracing::warn!(group = %part.id(), %error, "staging failed");
                 self.retract(start, part, cx);
@@ -457,7 +463,8 @@ impl Spool {
             Step::SyncAhead(staged) if self.pulled(start).on_synced() => {
                 self.save(staged, part, cx)
             }
-            // Without a note the next start pulls these bytes again, and sees the fork too.
+            // Record no progress, so that after a restart these bytes are pulled again and the fork
+            // is detected again.
             Step::Saved(_) if self.pulled(start).displaced.is_some() => {}
             Step::Saved(staged) => {
                 let note = self
@@ -470,7 +477,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Syncs the log of a segment, if that is due.
+    /// Syncs the staged log file of a segment, if that is due.
     fn advance(
         &mut self,
         start: u64,
@@ -505,7 +512,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Makes the index and the names durable, behind the log.
+    /// Makes the index and the file names durable. This follows the sync of the log file.
     fn save(&mut self, staged: Box<Staged>, part: &Partition, cx: &mut Context) {
         let pulled = self.pulled(staged.segment.start);
         let attempt = (staged.segment.start, pulled.number);
@@ -519,7 +526,7 @@ impl Spool {
         );
     }
 
-    /// An install needs only the marks of the last batches.
+    /// Drops the batch ids of older segments, because an install needs only the last ones.
     fn forget_old_marks(&mut self, saved: u64) {
         let count = self.pulled(saved).marks.len();
         let at = self.marked.partition_point(|(start, _)| *start < saved);

@@ -1,4 +1,6 @@
-//! A segment that is longer in the offer: appending its staged tail to the part that is here.
+//! Appends the staged tail of a segment to the local file during an install. If the peer's segment
+//! is only longer than the local one, a state transfer pulls just the missing tail into a staging
+//! file.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply};
 
@@ -6,26 +8,28 @@ use crate::format::paths::{self, Paths};
 use crate::format::segments::Segment;
 use crate::format::staged::Staged;
 
-/// Bytes that are copied at once.
+/// The number of bytes that are copied at once.
 const BLOCK_BYTES: u64 = 8 << 20;
 
-/// The copy of the tail of one file, as a sequence of disk operations.
+/// The copy of one file's tail, as alternating reads and writes.
 #[derive(Debug)]
 pub(super) struct Tail {
-    /// Start of the segment.
+    /// The start offset of the segment.
     pub(super) base: u64,
     pub(super) from: DiskPath,
     to: DiskPath,
-    /// Bytes of the file that were here, and those that are staged.
+    /// The length of the local file before the copy.
     kept: u64,
+    /// The number of staged bytes to append.
     staged: u64,
-    /// Staged bytes that are written, or that `read` has.
+    /// The number of staged bytes whose write has been issued.
     copied: u64,
+    /// The bytes of the last read, until they are written.
     read: Option<Vec<u8>>,
 }
 
 impl Tail {
-    /// Those of the log and of the index.
+    /// Returns the copies for a segment's log file and its index file.
     pub(super) fn both(
         own: &Segment,
         staged: &Staged,
@@ -50,7 +54,7 @@ impl Tail {
             })
     }
 
-    /// The next operation, once the one before has succeeded; `None` at the end.
+    /// Returns the next disk op, or `None` at the end. The previous op must have succeeded.
     pub(super) fn next(&mut self) -> Option<DiskOp> {
         let len = BLOCK_BYTES.min(self.staged - self.copied);
         let Some(mut bytes) = self.read.take() else {
@@ -58,7 +62,8 @@ impl Tail {
             let (offset, len) = (self.copied, len as u32);
             return (len > 0).then_some(DiskOp::Read { path, offset, len });
         };
-        // What the disk has lost since it was verified is found and repaired like any damage.
+        // Pad a short read. Bytes that the disk has lost since they were verified are later found
+        // and repaired like any other damage.
         bytes.resize(len as usize, 0);
         let position = self.kept + self.copied;
         self.copied += len;

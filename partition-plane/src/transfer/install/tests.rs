@@ -1,4 +1,5 @@
-//! An install step by step, on a partition with one message whose peer has emptied its own.
+//! Runs an install step by step, and checks the order of its disk requests. The replica has one
+//! message, and the peer's state has none, but a later next offset.
 
 use biplane_journal::{DiskErrorKind, DiskVerb, SuperblockFile};
 use biplane_state_transfer::{Offer, PartitionInstallFacts, StoredOffset};
@@ -22,7 +23,7 @@ struct Rig {
     part: Partition,
     storage: Storage,
     cx: Context,
-    /// Verb and file name of every request so far.
+    /// The verb and the file name of every disk request so far.
     asked: Vec<(DiskVerb, String)>,
 }
 
@@ -90,7 +91,7 @@ impl Rig {
         }
     }
 
-    /// Runs to the end. The request of number `failing` fails.
+    /// Runs the install to its end. The disk request with the index `failing` fails once.
     fn run(mut self, failing: Option<usize>) -> Self {
         for _ in 0..1_000 {
             let (part, storage, cx) = (&mut self.part, &mut self.storage, &mut self.cx);
