@@ -25,7 +25,7 @@
 //! | `budget` | divides the memory budget into shares; no state |
 //! | `network` | the load and delay of each link, which extend the timers; the link scheduler |
 //! | `disk` | the write backlog and the sync rate; the disk scheduler and the disk reserve |
-//! | `file_kinds` | the table of all kinds of files, by which the simulator damages them; no state |
+//! | `file_kinds` | the table of file kinds, by which the simulator chooses damage; no state |
 //! | `fair_share` | the rule by which users share a pool |
 //! | `disk_space` | the disk space that the messages in memory will need |
 //! | `export` | answers `biplane backup` from committed metadata and the shards; no state |

@@ -84,7 +84,7 @@ pub(super) struct Session {
     /// The waiting reads that are ready to poll. They are served before `queue`.
     woken: VecDeque<u64>,
     queue: VecDeque<Typed<RequestHeader>>,
-    /// An ordered request is under way.
+    /// An ordered request is in progress.
     is_busy: bool,
     /// Bytes of replies since the last pause.
     unconfirmed: usize,

@@ -272,7 +272,7 @@ impl Reads {
     /// Polls the next target that has messages, or replies.
     fn poll_targets(&mut self, step: &mut Step<'_>, groups: &mut Groups, mut read: Box<Read>) {
         let (demand, id) = (read.demand, read.origin.connection);
-        // A poll might store an offset for messages that nobody receives.
+        // A poll might store an offset for messages that no client receives.
         if step.sessions.get(id).is_none() {
             return self.forget(step, &read);
         }
