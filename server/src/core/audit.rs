@@ -11,6 +11,7 @@ pub(crate) mod requests;
 use std::net::SocketAddr;
 
 use biplane_metadata_plane::{MetadataPlane, TokenMark};
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{ClientId, xxh3};
 use tracing::{info, warn};
 
@@ -20,11 +21,11 @@ const UNKNOWN: &str = "?";
 /// The most rate-limited lines of one kind in a window, and how many of them may be alike.
 const LINES_MAX: usize = 15;
 const ALIKE_MAX: usize = 3;
-const WINDOW_TICKS: u64 = 6_000;
+const WINDOW_TICKS: u64 = ticks_from_secs(60);
 /// The time from the first omitted line to the summary that counts the omitted lines.
-const SUMMARY_TICKS: u64 = 1_000;
+const SUMMARY_TICKS: u64 = ticks_from_secs(10);
 /// While a flood lasts, each window and each summary delay is twice the last one, up to this.
-const PERIOD_TICKS_MAX: u64 = 48_000;
+const PERIOD_TICKS_MAX: u64 = ticks_from_secs(480);
 /// The most bytes of an object or a detail. The rest is cut off.
 const FIELD_BYTES_MAX: usize = 4_096;
 

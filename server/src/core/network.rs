@@ -21,7 +21,7 @@ mod scheduler;
 
 use std::collections::BTreeMap;
 
-use biplane_vsr::constants::TICK_MICROS;
+use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis};
 use biplane_vsr::{Config, Delays, ReplicaSet};
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
@@ -39,7 +39,7 @@ const TICKS_PER_SECOND: u64 = 1_000_000 / TICK_MICROS;
 /// A peer that sends node reports counts as silent after this many intervals without a byte.
 const SILENT_BEATS: u64 = 3;
 /// The half-life of the moving sum of bytes that clients have sent.
-const LOAD_HALF_LIFE_TICKS: u64 = 10;
+const LOAD_HALF_LIFE_TICKS: u64 = ticks_from_millis(100);
 /// A node probes idle links only while that sum would occupy the saturated link for this many
 /// ticks. Otherwise other frames saturate it, and a shortcut would not help.
 const LOAD_TICKS_MIN: u64 = 2;

@@ -4,12 +4,13 @@
 //! A partition misses the deletion of a consumer group while it has no primary, or a full queue.
 
 use biplane_partition_plane::{ConsumerKey, Input};
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::GroupId;
 
 use super::monitor::Planes;
 
 /// The minimum time between two searches.
-const SEARCH_TICKS: u64 = 500;
+const SEARCH_TICKS: u64 = ticks_from_secs(5);
 /// The next search is delayed by one tick for each this many partitions, which bounds its cost.
 const PARTITIONS_PER_TICK: u64 = 4;
 /// The most deletes for one partition in one search, so that its queue stays free for clients.

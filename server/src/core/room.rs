@@ -6,6 +6,7 @@
 //! space or a send does not fit.
 
 use biplane_partition_plane::PartitionPlane;
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::ReplicaFrame;
 
 use super::Core;
@@ -13,7 +14,7 @@ use super::invariants::Leftover;
 use super::monitor::Planes;
 
 /// The interval between two counts while nothing comes in.
-const IDLE_TICKS: u64 = 10;
+const IDLE_TICKS: u64 = ticks_from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Room {

@@ -5,6 +5,7 @@ use biplane_journal::GroupCommitConfig;
 use biplane_metadata_plane as metadata;
 use biplane_partition_plane as partition;
 use biplane_state_transfer::{CHUNK_BYTES_MAX, CHUNK_PIECES_MAX};
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
 use super::agreement::{Password, Settings};
 use super::level::Level;
@@ -18,7 +19,9 @@ pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
 /// Verifying this many bytes of small messages takes about as long as a hop to another thread.
 const SHARD_JOB_BYTES_MIN: usize = 64 << 10;
 /// How long a partition may defer a small flush; see [`partition::RecoveryOptions::hold_ticks`].
-const HOLD_TICKS: u64 = 12_000;
+const HOLD_TICKS: u64 = ticks_from_secs(120);
+/// The shortest time for which a gap in the log must last before its repair starts.
+const GAP_DEBOUNCE_TICKS_MIN: u32 = ticks_from_millis(500) as u32;
 
 /// What a core is opened with. A simulator may shrink limits and timers.
 #[derive(Debug)]
@@ -268,7 +271,10 @@ fn metadata_config(
         timers: metadata::Timers {
             replica: replica_timers(config),
             repair_retry_ticks: cluster.repair_retry_interval.ticks(),
-            repair_gap_debounce_ticks: cluster.repair_gap_debounce_interval.ticks().max(50),
+            repair_gap_debounce_ticks: cluster
+                .repair_gap_debounce_interval
+                .ticks()
+                .max(GAP_DEBOUNCE_TICKS_MIN),
             superblock_stuck_ticks: if wedged.0.is_zero() {
                 0
             } else {
@@ -307,7 +313,10 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
             reconcile_ticks: config.sharding.reconcile_periodic_interval.ticks().into(),
             repair_chunk_max: cluster.repair_chunk_max,
             repair_retry_ticks: cluster.repair_retry_interval.ticks(),
-            repair_gap_debounce_ticks: cluster.repair_gap_debounce_interval.ticks().max(50),
+            repair_gap_debounce_ticks: cluster
+                .repair_gap_debounce_interval
+                .ticks()
+                .max(GAP_DEBOUNCE_TICKS_MIN),
             retention_ticks: config.data_maintenance.messages.interval.ticks().into(),
             retention_enabled: config.data_maintenance.messages.cleaner_enabled,
             ..partition::Limits::default()

@@ -5,6 +5,7 @@
 use biplane_journal::{DiskCompletion, DiskReply};
 use biplane_partition_plane::PartitionPlane;
 use biplane_vsr::Unready;
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_wire::Op;
 use tracing::{info, warn};
 
@@ -38,10 +39,10 @@ pub(super) enum Progress {
 }
 
 /// The interval at which the progress of the final flush is checked.
-const COUNT_TICKS: u64 = 10;
+const COUNT_TICKS: u64 = ticks_from_millis(100);
 /// The time limit for the last replies. Without it, a client that does not read or a lost quorum
 /// would block the stop for ever.
-const DRAIN_TICKS: u64 = 100;
+const DRAIN_TICKS: u64 = ticks_from_secs(1);
 
 /// The progress of the final flush, as of the last tick at which it advanced.
 #[derive(Clone, Copy)]

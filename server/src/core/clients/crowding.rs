@@ -8,6 +8,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::ClientId;
 
 use super::members;
@@ -17,11 +18,11 @@ use crate::core::monitor::Notice;
 
 /// How long a 0.12 client can be without a connection to the primary before a full table treats it
 /// as gone.
-const GONE_TICKS: u64 = 100;
+const GONE_TICKS: u64 = ticks_from_secs(1);
 /// Sessions whose clients are gone are evicted in bulk, up to one in this many sessions at once.
 const SWEEP_SHARE: usize = 16;
 /// How long the warning stays after an eviction.
-const WARNING_TICKS: u64 = 6_000;
+const WARNING_TICKS: u64 = ticks_from_secs(60);
 
 /// A session that may be evicted. The field order is the sort key, and the lowest goes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -6,6 +6,7 @@ use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
 use biplane_metadata_plane::{Freshness, MetadataPlane};
 use biplane_partition_plane::Output as Partition;
 use biplane_partition_plane::status::BEFORE_HORIZON;
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_vsr::mutated;
 use biplane_wire::request::{ClientVersion, PollMessages};
 use biplane_wire::v12::{self, Context, code};
@@ -36,7 +37,7 @@ use crate::core::shard::{Answer, Output as Shard};
 use crate::core::spans;
 
 /// The interval at which the deadlines of queued requests are checked.
-const HELD_TICKS: u64 = 5;
+const HELD_TICKS: u64 = ticks_from_millis(50);
 const TRY_AGAIN: Served = Err(Refusal::Status(ErrorCode::TransientNotAccepted.as_u32()));
 const INVALID_COMMAND: Served = Err(Refusal::Status(ErrorCode::InvalidCommand.as_u32()));
 

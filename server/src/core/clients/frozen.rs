@@ -4,6 +4,7 @@
 //! Logins, pings and metadata reads are still served: a 0.11 client whose login is refused for 30 s
 //! never logs in again by itself.
 
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::code;
 use biplane_wire::{ClientCode, ErrorCode};
 
@@ -14,10 +15,10 @@ use crate::core::io::Output;
 
 /// How long a 0.11 client tries each node. It allows a request 30 s, but gives up earlier once it
 /// has tried every node.
-const ATTEMPT_TICKS: u64 = 200;
+const ATTEMPT_TICKS: u64 = ticks_from_secs(2);
 /// The client's first node delays its refusal, so that the client gives up only this long after the
 /// freeze began.
-const PATIENCE_TICKS: u64 = 2_800;
+const PATIENCE_TICKS: u64 = ticks_from_secs(28);
 
 #[derive(Default)]
 pub(super) struct Frozen {

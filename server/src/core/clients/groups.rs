@@ -14,7 +14,7 @@ use biplane_partition_plane::{
     ConsumerKey, Input as PartitionInput, Output as PartitionOutput, PollQuery, StoreMode,
     Strategy, Terms,
 };
-use biplane_vsr::constants::TICK_MICROS;
+use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis};
 use biplane_vsr::mutated;
 use biplane_wire::request::ConsumerGroupRequest;
 use biplane_wire::response::{PolledMessages, SyncReply};
@@ -33,8 +33,8 @@ use crate::core::shard::{self, Cursor, Question};
 
 /// The intervals at which the node checks in-flight messages and pending revocations, and whether
 /// members are alive.
-const REVOCATION_TICKS: u64 = 10;
-const MEMBER_TICKS: u64 = 20;
+const REVOCATION_TICKS: u64 = ticks_from_millis(100);
+const MEMBER_TICKS: u64 = ticks_from_millis(200);
 
 fn cursor_of((stream, topic, group): GroupAddress, partition: u32) -> Option<Cursor> {
     let key = ConsumerKey::Group(u32::try_from(group).ok()?);

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane::{ConsumerKey, Output, PollQuery, Strategy};
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{ClientId, GroupId, v12};
 
 use super::delivery::{Batch, Incarnation};
@@ -21,15 +22,15 @@ use crate::core::shard::Cursor;
 
 /// The longest that a 0.12 member delays a handover. Its client drops what it has prefetched when
 /// it learns of the move, so it may never store all that it was served.
-const READER_HOLD_TICKS: u64 = 300;
+const READER_HOLD_TICKS: u64 = ticks_from_secs(3);
 /// How long a move is hidden from a 0.12 member with messages in flight. Once its client knows, it
 /// discards its commits for that partition. The client asks for its assignment every second, which
 /// leaves it one more second to store.
-const READER_NOTICE_TICKS: u64 = 100;
+const READER_NOTICE_TICKS: u64 = ticks_from_secs(1);
 /// How long a member that rereads messages delays a handover, counted from its first poll after the
 /// move. That poll shows that it has processed its batch, and a periodic commit has this long to
 /// follow.
-const REREADER_HOLD_TICKS: u64 = 300;
+const REREADER_HOLD_TICKS: u64 = ticks_from_secs(3);
 
 /// The in-flight messages of one member in one partition.
 struct Hold {

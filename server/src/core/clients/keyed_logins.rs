@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::{MetadataPlane, TokenMark};
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{ClientId, v12};
 
 /// How long a `Register` without an outcome may still commit. The time counts only while a primary
 /// is reachable.
-const DOUBT_TICKS: u64 = 6_000;
+const DOUBT_TICKS: u64 = ticks_from_secs(60);
 
 struct Login {
     token: Option<TokenMark>,

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::v12::{self, BindSession, Secret};
 use biplane_wire::{ClientId, EvictionReason};
 
@@ -20,7 +21,7 @@ use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 use crate::core::shard;
 
 /// The interval at which leases are checked.
-const LEASE_TICKS: u64 = 20;
+const LEASE_TICKS: u64 = ticks_from_millis(200);
 /// The bits of a key that depend on the user.
 const USER_BITS: u128 = u32::MAX as u128;
 

@@ -5,6 +5,7 @@
 
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_partition_plane::{PollQuery, PollReply, Recency, Strategy};
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::request::{AttachConsumerSession, GetConsumerOffset, PollMessages};
 use biplane_wire::response::{NodeRole, PolledMessages, Routing};
 use biplane_wire::v12::{self, GetRoute, Route};
@@ -26,7 +27,7 @@ use crate::core::setup::Policy;
 use crate::core::shard::{Answer, Question};
 
 /// How long a read waits for its partition to open. Replying "no messages" would be wrong.
-pub(super) const OPEN_TICKS: u64 = 100;
+pub(super) const OPEN_TICKS: u64 = ticks_from_secs(1);
 
 /// The most bytes of records in an HTTP poll with auto-commit. As JSON they must fit into a
 /// response that another node relays, or the offset would pass messages that the caller never gets.

@@ -5,6 +5,7 @@
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::users::UserStatus;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::EvictionReason;
 
 use super::identity::has_revoked_token;
@@ -14,7 +15,7 @@ use super::step::Step;
 use super::waiting::Reads;
 
 /// The interval between checks. A change of a user or a token also causes a check at once.
-pub(super) const CHECK_TICKS: u64 = 100;
+pub(super) const CHECK_TICKS: u64 = ticks_from_secs(1);
 
 fn reason_to_end(metadata: &MetadataPlane, session: &Session) -> Option<EvictionReason> {
     let user = metadata

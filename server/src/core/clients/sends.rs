@@ -8,6 +8,7 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::Topic;
 use biplane_partition_plane::{Input, Terms};
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::{Producer, status};
 use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Op, Partitioning, SendMessages};
 
@@ -18,7 +19,7 @@ use super::step::{Refusal, Served, Step, has_topology, routed};
 use super::{audited, resolve};
 
 /// How long a send waits for its partition to open on this node.
-const OPEN_TICKS: u64 = 300;
+const OPEN_TICKS: u64 = ticks_from_secs(3);
 
 /// Returns the stream's id and the topic, if this user may send to it.
 pub(crate) fn send_target<'a>(

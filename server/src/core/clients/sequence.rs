@@ -7,19 +7,20 @@
 use std::collections::VecDeque;
 
 use biplane_partition_plane::batch::BatchHeader;
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_wire::{GroupId, xxh3};
 
 use super::attempts::{Ending, REFUSED_MAX};
 
 /// How long a write may wait for its turn.
-pub(super) const WAIT_TICKS: u64 = 2_000;
+pub(super) const WAIT_TICKS: u64 = ticks_from_secs(20);
 /// How long the node waits for a retry. Clients retry after 50 ms.
-const REPEAT_TICKS: u64 = 100;
+const REPEAT_TICKS: u64 = ticks_from_secs(1);
 /// How long after its first attempt the official clients retry a send that is not accepted.
-const INSISTING_TICKS: u64 = 200;
+const INSISTING_TICKS: u64 = ticks_from_secs(2);
 /// A send that takes longer than this may keep the node from reading the connection, and so from
 /// reading the retry.
-const SLOW_TICKS: u64 = 25;
+const SLOW_TICKS: u64 = ticks_from_millis(250);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {

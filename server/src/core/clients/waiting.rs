@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::{PollReply, Recency, Terms, WatchReport};
-use biplane_vsr::constants::TICK_MICROS;
+use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis, ticks_from_secs};
 use biplane_vsr::mutated;
 use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::v12::{Context, status};
@@ -39,7 +39,7 @@ use crate::core::io::{ConnectionId, Output};
 use crate::core::shard;
 
 /// The longest wait of a read; the node shortens a longer one.
-const WAIT_TICKS_MAX: u64 = 3_000;
+const WAIT_TICKS_MAX: u64 = ticks_from_secs(30);
 /// The most reads that wait on one connection.
 const READS_MAX: usize = 128;
 /// What a waiting read counts against the budget, and each of its targets with its watch.
@@ -47,7 +47,7 @@ const READ_BYTES: usize = 1536;
 const TARGET_BYTES: usize = 512;
 /// The interval at which hidden targets are checked. A target is hidden while its partition is
 /// being handed over between consumer group members.
-const HELD_TICKS: u64 = 5;
+const HELD_TICKS: u64 = ticks_from_millis(50);
 const TRY_AGAIN: u32 = ErrorCode::TransientNotAccepted.as_u32();
 
 /// All unanswered reads of a node, by number.

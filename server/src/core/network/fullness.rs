@@ -2,10 +2,12 @@
 //! then. Only a saturated link reveals its capacity. The node compares the estimate with other
 //! links to find a faster path for its prepares.
 
+use biplane_vsr::constants::ticks_from_millis;
+
 use super::{LinkLoad, TICKS_PER_SECOND};
 
 /// The length of a window, which gives one sample of the throughput.
-const WINDOW_TICKS: u64 = 20;
+const WINDOW_TICKS: u64 = ticks_from_millis(200);
 /// A window gives a sample if prepares were waiting in this many of its ticks.
 const BACKED_UP_TICKS_MIN: u64 = WINDOW_TICKS / 4;
 /// The best of this many samples counts, so that one pause of the receiver does not.

@@ -3,6 +3,7 @@
 //! the receipt that the peer returns for the last one.
 
 use biplane_vsr::Config;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::marks::Mark;
 use biplane_wire::{Message, StateChunkHeader};
 
@@ -23,9 +24,9 @@ const RUN_BYTES_MAX: u64 = 4 << 20;
 const PAUSE_SPANS: [u64; 3] = [25, 400, 800];
 const PAUSE_MICROS_MAX: u64 = 60 * SECOND_MICROS;
 /// How long a measured rate stays valid.
-const RATE_TICKS: u64 = 500;
+const RATE_TICKS: u64 = ticks_from_secs(5);
 /// How long no padding is sent after prepares have saturated the link and so shown its rate.
-const SHOWN_TICKS: u64 = 3_000;
+const SHOWN_TICKS: u64 = ticks_from_secs(30);
 
 /// A run of padding whose receipt is outstanding.
 #[derive(Debug)]

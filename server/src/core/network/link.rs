@@ -5,6 +5,8 @@
 //! sends them directly to a backup that the ring serves much worse. That costs a second copy, so
 //! the link must first prove to be faster.
 
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
+
 use super::flow::Flow;
 use super::fullness::Fullness;
 use super::gauge::Gauge;
@@ -12,10 +14,10 @@ use super::peak::Peak;
 use super::{LinkLoad, Outlet, Waits};
 
 /// A shortcut stays while the waits on the ring exceed twice its own wait by this much.
-const BEHIND_TICKS: u64 = 25;
+const BEHIND_TICKS: u64 = ticks_from_millis(250);
 /// How long prepares must wait for a link before it is reported as slow. It was then busy for the
 /// whole second over which its throughput was last measured.
-const SLOW_TICKS: u32 = 200;
+const SLOW_TICKS: u32 = ticks_from_secs(2) as u32;
 
 /// The path along which this node's prepares reach a position in the ring.
 #[derive(Clone, Copy, Debug)]

@@ -4,11 +4,13 @@
 //! report to every peer. It is kept until the frame that waited can have passed the rest of the
 //! replication ring, and then decays.
 
+use biplane_vsr::constants::ticks_from_millis;
+
 /// Waits below this many ticks are normal on any link, and are ignored.
 const TICKS_MIN: u32 = 2;
 /// A peak is kept for this many times its length, plus `KEEP_TICKS`.
 const HOLD_FACTOR: u64 = 3;
-const HOLD_TICKS: u64 = 50;
+const HOLD_TICKS: u64 = ticks_from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Peak {

@@ -16,6 +16,7 @@ mod tests;
 
 use std::collections::VecDeque;
 
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::marks::Mark;
 use biplane_wire::{
     Command, DoViewChangeHeader, GroupId, Message, PrepareHeader, RepairRangeReplyHeader,
@@ -37,9 +38,9 @@ const WRITE_BYTES: usize = 128 << 10;
 const REPAIR_SHARE: usize = 4;
 /// The time without a written byte after which a link counts as stalled. Nothing is in transit
 /// then, so further time does not count as a wait.
-const STILL_TICKS: u32 = 25;
+const STILL_TICKS: u32 = ticks_from_millis(250) as u32;
 /// How long a burst of control frames has the link to itself.
-const BURST_TICKS: u32 = 25;
+const BURST_TICKS: u32 = ticks_from_millis(250) as u32;
 /// The most frames in a write after that. The link is narrow, and metadata frames wait for the
 /// whole write.
 const CROWDED_WRITE_FRAMES: usize = 32;

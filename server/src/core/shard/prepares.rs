@@ -15,6 +15,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 use biplane_partition_plane::{self as plane, Kept, MemoryUse, PartitionPlane};
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_vsr::{Replica, mutated};
 use biplane_wire::{FrameBuffer, GroupId, Op, Operation, ReplicaFrame, RoutedRequestHeader};
 
@@ -26,15 +27,15 @@ use crate::core::invariants::Leftover;
 const MEASUREMENTS: usize = 16;
 /// The longest time for which producers are throttled without a break. A disk that does not catch
 /// up in this time may be stuck, and clients need a refusal to move to another node.
-const SLOWING_TICKS_MAX: u64 = 100;
+const SLOWING_TICKS_MAX: u64 = ticks_from_secs(1);
 /// A node that receives little for this long shrinks its cache to a quarter.
-const QUIET_TICKS: u64 = 300;
+const QUIET_TICKS: u64 = ticks_from_secs(3);
 /// The longest time for which one group's repair may exceed the share.
-const TURN_TICKS: u64 = 1_000;
+const TURN_TICKS: u64 = ticks_from_secs(10);
 /// The longest pipeline of a primary.
 const PIPELINE_MAX: u64 = 128;
 /// The interval between measurements while a part of the cache is, or may become, too large.
-const RELEASE_TICKS: u64 = 20;
+const RELEASE_TICKS: u64 = ticks_from_millis(200);
 
 /// A part of the cache that eviction does not free.
 struct Part {

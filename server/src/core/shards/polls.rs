@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use biplane_partition_plane::{self as plane, Limits, PartitionPlane, PollSource};
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::GroupId;
 
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::{Input, Output};
 
 /// How long a poll waits for memory before it is refused. Clients then try again.
-const WAIT_TICKS: u64 = 500;
+const WAIT_TICKS: u64 = ticks_from_secs(5);
 
 struct Waiting {
     token: u64,

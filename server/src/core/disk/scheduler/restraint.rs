@@ -5,13 +5,15 @@
 //! One read at a time still keeps the disk busy, so readers get all the capacity that writers
 //! leave.
 
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
+
 /// The threads of each bulk class on a disk that keeps up.
 const THREADS_MAX: usize = 8;
 /// A write or a sync is late if it has not completed after this time.
-pub(super) const LATE_TICKS: u64 = 10;
+pub(super) const LATE_TICKS: u64 = ticks_from_millis(100);
 /// The threads double after this time without a late request. It is longer than the time between
 /// two background sync rounds.
-const CALM_TICKS: u64 = 300;
+const CALM_TICKS: u64 = ticks_from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct Restraint {
