@@ -1,4 +1,6 @@
-//! Finding the batches at an edge of a peer's hole by their offsets, wherever they are stored here.
+//! Serves a peer's segment repair request by offset: finds the local batches that begin or end at
+//! an edge of the peer's hole. Byte positions are of no use when the two replicas began their
+//! segments at different offsets. The caller performs the reads.
 
 use std::ops::Range;
 
@@ -11,23 +13,24 @@ use crate::format::range_request::{self, Edge};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
-/// One request, from its first read to its answer.
+/// One request by offset, from its first read to its answer.
 pub(super) struct Lookup {
     pub(super) edge: Edge,
     pub(super) offset: u64,
-    /// Bytes that may be sent.
+    /// The maximum size of the answer.
     len_max: u64,
     segment: u64,
-    /// What is left to search of that segment; `None` while its index is read.
+    /// The bytes of that segment that are left to search, or `None` while its index is being read.
     bytes: Option<Range<u64>>,
     search: Option<IndexSearch>,
-    /// Length of the read under way.
+    /// The length of the read in progress.
     asked: u64,
 }
 
+/// What the caller does next.
 pub(super) enum Step {
     Read(DiskOp),
-    /// Without bytes it is a refusal.
+    /// Send these bytes to the peer. An empty answer is a refusal.
     Answer(Vec<u8>),
 }
 
@@ -46,11 +49,12 @@ impl Lookup {
         }
     }
 
-    /// The message at the edge.
+    /// Returns the offset of the message just inside the hole's edge.
     fn wanted(&self) -> u64 {
         self.offset.saturating_sub((self.edge == Edge::Back).into())
     }
 
+    /// Starts the lookup, or continues it after a read of the index.
     pub(super) fn begin(&mut self, part: &Partition, cx: &Context) -> Step {
         let wanted = self.wanted();
         let end = behind_skipped(wanted, part);
@@ -83,6 +87,7 @@ impl Lookup {
                 None => bytes.start = search.before.position,
             }
         }
+        // Keep the search clear of this replica's own holes.
         for hole in part.faults.holes_in(self.segment) {
             if hole.offsets.contains(&wanted) {
                 return REFUSAL;
@@ -110,6 +115,7 @@ impl Lookup {
         }
     }
 
+    /// Continues the lookup with the bytes of the last read.
     pub(super) fn on_read(&mut self, read: &[u8], part: &mut Partition, cx: &Context) -> Step {
         if part.segments.get(self.segment).is_none() {
             return REFUSAL;
@@ -118,7 +124,7 @@ impl Lookup {
             self.search.iter_mut().for_each(|search| search.feed(read));
             return self.begin(part, cx);
         };
-        // The offset and the byte of each border between good batches.
+        // Collect the offset and the byte position of each boundary between good batches.
         let mut borders = Vec::new();
         let mut good = 0;
         let error = loop {
@@ -146,7 +152,7 @@ impl Lookup {
         REFUSAL
     }
 
-    /// The most batches at the edge that may be sent.
+    /// Returns the bytes of as many batches at the edge as fit into the answer.
     fn select(&self, borders: &[(u64, usize)]) -> Option<Range<usize>> {
         let (_, edge) = *borders.iter().find(|(offset, _)| *offset == self.offset)?;
         let positions = borders.iter().map(|(_, position)| *position);
@@ -158,7 +164,8 @@ impl Lookup {
     }
 }
 
-/// Where messages go on if `offset` was skipped, whether or not a filler stands for it.
+/// Returns the offset at which messages continue if `offset` was skipped, and otherwise `offset`.
+/// Skipped offsets are either a gap between segments or a run of gap batches.
 fn behind_skipped(offset: u64, part: &Partition) -> u64 {
     let fillers = part.segments.gap_runs.iter().filter(|run| run.is_filler());
     fillers.fold(part.behind_gaps(offset), |offset, run| {

@@ -81,6 +81,7 @@ enum Stage {
 #[derive(Debug, Default)]
 pub(crate) struct Held {
     pub(crate) peers: BTreeMap<ReplicaId, RequestStateTransferHeader>,
+    /// Each request with its token and its preconditions.
     pub(crate) requests: Vec<(u64, FrameBuffer, Terms)>,
 }
 
