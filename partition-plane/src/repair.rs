@@ -10,6 +10,7 @@ use biplane_repair::{
 };
 use biplane_state_transfer::Ended;
 use biplane_vsr as vsr;
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{
     Command, Message, Op, Operation, PrepareHeader, RepairRangeReplyHeader, ReplicaId,
     RequestPreparesHeader, prepare,
@@ -27,7 +28,7 @@ use crate::transfer::pull::Transfer;
 /// The number of ticks for which repair runs after a replica becomes Normal, even if it is idle.
 const OBSERVED_TICKS: u64 = 2;
 /// How long a backup rejects the primary's batches for their offsets before it escalates.
-const REFUSING_TICKS: u64 = 150;
+const REFUSING_TICKS: u64 = ticks_from_millis(1_500);
 
 /// The size at which an answer ends. The peer requests the rest at once.
 const ANSWER_BYTES_MAX: usize = 8 << 20;

@@ -5,6 +5,7 @@
 //! When the backup or its primary is at op 0, the backup queries the primary and compares their
 //! messages instead. The consensus core has the two corresponding rules for elections.
 
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_vsr::{PeerQuery, Standing};
 use biplane_wire::{Op, StateTransferTargetHeader};
 
@@ -12,7 +13,7 @@ use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 
 /// The interval between two queries of one group.
-const RETRY_TICKS: u64 = 100;
+const RETRY_TICKS: u64 = ticks_from_secs(1);
 
 /// A backup's query to a primary that may be an older one.
 #[derive(Debug)]
