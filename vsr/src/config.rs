@@ -1,8 +1,9 @@
-//! What a replica is told at its start: who it is, its limits, its intervals, and what the disk
-//! held.
+//! The arguments for opening a replica: its identity, limits and timeouts ([`Config`]), and the
+//! state recovered from disk ([`Boot`]).
 //!
-//! Durations arrive in ticks; whoever reads the configuration file divides by the tick length.
-//! The relations between values that chapter 03 section 5 demands are checked here once.
+//! Durations are in ticks; the caller converts them. The values are validated once, here. For
+//! example, a timeout must span at least four of the messages that it waits for (chapter 03 section
+//! 5).
 
 use biplane_wire::{Checksum, ClusterId, GroupId, Message, Op, ReplicaId, View};
 use thiserror::Error;
@@ -10,40 +11,41 @@ use thiserror::Error;
 use crate::constants::{PIPELINE_MAX, REPLICA_COUNT_MAX};
 use crate::timeout::TimerName;
 
-/// When a prepare goes on to the next replica of the ring.
+/// When a replica forwards a prepare to the next replica of the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forward {
-    /// After the own append is durable.
+    /// After its own append is durable.
     AfterDurable,
-    /// At once; the own append runs meanwhile.
+    /// At once, while its own append is still in progress.
     Immediately,
 }
 
-/// What stays the same for the life of a replica.
+/// The settings that stay the same for the life of a replica.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The cluster; stamped on every frame, and frames of another are ignored.
+    /// The cluster id. Every frame carries it, and frames of another cluster are ignored.
     pub cluster: ClusterId,
-    /// This replica, below `replica_count`.
+    /// The id of this replica, below `replica_count`.
     pub replica: ReplicaId,
-    /// Members of the cluster, 1..=32.
+    /// The number of replicas, 1..=32.
     pub replica_count: u8,
     /// The group.
     pub group: GroupId,
-    /// When prepares are passed on.
+    /// When prepares are forwarded.
     pub forward: Forward,
-    /// Whether a primary that forks its own log stops this replica (metadata) or the prepare is
-    /// only dropped (partition).
+    /// Whether this replica halts when the primary forks its own log (metadata), or only drops the
+    /// prepare (partition).
     pub halt_on_fork: bool,
-    /// Whether a client may have one message in pipeline and queue at most (metadata).
+    /// Whether a client may have at most one request in the pipeline and the queue together
+    /// (metadata).
     pub single_in_flight: bool,
-    /// Sizes.
+    /// The sizes of queues and windows.
     pub limits: Limits,
-    /// Intervals in ticks.
+    /// The timeouts and intervals, in ticks.
     pub timers: Timers,
-    /// Random per boot with the lowest bit set (metadata), or zero, which claims nothing.
+    /// Identifies this boot: a random number with the lowest bit set (metadata), or zero for none.
     pub incarnation: u128,
-    /// Seed of the retransmission jitter.
+    /// The seed for retransmission jitter and for the ids of queries.
     pub seed: u64,
 }
 
@@ -52,7 +54,7 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// The first relation that does not hold.
+    /// The first rule that a value breaks.
     pub fn validate(&self) -> Result<(), OpenError> {
         if self.replica_count == 0 || self.replica_count > REPLICA_COUNT_MAX {
             return Err(OpenError::ReplicaCount {
@@ -70,23 +72,23 @@ impl Config {
     }
 }
 
-/// Sizes a node chooses for itself.
+/// The limits that each node chooses for itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Prepares in flight, 1..=127. Keep it equal on all nodes: one with less may be unable to
-    /// lead.
+    /// The maximum number of prepares in flight, 1..=127. Keep it equal on all nodes: a node with a
+    /// lower limit may be unable to become primary.
     pub prepare_queue: u16,
-    /// Admitted requests that wait for a place among the prepares.
+    /// The maximum number of admitted requests that wait for a free slot in the pipeline.
     pub request_queue: u16,
-    /// Firings of the probe timer until an election is started instead, 1..=100.
+    /// The number of probe intervals without an answer after which an election starts, 1..=100.
     pub view_probe_attempts_max: u8,
-    /// How far above the applied op a repaired prepare may lie. Bounds the memory a peer can
-    /// make this replica set aside.
+    /// How far above the applied op a repaired prepare may lie. It bounds the memory that a peer
+    /// can make this replica allocate.
     pub repair_window: u32,
-    /// Prepares above a gap that wait for it to be filled, at most; none on the metadata plane,
-    /// where one client has one message in flight and a gap closes by itself.
+    /// The maximum number of prepares that a backup buffers above a gap. The metadata plane buffers
+    /// none: each client has one request in flight there, so a gap closes by itself.
     pub early_prepares: u16,
-    /// Bytes of those, at most.
+    /// The maximum size of those buffered prepares, in bytes.
     pub early_bytes: usize,
 }
 
@@ -104,7 +106,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Everything small, so that tests run into every limit.
+    /// Returns small limits, so that tests reach every one of them.
     #[must_use]
     pub const fn tiny() -> Self {
         Self {
@@ -145,23 +147,23 @@ impl Limits {
     }
 }
 
-/// Intervals in ticks.
+/// The timeouts and intervals of a replica, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timers {
-    /// Until unacknowledged prepares are sent again.
+    /// The time until the primary retransmits unacknowledged prepares.
     pub prepare: u32,
-    /// Between heartbeats of a primary.
+    /// The interval between the primary's heartbeats.
     pub commit: u32,
-    /// Between heartbeats of a primary that has had nothing to say for a few of them: at least
+    /// The interval between heartbeats once the primary has been idle for a few of them: at least
     /// `commit`, at most a quarter of `heartbeat`.
     pub commit_idle: u32,
-    /// Without a heartbeat until a backup acts.
+    /// The time without a heartbeat after which a backup gives up on the primary.
     pub heartbeat: u32,
-    /// Between view change messages of one kind.
+    /// The interval at which `StartViewChange` and `DoViewChange` are retransmitted.
     pub view_change_retransmit: u32,
-    /// Until a view change is given up for the next one.
+    /// The view change timeout: the time until a view change is abandoned for the next view.
     pub view_change_status: u32,
-    /// Between probes.
+    /// The interval between probes (`RequestStartView`).
     pub request_start_view: u32,
 }
 
@@ -180,7 +182,7 @@ impl Default for Timers {
 }
 
 impl Timers {
-    /// Short ones in the proportions of the defaults, for tests.
+    /// Returns short intervals for tests, in about the proportions of the defaults.
     #[must_use]
     pub const fn tiny() -> Self {
         Self {
@@ -194,8 +196,9 @@ impl Timers {
         }
     }
 
-    /// The same with heartbeats of idle groups as rare as backups and their elections allow. For
-    /// hosts of thousands of groups: an idle group costs nothing but its heartbeats.
+    /// Returns these timers with the longest idle heartbeat interval that the heartbeat timeout
+    /// allows. It is meant for hosts of thousands of groups, where heartbeats are the only cost of
+    /// an idle group.
     #[must_use]
     pub const fn sparing(self) -> Self {
         let quarter = self.heartbeat / 4;
@@ -209,14 +212,16 @@ impl Timers {
         }
     }
 
-    /// The ticks in which hosts measure their waits around handovers: a fifth of the heartbeat
-    /// timeout, and a second at most.
+    /// Returns the report interval in ticks: a fifth of the heartbeat timeout, and at most a
+    /// second. Hosts send node reports at this interval, and measure their waits around handovers
+    /// in it.
     #[must_use]
     pub fn beat(&self) -> u64 {
         u64::from(self.heartbeat / 5).clamp(1, 100)
     }
 
-    /// Checks that no interval is zero and that elections outlast what they wait for.
+    /// Checks that no interval is zero, and that each timeout spans at least four of the messages
+    /// that it waits for.
     ///
     /// # Errors
     ///
@@ -255,7 +260,7 @@ impl Timers {
         Ok(())
     }
 
-    /// In the order of [`TimerName::ALL`].
+    /// Returns the intervals in the order of [`TimerName::ALL`].
     pub(crate) fn intervals(&self) -> [u32; TimerName::ALL.len()] {
         TimerName::ALL.map(|name| match name {
             TimerName::Heartbeat => self.heartbeat,
@@ -268,69 +273,73 @@ impl Timers {
     }
 }
 
-/// What kind of boot this is (chapter 03 section 9.3).
+/// How a replica starts, depending on whether its group has run on this node before (chapter 03
+/// section 9.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// The group never ran here. Normal at once in `view`, which is the view the group was
-    /// created with. The owner has left a durable trace of the group before it says this.
+    /// The group never ran here. The replica is Normal at once in `view`, the view that the group
+    /// was created with. The caller must first record durably that the group exists, so that a
+    /// restart is not `Fresh` again.
     Fresh {
-        /// View and log view to begin with.
+        /// The initial view and log view.
         view: View,
     },
-    /// The group ran here before: probing for the current view, and no promise until then.
+    /// The group ran here before. The replica probes for the current view, and acknowledges nothing
+    /// until it has found it.
     Used {
-        /// Whether state is transferred before anything is acknowledged (metadata).
+        /// Whether a state transfer must finish before the replica acknowledges anything
+        /// (metadata).
         await_transfer: bool,
-        /// The view the group was created with; counts when the durable log view is zero.
+        /// The view that the group was created with. It is used if the durable log view is zero.
         view_floor: View,
     },
-    /// A cluster of one: everything journaled is committed.
+    /// The cluster has one replica, so every op in the journal is committed.
     Single,
 }
 
-/// One entry of the log as the disk held it.
+/// One journal entry, as recovered from disk.
 #[derive(Clone, Debug)]
 pub enum LogEntry {
     /// A prepare that passed all checks.
     Intact(Message),
-    /// There was an entry for this op and it cannot be read. It may have been acknowledged, so
-    /// it is treated as unknown: not denied in a vote, not cut, repaired from peers.
+    /// The journal has an unreadable entry for this op. It may have been acknowledged, so it counts
+    /// as unknown: the replica neither nacks nor truncates it, and repairs it from peers.
     Damaged(Op),
 }
 
-/// What the disk held.
+/// The state of a replica, as recovered from disk.
 #[derive(Clone, Debug)]
 pub struct Boot {
-    /// Kind of boot.
+    /// The kind of start.
     pub start: Start,
-    /// Durable view; zero when there is no superblock.
+    /// The durable view; zero if there is no superblock.
     pub view: View,
-    /// Durable log view; zero when there is no superblock.
+    /// The durable log view; zero if there is no superblock.
     pub log_view: View,
-    /// The log of `log_view` lived in memory and is gone. The replica then votes as one that
-    /// has no log view, so that it is no authority on the end of a log it cannot know.
+    /// Whether the log of `log_view` was in memory and is gone. The replica's `DoViewChange` then
+    /// claims no log view, so that the merge does not trust it about where that log ends.
     pub log_lost: bool,
-    /// Highest op that is applied to the state here.
+    /// The highest op that is applied to the local state.
     pub commit_min: Op,
-    /// Identity of the prepare of `commit_min`, when it is known.
+    /// The identity of the prepare of `commit_min`, if it is known.
     pub commit_min_checksum: Option<Checksum>,
-    /// Highest op known to be committed, at least what the superblock recorded along with the
-    /// log view; what recovered prepares say is added to it.
+    /// The highest op known to be committed: at least the one that the superblock recorded with the
+    /// log view. The commit fields of the recovered prepares may raise it.
     pub commit_max: Op,
     /// The journal, ascending by op. Gaps are allowed and are holes.
     pub log: Vec<LogEntry>,
-    /// Floor of the timestamps of later prepares.
+    /// A lower bound for the timestamps of later prepares.
     pub last_timestamp: u64,
 }
 
 impl Boot {
-    /// A group that starts empty in view 0.
+    /// Returns the state of a group that starts empty in view 0.
     #[must_use]
     pub const fn fresh() -> Self {
         Self::empty(Start::Fresh { view: View(0) })
     }
 
-    /// An empty log and zero numbers.
+    /// Returns a state with an empty log and all counters at zero.
     #[must_use]
     pub const fn empty(start: Start) -> Self {
         Self {
@@ -347,16 +356,16 @@ impl Boot {
     }
 }
 
-/// Why a replica cannot start.
+/// The reason why a replica cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum OpenError {
-    /// Not 1..=32 replicas.
+    /// The replica count is not in 1..=32.
     #[error("{count} replicas: a cluster has 1 to 32")]
     ReplicaCount {
         /// The configured count.
         count: u8,
     },
-    /// The own id is not in the roster.
+    /// The replica's id is not below the replica count.
     #[error("replica {replica} is not one of {count}")]
     Replica {
         /// The configured id.
@@ -372,18 +381,18 @@ pub enum OpenError {
         /// Its bounds.
         bounds: &'static str,
     },
-    /// Two intervals do not fit.
+    /// An interval is zero, or too short relative to another.
     #[error("timers: {relation}")]
     Timer {
         /// The relation that must hold.
         relation: &'static str,
     },
-    /// The record on disk contradicts itself.
+    /// The superblock has a log view above its view.
     #[error("log view {log_view} is above view {view}")]
     LogViewAboveView {
-        /// Recorded view.
+        /// The recorded view.
         view: View,
-        /// Recorded log view.
+        /// The recorded log view.
         log_view: View,
     },
     /// The journal is not ascending.
@@ -392,7 +401,7 @@ pub enum OpenError {
         /// The first op that does not exceed the one before it.
         op: Op,
     },
-    /// The journal holds a prepare of another group or cluster, or something else entirely.
+    /// A journal entry is not a prepare, or belongs to another group or cluster.
     #[error("journal: op {op} is not a prepare of this group")]
     ForeignEntry {
         /// Its op.
@@ -401,18 +410,18 @@ pub enum OpenError {
     /// The span of ops in the journal is implausible.
     #[error("journal: ops {first} to {last} are further apart than any log")]
     LogSpan {
-        /// Lowest op.
+        /// The lowest op.
         first: Op,
-        /// Highest op.
+        /// The highest op.
         last: Op,
     },
-    /// A cluster of one lost an entry, and there is nobody to repair it from.
+    /// The only replica of a cluster lost an entry, and has no peer to repair it from.
     #[error("journal: op {op} is damaged or missing and this is the only replica")]
     SingleDamaged {
         /// Its op.
         op: Op,
     },
-    /// A single start was asked for in a cluster of several.
+    /// [`Start::Single`] was given for a cluster of several replicas.
     #[error("a single start needs a cluster of one, not of {count}")]
     NotSingle {
         /// The configured count.

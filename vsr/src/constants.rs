@@ -1,29 +1,32 @@
-//! Limits that are the same on every replica of a cluster, and how they relate.
+//! Limits that must be the same on every replica of a cluster, and the length of a tick.
 //!
-//! They follow from the wire: a view-change vote describes at most 128 ops, one of which is the
-//! op at the commit point, so at most 127 uncommitted ops may ever exist (chapter 03 section
-//! 6.1). Everything a node may choose for itself is in [`crate::Limits`].
+//! The pipeline limit follows from the wire format: a `DoViewChange` message describes at most 128
+//! ops, one of which is the op at the commit point. So at most 127 uncommitted ops may ever exist
+//! (chapter 03 section 6.1). The limits that a node may choose for itself are in [`crate::Limits`].
 
 use biplane_wire::{SUFFIX_ENTRIES_MAX, View};
 
-/// Most replicas a group can have.
+/// The maximum number of replicas in a group.
 pub const REPLICA_COUNT_MAX: u8 = 32;
-/// Most uncommitted ops a group can have: the suffix slots less the one at the commit point.
+/// The maximum number of uncommitted ops in a group: the entries of a suffix, less the one for the
+/// commit point.
 pub const PIPELINE_MAX: u64 = SUFFIX_ENTRIES_MAX as u64 - 1;
-/// Doublings of the prepare retransmission interval before it stops growing.
+/// The number of times that the retransmission interval of prepares doubles before it stops
+/// growing.
 pub const BACKOFF_EXPONENT_MAX: u32 = 4;
-/// Ticks after which a failed superblock write is tried again, at most: one second.
+/// The longest wait before a failed superblock write is retried, in ticks.
 pub const PERSIST_RETRY_TICKS_MAX: u64 = 100;
-/// Probes that may wait for the superblock before they are answered; later ones come again.
+/// The maximum number of probes whose answers wait for the view to become durable. Further probes
+/// are dropped, and their senders repeat them.
 pub const PROBE_ANSWERS_MAX: usize = REPLICA_COUNT_MAX as usize;
-/// View under which an entry is journaled of which a later boot must not assume that it was part
-/// of the recorded log. Never leaves this replica.
+/// A reserved view, written into a journal entry that the next boot must not assume to be part of
+/// the log of the recorded log view. It is never sent to a peer.
 pub(crate) const VIEW_UNSURE: View = View(u32::MAX);
-/// Highest view a replica enters. Frames of a higher one are ignored.
+/// The highest view that a replica enters. Frames of a higher view are ignored.
 pub(crate) const VIEW_LAST: View = View(u32::MAX - 1);
-/// Acknowledgement frames a replica keeps to be used again.
+/// The maximum number of `PrepareOk` frames that a backup keeps for reuse.
 pub(crate) const ACKNOWLEDGEMENT_FRAMES_MAX: usize = 64;
-/// Most ticks for which a replica that counts as current may lack a committed op: five seconds.
+/// The longest time for which a replica may lack a committed op and still count as up to date.
 pub(crate) const LAG_TICKS_MAX: u64 = 500;
 /// Length of one tick in milliseconds.
 pub const TICK_MILLIS: u64 = 10;
@@ -49,9 +52,10 @@ pub const fn ticks_from_secs(secs: u64) -> u64 {
     ticks_from_millis(secs * 1_000)
 }
 
-/// "Not accepted here": the request had no effect, another node may take it.
+/// The status `TransientNotAccepted`: the request had no effect, and another node may accept it.
 pub const CODE_NOT_ACCEPTED: u32 = 58;
-/// "Not committed": the request may have an effect; ask again with the same number.
+/// The status `TransientNotCommitted`: the request may still take effect, so the client must retry
+/// with the same request number.
 pub const CODE_NOT_COMMITTED: u32 = 57;
 
 const _: () = {
@@ -60,6 +64,6 @@ const _: () = {
     assert!(PERSIST_RETRY_TICKS_MAX * TICK_MILLIS == 1000);
 };
 
-/// Heartbeats at the usual interval before those of an idle group become rarer: whoever missed
-/// the first of them learns of the last commit all the same.
+/// The number of heartbeats that an idle primary sends at the normal interval before it slows down.
+/// A backup that misses the first one still learns of the last commit soon.
 pub(crate) const HEARTBEATS_UNTIL_IDLE: u8 = 4;

@@ -1,57 +1,62 @@
-//! How long frames take at present, so that no timer repeats what is still under way.
+//! The network delays that a host has measured. A replica lengthens its timeouts by them, so that
+//! it does not retransmit frames that are still in transit, or start an election because a link is
+//! slow.
 
 use biplane_wire::ReplicaId;
 
 use crate::constants::REPLICA_COUNT_MAX;
 use crate::quorum::ReplicaSet;
 
-/// Ticks that frames may take between this replica and one peer.
+/// The delays between this replica and one peer, in ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Route {
-    /// A prepare that is sent straight to the peer, and its acknowledgement.
+    /// The round trip of a prepare that is sent directly to the peer, and its acknowledgement.
     pub straight: u16,
-    /// What the hop to the peer from the replica before it in the ring adds.
+    /// The extra delay if the peer gets the prepare from its predecessor in the ring.
     pub relayed: u16,
-    /// While the peer leads: a prepare on its way here.
+    /// While the peer is the primary: the time that its prepares take to arrive here.
     pub inbound: u16,
-    /// While the peer leads: a request of repair or state transfer, and its answer.
+    /// While the peer is the primary: the round trip of a repair or state transfer request.
     pub answer: u16,
-    /// A heartbeat or vote of a partition and its answer, while such frames fill the link; else 0.
+    /// The round trip of a partition's heartbeat or view change message while such frames congest
+    /// the link; otherwise 0.
     pub crowded: u16,
 }
 
-/// What a host has measured of the links of its cluster. The default is links without delay.
+/// The link delays that a host has measured in its cluster. The default is links without delay.
 ///
-/// Only timers and second copies of prepares follow from it, so safety does not depend on the host
-/// being right.
+/// They affect only timers and extra copies of prepares, so safety does not depend on them being
+/// right.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delays {
-    /// Ticks that a prepare and its acknowledgement may spend in queues and on links.
+    /// The ticks that a prepare and its acknowledgement may spend in queues and on links.
     pub live: u32,
-    /// The same for a request of repair or state transfer and its answer.
+    /// The ticks that a repair or state transfer request and its answer may take.
     pub catch_up: u32,
-    /// Ticks in which the nearest backups would acknowledge a small prepare, if that is known.
+    /// The ticks in which the nearest backups would acknowledge a small prepare, if that is known.
     pub nearest_quorum: Option<u32>,
-    /// Ticks that one chunk of a state transfer should take, so that its link does not stand idle.
-    /// With 0, chunks keep their least size.
+    /// The ticks that one chunk of a state transfer should take, so that its link is not idle. With
+    /// 0, chunks keep their minimum size.
     pub chunk: u32,
-    /// Peers whose link is taken by one long frame: they are alive, and cannot be heard.
+    /// The peers whose link is busy with one long frame. They are alive, but their heartbeats
+    /// cannot arrive.
     pub occupied: ReplicaSet,
-    /// Connected peers from which nothing arrives.
+    /// The connected peers from which nothing arrives.
     pub silent: ReplicaSet,
-    /// Peers to which a primary sends each prepare itself, since the ring is slow before them.
+    /// The peers to which a primary sends each prepare directly, because the ring is slow before
+    /// them.
     pub shortcuts: ReplicaSet,
-    /// Peers with newer folders than this node's. While they are connected, the
-    /// [first election](crate::Replica::hear_all_first) waits for them however slow they are.
+    /// The peers whose data folders are newer than this node's. While they are connected, the
+    /// [first election](crate::Replica::hear_all_first) waits for them, however slow they are.
     pub awaited: ReplicaSet,
     is_crowded: bool,
     routes: Option<[Route; REPLICA_COUNT_MAX as usize]>,
 }
 
 impl Delays {
-    /// Tells the peers apart. Without any route, `live` and `catch_up` hold for all of them.
+    /// Sets the delays for one peer. If no route is set, `live` and `catch_up` apply to all peers.
     pub fn set_route(&mut self, peer: ReplicaId, route: Route) {
         if let Some(slot) = self
             .routes
@@ -67,7 +72,7 @@ impl Delays {
         self.routes.as_ref()?.get(usize::from(peer.0)).copied()
     }
 
-    /// Whether any route may be [crowded](Route::crowded).
+    /// Whether any route may be [congested](Route::crowded).
     pub(crate) fn is_crowded(&self) -> bool {
         self.is_crowded
     }
@@ -76,7 +81,8 @@ impl Delays {
         self.route(peer).map_or(0, |route| route.crowded)
     }
 
-    /// The longest [`Route::crowded`] among the `count` quickest of `peers` that are not silent.
+    /// Returns the longest [`Route::crowded`] among the `count` fastest of `peers` that are not
+    /// silent.
     pub(crate) fn crowded_among(&self, peers: ReplicaSet, count: u8) -> u16 {
         let heard = peers.minus(self.silent);
         let mut waits: Vec<u16> = heard.iter().map(|peer| self.crowded(peer)).collect();
@@ -84,7 +90,8 @@ impl Delays {
         waits.into_iter().take(count.into()).max().unwrap_or(0)
     }
 
-    /// The delays of a replica that catches up with `primary`. Other links do not count.
+    /// Returns the delays for a replica that catches up from `primary`, where only that link
+    /// matters.
     #[must_use]
     pub fn behind(&self, primary: ReplicaId) -> Self {
         self.route(primary).map_or(*self, |route| Self {

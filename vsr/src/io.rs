@@ -1,21 +1,23 @@
-//! Every cause and every effect of a replica, as values.
+//! The inputs and outputs of a replica, and the results of its other calls.
 //!
-//! Inputs are what the owner saw happen; outputs are what it shall do, in order. An effect that
-//! can fail comes back as an input. See the front page for the diagram.
+//! The replica does no IO, so every event reaches it as an [`Input`], and every effect leaves it as
+//! an [`Output`] that the caller executes in order. The result of a disk write comes back as an
+//! input. The crate's front page has a diagram.
 
 use biplane_wire::{Checksum, FrameBuffer, Message, Op, ReplicaFrame, ReplicaId, View};
 
 use crate::constants::{CODE_NOT_ACCEPTED, CODE_NOT_COMMITTED};
 
-/// What happened.
+/// An event that the caller reports to the replica.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// One tick passed.
     Tick {
-        /// Wall clock, microseconds since the epoch. Only ever becomes a prepare timestamp.
+        /// The wall clock, in microseconds since the Unix epoch. It is used for the timestamps of
+        /// prepares, never for timeouts.
         wall_micros: u64,
     },
-    /// A peer sent a frame that passed typed decode.
+    /// A peer sent a frame, which has been decoded and validated.
     Frame(ReplicaFrame),
     /// An [`Output::Append`] is durable.
     Appended {
@@ -33,198 +35,201 @@ pub enum Input {
     },
     /// An [`Output::Truncate`] is durable.
     Truncated {
-        /// Its `from`.
+        /// The `from` of that output.
         from: Op,
     },
-    /// The superblock holds these values.
+    /// A superblock write is durable, with these values.
     ViewPersisted {
-        /// View.
+        /// The view.
         view: View,
-        /// Log view.
+        /// The log view.
         log_view: View,
-        /// Commit point, zero where none is kept.
+        /// The commit point, or zero if the superblock stores none.
         commit_max: Op,
     },
-    /// An [`Output::PersistView`] failed; the core asks again by itself.
+    /// An [`Output::PersistView`] failed. The replica requests it again by itself.
     PersistFailed,
-    /// A connection came up or went down. Every peer counts as connected until told.
+    /// A connection came up or went down. Every peer counts as connected until this says otherwise.
     Peer {
         /// The peer.
         replica: ReplicaId,
-        /// Whether frames to it can leave now.
+        /// Whether frames can be sent to it now.
         connected: bool,
     },
 }
 
-/// What is to be done.
+/// An effect that the caller must execute, or an event that it must handle.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Send a frame to a peer. Losing it is allowed.
+    /// Send a frame to a peer. The frame may be lost.
     Send {
-        /// Receiver, never this replica.
+        /// The receiver, which is never this replica.
         to: ReplicaId,
         /// The frame.
         message: Message,
     },
-    /// Write a prepare to the journal and answer [`Input::Appended`] once it is durable. An
-    /// entry the journal already has under this op is replaced. Ops may come out of order.
+    /// Write a prepare to the journal, and report [`Input::Appended`] once it is durable. It
+    /// replaces an entry that the journal already has for this op. Ops may come out of order.
     Append {
         /// The prepare.
         prepare: Message,
     },
-    /// Drop every journaled entry from `from` on, before any append that follows this, and
-    /// answer [`Input::Truncated`] once that is durable.
+    /// Drop every journal entry from `from` on, before any later append, and report
+    /// [`Input::Truncated`] once that is durable.
     Truncate {
-        /// First op to go.
+        /// The first op to drop.
         from: Op,
     },
-    /// Write view and log view to the superblock and answer. A later one replaces this.
+    /// Write these values to the superblock, and report [`Input::ViewPersisted`] or
+    /// [`Input::PersistFailed`]. A later request supersedes this one.
     PersistView {
-        /// View.
+        /// The view.
         view: View,
-        /// Log view.
+        /// The log view.
         log_view: View,
-        /// Known commit point, to be recorded with them: a restart must not take the log to end
-        /// below it.
+        /// The known commit point. It is recorded so that a restart does not assume that the log
+        /// ends below it.
         commit_max: Op,
     },
-    /// A request that was queued has become a prepare.
+    /// A queued request has become a prepare.
     Promoted {
-        /// What was given with the request.
+        /// The token that the caller passed with the request.
         token: u64,
-        /// Its op.
+        /// The op of the prepare.
         op: Op,
     },
-    /// A request that was queued will not be prepared.
+    /// A queued request is rejected, and will not be prepared.
     Denied {
-        /// What was given with the request.
+        /// The token that the caller passed with the request.
         token: u64,
         /// The request.
         request: Message,
-        /// Status code of the answer.
+        /// The status code for the reply.
         code: u32,
-        /// Why.
+        /// The reason for the rejection.
         reason: DenyReason,
     },
-    /// A request was prepared, and this replica left the view before the op committed here. It
-    /// may still commit.
+    /// A request was prepared, but this replica will not report its commit, usually because it left
+    /// the view. The op may still commit.
     Canceled {
-        /// What was given with the request.
+        /// The token that the caller passed with the request.
         token: u64,
-        /// Its op.
+        /// The op of the prepare.
         op: Op,
     },
-    /// State transfer has to follow a change of the core.
+    /// The replica's state changed in a way that concerns state transfer.
     Transfer(TransferNotice),
     /// The role of this replica changed.
     Role(RoleChange),
-    /// The replica stopped for good and ignores all further input.
+    /// The replica has stopped permanently, and ignores all further input.
     Halt(HaltReason),
 }
 
 impl Output {
-    /// Whether this is a frame, which changes nothing here.
+    /// Whether this output only sends a frame, and so changes nothing on this node.
     #[must_use]
     pub fn is_send(&self) -> bool {
         matches!(self, Self::Send { .. })
     }
 }
 
-/// Why a queued request is not prepared.
+/// The reason why a queued request is not prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DenyReason {
     /// This replica left the view.
     ViewChanged,
-    /// The plane refused it when its turn came.
+    /// The plane rejected the request when it reached the front of the queue.
     Plane,
 }
 
-/// What state transfer has to do.
+/// Tells state transfer to begin or to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferNotice {
-    /// A view was adopted while a transfer was awaited: ask this replica.
+    /// The replica adopted a view while it waited for a transfer. Request the state from `from`.
     Begin {
         /// The primary of the adopted view.
         from: ReplicaId,
     },
-    /// The wait or the transfer is over without result; the stage is idle.
+    /// The replica gave up the transfer, or the wait for one. The stage is idle now.
     Abandoned,
 }
 
 /// A change of role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleChange {
-    /// Leads this view.
+    /// The replica is the primary of this view.
     Primary {
         /// The view.
         view: View,
     },
-    /// Follows the primary of this view.
+    /// The replica is a backup in this view.
     Backup {
         /// The view.
         view: View,
     },
-    /// Takes part in a view change.
+    /// The replica takes part in a view change.
     ViewChange {
-        /// The view that shall start.
+        /// The view that is to start.
         view: View,
     },
-    /// Probes for the current view.
+    /// The replica probes for the current view.
     Recovering {
         /// The last view it knows.
         view: View,
     },
 }
 
-/// Why a replica stopped.
+/// The reason why a replica stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HaltReason {
-    /// The primary of this view prepared an op on another parent than its own earlier op.
+    /// The primary of this view sent a prepare whose parent is not its own previous prepare.
     ForkedLog {
         /// The op.
         op: Op,
     },
-    /// An append failed that could not be taken back.
+    /// An append failed, and the replica could not undo the log entry.
     AppendFailed {
         /// The op.
         op: Op,
     },
 }
 
-/// What became of a request that was handed in.
+/// The result of submitting a request.
 #[derive(Debug)]
 pub enum Admission {
-    /// It is a prepare now.
+    /// The request has become a prepare.
     Prepared {
-        /// Its op.
+        /// The op of the prepare.
         op: Op,
     },
-    /// It waits. [`Output::Promoted`], [`Output::Denied`] or nothing (dropped) follows.
+    /// The request is queued. [`Output::Promoted`] or [`Output::Denied`] follows, or no output if
+    /// the plane drops the request.
     Queued,
-    /// It was not taken and had no effect.
+    /// The request was refused and had no effect.
     Refused {
-        /// The request as it was handed in.
+        /// The request, unchanged.
         request: FrameBuffer,
-        /// Why.
+        /// The reason for the refusal.
         reason: Refusal,
     },
 }
 
-/// Why a request was not taken.
+/// The reason why a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This replica is not the primary, or not a working one.
+    /// This replica is not the primary, or it is stepping down, cut off or halted.
     NotPrimary,
-    /// State is being transferred.
+    /// A state transfer is in progress.
     Transferring,
-    /// Another message of this client is in the pipeline or the queue.
+    /// Another request of this client is in the pipeline or the queue.
     InFlight,
-    /// Pipeline and queue are full.
+    /// The request queue is full.
     Full,
 }
 
 impl Refusal {
-    /// Status code of the transient answer (chapter 03 section 6.1).
+    /// Returns the status code for the reply. All these refusals are transient, so the client may
+    /// retry (chapter 03 section 6.1).
     #[must_use]
     pub const fn code(self) -> u32 {
         match self {
@@ -234,60 +239,61 @@ impl Refusal {
     }
 }
 
-/// What this replica misses, now (chapter 04 section 2.2). Nothing is remembered between two
-/// questions; debouncing, sessions and the choice among equals belong to who asks.
+/// The range of ops that this replica lacks at the moment (chapter 04 section 2.2). It is computed
+/// anew for each call. Debouncing, repair sessions and the choice of a peer are up to the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepairNeed {
-    /// Why.
+    /// Which part of the log is missing.
     pub kind: NeedKind,
-    /// First op that is missing.
+    /// The first missing op.
     pub from: Op,
-    /// Last op of the window.
+    /// The last op of the range to request.
     pub to: Op,
     /// For [`NeedKind::Elect`] the peers that can serve `from`, best first. Empty otherwise.
     pub sources: Vec<ReplicaId>,
-    /// The view in which it is missing.
+    /// The replica's current view.
     pub view: View,
 }
 
-/// Why ops are missing.
+/// The part of the log in which ops are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NeedKind {
-    /// Committed ops that cannot be applied.
+    /// Committed ops are missing, so the replica cannot apply further.
     Gap,
-    /// Ops of the adopted log, not known to be committed.
+    /// Ops of the adopted log are missing that are not known to be committed.
     Suffix,
-    /// Ops a primary-elect needs before its view can start.
+    /// A primary-elect needs these ops before it can start its view.
     Elect,
 }
 
-/// What became of a repaired prepare.
+/// The result of passing a repaired prepare to the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ingest {
-    /// It is in the log.
+    /// The prepare was added to the log.
     Journaled,
-    /// The log has it already.
+    /// The log already has the prepare.
     Duplicate,
-    /// It was dropped.
+    /// The prepare was dropped.
     Ignored(IngestRefusal),
 }
 
-/// Why a repaired prepare was dropped.
+/// The reason why a repaired prepare was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IngestRefusal {
-    /// Identity or body seal is wrong, or it is of another group or cluster.
+    /// Its identity or body checksum is wrong, or it belongs to another group or cluster.
     Corrupt,
-    /// Neither a working replica nor a primary-elect, or it stopped.
+    /// The replica is neither in status Normal nor a primary-elect, or it has halted.
     Status,
-    /// State is being transferred.
+    /// A state transfer is in progress, or the replica is detached.
     Transferring,
-    /// Applied already.
+    /// The op is already applied.
     Applied,
-    /// Above everything this replica has heard of, or too far above the applied op.
+    /// The op is above every op that this replica knows of, or too far above the applied op.
     OutOfScope,
-    /// The adopted or merged log names another prepare.
+    /// The adopted or merged log has another prepare at this op, or the op is uncommitted and
+    /// nothing identifies it.
     NotNamed,
-    /// It does not chain to its neighbours.
+    /// The prepare does not fit the hash chain of its neighbours.
     Unchained,
     /// The plane refused it.
     Plane(&'static str),

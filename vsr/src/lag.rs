@@ -1,15 +1,15 @@
-//! Whether a replica has fallen behind its group.
+//! Decides whether a replica has fallen behind its group. A node uses this to report readiness.
 
 use biplane_wire::{Op, View};
 
 use crate::constants::LAG_TICKS_MAX;
 use crate::replica::Replica;
 
-/// Tells a replica that keeps up with a busy group from one that has fallen behind.
+/// Distinguishes a replica that keeps up with a busy group from one that has fallen behind.
 ///
-/// Under load a backup is always some ops short of the commit point. It counts as current while it
-/// holds what was committed five seconds ago, or a heartbeat timeout ago if that is shorter, and
-/// only after it has caught up once.
+/// Under load a backup is always some ops short of the commit point, so lag is measured in time. A
+/// replica that has caught up once counts as up to date while it has applied what was committed
+/// five seconds ago, or a heartbeat timeout ago if that is shorter.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lag {
     target: Option<Target>,
@@ -17,7 +17,7 @@ pub struct Lag {
     has_caught_up: bool,
 }
 
-/// An op that is to be reached, and the tick since which it is known.
+/// An op that the replica must apply, and the tick at which the replica learned of it.
 #[derive(Clone, Copy, Debug)]
 struct Target {
     op: Op,
@@ -25,7 +25,8 @@ struct Target {
 }
 
 impl Lag {
-    /// Call it whenever the replica may have moved, and on every tick while it is behind.
+    /// Updates the result. Call it whenever the replica may have advanced, and on every tick while
+    /// it is behind.
     pub fn observe(&mut self, replica: &Replica, now: u64) {
         if !replica.is_normal() || replica.view() != self.view {
             (self.view, self.target, self.has_caught_up) = (replica.view(), None, false);
@@ -45,7 +46,8 @@ impl Lag {
             }
             None => self.has_caught_up |= applied >= replica.op_head().max(replica.commit_max()),
         }
-        // What the view began with may have been acknowledged before.
+        // Until the replica has caught up, its target includes the uncommitted ops: an earlier
+        // primary may have acknowledged them to clients.
         let known = match self.has_caught_up {
             true => replica.commit_max(),
             false => replica.commit_max().max(replica.op_head()),
@@ -58,7 +60,7 @@ impl Lag {
         }
     }
 
-    /// Whether the replica lacks what it should have by now.
+    /// Whether the replica has fallen behind, or has not caught up in this view yet.
     #[must_use]
     pub const fn is_behind(&self) -> bool {
         !self.has_caught_up

@@ -1,4 +1,4 @@
-//! The consensus core: one replica of one group, without IO.
+//! The consensus core: one Viewstamped Replication replica of one group, without IO.
 //!
 //! ```text
 //!        Input                          Replica                           Output
@@ -12,18 +12,19 @@
 //!   ingest_repaired() ──►  repair_need()                   ──► repair
 //! ```
 //!
-//! Both planes run this code: the metadata plane once, the partition plane once per partition.
-//! It implements chapter 03 of the protocol specification: normal operation, view change,
-//! recovery, and the table of client sessions in [`sessions`].
+//! Both planes run this code: the metadata plane once, the partition plane once per partition. It
+//! implements normal operation, view changes, recovery, and the table of client sessions in
+//! [`sessions`] (chapter 03 of the protocol specification).
 //!
-//! **How to drive it.** Call [`Replica::step`] for everything that happens, carry out the
-//! outputs in order, and report the completions. After every call run the commit loop: take
-//! [`Replica::next_committed`], apply it, call [`Replica::applied`]; then
-//! [`Replica::promote`]. A prepare whose [`Durability`] is memory needs no completion.
+//! **How to drive it.** The *caller* is the code that owns a [`Replica`] and does its IO. It passes
+//! every event to [`Replica::step`], executes the outputs in order, and reports their completions.
+//! After every call it runs the commit loop: get [`Replica::next_committed`], apply it, and call
+//! [`Replica::applied`]; then call [`Replica::promote`]. A prepare whose [`Durability`] is memory
+//! needs no completion.
 //!
-//! **What this crate does not do.** No files, sockets, clocks or threads; no meaning of
-//! operations; no repair sessions (it says what is missing, another crate asks for it); no state
-//! transfer (it follows the stage it is told).
+//! **What this crate does not do.** It has no files, sockets, clocks or threads, and does not
+//! interpret operations. It reports missing prepares, which `biplane-repair` fetches. It only
+//! tracks the stage of a state transfer, which `biplane-state-transfer` performs.
 //!
 //! **Invariants**, checked by [`Replica::check_invariants`]:
 //!
@@ -31,9 +32,10 @@
 //! view_durable ≤ view     log_view ≤ view     log_view_durable ≤ log_view
 //! commit_min ≤ commit_max     commit_min ≤ op_head
 //! on a normal primary: commit_max ≤ op_head, op_head − commit_max ≤ the pipeline limit,
-//!                      and every op between commit_min and op_head is held and chained
-//! a frame of view v leaves only if v is durable; an acknowledgement of op n leaves only if n
-//! is held as durably as the plane asks, and so is everything between the commit point and n
+//!                      and the log has every op between commit_min and op_head, chained
+//! a frame of view v is sent only after v is durable
+//! op n is acknowledged only when n, and every op between the commit point and n, is stored as
+//! durably as the plane requires
 //! ```
 #![forbid(unsafe_code)]
 

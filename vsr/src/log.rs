@@ -1,61 +1,64 @@
-//! The log in memory: the only index from op to prepare.
+//! The replica's log in memory: the only index from an op to its prepare.
 //!
-//! A ring of slots, one per op, from the lowest op kept to the highest one held. Slots may be
-//! empty: a hole below a prepare that arrived early, or below one that a restart found. Beside
-//! the prepare a slot knows how far it is on its way to the disk and how much the content can
-//! be trusted in the present view. The log never decides anything; it is told.
+//! The log is a deque with one slot per op, from the lowest op kept to the highest. A slot may be
+//! empty: a hole below a prepare that arrived out of order or that a restart found. Besides the
+//! prepare, a slot records whether it is durable yet ([`Storage`]) and whether it is known to
+//! belong to the current view's log ([`Trust`]). The replica's handlers set both; the log only
+//! stores them.
 //!
-//! Trust exists because an entry that survived from an older view may have been replaced in
-//! the meantime, while the commit point of the new view passes over its op. Such an entry is a
-//! suspect until the new view names it, or until its neighbours prove it by the hash chain;
-//! only verified entries are applied.
+//! Trust is needed because a new view may have replaced an entry of an older view, and then moved
+//! its commit point past that op. Applying the old entry would be wrong. So such an entry is a
+//! suspect until the new view lists it or the hash chain proves it, and only verified entries are
+//! applied.
 
 use std::collections::VecDeque;
 
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
-/// How much an entry can be trusted in the present view.
+/// Whether an entry is known to belong to the log of the current view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trust {
-    /// Journaled in a view that was never recorded as log view here: never acknowledged, and
-    /// not part of the log a vote speaks of.
+    /// The entry was journaled for a view that was never recorded as the log view here. It was
+    /// never acknowledged, and a `DoViewChange` leaves it out.
     Stray,
-    /// Left over from an older view; the present one may have another prepare here.
+    /// The entry is left over from an older view. The current view may have another prepare at this
+    /// op.
     Suspect,
-    /// A peer sent it as committed, or agrees with the suspect that stood here; the link to
-    /// verified neighbours is missing.
+    /// A peer sent the entry as committed, or sent the same prepare as a suspect entry. The hash
+    /// chain does not connect it to a verified entry yet.
     Offered,
-    /// Part of the log of the present view.
+    /// The entry is part of the log of the current view.
     Verified,
 }
 
-/// How far an entry is on its way to the disk.
+/// How durably an entry is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Storage {
-    /// The plane asks for no more than memory.
+    /// The entry is in memory, and the plane requires no more.
     Memory,
-    /// An append is out.
+    /// The append has been requested and has not completed.
     Writing,
-    /// On stable storage.
+    /// The entry is on stable storage.
     Durable,
 }
 
-/// A held entry.
+/// A prepare in the log, with its local state.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     pub(crate) message: Message,
-    /// How many appends had been asked for with it.
+    /// The number of appends requested up to and including this entry's. It orders the writes.
     pub(crate) number: u64,
     pub(crate) storage: Storage,
     pub(crate) trust: Trust,
-    /// To be passed along the ring once durability allows it.
+    /// Whether the prepare must still be forwarded along the ring, once durability allows it.
     pub(crate) forward_due: bool,
-    /// The primary asked for this acknowledgement out of order; give it when durable.
+    /// Whether the primary retransmitted the prepare while it was being written. It is then
+    /// acknowledged as soon as it is durable.
     pub(crate) acknowledge_due: bool,
 }
 
 impl Held {
-    /// An entry that a restart found.
+    /// Creates an entry for a prepare that was recovered at a restart.
     pub(crate) fn restored(message: Message, storage: Storage) -> Self {
         Self {
             message,
@@ -75,6 +78,7 @@ impl Held {
         self.header().frame.checksum()
     }
 
+    /// Whether the entry is stored as durably as the plane requires.
     pub(crate) fn is_durable(&self) -> bool {
         matches!(self.storage, Storage::Memory | Storage::Durable)
     }
@@ -84,7 +88,7 @@ impl Held {
 enum Slot {
     #[default]
     Empty,
-    /// The disk had an entry here that cannot be read.
+    /// The journal has an entry for this op that cannot be read.
     Damaged,
     Held(Held),
 }
@@ -105,13 +109,13 @@ impl Slot {
 /// The log of one group.
 #[derive(Clone, Debug)]
 pub struct Log {
-    /// Op of the first slot.
+    /// The op of the first slot.
     base: Op,
     slots: VecDeque<Slot>,
 }
 
 impl Log {
-    /// An empty log whose lowest op will be `base` or above.
+    /// Creates an empty log whose lowest op will be `base` or above.
     pub(crate) fn new(base: Op) -> Self {
         Self {
             base,
@@ -119,35 +123,34 @@ impl Log {
         }
     }
 
-    /// The prepare of `op`, when it is held and part of the log as far as is known. What is
-    /// only suspected of being so is not shown: nobody may be served from it.
+    /// Returns the prepare of `op` if the log has it and it is verified. An unverified entry is
+    /// hidden, because it must not be served to peers or clients.
     #[must_use]
     pub fn get(&self, op: Op) -> Option<&Message> {
         let held = self.held(op)?;
         (held.trust == Trust::Verified).then_some(&held.message)
     }
 
-    /// The header of what [`Self::get`] gives.
+    /// Returns the header of the prepare that [`Self::get`] returns.
     #[must_use]
     pub fn header(&self, op: Op) -> Option<&PrepareHeader> {
         self.get(op).map(|message| message.header())
     }
 
-    /// Whether [`Self::get`] gives a prepare.
+    /// Whether [`Self::get`] returns a prepare.
     #[must_use]
     pub fn contains(&self, op: Op) -> bool {
         self.get(op).is_some()
     }
 
-    /// Whether the disk held an entry for `op` that cannot be read.
+    /// Whether the journal has an entry for `op` that cannot be read.
     #[must_use]
     pub fn is_damaged(&self, op: Op) -> bool {
         matches!(self.slot(op), Some(Slot::Damaged))
     }
 
-    /// Whether something is there for `op` of which this replica can neither say that it is part
-    /// of the log nor that it is not: unreadable, or left over and not confirmed. A vote says
-    /// nothing about such an op.
+    /// Whether the entry for `op` may or may not be part of the log: it is unreadable, or not
+    /// verified yet. A `DoViewChange` neither offers nor nacks such an op.
     #[must_use]
     pub fn is_unsure(&self, op: Op) -> bool {
         match self.slot(op) {
@@ -157,26 +160,26 @@ impl Log {
         }
     }
 
-    /// Whether the prepare of `op` is held and as durable as the plane asks.
+    /// Whether the log has a prepare for `op` that is as durable as the plane requires.
     #[must_use]
     pub fn is_durable(&self, op: Op) -> bool {
         self.held(op).is_some_and(Held::is_durable)
     }
 
-    /// The lowest op [`Self::get`] has.
+    /// Returns the lowest op with a verified prepare.
     #[must_use]
     pub fn first(&self) -> Option<Op> {
         self.next_held(self.base, Op(u64::MAX))
     }
 
-    /// The highest op [`Self::get`] has.
+    /// Returns the highest op with a verified prepare.
     #[must_use]
     pub fn last(&self) -> Option<Op> {
         let index = self.slots.iter().rposition(Slot::is_shown)?;
         Some(self.op_at(index))
     }
 
-    /// The highest op with an entry, trusted or not, readable or not.
+    /// Returns the highest op with any entry, including unverified and damaged ones.
     pub(crate) fn top(&self) -> Option<Op> {
         let index = self
             .slots
@@ -185,7 +188,7 @@ impl Log {
         Some(self.op_at(index))
     }
 
-    /// The last op of the run without entries that follows `op`, at most `to`.
+    /// Returns the last op of the run without prepares that follows `op`, at most `to`.
     pub(crate) fn last_empty(&self, op: Op, to: Op) -> Op {
         let skip = usize::try_from(op.next().0.saturating_sub(self.base.0));
         let mut slots = self
@@ -199,7 +202,7 @@ impl Log {
         }
     }
 
-    /// The first op in `from..=to` that [`Self::get`] has.
+    /// Returns the first op in `from..=to` with a verified prepare.
     #[must_use]
     pub fn next_held(&self, from: Op, to: Op) -> Option<Op> {
         let skip = usize::try_from(from.0.saturating_sub(self.base.0)).ok()?;
@@ -209,7 +212,7 @@ impl Log {
         (op <= to).then_some(op)
     }
 
-    /// The prepares [`Self::get`] has, ascending.
+    /// Iterates over the verified prepares in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Message> {
         self.slots
             .iter()
@@ -217,12 +220,12 @@ impl Log {
             .filter_map(Slot::message)
     }
 
-    /// Every prepare held, trusted or not, ascending.
+    /// Iterates over all prepares, verified or not, in ascending order.
     pub(crate) fn iter_held(&self) -> impl DoubleEndedIterator<Item = &Message> {
         self.slots.iter().filter_map(Slot::message)
     }
 
-    /// Every entry held, trusted or not, ascending.
+    /// Iterates mutably over all entries, verified or not, in ascending order.
     pub(crate) fn iter_held_mut(&mut self) -> impl Iterator<Item = &mut Held> {
         self.slots.iter_mut().filter_map(|slot| match slot {
             Slot::Held(held) => Some(held),
@@ -230,12 +233,13 @@ impl Log {
         })
     }
 
-    /// Number of ops between the lowest and the highest slot, holes included.
+    /// Returns the number of slots, including holes.
     #[must_use]
     pub fn span(&self) -> usize {
         self.slots.len()
     }
 
+    /// Returns the entry for `op`, verified or not.
     pub(crate) fn held(&self, op: Op) -> Option<&Held> {
         match self.slot(op) {
             Some(Slot::Held(held)) => Some(held),
@@ -251,7 +255,7 @@ impl Log {
         }
     }
 
-    /// Identity of what is held for `op`, whether it is trusted or not.
+    /// Returns the identity of the prepare stored for `op`, verified or not.
     #[must_use]
     pub fn checksum(&self, op: Op) -> Option<Checksum> {
         self.held(op).map(Held::checksum)
@@ -268,8 +272,8 @@ impl Log {
         }
     }
 
-    /// Moves `intact` along the verified and durable entries above it and above `floor`; whether
-    /// they reach `head`.
+    /// Advances `intact` over the consecutive verified and durable entries above both itself and
+    /// `floor`. Returns whether they reach `head`.
     pub(crate) fn extend_intact(&self, intact: &mut Op, floor: Op, head: Op) -> bool {
         let mut op = floor.max(*intact).next();
         while op <= head && self.is_verified(op) && self.is_durable(op) {
@@ -279,8 +283,8 @@ impl Log {
         op > head
     }
 
-    /// The end of the hash chain above `op`, which has this identity. An entry that a later view
-    /// has yet to confirm counts, since it may have been acknowledged.
+    /// Returns the end of the hash chain that starts at `op`, whose identity is `identity`. Entries
+    /// that a later view has yet to confirm count too, since they may have been acknowledged.
     pub(crate) fn last_chained(&self, mut op: Op, mut identity: Option<Checksum>) -> Op {
         while let Some(held) = self.held(op.next())
             && held.trust != Trust::Stray
@@ -291,17 +295,13 @@ impl Log {
         op
     }
 
-    /// Puts an entry in, over whatever stood there.
-    ///
-    /// # Panics
-    ///
-    /// When the op was evicted: callers never go below the applied op.
+    /// Inserts an entry, replacing any entry at its op. The op must not have been evicted.
     pub(crate) fn insert(&mut self, held: Held) {
         let op = held.header().op();
         self.put(op, Slot::Held(held));
     }
 
-    /// Records that the disk has something unreadable for `op`.
+    /// Records that the journal has an unreadable entry for `op`.
     pub(crate) fn insert_damaged(&mut self, op: Op) {
         self.put(op, Slot::Damaged);
     }
@@ -311,7 +311,8 @@ impl Log {
             self.base = op;
         }
         if op < self.base {
-            // Only while empty slots were skipped above an applied op; bounded by the caller.
+            // `base` may have skipped a hole above the applied op, which this entry now fills. The
+            // caller bounds the distance.
             for _ in op.0..self.base.0 {
                 self.slots.push_front(Slot::Empty);
             }
@@ -326,7 +327,7 @@ impl Log {
         }
     }
 
-    /// Takes out everything from `from` on; the held entries among it, ascending.
+    /// Removes all slots from `from` on. Returns their entries in ascending order.
     pub(crate) fn remove_from(&mut self, from: Op) -> Vec<Held> {
         let keep = usize::try_from(from.0.saturating_sub(self.base.0)).unwrap_or(usize::MAX);
         if keep >= self.slots.len() {
@@ -339,7 +340,7 @@ impl Log {
         removed.collect()
     }
 
-    /// Whether there is anything, readable or not, at `from` or above.
+    /// Whether there is any entry, readable or not, at `from` or above.
     pub(crate) fn reaches(&self, from: Op) -> bool {
         let skip = usize::try_from(from.0.saturating_sub(self.base.0)).unwrap_or(usize::MAX);
         self.slots
@@ -348,7 +349,7 @@ impl Log {
             .any(|slot| !matches!(slot, Slot::Empty))
     }
 
-    /// Whether the disk has, or is being given, an entry at `from` or above.
+    /// Whether an entry at `from` or above is on disk or being written.
     pub(crate) fn reaches_disk(&self, from: Op) -> bool {
         let skip = usize::try_from(from.0.saturating_sub(self.base.0)).unwrap_or(usize::MAX);
         self.slots.iter().skip(skip).any(|slot| match slot {
@@ -358,7 +359,7 @@ impl Log {
         })
     }
 
-    /// Forgets everything up to `op`.
+    /// Drops all entries up to and including `op` from memory.
     pub(crate) fn evict_through(&mut self, op: Op) {
         while self.base <= op && self.slots.pop_front().is_some() {
             self.base = self.base.next();
@@ -381,13 +382,13 @@ impl Log {
     }
 }
 
-/// Whether `child` may stand directly above a prepare of this identity. A zero identity was
-/// never sealed and says nothing (chapter 01 section 7.2).
+/// Whether `child` may directly follow the prepare whose identity is `below`. A zero identity means
+/// that no checksum was computed, and matches any child (chapter 01 section 7.2).
 pub(crate) fn chains(child: &PrepareHeader, below: Checksum) -> bool {
     below.is_zero() || child.parent() == below
 }
 
-/// Write access to the log for its owner, who decides how long applied entries stay.
+/// Lets the caller evict applied entries. The caller decides how long they stay in memory.
 #[derive(Debug)]
 pub struct LogMut<'a> {
     pub(crate) log: &'a mut Log,
@@ -395,9 +396,9 @@ pub struct LogMut<'a> {
 }
 
 impl LogMut<'_> {
-    /// Forgets entries up to `op`, but never the one at the applied op or above it: a vote
-    /// describes the log from the commit point on and must be able to name the prepare there,
-    /// or an idle group could not elect (chapter 03 section 8.4).
+    /// Drops the entries up to `op`, but never the applied op or a later one. A `DoViewChange`
+    /// describes the log from the commit point on and must include the header there, or an idle
+    /// group could not elect a primary (chapter 03 section 8.4).
     pub fn evict_through(&mut self, op: Op) {
         if let Some(below) = self.commit_min.previous() {
             self.log.evict_through(op.min(below));

@@ -1,8 +1,10 @@
-//! Deliberate bugs, which prove that the tests and the simulator would find real ones.
+//! Mutation testing: deliberate bugs, which prove that the tests and the simulator would find real
+//! ones.
 //!
 //! This crate and those built on it have points, written `mutated!(Name)`, at which one named rule
-//! can be switched off for the running thread. Unless [`COMPILED_IN`] holds, each point is the
+//! can be switched off for the current thread. Unless [`COMPILED_IN`] is true, each point is the
 //! constant `false`. The bugs of all these crates are listed here, so that there is one switch.
+//! Each comment in the list describes the faulty behaviour.
 
 use std::cell::Cell;
 
@@ -30,7 +32,7 @@ macro_rules! mutated {
 
 pub(crate) use mutated;
 
-/// Declares [`Bug`], and [`Mutation`] as a view of its `closed` part.
+/// Declares [`Bug`] with the variants of all three lists, and [`Mutation`] with those of `closed`.
 ///
 /// Callers may cast a [`Bug`] to its number, so a new one goes to the end of `later`.
 macro_rules! bugs {
@@ -39,7 +41,7 @@ macro_rules! bugs {
         closed { $($(#[$doc:meta])* $closed:ident,)* }
         later { $($(#[$later_doc:meta])* $later:ident,)* }
     ) => {
-        /// A rule that does not hold.
+        /// A deliberate bug: one rule that is switched off.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
         pub enum Bug {
@@ -48,7 +50,7 @@ macro_rules! bugs {
             $($(#[$later_doc])* $later,)*
         }
 
-        /// The older bugs of [`Bug`], as a list that callers may match exhaustively.
+        /// A fixed subset of [`Bug`], which callers may match exhaustively.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Mutation {
             $($(#[$doc])* $closed,)*
@@ -67,15 +69,16 @@ macro_rules! bugs {
 
 bugs! {
     open {
-        /// Repair: a record below a damaged one is served to nobody.
+        /// Repair: a record below a damaged one is never served to a peer.
         DoubtedRecordUnserved,
-        /// Node: only views tell incarnations apart, and a restart forgets the highest one.
+        /// Node: only views distinguish a partition's incarnations, and a restart forgets the
+        /// highest view.
         IncarnationByView,
         /// Node: segments to delete are counted while a purge is under way.
         DeletionPassesPurge,
         /// Node: a purge is answered before its markers have committed.
         PurgeAnsweredEarly,
-        /// Node: a peer without a link to this node counts as having had no part in commits.
+        /// Node: a peer without a link to this node is assumed to have acknowledged nothing.
         UnlinkedIsAbsent,
         /// Partitions: each replica removes segments by the options that it happens to have.
         RetentionUnconfirmed,
@@ -93,27 +96,31 @@ bugs! {
         LostMembersStay,
         /// Budget: bytes that were flushed still count as pending.
         BudgetStaysFull,
-        /// Lease: after a power cut a single node goes on at the end of its files.
+        /// Lease: after a power cut a single node continues at the end of its files, without an
+        /// offset jump.
         LeaseNotSkipped,
-        /// Salvage: the damaged redo files go before the node is marked as recovering.
+        /// Salvage: the damaged redo files are removed before the node is marked as recovering.
         SalvageMarksLast,
         /// Agreement: a refilled node keeps the root user that it was started with.
         RootNotAdopted,
-        /// Agreement: a group stays with the node that won its election.
+        /// Agreement: a group stays with the node that won its election, and is not handed over to
+        /// the metadata primary.
         GroupsStayApart,
-        /// Agreement: a node stamps by its own clock, whatever its peers' say.
+        /// Agreement: a node takes timestamps from its own clock, even if its peers' clocks
+        /// disagree.
         OwnClockWins,
-        /// 0.12: a send without a receipt is executed, however old it is.
+        /// Protocol 0.12: a send without a receipt is executed, however old it is.
         HorizonIgnored,
-        /// 0.12: a row of the deduplication window counts as a receipt.
+        /// Protocol 0.12: a row of the deduplication window counts as a receipt.
         RowWithoutReceipt,
-        /// 0.12: the batch of an unknown producer is executed if its sequence is 0.
+        /// Protocol 0.12: the batch of an unknown producer is executed if its sequence is 0.
         UnknownProducerAccepted,
-        /// 0.12: a primary overlooks the producers of the batches that it inherited.
+        /// Protocol 0.12: a primary overlooks the producers of the batches that it inherited.
         InheritedProducerForgotten,
-        /// 0.12: a backup answers a fetch target with 58, which keeps the reader there.
+        /// Protocol 0.12: a backup answers a fetch target with `TransientNotAccepted`, so the
+        /// reader keeps asking that backup.
         FetchTargetKeepsRoute,
-        /// 0.12: a poll raises the stored offset although it is refused.
+        /// Protocol 0.12: a poll raises the stored offset although it is refused.
         OffsetRaisedBeforeRefusal,
         /// Rights: a grant outlives its stream or topic.
         GrantsOutliveIds,
@@ -123,39 +130,39 @@ bugs! {
     closed {
         /// One acknowledgement too few commits an op.
         ReplicationQuorumLow,
-        /// One vote too few starts a view.
+        /// One `DoViewChange` too few starts a view.
         ViewChangeQuorumLow,
-        /// One denial too few discards an op.
+        /// One nack too few discards an op.
         NackQuorumLow,
-        /// A prepare counts as held before it is on disk.
+        /// A prepare counts as durable before it is on disk.
         HeldBeforeSync,
-        /// An entry that cannot be read is denied in a vote.
+        /// An unreadable entry is nacked in a `DoViewChange`.
         DamagedIsDenied,
-        /// An entry that cannot be read is taken for one that never was.
+        /// An unreadable entry is treated as if it never existed.
         DamagedIsForgotten,
-        /// An elect takes on the log view when the votes are merged, not when it has the log.
+        /// A primary-elect raises its log view at the merge, before it has the whole log.
         LogViewAtMerge,
         /// A backup records the log view of an adopted log before it has the bodies.
         LogViewBeforeBodies,
-        /// View messages leave before the view is on disk.
+        /// Messages of a view are sent before the view is on disk.
         ViewBeforeRecord,
         /// The longest log wins a merge, not the one of the highest log view.
         LongestLogWins,
         /// A restarted replica takes part in view changes at once.
         RecoveringVotes,
-        /// The parent of a live prepare is not looked at.
+        /// The parent checksum of a prepare from the primary is not checked.
         ParentUnchecked,
-        /// A repaired prepare is believed whatever it is.
+        /// A repaired prepare is accepted as verified without a check.
         RepairUnchecked,
-        /// What is committed is applied without proof that the entry held is the committed one.
+        /// An entry below the commit point is applied without proof that it is the committed one.
         SuspectApplied,
-        /// What an elect has named counts as what it holds.
+        /// A primary-elect starts its view with the merged headers, without fetching the bodies.
         ElectWithoutBodies,
-        /// A delayed announcement of the present view is adopted again.
+        /// A delayed `StartView` of the current view is adopted again.
         ViewAdoptedAgain,
-        /// An announcement that ends below what is committed is adopted.
+        /// A `StartView` that ends below the commit point is adopted.
         AdoptsBelowCommit,
-        /// A new primary does not take over what is uncommitted.
+        /// A new primary drops the uncommitted ops.
         SuffixForgotten,
         /// Timestamps follow the wall clock alone.
         TimestampUnordered,
@@ -163,25 +170,26 @@ bugs! {
         NoRetransmission,
         /// A primary has no heartbeat.
         NoHeartbeat,
-        /// A backup does not ask for what it lacks.
+        /// A backup does not request the ops that it lacks.
         GapUnreported,
-        /// Leftovers above an adopted head stay.
+        /// Old entries above the head of an adopted log are kept.
         LeftoversStay,
-        /// A write on its way counts as held in a vote.
+        /// A `DoViewChange` offers a prepare that is still being written.
         WritingIsPresent,
-        /// Replacing an entry takes what stands above it off the disk.
+        /// Replacing an entry also truncates the valid entries above it from the disk.
         CutTakesWhatItKeeps,
-        /// What was fetched for a view that did not start is passed off as the own log.
+        /// Prepares fetched for a view that did not start count as part of the replica's own log.
         FetchedIsOwn,
-        /// An entry of the recorded view is certain at boot even if a later log refutes it.
+        /// An entry of the recorded view counts as verified at boot even if a later entry
+        /// contradicts it.
         RefutedIsCertain,
         /// A failed superblock write is not tried again.
         NoPersistRetry,
         /// Acknowledgements of an older view count.
         StaleAcknowledgement,
-        /// A header without its body is no denial.
+        /// A header without its body does not count as a nack.
         NameIsNoDenial,
-        /// A replica in a view change does not ask for the announcement it missed.
+        /// A replica in a view change does not probe for a `StartView` that it missed.
         NoViewProbe,
         /// A request that was executed before is executed again.
         DuplicateExecuted,
@@ -189,72 +197,75 @@ bugs! {
         EpochIgnored,
         /// A transferred client table comes without its sessions.
         TableNotInstalled,
-        /// Repair: a peer that has nothing to give is asked again, and nobody else.
+        /// Repair: a peer that has nothing to send is asked again, and no other peer is.
         PeerNeverChanges,
         /// Repair: a peer that says it no longer has a range is not believed.
         RefusalIgnored,
-        /// State transfer: what was fetched is complete whatever its digest.
+        /// State transfer: the digest of the fetched data is not checked.
         DigestUnchecked,
-        /// State transfer: state older than what is here is taken on.
+        /// State transfer: state that is older than the local state is installed.
         OlderOfferTaken,
-        /// Partitions: the next offset stays where a suffix that was dropped had left it.
+        /// Partitions: the next offset is not rewound when a suffix of the log is dropped.
         OffsetNotRewound,
-        /// Partitions: the window of a producer ends one request too early, and its newest one is
-        /// new again.
+        /// Partitions: the deduplication window of a producer ends one request too early, so a
+        /// retry of its newest request is executed again.
         DedupForgetsNewest,
         /// Partitions: a backup purges when metadata says so, not where the log says so.
         PurgeAtOnce,
         /// Partitions: readers are told of messages that are not committed.
         OffsetPublishedEarly,
-        /// After a restart an announcement is adopted that a prepare of its view has overtaken.
+        /// After a restart, a `StartView` is adopted although the log has a later prepare of that
+        /// view.
         OvertakenIsAdopted,
-        /// A vote claims its log view although it cannot name its head.
+        /// A `DoViewChange` claims its log view although the sender lacks the header of its head.
         HeadlessClaimsView,
         /// The commit point of an adopted log is recorded beside the log view of the older one.
         LaterCommitRecorded,
-        /// An applied op without a record does not get its name from the view's log.
+        /// An applied op without a record does not get its identity from the view's log.
         AppliedUnnamed,
-        /// Whatever record stands at the applied op at boot is its name.
+        /// At boot, the applied op gets its identity from an unverified record.
         StaleRecordNames,
-        /// Repair: who wants a transfer serves nobody, not even the elect.
+        /// Repair: a replica that needs a transfer serves no peer, not even the primary-elect.
         ElectUnserved,
-        /// Repair: the cursor of what was seen waits for an op that the log has.
+        /// Repair: the cursor of received ops waits for an op that the log already has.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         FloorUnjudged,
         /// Repair: a backup that lacks the same ops is asked again after each refused transfer.
         LaggardAskedAgain,
-        /// State transfer: peers without a link get their turn.
+        /// State transfer: disconnected peers are asked too.
         AbsentPeerAsked,
-        /// State transfer: a peer that does not answer gets its turn in every round.
+        /// State transfer: a peer that does not answer is asked again in every round.
         SilentPeerAsked,
-        /// Partitions: a primary mints although its log continues messages that it lacks.
+        /// Partitions: a primary assigns offsets although its log continues messages that it lacks.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         BarePrimaryMints,
-        /// Partitions: a backup that its primary looks at does not compare in turn.
+        /// Partitions: a backup whose state the primary compares does not compare in turn.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         LookNotFollowed,
-        /// Partitions: a replica that comes after the primary's look is not made to compare.
+        /// Partitions: a replica that joins after the primary's comparison is not told to compare.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         LatecomerUntold,
-        /// Partitions: that the place of a purge has become known is not written down.
+        /// Partitions: the log position of a purge is not persisted once it is known.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         PurgePlaceForgotten,
-        /// Partitions: a purge that was reached takes the state from after it.
+        /// Partitions: a pending purge deletes transferred state that dates from after the purge.
         PurgeAfterInstall,
         /// Partitions: a backup asks again for an empty state that is ahead of the log.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         EmptyStateAgain,
-        /// Partitions: a question from far above does not wait for metadata.
+        /// Partitions: a `RequestStartView` of a far higher view does not wait for metadata.
         FarQuestionHeard,
-        /// Partitions: the wait for a far replica ends as soon as it is near.
+        /// Partitions: the wait for a replica in a far higher view ends as soon as the views are
+        /// close.
         WaitEndsNear,
-        /// Partitions: a folder that takes the place of a damaged one keeps its log view.
+        /// Partitions: a folder that replaces a damaged one keeps its log view.
         EmptyFolderClaimsView,
     }
     later {
-        /// Partitions: a shared file that was damaged casts doubt on all later partitions too.
+        /// Partitions: damage to a shared file also makes partitions amnesic that were created
+        /// later.
         HealedDamageCounts,
-        /// A node does not note what it serves to the members of consumer groups.
+        /// A node does not record what it serves to the members of consumer groups.
         WorkIsForgotten,
         /// Partitions: a record leaves the tail log before its partition's files are synced.
         RecordGoesUnsynced,
@@ -272,7 +283,7 @@ thread_local! {
 }
 
 impl Bug {
-    /// Switches this bug on for this thread, in place of any other. `activate(None)` ends it.
+    /// Switches this bug on for this thread, replacing any other. `activate(None)` switches it off.
     pub fn activate(self) {
         ACTIVE.set(Some(self));
     }
@@ -284,7 +295,7 @@ impl Bug {
     }
 }
 
-/// Switches one bug on for every core of this thread, or all of them off.
+/// Switches one bug on for all code on this thread, or all bugs off.
 pub fn activate(mutation: Option<Mutation>) {
     ACTIVE.set(mutation.map(Bug::from));
 }

@@ -1,8 +1,8 @@
-//! Nonces: 128 bits from a seeded generator, never zero.
+//! Generates nonces: 128 bits from a seeded generator, never zero.
 //!
-//! A nonce tells the frames of one repair session, or of one attempt at a state transfer, from
-//! those of another, nothing more: the connections are authenticated. What matters is that it
-//! does not repeat, hence a seed that the owner draws anew at each boot.
+//! A nonce only distinguishes the frames of one repair session, or of one attempt at a state
+//! transfer, from those of another. It need not be unpredictable, because the connections are
+//! authenticated. It must not repeat, so the caller chooses a new seed at each boot.
 
 use crate::prng::Prng;
 
@@ -13,7 +13,7 @@ pub struct Nonces {
 }
 
 impl Nonces {
-    /// Nonces that follow from `seed`.
+    /// Creates a generator whose nonces depend only on `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -21,7 +21,7 @@ impl Nonces {
         }
     }
 
-    /// The next nonce.
+    /// Returns the next nonce.
     pub fn draw(&mut self) -> u128 {
         loop {
             let high = u128::from(self.prng.next_u64());

@@ -1,6 +1,7 @@
-//! The state that a replica keeps in every [role](crate::role).
+//! The state that a replica keeps in every [role](crate::role), split into small parts.
 //!
-//! Each part guards its own fields and knows nothing of the replica, whose handlers combine them.
+//! Each part maintains the invariants of its own fields and does not know the replica. The
+//! replica's handlers combine the parts.
 
 pub(crate) mod acknowledged;
 pub(crate) mod adoption;

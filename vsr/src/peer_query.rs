@@ -1,16 +1,18 @@
-//! The peer query: asking the other replicas of a group where they stand.
+//! The peer query: how a replica asks the others for their view, commit point and membership.
+//! Recovery after data loss, elections by position, handovers and reads on a backup need it.
 //!
-//! The protocol has no frame for this question, but every replica answers RequestStateTransfer in
-//! any status, with its view and commit point. A query is such a request after which nothing is
-//! pulled. Its nonce tells it from a real one, so a replica that knows queries builds no offer and
-//! refuses at once, with what else the asker needs in the [`QueryNonce`] of the refusal.
+//! Apache Iggy's protocol has no frame for this, but every replica answers `RequestStateTransfer`
+//! in any status, with its view and commit point. A query is such a request with a marked nonce. A
+//! replica that recognizes the mark prepares no transfer and refuses at once. It puts the rest of
+//! its answer into the [`QueryNonce`] of the refusal.
 //!
 //! The answer to a query for positions has the position's view in its nonce, the position's op in
-//! the commit field, and the durable view in the view field. The answer to a query before a read
-//! has the awaited op in the commit field; a release that does not know the mark names its commit.
+//! the commit field, and the durable view in the view field. The answer to a read query has, in the
+//! commit field, the op that the read must wait for. A release that does not know that mark answers
+//! with its commit point.
 //!
-//! An *older* replica (Apache Iggy, or Biplane before queries) echoes the nonce unchanged. It has
-//! no notion of having forgotten, so it counts as a member.
+//! An *older* peer (Apache Iggy, or a Biplane release without queries) echoes the nonce unchanged.
+//! It does not track whether it has lost data, so it counts as a member.
 
 use biplane_wire::marks::{Mark, QueryNonce};
 use biplane_wire::{
@@ -21,6 +23,7 @@ use biplane_wire::{
 use crate::config::Config;
 use crate::quorum::ReplicaSet;
 
+// The flags in the nonce of an answer. An older peer sets none of them.
 const ANSWER: u8 = 1;
 const AMNESIC: u8 = 1 << 1;
 const BLANK: u8 = 1 << 2;
@@ -30,8 +33,8 @@ const POSITIONS: u8 = 1 << 5;
 const REPORTS: u8 = 1 << 6;
 const MARKED: u8 = 1 << 7;
 
-/// How far a log in memory reaches: the last view whose announced head it has held, and the op
-/// before its first hole.
+/// How far a log in memory reaches: the last view whose starting head the replica has had in its
+/// log, and the op before the first hole. Positions are ordered by view, then by op.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(crate) view: View,
@@ -39,26 +42,26 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// Empty logs are equal in whatever view.
+    /// Creates a position. An empty log gets view 0, so that all empty logs compare equal.
     pub(crate) fn new(view: View, op: Op) -> Self {
         let view = if op == Op::ZERO { View(0) } else { view };
         Self { view, op }
     }
 }
 
-/// Whether a replica's word counts.
+/// Whether a replica remembers what it acknowledged, and so may vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Membership {
-    /// It remembers what it promised.
+    /// It remembers every op that it acknowledged.
     Member,
-    /// It may have forgotten, and has data or knows of a peer that has.
+    /// It may have lost such ops, and it has data or knows of a peer that has.
     Amnesic,
-    /// It has no data and knows of nobody who has: perhaps this is the cluster's first boot.
+    /// It has no data and knows of no peer that has. This may be the cluster's first boot.
     Blank,
 }
 
-/// Where a replica stands, as it answers a query.
+/// The status that a replica reports in its answer to a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Standing {
@@ -66,28 +69,29 @@ pub struct Standing {
     pub view: View,
     /// The highest op it knows to be committed.
     pub commit_max: Op,
-    /// Whether it remembers its promises.
+    /// Whether it remembers the ops that it acknowledged.
     pub membership: Membership,
-    /// It has neither a log nor state.
+    /// Whether it has neither a log nor state.
     pub is_empty: bool,
-    /// It works in its view. Assumed of an older replica.
+    /// Whether its status is Normal. This is assumed for an older peer.
     pub is_normal: bool,
-    /// How far its state reaches, in the plane's own unit, or another note of the plane; `None`
-    /// from an older replica.
+    /// How far its state reaches, in the plane's own unit, or another value that the plane chose to
+    /// send. It is `None` for an older peer.
     pub extent: Option<u64>,
-    /// It runs a release whose logs in memory have positions. Any other restarts such a log at op
-    /// 0.
+    /// Whether its release tracks the position of a log in memory. Other releases restart such a
+    /// log at op 0.
     pub has_positions: bool,
-    /// It runs a release whose nodes send each other reports of their settings and condition.
+    /// Whether its release exchanges node reports.
     pub takes_reports: bool,
-    /// Every view in which it voted is still durable there.
+    /// Whether every view in which it voted is still durable there, which means that it is not
+    /// amnesic.
     pub(crate) keeps_views: bool,
-    /// In the answer to a query for positions.
+    /// Its position, if the query asked for positions.
     pub(crate) position: Option<Position>,
 }
 
 impl Standing {
-    /// The answer to `request`; `None` when that is a real request for a transfer.
+    /// Builds the answer to `request`. Returns `None` if that is a real request for a transfer.
     pub(crate) fn answer(
         &self,
         config: &Config,
@@ -133,6 +137,7 @@ impl Standing {
         Some(Message::sealed(header, &[]))
     }
 
+    /// Decodes the answer of a peer.
     fn of_answer(header: &StateTransferTargetHeader, asked_positions: bool) -> Self {
         let nonce = QueryNonce::decode(header.nonce());
         let flags = nonce.flags;
@@ -158,7 +163,7 @@ impl Standing {
     }
 }
 
-/// One question to all peers, and the first answer of each.
+/// One query to all peers, and the first answer of each.
 #[derive(Clone, Debug)]
 pub struct PeerQuery {
     nonce: QueryNonce,
@@ -166,26 +171,26 @@ pub struct PeerQuery {
 }
 
 impl PeerQuery {
-    /// A plain query. `random` tells its answers from the answers to earlier queries.
+    /// Creates a plain query. `random` distinguishes its answers from those to earlier queries.
     #[must_use]
     pub fn new(random: u64) -> Self {
         Self::marked(random, Mark::Query)
     }
 
-    /// A query that only replicas with positions ask: see [`PeerQuery::is_for_positions`].
+    /// Creates a query for the peers' positions. See [`PeerQuery::is_for_positions`].
     #[must_use]
     pub fn for_positions(random: u64) -> Self {
         Self::marked(random, Mark::Positions)
     }
 
-    /// A query that a replica answers only if it could lead at once.
+    /// Creates a query that a replica answers only if it could become primary at once.
     #[must_use]
     pub fn for_handover(random: u64) -> Self {
         Self::marked(random, Mark::Handover)
     }
 
-    /// A backup's query for the op that it must apply before it answers a read. The low 24 bits of
-    /// `number` tell it from earlier queries.
+    /// Creates a backup's query for the op that it must apply before it answers a read. The low 24
+    /// bits of `number` distinguish it from earlier queries.
     #[must_use]
     pub fn for_read(number: u64) -> Self {
         Self::marked(number << 40, Mark::Read)
@@ -210,7 +215,7 @@ impl PeerQuery {
         }
     }
 
-    /// Whether a request is a query for positions, which shows that its sender holds them.
+    /// Whether a request is a query for positions. Only a release that tracks positions sends one.
     #[must_use]
     pub fn is_for_positions(request: &RequestStateTransferHeader) -> bool {
         Self::is_query(request) && Mark::Positions.is_in(request.nonce())
@@ -228,8 +233,9 @@ impl PeerQuery {
         Mark::Query.is_in(request.nonce())
     }
 
-    /// The answer for a replica that is not open because its files are missing. It has forgotten
-    /// everything, and does not claim that there was nothing. `None` if no answer is due.
+    /// Builds the answer for a replica that is not open because its files are missing. It answers
+    /// as amnesic and not as empty, because it may have had data. Returns `None` if the request
+    /// needs no answer.
     #[must_use]
     pub fn answer_as_missing(
         request: &RequestStateTransferHeader,
@@ -253,19 +259,19 @@ impl PeerQuery {
         standing.answer_as(request.frame.cluster(), replica, request)
     }
 
-    /// Whether the sender of an answer to any query holds positions.
+    /// Whether the sender of an answer to any query tracks positions.
     #[must_use]
     pub fn shows_positions(answer: &StateTransferTargetHeader) -> bool {
         Standing::of_answer(answer, false).has_positions
     }
 
-    /// The nonce under which the query is asked.
+    /// Returns the nonce of the query's request.
     #[must_use]
     pub fn nonce(&self) -> u128 {
         self.nonce.encode()
     }
 
-    /// The frame that asks; the same for every peer.
+    /// Builds the request frame, which is the same for every peer.
     #[must_use]
     pub fn request(&self, config: &Config) -> Message {
         let mut header = RequestStateTransferHeader::new(Command::RequestStateTransfer);
@@ -276,7 +282,7 @@ impl PeerQuery {
         Message::sealed(header, &[])
     }
 
-    /// What a frame says, if it is a peer's answer to this question. Nothing is remembered.
+    /// Decodes a frame if it is a peer's answer to this query. It does not record the answer.
     #[must_use]
     pub fn read(&self, config: &Config, header: &StateTransferTargetHeader) -> Option<Standing> {
         let from = header.frame.replica();
@@ -290,25 +296,25 @@ impl PeerQuery {
         is_answer.then(|| Standing::of_answer(header, asked_positions))
     }
 
-    /// Remembers the answer of a peer, unless it has answered before.
+    /// Records the answer of a peer, unless that peer has answered before.
     pub fn note(&mut self, from: ReplicaId, standing: Standing) {
         if !self.answered().contains(from) {
             self.answers.push((from, standing));
         }
     }
 
-    /// The peers that have answered.
+    /// Returns the peers that have answered.
     #[must_use]
     pub fn answered(&self) -> ReplicaSet {
         self.answers.iter().map(|(from, _)| *from).collect()
     }
 
-    /// The first answer of each peer.
+    /// Returns the first answer of each peer.
     pub fn answers(&self) -> impl Iterator<Item = &Standing> + Clone {
         self.answers.iter().map(|(_, standing)| standing)
     }
 
-    /// How many peers that answered remember their promises.
+    /// Returns how many of the peers that answered are members.
     #[must_use]
     pub fn members(&self) -> u8 {
         let members = self.answers();
@@ -316,13 +322,13 @@ impl PeerQuery {
         u8::try_from(members.count()).unwrap_or(u8::MAX)
     }
 
-    /// How many peers that answered still have every view in which they voted.
+    /// Returns how many of the peers that answered still have every view in which they voted.
     pub(crate) fn view_keepers(&self) -> u8 {
         let keepers = self.answers().filter(|it| it.keeps_views);
         u8::try_from(keepers.count()).unwrap_or(u8::MAX)
     }
 
-    /// The highest view among the answers.
+    /// Returns the highest view among the answers.
     #[must_use]
     pub fn view_max(&self) -> View {
         self.answers().map(|it| it.view).max().unwrap_or_default()

@@ -1,13 +1,12 @@
-//! What the core asks of the plane around it.
+//! The [`Plane`] trait: the callbacks through which a replica consults the application above it.
 //!
-//! The core orders prepares and does not know what they mean. Everything it must know about the
-//! meaning of one is a question in this trait: what acknowledging it promises, what the primary
-//! writes into its body, whether a backup may take it. The answers come at once; no method may
-//! call the replica back.
+//! The replica orders prepares and does not interpret them. So it asks the plane how durably a
+//! prepare must be stored, what the primary writes into its body, and whether a backup may accept
+//! it. Every method returns at once, and none may call back into the replica.
 
 use biplane_wire::{FrameBuffer, GroupId, Message, Op, PrepareHeader};
 
-/// What must hold before a prepare counts as held by this replica.
+/// Where a prepare must be stored before this replica may acknowledge it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// In memory.
@@ -16,79 +15,82 @@ pub enum Durability {
     Disk,
 }
 
-/// How a prepare came.
+/// Where a prepare that enters the log comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// From the primary of the current view, next in order.
+    /// The primary of the current view sent it, and it is the next op.
     Live,
-    /// From the journal of a peer, or live into a hole; order is not given.
+    /// It comes from a peer's journal, or from the primary to fill a hole. It may be out of order.
     Repair,
-    /// It was journaled here, a truncation below it took it out, and it goes back in.
+    /// It was in this log, a truncation at a lower op removed it, and it is being put back.
     Restored,
 }
 
-/// What happens to a queued request whose turn has come.
+/// The plane's decision about the request at the front of the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promotion {
     /// Prepare it.
     Prepare,
-    /// Not yet; keep it and everything behind it.
+    /// Keep it queued for now, with all requests behind it.
     Wait,
-    /// Answer it with this code.
+    /// Reject it with this status code.
     Deny(u32),
-    /// Forget it without an answer.
+    /// Drop it without a reply.
     Drop,
 }
 
-/// The plane as the core sees it.
+/// The application that a replica serves: the metadata plane, or one partition.
 pub trait Plane {
-    /// What an acknowledgement of this prepare promises. A function of the prepare and of the
-    /// topic's settled policy, the same every time it is asked.
+    /// Returns how durably this prepare must be stored before it is acknowledged. The result may
+    /// depend only on the prepare and the topic's fixed policy, and must be the same on every call.
     fn durability(&self, prepare: &PrepareHeader) -> Durability;
 
-    /// At the primary: op, timestamp, parent and commit of a new prepare are fixed, its
-    /// checksums are not; the plane writes into the body what depends on them.
+    /// Lets the plane write into the body of a new prepare on the primary. The header's op,
+    /// timestamp, parent and commit are final; the checksums are computed afterwards.
     fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]);
 
-    /// Whether this prepare may enter the log; counters the plane keeps of the log move here.
+    /// Checks whether this prepare may enter the log. The plane updates its own counters of the log
+    /// here.
     ///
     /// # Errors
     ///
-    /// The reason for which it is dropped, for the log.
+    /// The reason for dropping the prepare, for a log message.
     fn accept(&mut self, prepare: &Message, source: Source) -> Result<(), &'static str>;
 
-    /// Every entry from `from` on left the log; `removed` are those that were held, ascending.
-    /// None of them was applied.
+    /// Reports that every entry from `from` on was removed from the log. `removed` has their
+    /// prepares in ascending order. None of them was applied.
     fn truncated(&mut self, from: Op, removed: &[Message]);
 
-    /// A queued request is next.
+    /// Decides what happens to the request at the front of the queue.
     fn promote(&mut self, request: &FrameBuffer) -> Promotion;
 
-    /// Whether acknowledgements may leave now. They are given later, when this changes.
+    /// Whether acknowledgements may be sent now. The replica withholds them until this is true.
     fn may_acknowledge(&self) -> bool {
         true
     }
 
-    /// Whether `op` may be acknowledged now, when [`Plane::may_acknowledge`]. It holds back the
-    /// later ops too.
+    /// Whether `op` may be acknowledged now, given [`Plane::may_acknowledge`]. `false` withholds
+    /// the acknowledgements of later ops too.
     fn may_acknowledge_op(&self, _op: Op) -> bool {
         true
     }
 
-    /// The request with which a view begins that may have lost acknowledged ops. Its `StartView`
-    /// includes that op, so no replica becomes a member without it.
+    /// Returns the request with which a view begins if it may have lost acknowledged ops. The
+    /// view's `StartView` includes that op, so no replica becomes a member without it.
     fn after_loss(&self, _group: GroupId) -> Option<FrameBuffer> {
         None
     }
 
-    /// How far the plane's state reaches, in a unit of its own; 0 for none. Where logs are in
-    /// memory, it ranks states that have no position.
+    /// Returns how far the plane's state reaches, in the plane's own unit (an offset, for a
+    /// partition), or 0 if it has none. An election by position uses it to rank replicas that have
+    /// state but no position.
     fn extent(&self) -> u64 {
         0
     }
 
-    /// A request of `group` that changes nothing. Its header names a state that has no position
-    /// when this replica comes to lead with it.
+    /// Returns a request of `group` that changes nothing. If this replica is elected with state
+    /// that has no position, it builds a prepare header from the request and treats the state as
+    /// the result of that op.
     fn no_op(&self, _group: GroupId) -> Option<FrameBuffer> {
         None
     }

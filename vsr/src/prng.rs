@@ -1,16 +1,16 @@
-//! A small seeded generator: Xoshiro256+ filled by SplitMix64.
+//! A small seeded random number generator: Xoshiro256+, initialized by SplitMix64.
 //!
-//! Its only use is the jitter of retransmissions, so quality hardly matters; what matters is
-//! that the same seed gives the same run.
+//! It supplies retransmission jitter, nonces and query ids, none of which needs cryptographic
+//! quality. What matters is that the same seed gives the same run, which the simulator relies on.
 
-/// Xoshiro256+.
+/// A Xoshiro256+ generator.
 #[derive(Clone, Debug)]
 pub struct Prng {
     state: [u64; 4],
 }
 
 impl Prng {
-    /// A generator that is a function of `seed` alone. Every seed is a good one.
+    /// Creates a generator whose output depends only on `seed`. Any seed is valid.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         let mut mixer = seed;
@@ -27,7 +27,7 @@ impl Prng {
         Self { state }
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 bits.
     pub const fn next_u64(&mut self) -> u64 {
         let [s0, s1, s2, s3] = self.state;
         let result = s0.wrapping_add(s3);
@@ -37,7 +37,7 @@ impl Prng {
         result
     }
 
-    /// A number in `0..=max`. The slight bias of the multiplication is of no consequence here.
+    /// Returns a number in `0..=max`. The slight bias of the multiplication does not matter here.
     pub const fn up_to(&mut self, max: u64) -> u64 {
         let wide = self.next_u64() as u128 * (max as u128 + 1);
         (wide >> 64) as u64

@@ -1,8 +1,9 @@
-//! Quorum sizes and sets of replicas (chapter 03 section 4).
+//! Quorum sizes, and a bit set of replicas (chapter 03 section 4).
 //!
-//! Three sizes matter. Enough acknowledgements commit an op; enough votes start a view; enough
-//! negative acknowledgements prove that an op was never committed. They overlap: a view-change
-//! quorum meets every replication quorum, and a nack quorum leaves too few for one.
+//! There are three quorums. A replication quorum of acknowledgements commits an op. A view-change
+//! quorum of `DoViewChange` messages starts a view. A nack quorum proves that an op was never
+//! committed. Safety rests on their overlap: every view-change quorum and every nack quorum
+//! intersects every replication quorum.
 
 use biplane_wire::ReplicaId;
 
@@ -11,18 +12,19 @@ use crate::constants::REPLICA_COUNT_MAX;
 /// The quorum sizes of a cluster of a given size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quorums {
-    /// Acknowledgements that commit an op, the primary's own included.
+    /// The number of acknowledgements that commit an op, including the primary's own.
     pub replication: u8,
-    /// Votes that let the primary of a new view decide, its own included.
+    /// The number of `DoViewChange` messages that a primary-elect needs, including its own.
     pub view_change: u8,
-    /// Replicas that must deny an op before it may be discarded.
+    /// The number of replicas that must nack an op before it may be discarded.
     pub nack: u8,
-    /// Start-view-change messages of others that release a vote.
+    /// The number of `StartViewChange` messages from peers after which a replica sends its
+    /// `DoViewChange`.
     pub others_before_vote: u8,
 }
 
 impl Quorums {
-    /// Sizes for `replica_count` replicas.
+    /// Returns the sizes for `replica_count` replicas.
     ///
     /// # Panics
     ///
@@ -59,10 +61,10 @@ impl Quorums {
 pub struct ReplicaSet(u32);
 
 impl ReplicaSet {
-    /// The set without members.
+    /// The empty set.
     pub const EMPTY: Self = Self(0);
 
-    /// The set of the first `replica_count` replicas.
+    /// Returns the set of the first `replica_count` replicas.
     #[must_use]
     pub const fn all(replica_count: u8) -> Self {
         assert!(
@@ -75,7 +77,7 @@ impl ReplicaSet {
         }
     }
 
-    /// Adds a member; `false` when it was one already. Ids that no cluster has are not added.
+    /// Adds a replica, and returns whether it is new. An id of 32 or more is not added.
     pub const fn insert(&mut self, replica: ReplicaId) -> bool {
         let Some(bit) = Self::bit(replica) else {
             return false;
@@ -85,14 +87,14 @@ impl ReplicaSet {
         added
     }
 
-    /// Takes a member out.
+    /// Removes a replica.
     pub const fn remove(&mut self, replica: ReplicaId) {
         if let Some(bit) = Self::bit(replica) {
             self.0 &= !bit;
         }
     }
 
-    /// Whether `replica` is a member.
+    /// Whether the set contains `replica`.
     #[must_use]
     pub const fn contains(self, replica: ReplicaId) -> bool {
         match Self::bit(replica) {
@@ -101,38 +103,38 @@ impl ReplicaSet {
         }
     }
 
-    /// Number of members.
+    /// Returns the number of replicas in the set.
     #[must_use]
     pub const fn len(self) -> u8 {
         self.0.count_ones() as u8
     }
 
-    /// Whether there is no member.
+    /// Whether the set is empty.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// The same set without `replica`.
+    /// Returns this set without `replica`.
     #[must_use]
     pub const fn without(mut self, replica: ReplicaId) -> Self {
         self.remove(replica);
         self
     }
 
-    /// Members of this set that are not in `other`.
+    /// Returns the replicas of this set that are not in `other`.
     #[must_use]
     pub const fn minus(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// Those in either set.
+    /// Returns the replicas that are in either set.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// The members in ascending order.
+    /// Iterates over the replicas in ascending order.
     pub fn iter(self) -> impl Iterator<Item = ReplicaId> {
         (0..REPLICA_COUNT_MAX)
             .map(ReplicaId)
@@ -192,7 +194,7 @@ mod tests {
                 quorums.replication + quorums.view_change > count,
                 "{count} replicas"
             );
-            // A committed op leaves fewer replicas than a nack quorum.
+            // The replicas that did not acknowledge a committed op are fewer than a nack quorum.
             assert!(
                 quorums.nack > count - quorums.replication,
                 "{count} replicas"

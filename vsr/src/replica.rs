@@ -1,12 +1,13 @@
-//! A replica, composed of its [`Role`] and the [parts](crate::parts) that outlive a role, and the
-//! one place where inputs are told apart. The modules below hold the handlers.
+//! Defines [`Replica`] and dispatches each input to its handler. A replica consists of its [`Role`]
+//! and the [parts](crate::parts) that outlive a role; the submodules contain the handlers.
 //!
-//! Handlers return why an input had no effect. Messages that must wait for the disk they note in
-//! the role or mark in the log, and [`Replica::settle`] at the end of every call sends what may go
-//! by then. So no handler runs inside another, and a check at the top of one holds to its end.
+//! A handler returns the reason if its input had no effect. A message that must wait for the disk
+//! is only marked as due, in the role or in the log, and `finish_call` sends it at the end of a
+//! call once it is allowed. So no handler runs inside another, and a condition that a handler
+//! checks at its start still holds at its end.
 
-/// A line about a transition: `info`, but `debug` where nothing is at stake. Ten thousand groups
-/// without writes elect with the failure of one node.
+/// Logs a change of role at `info`, or at `debug` for a partition with an empty log. The failure of
+/// one node can start an election in ten thousand such groups.
 macro_rules! transition {
     ($replica:expr, $($fields:tt)*) => {
         if $replica.config.group.is_metadata() || $replica.op_head > biplane_wire::Op::ZERO {
@@ -65,19 +66,21 @@ use crate::role::Role;
 use crate::status::{Ignored, IgnoredCounts, Status, TransferStage};
 use crate::timeout::{TimerName, TimerSet};
 
-/// Ticks for which a view change whose primary is down hears its peers before it moves on.
+/// How long a view change whose primary-elect is down collects its peers' messages before it moves
+/// to the next view.
 const SKIP_TICKS: u32 = 10;
 
-/// The plane and the outputs of the call that is running.
+/// The plane and the output list of the current call.
 struct Context<'a, P> {
     plane: &'a mut P,
     out: &'a mut Vec<Output>,
 }
 
-/// What a handler has to say about an input.
+/// The result of a handler: `Err` gives the reason why the input had no effect.
 type Handled = Result<(), Ignored>;
 
-/// What the owner has said or ordered. All of it holds in any role, and across changes of role.
+/// The settings and commands that the caller has given. They apply in every role, and survive a
+/// change of role.
 #[derive(Debug, Default)]
 struct Orders {
     /// See [`Replica::set_mute`].
@@ -86,17 +89,18 @@ struct Orders {
     is_partial: bool,
     /// See [`Replica::set_cut_off`].
     is_cut_off: bool,
-    /// See [`Delays::live`](crate::Delays::live).
+    /// Extra ticks that the primary waits before it retransmits, because prepares may still be in
+    /// transit. See [`Delays::live`](crate::Delays::live).
     patience: u32,
     /// See [`Replica::limit_pipeline`].
     depth_max: Option<u16>,
     /// See [`Replica::force_lead`].
     forced: Option<Box<forced::Forced>>,
-    /// See [`Replica::hand_over`] and [`Replica::retire`]. It goes on into the view change.
+    /// See [`Replica::hand_over`] and [`Replica::retire`]. It continues during the view change.
     handover: Option<handover::Handover>,
 }
 
-/// Heartbeats are ordered by view, then by a counter within the view.
+/// Identifies a heartbeat. Heartbeats are ordered by view, then by a counter within the view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Heartbeat {
     view: View,
@@ -117,12 +121,12 @@ pub struct Replica {
     adoption: Adoption,
     commit: CommitPoint,
     acknowledged: Acknowledged,
-    /// Must commit before recovered state answers clients.
+    /// The op that must commit before the recovered state may answer clients.
     recovery_barrier: Op,
-    /// See [`Replica::resume`].
+    /// Set if the log is kept only in memory. See [`Replica::resume`].
     in_memory: Option<Box<InMemory>>,
     peers: Peers,
-    /// The freshest one. A primary counts on from what it last accepted.
+    /// The newest heartbeat sent or accepted. A new primary continues from this counter.
     heartbeat: Heartbeat,
     orders: Orders,
     transfer_stage: TransferStage,
@@ -133,11 +137,11 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// The only way in for what happens outside. Outputs are appended to `out`, to be carried
-    /// out in order.
+    /// Handles one external event. It appends the outputs to `out`, and the caller must execute
+    /// them in order.
     pub fn step<P: Plane>(&mut self, input: Input, plane: &mut P, out: &mut Vec<Output>) {
         if let Input::Tick { wall_micros } = input {
-            // Most ticks end here, having read one cache line.
+            // Most ticks have no timer due and end here, having read one cache line.
             if !self.timers.tick(wall_micros) {
                 return;
             }
@@ -197,8 +201,8 @@ impl Replica {
         }
     }
 
-    /// The tick: every timer that has expired, in a fixed order. A handler may stop a timer
-    /// that comes later.
+    /// Runs the handler of every expired timer, in a fixed order. Each timer is checked just before
+    /// its handler, because an earlier handler may stop it.
     fn serve_timers<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         for name in TimerName::ALL {
             if !self.timers.is_expired(name) {
@@ -218,7 +222,8 @@ impl Replica {
         self.promote_waiting(cx);
     }
 
-    /// Ends every call: starts the view that has become complete, and lets out what may go.
+    /// Runs at the end of every call. It starts a view whose log has become complete, requests the
+    /// superblock write, and sends the messages and acknowledgements that are now allowed.
     fn settle<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if self.halted.is_some() {
             return;
@@ -242,19 +247,22 @@ impl Replica {
         if let Some(tick) = self.superblock.retry_at() {
             self.timers.wake_at(tick);
         }
+        // A primary-elect and queued requests wait for conditions that can change without an input,
+        // so they are checked again on the next tick.
         if self.role.elect().is_some() || self.requests_queued() > 0 {
             self.timers.wake_at(self.timers.now() + 1);
         }
     }
 
-    /// Stops for good.
+    /// Stops the replica permanently.
     fn halt<P>(&mut self, reason: HaltReason, cx: &mut Context<'_, P>) {
         tracing::error!(node = self.config.replica.0, group = %self.config.group, ?reason, "halt");
         self.halted = Some(reason);
         cx.out.push(Output::Halt(reason));
     }
 
-    /// Whether a frame is of this cluster and group and names a replica that exists.
+    /// Checks that a frame belongs to this cluster and group, names an existing replica, and has a
+    /// view that is not reserved.
     fn check_origin(&self, frame: &FramePrefix, group: GroupId) -> Handled {
         let is_ours = frame.cluster() == self.config.cluster
             && group == self.config.group
@@ -268,7 +276,8 @@ impl Replica {
         Ok(())
     }
 
-    /// As [`Self::check_origin`], for frames only their originator sends.
+    /// Like [`Self::check_origin`], and also rejects the replica's own frames. Use it for frames
+    /// that are never forwarded.
     fn check_sender(&self, frame: &FramePrefix, group: GroupId) -> Handled {
         self.check_origin(frame, group)?;
         if frame.replica() == self.config.replica {
@@ -292,21 +301,22 @@ impl Replica {
             in_memory.note_link(replica, connected, self.timers.now());
         }
         if connected {
-            // It may have missed something that all others know by now.
+            // The peer may have missed the last commit while it was disconnected.
             self.hasten_heartbeat();
             self.ask_new_peer(replica, cx);
         }
         Ok(())
     }
 
-    /// The owner knows that a quorum has lost its links to `peer`. Until that peer connects again,
-    /// the replica does not wait for it to lead.
+    /// Reports that a quorum has lost its links to `peer`. Until that peer connects again, the
+    /// replica does not wait for it to act as primary.
     pub fn note_gone(&mut self, peer: ReplicaId) {
         if self.peers.note_gone(peer) {
             self.skip_gone_primary();
         }
     }
 
+    /// Shortens the timeout that leads to the next view if the current view's primary is down.
     fn skip_gone_primary(&mut self) {
         match self.role.status() {
             _ if !self.peers.is_gone(self.primary()) => {}
@@ -318,12 +328,13 @@ impl Replica {
         }
     }
 
+    /// Whether the view number names this replica as primary, whatever its status.
     fn is_primary_by_index(&self) -> bool {
         self.primary() == self.config.replica
     }
 
-    /// Whether this replica acts as primary of its view, though it may not be able to take
-    /// requests at present: see [`Replica::is_primary`].
+    /// Whether this replica acts as the primary of its view. It may still be unable to accept
+    /// requests: see [`Replica::is_primary`].
     #[must_use]
     pub fn leads(&self) -> bool {
         self.role.primary().is_some()
@@ -333,7 +344,8 @@ impl Replica {
         self.transfer_stage != TransferStage::Idle
     }
 
-    /// The prepare that the merged log names for `op`, or else the adopted one.
+    /// Returns the header that the view's log has at `op`: from the merged log on a primary-elect,
+    /// otherwise from the adopted `StartView`.
     fn named(&self, op: Op) -> Option<&PrepareHeader> {
         match self.role.elect() {
             Some(elect) => elect.merged().at(op),
@@ -341,16 +353,18 @@ impl Replica {
         }
     }
 
-    /// Head of the log this replica works toward: the merged one at a primary-elect, else its
-    /// own. The own head moves only when a view starts, because a vote for a later view must
-    /// not pass off the merged log as that of the own log view.
+    /// Returns the head of the log that this replica is completing: the merged head on a
+    /// primary-elect, otherwise its own. `op_head` itself moves only when the view starts, because
+    /// a `DoViewChange` for a later view must not present the merged log as the log of its old log
+    /// view.
     fn op_target(&self) -> Op {
         self.role
             .elect()
             .map_or(self.op_head, |elect| elect.merged().head)
     }
 
-    /// Identity of the prepare at `op`, from whatever knows it.
+    /// Returns the identity of the prepare at `op`, from the applied state, the log or the view's
+    /// headers.
     fn identity_at(&self, op: Op) -> Option<Checksum> {
         if op == Op::ZERO {
             return Some(Checksum::ZERO);

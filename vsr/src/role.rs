@@ -1,8 +1,9 @@
-//! What a replica is in its view, with the state that exists only in that role.
+//! The role of a replica in its view, with the state that exists only in that role.
 //!
-//! A change of role replaces the value, so nothing of the old role leaks into the new one: no
-//! prepare in flight, no `DoViewChange` of an earlier view, no message that waited for the disk.
-//! Only the roles that neither vote nor lead have a place for amnesia.
+//! A change of role replaces the whole value, so no state of the old role leaks into the new one:
+//! no prepare in flight, no `DoViewChange` of an earlier view, no message that waited for the disk.
+//! Only `Recovering` and `Backup` have an `amnesia` field, so an amnesic replica cannot vote or
+//! lead.
 
 pub(crate) mod amnesia;
 pub(crate) mod backup;
@@ -49,7 +50,7 @@ impl Role {
         }
     }
 
-    /// Becomes a backup, unless it is one. Amnesia stays.
+    /// Becomes a backup, unless it already is one. An amnesic replica stays amnesic.
     pub(crate) fn follow(&mut self) {
         if self.backup().is_none() {
             let (backup, amnesia) = (Backup::default(), self.take_amnesia());
@@ -57,7 +58,7 @@ impl Role {
         }
     }
 
-    /// Starts to ask for the current view. Amnesia stays.
+    /// Starts probing for the current view. An amnesic replica stays amnesic.
     pub(crate) fn recover(&mut self, probe: Probe) {
         let amnesia = self.take_amnesia();
         *self = Self::Recovering { probe, amnesia };
@@ -105,7 +106,7 @@ impl Role {
         }
     }
 
-    /// The log that a primary-elect has decided on.
+    /// Returns the state of a primary-elect that has decided on the log of its view.
     pub(crate) fn elect(&self) -> Option<&Elect> {
         self.election()?.elect.as_deref()
     }

@@ -1,10 +1,10 @@
-//! The table of client sessions: part of the replicated state of the metadata group
-//! (chapter 03 section 7).
+//! The client table of Viewstamped Replication, which keeps a retried request from being executed
+//! twice. It is part of the replicated state of the metadata group (chapter 03 section 7).
 //!
-//! It is a function of the committed log alone, so every replica holds the same one: what a
-//! client was told, up to which request it got, and under which epoch it may go on. What is in
-//! flight is known to the primary only and never enters. Which slot a session has matters,
-//! because ties in the choice of whom to evict are broken by it.
+//! For each client it stores the epoch of the session, the highest committed request number and the
+//! last replies. The table depends only on the committed log, so it is the same on every replica.
+//! Requests in flight are known only to the primary and are not in it. The slot of a session is
+//! part of that state, because it breaks ties when a session must be evicted.
 //!
 //! ```text
 //!   register, request, logout     ──► commit_*   ──► slots and fences ──► encode / snapshot
@@ -29,13 +29,13 @@ use fences::Fences;
 
 use crate::mutation::mutated;
 
-/// Most slots a table can have.
+/// The maximum number of slots in a table.
 pub const SLOTS_MAX: usize = 65_536;
-/// Fewest slots a table can have.
+/// The minimum number of slots in a table.
 pub const SLOTS_MIN: usize = 2;
-/// Replies kept per session.
+/// The number of replies that a session caches.
 pub const RING_MAX: usize = 5;
-/// Request number of a logout the server issues when a connection is gone.
+/// The request number of a logout that the server issues when a connection is lost.
 pub const REQUEST_DISCONNECT: RequestNumber = RequestNumber(u64::MAX);
 
 /// The session of one client.
@@ -43,28 +43,30 @@ pub const REQUEST_DISCONNECT: RequestNumber = RequestNumber(u64::MAX);
 pub struct Session {
     /// The client.
     pub client: ClientId,
-    /// Op of its latest committed register; what its requests must carry as session.
+    /// The op of its latest committed `Register`. The client's requests must carry it as their
+    /// session number.
     pub epoch: u64,
-    /// Who logged in.
+    /// The user who logged in.
     pub user_id: u32,
-    /// Highest committed request number; zero when there was none.
+    /// The highest committed request number, or zero if there was none.
     pub watermark: RequestNumber,
-    /// Request checksum of that request; zero when unstamped.
+    /// The request checksum of that request, or zero if the client sent none.
     pub watermark_checksum: Checksum,
-    /// Cached replies, oldest first, request numbers unique; the register reply has number 0.
+    /// The cached replies, oldest first, with unique request numbers. The reply to `Register` has
+    /// number 0.
     ring: Vec<Message>,
-    /// Commit of the newest reply: who has the lowest is evicted first.
+    /// The commit number of the newest reply. The session with the lowest one is evicted first.
     latest_commit: u64,
 }
 
 impl Session {
-    /// Cached replies, oldest first.
+    /// Returns the cached replies, oldest first.
     #[must_use]
     pub fn replies(&self) -> &[Message] {
         &self.ring
     }
 
-    /// The newest cached reply.
+    /// Returns the newest cached reply.
     ///
     /// # Panics
     ///
@@ -76,7 +78,7 @@ impl Session {
             .expect("a session holds at least one reply")
     }
 
-    /// Commit of the newest reply.
+    /// Returns the commit number of the newest reply.
     #[must_use]
     pub fn latest_commit(&self) -> u64 {
         self.latest_commit
@@ -108,30 +110,31 @@ pub(crate) fn reply_header(reply: &Message) -> &ReplyHeader {
 /// What to do with a request before it is prepared (chapter 03 section 7.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check<'a> {
-    /// Not seen before: prepare it.
+    /// The request is new: prepare it.
     New,
-    /// The client has no session: evict it (reason 1).
+    /// The client has no session: send it an eviction with the reason `NoSession`.
     NoSession,
-    /// The client logged in again since: evict it (reason 7).
+    /// The client has logged in again since: send it an eviction with the reason `SessionTooLow`.
     SessionTooLow,
-    /// Say nothing.
+    /// Drop the request without a reply.
     Drop(DropReason),
-    /// Answered before with exactly these bytes.
+    /// The request was answered before: send this cached reply again.
     Replay(&'a Message),
-    /// Answered before, and the answer is gone (code 59).
+    /// The request was answered before, and the reply is no longer cached: reply
+    /// `RequestAlreadyApplied`.
     AlreadyApplied,
 }
 
-/// Why a request is dropped without an answer.
+/// The reason why a request is dropped without a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// Its epoch is ahead of this table, which may be behind.
+    /// Its epoch is newer than the session's, so this table may be behind.
     EpochAhead,
-    /// Its number was used for other content.
+    /// Its request number was already used for a request with another checksum.
     NumberReused,
 }
 
-/// The client id belongs to another user; terminal for the login.
+/// The error that the client id belongs to another user. The login fails and is not retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the client id is registered by user {owner}")]
 pub struct OwnedByAnother {
@@ -150,8 +153,8 @@ pub struct ClientTable {
 }
 
 impl ClientTable {
-    /// An empty table of `capacity` slots, a value all replicas must share because it decides
-    /// who is evicted.
+    /// Creates an empty table of `capacity` slots. All replicas must use the same capacity, because
+    /// it decides which sessions are evicted.
     ///
     /// # Panics
     ///
@@ -170,13 +173,13 @@ impl ClientTable {
         }
     }
 
-    /// Number of slots.
+    /// Returns the number of slots.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.slots.len()
     }
 
-    /// Number of sessions.
+    /// Returns the number of sessions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.index.len()
@@ -188,7 +191,7 @@ impl ClientTable {
         self.index.is_empty()
     }
 
-    /// The session of a client.
+    /// Returns the session of a client.
     #[must_use]
     pub fn get(&self, client: ClientId) -> Option<&Session> {
         self.slots.get(*self.index.get(&client)?)?.as_ref()
@@ -198,7 +201,7 @@ impl ClientTable {
         self.slots.get_mut(*self.index.get(&client)?)?.as_mut()
     }
 
-    /// Slot numbers and sessions, ascending by slot.
+    /// Iterates over the slot numbers and sessions, in slot order.
     pub fn sessions(&self) -> impl Iterator<Item = (usize, &Session)> {
         self.slots
             .iter()
@@ -206,22 +209,22 @@ impl ClientTable {
             .filter_map(|(slot, held)| Some((slot, held.as_ref()?)))
     }
 
-    /// The sessions of these clients, ascending by client.
+    /// Iterates over the sessions of these clients, in the order of their ids.
     pub fn range(&self, clients: RangeInclusive<ClientId>) -> impl Iterator<Item = &Session> {
         (self.index.range(clients)).filter_map(|(_, slot)| self.slots[*slot].as_ref())
     }
 
-    /// Fences, oldest first.
+    /// Iterates over the fences, oldest first.
     pub fn fences(&self) -> impl Iterator<Item = &Fence> {
         self.fences.iter()
     }
 
-    /// Whether a client may register as this user. Ask only when the applied state is current
-    /// (the caught-up primary).
+    /// Checks whether a client may register as this user. Call it only on a primary that has
+    /// applied every committed op.
     ///
     /// # Errors
     ///
-    /// [`OwnedByAnother`] when another user holds the session.
+    /// [`OwnedByAnother`] if the client's session belongs to another user.
     pub fn check_register(&self, client: ClientId, user_id: u32) -> Result<(), OwnedByAnother> {
         match self.get(client) {
             Some(session) if session.user_id != user_id => Err(OwnedByAnother {
@@ -231,8 +234,9 @@ impl ClientTable {
         }
     }
 
-    /// What a request is to this table. The epoch is looked at before the number: a client whose
-    /// session is over must learn it even if the number looks like a repetition.
+    /// Classifies a request as new, duplicate or invalid. The epoch is checked before the request
+    /// number: a client whose session has ended must learn that, even if its request looks like a
+    /// retry.
     #[must_use]
     pub fn check(
         &self,
@@ -268,8 +272,8 @@ impl ClientTable {
         }
     }
 
-    /// The user a logout of this client and epoch acts for: the session's, else that of a fence
-    /// with this epoch, else nobody (0).
+    /// Returns the user for whom a logout of this client and epoch acts: the session's user, else
+    /// the user of a fence with this epoch, else 0.
     #[must_use]
     pub fn owner(&self, client: ClientId, epoch: u64) -> u32 {
         match self.get(client) {
@@ -281,7 +285,7 @@ impl ClientTable {
         }
     }
 
-    /// Panics when the table contradicts itself.
+    /// Checks that the slots, the index and the fences are consistent.
     ///
     /// # Panics
     ///
@@ -315,7 +319,7 @@ impl ClientTable {
     }
 }
 
-/// Two stamped checksums that differ; an unstamped one conflicts with nothing.
+/// Whether two request checksums differ. Zero means that the client sent none, and matches any.
 fn conflicts(one: Checksum, other: Checksum) -> bool {
     !one.is_zero() && !other.is_zero() && one != other
 }

@@ -1,16 +1,18 @@
-//! The picture of a replica from outside: statuses, stages, and a copy of its numbers.
+//! Read-only descriptions of a replica: its status, its transfer stage, a snapshot of its counters,
+//! and the counts of ignored inputs.
 //!
-//! Owners, logs and oracles read these; nothing here can change a replica. Transfer stages have
-//! a table of legal transitions of their own, because two crates move them.
+//! Callers, log messages and the simulator's checks read these types. [`TransferStage`] lists its
+//! legal transitions here, because two crates change the stage.
 
 use biplane_wire::{Op, ReplicaId, View};
 
 use crate::io::HaltReason;
 
-/// What a replica does with the messages it gets (chapter 03 section 3).
+/// The Viewstamped Replication status, which decides how a replica handles messages (chapter 03
+/// section 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Works in its view.
+    /// Acts as the primary or as a backup in its view.
     Normal,
     /// Takes part in choosing the log of its view.
     ViewChange,
@@ -18,7 +20,7 @@ pub enum Status {
     Recovering,
 }
 
-/// What a tick may begin that occupies all replicas of a group.
+/// An activity that a tick may start and that involves all replicas of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begins {
     /// The first probe for the current view. The primary answers; if there is none and all replicas
@@ -28,16 +30,16 @@ pub enum Begins {
     Election,
 }
 
-/// Where a state transfer stands.
+/// The progress of a state transfer into this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferStage {
-    /// None.
+    /// No transfer is needed.
     Idle,
-    /// Wanted; no target yet.
+    /// A transfer is needed, and no peer has offered its state yet.
     AwaitingTarget,
-    /// Pulling chunks.
+    /// The replica is fetching chunks.
     Fetching,
-    /// Switching to the pulled state.
+    /// The replica is switching to the fetched state.
     Installing,
 }
 
@@ -56,97 +58,98 @@ impl TransferStage {
     }
 }
 
-/// The numbers of a replica at one moment.
+/// A snapshot of a replica's status and counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusView {
-    /// Status.
+    /// The status.
     pub status: Status,
-    /// View.
+    /// The current view.
     pub view: View,
-    /// Last view in which it was normal.
+    /// The last view in which the status was Normal.
     pub log_view: View,
-    /// View in the superblock.
+    /// The view in the superblock.
     pub view_durable: View,
-    /// Log view in the superblock.
+    /// The log view in the superblock.
     pub log_view_durable: View,
-    /// Highest op of the logical log.
+    /// The highest op of the log, whether or not its prepare has arrived.
     pub op_head: Op,
-    /// Highest applied op.
+    /// The highest applied op.
     pub commit_min: Op,
-    /// Highest op known to be committed.
+    /// The highest op known to be committed.
     pub commit_max: Op,
-    /// Primary of the view.
+    /// The primary of the view.
     pub primary: ReplicaId,
     /// Whether this replica acts as that primary.
     pub is_primary: bool,
-    /// Whether it may not act as primary even if the view names it.
+    /// Whether the replica has not been in status Normal since it started. It then does not act as
+    /// primary, even if the view number names it.
     pub ceded: bool,
-    /// Op that must commit before recovered state may answer clients; zero when there is none.
+    /// The op that must commit before recovered state may answer clients, or zero.
     pub recovery_barrier: Op,
-    /// State transfer.
+    /// The progress of state transfer.
     pub transfer_stage: TransferStage,
-    /// Prepares in flight; zero unless this replica leads.
+    /// The number of prepares in flight; zero unless this replica is the primary.
     pub prepares_in_flight: usize,
-    /// Requests waiting.
+    /// The number of queued requests.
     pub requests_queued: usize,
-    /// Why it stopped, if it did.
+    /// The reason why the replica stopped, if it did.
     pub halted: Option<HaltReason>,
 }
 
-/// Why an input had no effect.
+/// The reason why an input had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ignored {
-    /// Not a frame of this machine.
+    /// The frame is not part of the consensus protocol.
     NotForConsensus,
-    /// Another cluster, another group, or no such replica.
+    /// The frame names another cluster, another group, or a replica that does not exist.
     Foreign,
     /// The sender is this replica.
     FromSelf,
-    /// Checksums do not hold.
+    /// A checksum is wrong.
     Corrupt,
-    /// State is being transferred.
+    /// A state transfer is in progress.
     Transferring,
-    /// The status does not allow it.
+    /// The replica's status does not allow the input.
     Status,
-    /// Of a view this replica left.
+    /// The frame belongs to a view that this replica has left.
     ViewOlder,
-    /// Of a view this replica has not reached.
+    /// The frame belongs to a view that this replica has not reached.
     ViewNewer,
-    /// Of a view no replica ever reaches.
+    /// The frame has a reserved view, which no replica ever enters.
     ViewReserved,
-    /// The sender does not hold the role.
+    /// Only the primary may send this frame, and the sender is not the primary.
     NotFromPrimary,
-    /// This replica does not hold the role.
+    /// The frame is for the primary, and this replica is not the primary.
     NotPrimary,
-    /// A prepare reached the primary that made it.
+    /// A prepare came back to the primary that created it.
     OwnPrepare,
-    /// The op is applied.
+    /// The op is already applied.
     Applied,
-    /// The op leaves a gap.
+    /// The op does not follow the log directly.
     Gap,
-    /// The op is held with other content.
+    /// The log has a different prepare at this op.
     Differs,
-    /// It does not chain to its neighbours.
+    /// The prepare does not fit the hash chain of its neighbours.
     Unchained,
-    /// Its timestamp does not exceed that of its predecessor.
+    /// The prepare's timestamp does not exceed that of its predecessor.
     Timestamp,
-    /// The plane refused it.
+    /// The plane refused the prepare.
     Plane,
     /// No prepare in flight has this op and identity.
     UnknownPrepare,
-    /// The sender has been counted.
+    /// The sender's acknowledgement or `DoViewChange` was already counted.
     Counted,
-    /// Nothing in it is new.
+    /// The frame has no new information.
     NothingNew,
-    /// An answer to an earlier life.
+    /// The `StartView` may date from before this replica's restart.
     OtherIncarnation,
-    /// It would take back committed ops.
+    /// The `StartView` would discard committed ops.
     BelowCommit,
     /// The suffix does not decode.
     BadSuffix,
-    /// A completion of something that was taken back meanwhile.
+    /// A disk completion refers to a write that has since been superseded.
     StaleCompletion,
-    /// The replica stopped.
+    /// The replica has stopped.
     Halted,
 }
 
@@ -154,7 +157,7 @@ impl Ignored {
     const COUNT: usize = Self::Halted as usize + 1;
 }
 
-/// How often each kind of input had no effect.
+/// Counts the inputs that had no effect, by reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IgnoredCounts {
     counts: [u64; Ignored::COUNT],
@@ -174,19 +177,19 @@ impl IgnoredCounts {
         self.last = Some(reason);
     }
 
-    /// How often for this reason.
+    /// Returns the count for this reason.
     #[must_use]
     pub fn get(&self, reason: Ignored) -> u64 {
         self.counts[reason as usize]
     }
 
-    /// How often for any reason.
+    /// Returns the count for all reasons together.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// The latest reason.
+    /// Returns the reason of the last ignored input.
     #[must_use]
     pub const fn last(&self) -> Option<Ignored> {
         self.last

@@ -1,11 +1,13 @@
-//! From the votes of a view change to the log of the new view: keep, drop, or wait (pure;
-//! chapter 03 section 8.5.1).
+//! Merges the `DoViewChange` messages ([`Vote`]) of a view change into the log of the new view. It
+//! is a pure function (chapter 03 section 8.5.1).
 //!
-//! Discarding an op needs proof, which is a nack quorum: too few replicas are left to have
-//! committed it. Keeping an op needs a body somebody can serve. Everything else waits for more
-//! votes. The votes of the highest log view are canonical; only votes behind it may deny an op
-//! by holding something else, because two canonical votes that disagree are a corruption, not
-//! an opinion.
+//! For each op above the commit point there are three outcomes. The op is discarded if a nack
+//! quorum proves that too few replicas can have acknowledged it. It is kept if a voter can serve
+//! its body. Otherwise the merge waits for more votes.
+//!
+//! The votes with the highest log view are *canonical*, and their headers define the log. A vote of
+//! a lower log view that has another prepare at an op counts as a nack. Two canonical votes that
+//! disagree do not: that can only be corruption, and the merge does not decide.
 
 use biplane_wire::{Checksum, DoViewChangeHeader, Op, PrepareHeader, ReplicaId, Suffix, View};
 
@@ -13,34 +15,34 @@ use crate::constants::PIPELINE_MAX;
 use crate::mutation::mutated;
 use crate::quorum::Quorums;
 
-/// The vote of one replica.
+/// The content of one replica's `DoViewChange` message.
 #[derive(Clone, Debug)]
 pub struct Vote {
-    /// Who votes.
+    /// The sender.
     pub replica: ReplicaId,
-    /// The last view in which its log was authoritative.
+    /// The last view in which its status was Normal.
     pub log_view: View,
-    /// Highest op of its log; entry 0 of the suffix is about it.
+    /// The highest op of its log, which `entries[0]` describes.
     pub op: Op,
     /// Its commit point, at most `op`.
     pub commit: Op,
-    /// What it knows about its log from `op` down.
+    /// The suffix of its log, descending from `op`.
     pub entries: Vec<VoteEntry>,
 }
 
 /// What a vote says about one op.
 #[derive(Clone, Copy, Debug)]
 pub struct VoteEntry {
-    /// The prepare there; `None` when the vote does not know.
+    /// The header of the prepare; `None` if the voter does not know it.
     pub header: Option<PrepareHeader>,
-    /// The voter never acknowledged this op.
+    /// Whether the voter is certain that it never acknowledged this op.
     pub nack: bool,
-    /// The voter holds the prepare with its body and vouches for it.
+    /// Whether the voter has the verified prepare with its body, and can serve it.
     pub present: bool,
 }
 
 impl Vote {
-    /// The vote in a received frame.
+    /// Reads the vote from a received frame.
     #[must_use]
     pub fn of_frame(header: &DoViewChangeHeader, suffix: &Suffix<'_>) -> Self {
         let entry = |entry: biplane_wire::SuffixEntry<'_>| VoteEntry {
@@ -57,14 +59,15 @@ impl Vote {
         }
     }
 
-    /// What the vote says about `op`; `None` when its suffix does not reach there.
+    /// Returns the entry for `op`; `None` if the suffix does not include that op.
     #[must_use]
     pub fn at(&self, op: Op) -> Option<&VoteEntry> {
         let index = self.op.0.checked_sub(op.0)?;
         self.entries.get(usize::try_from(index).ok()?)
     }
 
-    /// The highest commit point this vote is evidence of. The lowest op of the suffix is not.
+    /// Returns the highest commit point that this vote proves. The lowest op of the suffix proves
+    /// nothing.
     fn commit_evidence(&self) -> Op {
         let head = self.entries.first().and_then(|entry| entry.header.as_ref());
         let embedded = head.map_or(Op::ZERO, PrepareHeader::commit);
@@ -74,24 +77,24 @@ impl Vote {
     }
 }
 
-/// The log of a new view, as far as it is uncommitted.
+/// The uncommitted part of the log of a new view.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergedLog {
-    /// Highest op.
+    /// The highest op.
     pub head: Op,
-    /// Highest op proven to be committed.
+    /// The highest op proven to be committed.
     pub commit: Op,
-    /// Headers of `head` down to the commit point, descending, without gap. Empty for an
-    /// empty log; the one at the commit point may be missing where the merging replica has
-    /// applied it.
+    /// The headers from `head` down to the commit point, without gaps. It is empty for an empty
+    /// log. The header at the commit point may be missing if the merging replica has applied that
+    /// op.
     pub headers: Vec<PrepareHeader>,
-    /// Committed prepares below those that only votes of older log views still name,
-    /// descending.
+    /// The headers of committed prepares below `headers` that only votes of lower log views still
+    /// include, descending.
     pub extras: Vec<PrepareHeader>,
 }
 
 impl MergedLog {
-    /// The header this log names for `op`.
+    /// Returns the header that this log has at `op`.
     #[must_use]
     pub fn at(&self, op: Op) -> Option<&PrepareHeader> {
         let index = self.head.0.checked_sub(op.0)?;
@@ -102,12 +105,12 @@ impl MergedLog {
     }
 }
 
-/// What the votes amount to.
+/// The result of a merge.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Merge {
     /// The log of the new view.
     Decided(MergedLog),
-    /// Nothing can be said about this op yet; another vote may help.
+    /// The votes do not decide this op yet. Another vote may help.
     Await {
         /// The op.
         op: Op,
@@ -119,50 +122,56 @@ pub enum Merge {
     },
 }
 
-/// What the log of the new view has at one op, as far as the votes tell.
+/// The prepare that the new view's log has at one op, as far as the votes show.
 #[derive(Clone, Copy)]
 enum Named<'a> {
-    /// No vote that counts names a prepare.
+    /// No vote that counts has a header for the op.
     Nothing {
-        /// Whether a canonical vote reaches to the op without a word about it. Then absence of
-        /// a name is no sign of absence of the op.
+        /// Whether a canonical vote covers the op with neither a header nor a nack. The op may then
+        /// exist although no header is known.
         silent: bool,
     },
+    /// The votes agree on one prepare.
     One {
         header: &'a PrepareHeader,
-        /// Log view of the votes it was taken from: what is behind that may deny it.
+        /// The log view of the votes that supplied the header. A vote of a lower log view with
+        /// another prepare counts as a nack.
         log_view: View,
     },
-    /// The prepare above names it as parent, and no vote has its header any more.
+    /// The next prepare has a parent at this op, and no vote has that parent's header any more.
     Lost,
+    /// Votes of the same log view disagree.
     Conflict,
 }
 
+/// The state of one merge.
 struct Merger<'a> {
     votes: &'a [Vote],
     replica_count: u8,
     quorums: Quorums,
+    /// The canonical log view.
     log_view: View,
     commit: Op,
     applied: Op,
     doubts_nacks: bool,
-    /// Lowest op looked at.
+    /// The lowest op that the merge examines.
     low: Op,
-    /// What is named at `low` and up.
+    /// The resolution of each op, from `low` upward.
     named: Vec<Named<'a>>,
 }
 
-/// Merges the votes of one view, at least a view change quorum of them and one per replica.
+/// Merges the votes of one view. There must be at least a view-change quorum of them, and at most
+/// one per replica.
 ///
-/// `applied` is the highest op the merging replica has applied. When that is the commit point
-/// itself, the prepare there need not be named or served by anybody: its effects are here.
+/// `applied` is the highest op that the merging replica has applied. If that is the commit point,
+/// no vote needs to supply the prepare there, because the replica already has its effects.
 #[must_use]
 pub fn merge(votes: &[Vote], replica_count: u8, applied: Op) -> Merge {
     merge_with(votes, replica_count, applied, false)
 }
 
-/// The same. With `doubts_nacks`, an op of the latest log view stays while a voter can serve it,
-/// which is always safe.
+/// Like [`merge`]. With `distrusts_nacks`, an op of the canonical log view is kept despite a nack
+/// quorum as long as a voter can serve it. Keeping an op is always safe.
 pub(crate) fn merge_with(
     votes: &[Vote],
     replica_count: u8,
@@ -233,13 +242,14 @@ impl<'a> Merger<'a> {
         self.votes.len() >= usize::from(self.replica_count)
     }
 
-    /// Highest op any canonical vote knows of, or the commit point if that is higher.
+    /// Returns the highest head of the canonical votes, or the commit point if that is higher.
     fn top(&self) -> Op {
         let canonical_head = self.canonical_votes().map(|vote| vote.op).max();
         canonical_head.unwrap_or_default().max(self.commit)
     }
 
-    /// Fills `named`, from the top down so that a child can vouch for its parent.
+    /// Resolves every op. It works from the top down, so that each prepare's parent checksum can
+    /// identify the prepare below it.
     fn name_all(&mut self) {
         let mut child: Option<(&PrepareHeader, View)> = None;
         let mut named: Vec<Named<'a>> = Vec::new();
@@ -256,8 +266,8 @@ impl<'a> Merger<'a> {
         self.drop_guesses_off_the_chain();
     }
 
-    /// A header taken from behind the canonical votes is none of their log when it does not
-    /// stand on it.
+    /// Drops each header that came from a non-canonical vote and does not chain to the header below
+    /// it. Such a header is not part of the canonical log.
     fn drop_guesses_off_the_chain(&mut self) {
         for op in (self.low.0..=self.top().0).map(Op) {
             let Named::One { header, log_view } = self.named(op) else {
@@ -272,7 +282,7 @@ impl<'a> Merger<'a> {
         }
     }
 
-    /// Whether `header` stands on what is named below it; `None` when nothing is.
+    /// Whether `header` chains to the header resolved for the op below; `None` if there is none.
     fn stands(&self, header: &PrepareHeader) -> Option<bool> {
         match self.named(header.op().previous()?) {
             Named::One { header: below, .. } => {
@@ -290,11 +300,13 @@ impl<'a> Merger<'a> {
         found.copied().unwrap_or(Named::Nothing { silent: true })
     }
 
+    /// Finds the prepare at `op`. `child` is the header resolved for the next op, with its log
+    /// view.
     fn name(&self, op: Op, child: Option<(&PrepareHeader, View)>) -> Named<'a> {
         let silent = match self.unanimous(op, self.log_view) {
             Named::Nothing { silent } => silent,
             Named::One { header, log_view } => {
-                // Two canonical votes disagree, one of them by what it has above.
+                // A canonical child with another parent means that two canonical votes disagree.
                 let canonical = child.filter(|(_, view)| *view == self.log_view);
                 let identity = header.frame.checksum();
                 let chains = canonical.is_none_or(|(child, _)| names_as_parent(child, identity));
@@ -306,8 +318,8 @@ impl<'a> Merger<'a> {
             }
             found => return found,
         };
-        // No canonical voter has an entry here. The prepare above names the one there was, and
-        // whoever has that one has no other.
+        // No canonical vote has a header here. The next prepare's parent checksum identifies the
+        // right one, so a header with that identity may come from any vote.
         let parent = child
             .map(|(child, _)| child.parent())
             .filter(|parent| !parent.is_zero());
@@ -330,10 +342,10 @@ impl<'a> Merger<'a> {
         Named::Nothing { silent }
     }
 
-    /// All votes are in, and the canonical ones have no word about `op`. Had a prepare there
-    /// been committed, somebody besides the silent ones acknowledged it and has it under a log
-    /// view at least that of the commit, and no later log view has another. So the highest log
-    /// view that names anything decides.
+    /// Resolves `op` when all replicas have voted and the canonical votes know nothing about it. If
+    /// a prepare was committed there, another voter acknowledged it and has it under a log view at
+    /// least that of the commit, and no later log view has a different one. So the highest log view
+    /// with a header decides.
     fn name_behind_silence(&self, op: Op) -> Named<'a> {
         let names = |vote: &&Vote| vote.at(op).is_some_and(|entry| entry.header.is_some());
         match self
@@ -348,7 +360,7 @@ impl<'a> Merger<'a> {
         }
     }
 
-    /// What the votes of one log view name at `op`.
+    /// Resolves `op` from the votes of one log view, which must agree.
     fn unanimous(&self, op: Op, log_view: View) -> Named<'a> {
         let mut found: Option<&PrepareHeader> = None;
         let mut silent = false;
@@ -372,7 +384,8 @@ impl<'a> Merger<'a> {
         }
     }
 
-    /// The head: the highest op that no nack quorum denies, everything below it servable.
+    /// Finds the head of the merged log: the op before the first uncommitted one that a nack quorum
+    /// discards. A voter must be able to serve every op up to there.
     fn scan(&self) -> Result<Op, Merge> {
         let top = self.top();
         for op in (self.low.0..=top.0).map(Op) {
@@ -381,7 +394,7 @@ impl<'a> Merger<'a> {
             if op == self.commit && op == self.applied {
                 continue;
             }
-            // What is committed stays as long as anybody has it, whoever lost it.
+            // A committed op is kept as long as one voter has it, however many have lost it.
             let is_denied = nacks >= usize::from(self.quorums.nack);
             let is_latest =
                 matches!(named, Named::One { log_view, .. } if log_view == self.log_view);
@@ -407,16 +420,17 @@ impl<'a> Merger<'a> {
         }
     }
 
-    /// How many votes can serve the prepare named at `op`, and how many deny it.
+    /// Returns how many voters can serve the prepare resolved for `op`, and how many nack it.
     fn count(&self, op: Op, named: Named<'_>) -> (usize, usize) {
         let (mut copies, mut nacks) = (0, 0);
         for vote in self.votes {
             if vote.op < op {
+                // The voter's log ends below the op, so it never acknowledged it.
                 nacks += 1;
                 continue;
             }
             let Some(entry) = vote.at(op) else { continue };
-            // Whether the vote has what is named; `None` when that cannot be said.
+            // Whether the voter's prepare is the resolved one; `None` if that is unknown.
             let agrees = match (named, &entry.header) {
                 (Named::One { header, .. }, Some(held)) => {
                     Some(header.frame.checksum() == held.frame.checksum())
@@ -439,17 +453,20 @@ impl<'a> Merger<'a> {
                 && op > vote.commit
                 && !mutated!(NameIsNoDenial)
             {
-                // It adopted the header and never had the body, so it never acknowledged it.
+                // The voter adopted the header and never had the body, so it never acknowledged the
+                // op.
                 nacks += 1;
             } else if vote.log_view < log_view && agrees == Some(false) {
+                // The voter has another prepare from an older view, so it never acknowledged this
+                // one.
                 nacks += 1;
             }
         }
         (copies, nacks)
     }
 
-    /// The named headers from `head` down to the commit point; `Err` names the op where they
-    /// are missing or do not chain.
+    /// Returns the resolved headers from `head` down to the commit point. `Err` has the op at which
+    /// a header is missing or does not chain.
     fn collect(&self, head: Op) -> Result<Vec<PrepareHeader>, Op> {
         let mut headers: Vec<PrepareHeader> = Vec::new();
         for op in (self.low.0..=head.0).rev().map(Op) {
@@ -468,8 +485,9 @@ impl<'a> Merger<'a> {
         Ok(headers)
     }
 
-    /// Committed prepares that only votes behind the canonical log view still name. Each must
-    /// be named as parent by the one above it, or it is left out.
+    /// Returns the headers of committed prepares that only non-canonical votes still include. A
+    /// header is left out unless it is the parent of the one above it. `Err` has an op at which two
+    /// such votes disagree.
     fn committed_elsewhere(&self, kept: &[PrepareHeader]) -> Result<Vec<PrepareHeader>, Op> {
         let mut claims: Vec<PrepareHeader> = Vec::new();
         for vote in self
@@ -504,8 +522,8 @@ impl<'a> Merger<'a> {
     }
 }
 
-/// Whether `child` stands on a prepare of this identity; a zero on either side was never sealed
-/// and passes.
+/// Whether `child` has the prepare with identity `below` as its parent. A zero on either side means
+/// that no checksum was computed, and matches.
 fn names_as_parent(child: &PrepareHeader, below: Checksum) -> bool {
     below.is_zero() || child.parent().is_zero() || child.parent() == below
 }

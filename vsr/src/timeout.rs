@@ -1,28 +1,28 @@
-//! Tick counters of one group (chapter 03 section 5).
+//! The protocol timers of one replica, counted in ticks (chapter 03 section 5).
 //!
-//! Deadlines are absolute ticks, so a tick on which nothing is due costs one comparison however
-//! many timers run: thousands of idle groups share one processor. A timer that has expired and
-//! was neither started again nor stopped stays expired on every later tick.
+//! Thousands of idle groups share one processor, so a tick must be cheap. Deadlines are absolute
+//! ticks and the earliest is cached, so a tick on which nothing is due costs one comparison. An
+//! expired timer stays expired on every later tick until it is restarted or stopped.
 
 use crate::constants::BACKOFF_EXPONENT_MAX;
 use crate::prng::Prng;
 
-/// The timers of a replica, in the order in which a tick serves them.
+/// The timers of a replica, in the order in which a tick handles them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TimerName {
-    /// No word from the primary.
+    /// A backup has received no heartbeat from the primary.
     Heartbeat,
-    /// Send StartViewChange again.
+    /// Retransmit `StartViewChange`.
     StartViewChange,
-    /// Send the vote again.
+    /// Retransmit `DoViewChange`.
     DoViewChange,
-    /// Send unacknowledged prepares again.
+    /// Retransmit unacknowledged prepares.
     Prepare,
-    /// Broadcast the commit point.
+    /// Broadcast the commit point, as the primary's heartbeat.
     Commit,
     /// Probe for the current view.
     Probe,
-    /// The view change takes too long.
+    /// The view change has timed out.
     ViewChangeStatus,
 }
 
@@ -38,33 +38,33 @@ impl TimerName {
     ];
 }
 
-/// Not running.
+/// The deadline of a stopped timer.
 const NEVER: u64 = u64::MAX;
 
 #[derive(Clone, Copy, Debug)]
 struct Timer {
     interval: u32,
     deadline: u64,
-    /// Backoffs or postponements since the start; no timer has both.
+    /// The number of backoffs or postponements since the timer started. No timer uses both.
     attempts: u16,
-    /// Ticks by which it was deferred since the start.
+    /// The ticks that [`TimerSet::defer`] has added since the timer started.
     deferred: u16,
 }
 
-/// All timers of a replica, its tick counter, and the wall clock as of the last tick. What an
-/// idle tick touches stands together.
+/// All timers of a replica, its tick counter, and the wall clock at the last tick. `repr(C)` keeps
+/// the three fields that an idle tick touches next to each other.
 #[derive(Clone, Debug)]
 #[repr(C)]
 pub(crate) struct TimerSet {
     now: u64,
     wall_micros: u64,
-    /// No timer is due before this tick. May be early, never late.
+    /// No timer is due before this tick. It may be earlier than the first deadline, never later.
     wake: u64,
     timers: [Timer; TimerName::ALL.len()],
 }
 
 impl TimerSet {
-    /// Stopped timers with these intervals in ticks, in the order of [`TimerName::ALL`].
+    /// Creates stopped timers with these intervals in ticks, in the order of [`TimerName::ALL`].
     pub(crate) fn new(intervals: [u32; TimerName::ALL.len()]) -> Self {
         let timers = intervals.map(|interval| {
             assert!(interval > 0, "an interval is at least one tick");
@@ -83,7 +83,7 @@ impl TimerSet {
         }
     }
 
-    /// Lets one tick pass; whether anything may be due.
+    /// Advances by one tick. Returns whether any timer may be due.
     #[inline]
     pub(crate) fn tick(&mut self, wall_micros: u64) -> bool {
         self.now += 1;
@@ -91,7 +91,7 @@ impl TimerSet {
         self.now >= self.wake
     }
 
-    /// The wall clock as last read.
+    /// Returns the wall clock time that the caller last reported.
     pub(crate) fn wall_micros(&self) -> u64 {
         self.wall_micros
     }
@@ -100,12 +100,12 @@ impl TimerSet {
         self.wall_micros = wall_micros;
     }
 
-    /// Ticks until one may have an effect; at least one.
+    /// Returns the number of ticks until one may have an effect; at least one.
     pub(crate) fn ticks_to_wake(&self) -> u64 {
         self.wake.saturating_sub(self.now).max(1)
     }
 
-    /// Lets ticks pass of which none has an effect.
+    /// Advances by `count` ticks, none of which may have an effect.
     pub(crate) fn skip(&mut self, count: u64) {
         assert!(count < self.ticks_to_wake(), "a skipped tick has no effect");
         self.now += count;
@@ -116,12 +116,12 @@ impl TimerSet {
         self.now
     }
 
-    /// Asks for a visit at tick `at` or earlier.
+    /// Makes sure that the replica runs at tick `at` or earlier.
     pub(crate) fn wake_at(&mut self, at: u64) {
         self.wake = self.wake.min(at);
     }
 
-    /// After the due timers were served: the next visit is for the earliest running one.
+    /// Sets the next wake-up to the earliest deadline. Call it after handling the expired timers.
     pub(crate) fn settle(&mut self) {
         self.wake = self
             .timers
@@ -131,7 +131,7 @@ impl TimerSet {
             .unwrap_or(NEVER);
     }
 
-    /// Full interval from now; forgets backoff.
+    /// Starts the timer for its full interval, and resets its backoff.
     pub(crate) fn start(&mut self, name: TimerName) {
         let deadline = self.now + u64::from(self.timer(name).interval);
         let timer = self.timer_mut(name);
@@ -141,7 +141,7 @@ impl TimerSet {
         self.wake_at(deadline);
     }
 
-    /// As [`TimerSet::start`], with an interval of its own this time.
+    /// Like [`TimerSet::start`], but uses `interval` this once.
     pub(crate) fn start_for(&mut self, name: TimerName, interval: u32) {
         self.start(name);
         let deadline = self.now + u64::from(interval);
@@ -149,7 +149,7 @@ impl TimerSet {
         self.wake_at(deadline);
     }
 
-    /// Due at some tick of the interval that begins now, on a running timer only.
+    /// Moves the deadline of a running timer to a tick within the next interval, chosen by `seed`.
     pub(crate) fn stagger(&mut self, name: TimerName, seed: u64) {
         if self.is_running(name) {
             let deadline = self.now + 1 + seed % u64::from(self.timer(name).interval);
@@ -158,24 +158,24 @@ impl TimerSet {
         }
     }
 
-    /// Whether the timer has expired when the next tick has passed.
+    /// Whether the timer will be expired after the next tick.
     pub(crate) fn is_due_next(&self, name: TimerName) -> bool {
         self.timer(name).deadline <= self.now + 1
     }
 
-    /// Due after the full interval at the latest, on a running timer only.
+    /// Makes a running timer expire within its normal interval.
     pub(crate) fn hasten(&mut self, name: TimerName) {
         self.hasten_to(name, self.timer(name).interval);
     }
 
-    /// Due after `ticks` at the latest, on a running timer only.
+    /// Makes a running timer expire within `ticks`.
     pub(crate) fn hasten_to(&mut self, name: TimerName, ticks: u32) {
         if self.is_running(name) && self.timer(name).deadline > self.now + u64::from(ticks) {
             self.start_for(name, ticks);
         }
     }
 
-    /// Puts off a timer that is due with the next tick, once after each start.
+    /// Adds `ticks` to a timer that would expire on the next tick, at most once after each start.
     pub(crate) fn postpone(&mut self, name: TimerName, ticks: u64) {
         if self.is_due_next(name) && self.timer(name).attempts == 0 {
             let timer = self.timer_mut(name);
@@ -183,7 +183,7 @@ impl TimerSet {
         }
     }
 
-    /// Due after `ticks` at the latest, on a postponed timer only.
+    /// Makes a postponed timer expire within `ticks`. Other timers are not changed.
     pub(crate) fn cut_postponement(&mut self, name: TimerName, ticks: u64) {
         if self.is_running(name) && self.timer(name).attempts > 0 {
             let deadline = self.timer(name).deadline.min(self.now + ticks);
@@ -192,7 +192,7 @@ impl TimerSet {
         }
     }
 
-    /// Starts a running timer again for `ticks`, unless it has more left without a postponement.
+    /// Restarts a running timer for `ticks`, unless it has more time left and is not postponed.
     pub(crate) fn extend_to(&mut self, name: TimerName, ticks: u32) {
         let timer = self.timer(name);
         let is_short = timer.attempts > 0 || timer.deadline < self.now + u64::from(ticks);
@@ -201,8 +201,9 @@ impl TimerSet {
         }
     }
 
-    /// Puts off a timer that is due with the next tick, by `ticks` in all since its start. It comes
-    /// up again after each interval, when the reason may have gone.
+    /// Delays a timer that would expire on the next tick, by at most `ticks` in total since its
+    /// start. Each call adds at most one interval, so that the caller checks again whether the
+    /// delay is still needed.
     pub(crate) fn defer(&mut self, name: TimerName, ticks: u16) {
         if self.is_due_next(name) {
             let timer = self.timer_mut(name);
@@ -213,26 +214,27 @@ impl TimerSet {
         }
     }
 
-    /// Keeps a timer from expiring with the next tick.
+    /// Keeps a timer from expiring on the next tick.
     pub(crate) fn hold(&mut self, name: TimerName) {
         if self.is_due_next(name) {
             self.timer_mut(name).deadline = self.now + 2;
         }
     }
 
-    /// Ticks since its start, when the next one has passed, of a timer in its first interval.
+    /// Returns the ticks from the timer's start to the next tick. Returns `None` if the timer is
+    /// stopped, has backed off or is postponed.
     pub(crate) fn elapsed(&self, name: TimerName) -> Option<u64> {
         let timer = self.timer(name);
         let is_first = self.is_running(name) && timer.attempts == 0;
         is_first.then(|| (self.now + 1 + u64::from(timer.interval)).saturating_sub(timer.deadline))
     }
 
-    /// Ticks since it expired.
+    /// Returns the ticks since the timer expired.
     pub(crate) fn overdue(&self, name: TimerName) -> u64 {
         self.now.saturating_sub(self.timer(name).deadline)
     }
 
-    /// As [`TimerSet::start`], on a running timer only.
+    /// Restarts the timer if it is running.
     pub(crate) fn reset(&mut self, name: TimerName) {
         if self.is_running(name) {
             self.start(name);
@@ -243,8 +245,8 @@ impl TimerSet {
         self.timer_mut(name).deadline = NEVER;
     }
 
-    /// Later and later, with jitter: doubling up to sixteen intervals, plus as much again at
-    /// random, so that replicas that fell into step fall out of it.
+    /// Restarts the timer with exponential backoff: the interval doubles up to sixteen times its
+    /// length. A random jitter of up to as much again keeps replicas from retransmitting in step.
     pub(crate) fn back_off(&mut self, name: TimerName, prng: &mut Prng) {
         let now = self.now;
         let timer = self.timer_mut(name);
@@ -312,7 +314,8 @@ mod tests {
         assert_eq!(ticks_until_due(&mut set, TimerName::Heartbeat), 2);
     }
 
-    /// Vector 17.15: at 25 ticks, firing k waits between b and 2b with b = 50, 100, 200, 400.
+    /// Test vector 17.15 of the specification: with an interval of 25 ticks, each backoff waits
+    /// between b and 2b ticks, with b = 50, 100, 200, 400.
     #[test]
     fn backoff_doubles_four_times_with_jitter() {
         let mut prng = Prng::new(3);

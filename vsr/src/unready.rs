@@ -1,28 +1,29 @@
-//! Why a replica cannot be relied on now. A node is ready when none of its groups has a reason.
+//! The reasons why a replica is not ready, with their names for metrics and their texts for
+//! operators. A node is ready when none of its replicas has such a reason.
 
 use std::fmt;
 
-/// What keeps a replica from having its data and a quorum.
+/// The reason why a replica lacks its data or a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Unready {
-    /// It may have forgotten, and too few peers have answered to tell where the group stands.
+    /// The replica may have lost data, and too few peers have answered to tell the group's state.
     AwaitingPeers,
-    /// It may have forgotten, and so have so many others that no primary can be elected.
+    /// The replica may have lost data, and so may so many others that no primary can be elected.
     QuorumLost,
-    /// It may have forgotten, and does not yet hold all that the group has.
+    /// The replica may have lost data, and has not fetched all of the group's data yet.
     Refilling,
-    /// It knows of no working primary.
+    /// The replica knows of no working primary.
     NoPrimary,
-    /// It is not in contact with a quorum.
+    /// The replica is not in contact with a quorum.
     NoQuorum,
     /// A state transfer is under way.
     Transferring,
-    /// It lacks committed operations.
+    /// The replica lacks committed operations.
     Lagging,
     /// Its files are being opened or removed.
     Opening,
-    /// It holds messages that the group has lost, and waits for the group's.
+    /// The replica has messages that the group has lost, and waits for the group's state.
     Diverged,
     /// Its files cannot be used.
     Unusable,
@@ -36,18 +37,18 @@ pub enum Unready {
     DamageUnrepaired,
     /// Its files cannot be read or written now. Nothing says that they are damaged.
     Unavailable,
-    /// Its disk hangs or fails, and lacks data that it has acknowledged.
+    /// Its disk hangs or fails, and lacks data that the replica has acknowledged.
     DiskStalled,
 }
 
 impl Unready {
-    /// A name for programs and metrics.
+    /// Returns a machine-readable name, for programs and metrics.
     #[must_use]
     pub const fn code(self) -> &'static str {
         self.names().0
     }
 
-    /// Whether only an operator who accepts a loss can end this.
+    /// Whether the condition ends only when an operator accepts a loss of data.
     #[must_use]
     pub const fn needs_operator(self) -> bool {
         matches!(

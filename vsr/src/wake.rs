@@ -1,32 +1,31 @@
-//! Which of many replicas a tick is for.
+//! A timer wheel that tells a host which of its many replicas need the current tick.
 //!
-//! A host of thousands of groups must not visit each of them every 10 ms to learn that nothing is
-//! due. Each group therefore names the next tick on which it must be called
-//! ([`Replica::ticks_to_wake`](crate::Replica::ticks_to_wake)), and the host calls nobody else.
-//! The ticks between are made up for with [`Replica::skip_ticks`](crate::Replica::skip_ticks)
-//! before the next call.
+//! A host of thousands of groups cannot visit each of them every 10 ms only to find that nothing is
+//! due. So each group reports the next tick that it needs
+//! ([`Replica::ticks_to_wake`](crate::Replica::ticks_to_wake)), and the host calls only those
+//! groups. Before the next call it accounts for the ticks in between with
+//! [`Replica::skip_ticks`](crate::Replica::skip_ticks).
 //!
-//! A wheel of slots, one per tick of the near future, and an ordered map for what lies further
-//! ahead. A tick on which nothing is due looks at one slot, however many groups wait. The wheel
-//! keeps nothing else, no place to look a key up: with tens of thousands of groups each look-up
-//! would wait for memory. What it filed it brings up once, and the owner of a key remembers the
-//! tick that counts:
+//! The wheel has one slot for each tick of the near future, and an ordered map for later ticks. A
+//! tick on which nothing is due reads one slot, however many groups wait. There is no index by key,
+//! because with tens of thousands of groups each lookup would be a cache miss. So an entry cannot
+//! be canceled: the wheel returns it once, and the caller remembers each key's real deadline.
 //!
-//! - A deadline that is put off, as every heartbeat does to a backup, need not be filed again. The
-//!   key comes up at the old tick, early, and is filed again then.
-//! - A deadline that is moved forward is filed again, and what comes up at the old tick is to be
-//!   passed over.
+//! - If a deadline moves later, as each heartbeat does on a backup, the caller does nothing. The
+//!   key is returned at the old tick, and the caller schedules it again then.
+//! - If a deadline moves earlier, the caller schedules the key again, and ignores it when it is
+//!   returned at the old tick.
 
 use std::collections::BTreeMap;
 
-/// Ticks the wheel covers: more than any interval of the default timers, so that what is far is
-/// rare.
+/// The number of ticks that the wheel covers. It exceeds every default timer interval, so the
+/// ordered map is rarely used.
 const SLOTS: u64 = 1024;
 
-/// Keys by the tick under which they were filed.
+/// A timer wheel: keys, grouped by the tick for which they are scheduled.
 #[derive(Clone, Debug)]
 pub struct WakeWheel<K> {
-    /// Everything up to here was taken.
+    /// All keys scheduled up to this tick have been returned.
     now: u64,
     near: Vec<Vec<K>>,
     far: BTreeMap<u64, Vec<K>>,
@@ -43,7 +42,7 @@ impl<K: Copy + Ord> Default for WakeWheel<K> {
 }
 
 impl<K: Copy + Ord> WakeWheel<K> {
-    /// Brings `key` up on tick `at`. A tick that is over means the next.
+    /// Schedules `key` for tick `at`, or for the next tick if `at` has passed.
     pub fn set(&mut self, key: K, at: u64) {
         let at = at.max(self.now.saturating_add(1));
         if at - self.now < SLOTS {
@@ -53,7 +52,7 @@ impl<K: Copy + Ord> WakeWheel<K> {
         }
     }
 
-    /// Takes what was filed under the ticks up to `now`: each key once, ascending.
+    /// Removes and returns the keys scheduled up to tick `now`, sorted and without duplicates.
     pub fn take(&mut self, now: u64) -> Vec<K> {
         let mut due = Vec::new();
         let from = self.now.saturating_add(1);
@@ -97,7 +96,7 @@ mod tests {
         assert!(wheel.take(100_000).is_empty());
     }
 
-    /// Against the plainest schedule there is.
+    /// Compares the wheel with a simple model: an ordered set of deadlines.
     #[test]
     fn wheel_is_an_ordered_set_of_deadlines() {
         for seed in 1..=50 {

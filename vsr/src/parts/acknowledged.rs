@@ -1,8 +1,9 @@
-//! How far a replica has acknowledged its log, and which holes lie below that.
+//! Tracks how far a replica has acknowledged its log, and which holes lie below that point.
 //!
-//! Acknowledgements skip ops that were committed without this replica. If the entries behind such
-//! a hole became unreadable, a restart would take the hole for the end of the log and nack them. So
-//! the superblock must have a commit point above the hole before they are acknowledged.
+//! A replica skips the ops that were committed without it, so it may acknowledge ops above a hole.
+//! If those entries later became unreadable, a restart would take the hole for the end of the log
+//! and nack them. So the superblock must record a commit point that covers the hole before any op
+//! above it is acknowledged.
 
 use biplane_wire::Op;
 
@@ -12,13 +13,13 @@ use crate::log::{Held, Log, Storage, Trust};
 pub(crate) struct Acknowledged {
     /// Every op up to here was acknowledged or skipped in this view.
     through: Op,
-    /// Appends requested so far.
+    /// The number of appends requested so far.
     appends: u64,
     /// The highest append number among the ops that were skipped while they were being written.
     late_append: u64,
-    /// The last such op.
+    /// The last op that was skipped while it was being written.
     late_op: Op,
-    /// Highest op that was missing when it was skipped.
+    /// The highest op that was missing when it was skipped.
     hole: Op,
     /// The commit point that the superblock has to reach.
     to_record: Op,
@@ -29,29 +30,30 @@ impl Acknowledged {
         self.through
     }
 
-    /// The ops up to `op` need no further acknowledgement.
+    /// Records that the ops up to `op` need no further acknowledgement.
     pub(crate) fn continue_after(&mut self, op: Op) {
         self.through = op;
     }
 
-    /// The entries from `op` on have left the log.
+    /// Records that the entries from `op` on were removed from the log.
     pub(crate) fn cut(&mut self, op: Op) {
         self.through = self.through.min(Op(op.0 - 1));
     }
 
-    /// The number of a new entry: how many appends were requested up to and including its own.
+    /// Returns the append number for a new entry: the count of appends up to and including its own.
     pub(crate) fn number_entry(&mut self, is_appended: bool) -> u64 {
         self.appends += u64::from(is_appended);
         self.appends
     }
 
-    /// Skips the next op, which is committed, or the run of missing ops from it up to `limit`.
+    /// Skips the next op, which is committed. If it is missing, skips the whole run of missing ops,
+    /// up to `limit`.
     pub(crate) fn skip(&mut self, log: &Log, limit: Op) {
         let op = self.through.next();
         let held = log.held(op);
         self.through = held.map_or_else(|| log.last_empty(op, limit), |_| op);
         match held {
-            // Being written, perhaps behind the ops that follow it.
+            // The op is still being written, and may reach the disk after the ops that follow it.
             Some(held) if held.trust == Trust::Verified => {
                 self.late_append = self.late_append.max(held.number);
                 self.late_op = op;
@@ -60,7 +62,7 @@ impl Acknowledged {
         }
     }
 
-    /// A backup starts to acknowledge above `op`, whatever it lacks below.
+    /// Starts acknowledging above `op` on a backup, and records the highest hole at or below `op`.
     pub(crate) fn start_above(&mut self, mut op: Op, log: &Log, commit_min: Op) {
         self.through = op;
         while op > commit_min && log.held(op).is_some() {
@@ -71,10 +73,11 @@ impl Acknowledged {
         }
     }
 
-    /// Whether the durable commit point `recorded` covers the holes below `held`. If not,
-    /// [`Self::to_record`] rises. An entry in memory needs no record.
+    /// Whether the durable commit point `recorded` covers the holes below `entry`. If not,
+    /// [`Self::to_record`] rises to cover them. An entry that is only in memory needs no record.
     pub(crate) fn check_holes(&mut self, held: Option<&Held>, recorded: Op) -> bool {
-        // The journal works in order: what was appended before an entry is durable with it.
+        // The journal writes in order. So a skipped op that was appended before this entry is
+        // durable with it, and one that was appended later is still a hole on disk.
         if held.is_some_and(|held| held.number < self.late_append) {
             self.hole = self.hole.max(self.late_op);
         }

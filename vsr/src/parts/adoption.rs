@@ -1,25 +1,29 @@
-//! The log that a `StartView` message named, for as long as parts of it are missing here.
+//! Tracks the log that a backup has *adopted* from a `StartView` message. The message has only
+//! headers, so they are kept here until the backup has fetched the prepares.
 //!
-//! It outlives view changes, because a `DoViewChange` describes the log of the last adopted view.
+//! This state outlives view changes, because a `DoViewChange` describes the log of the last adopted
+//! view.
 //!
-//! While it is incomplete the log view is not recorded on disk. Its headers are known in memory
-//! only. A replica that restarted under the new log view without them would pass for an authority
-//! on a log that ends too early, and committed ops that older logs still hold would be cut.
+//! The new log view is not written to the superblock while prepares are missing, because their
+//! headers are only in memory. A replica that restarted with the new log view and without them
+//! would win a merge with a log that ends too early, and committed ops that older logs still have
+//! would be truncated.
 
 use biplane_wire::{Op, PrepareHeader};
 
 use crate::log::Log;
 
-/// The default is a complete log that names nothing.
+/// The adopted log. The default value has no headers and counts as complete.
 #[derive(Debug, Default)]
 pub(crate) struct Adoption {
     head: Op,
-    /// Descending from the head; `None` where the message names nothing.
+    /// The headers, descending from the head; `None` where the message has none.
     headers: Vec<Option<PrepareHeader>>,
-    /// While uncommitted ops are missing: all up to here are held, verified and durable.
+    /// The op up to which all uncommitted ops are in the log, verified and durable; `None` once
+    /// that is true of the whole adopted log.
     covered: Option<Op>,
-    /// The message named nothing at its commit point, so no header anchors the chain of committed
-    /// ops. This outlives the headers.
+    /// Whether the message had no header at its commit point. No known header then anchors the hash
+    /// chain of the committed ops. This flag stays when the headers are freed.
     lacks_anchor: bool,
 }
 
@@ -40,7 +44,7 @@ impl Adoption {
         self.headers.get(index)?.as_ref()
     }
 
-    /// Whether every uncommitted op is here. Then the log view may be recorded.
+    /// Whether the replica has every uncommitted op. Only then may the log view be recorded.
     pub(crate) fn is_complete(&self) -> bool {
         self.covered.is_none()
     }
@@ -49,13 +53,13 @@ impl Adoption {
         self.lacks_anchor
     }
 
-    /// The lowest named op above `op` that is not verified in `log`.
+    /// Returns the lowest op above `op` that has a header here and is not verified in `log`.
     pub(crate) fn first_missing_above(&self, op: Op, log: &Log) -> Option<Op> {
         let named = self.headers.iter().flatten().map(PrepareHeader::op);
         named.filter(|it| *it > op && !log.is_verified(*it)).min()
     }
 
-    /// Follows the ops above `commit_max` as they become durable in `log`.
+    /// Advances over the ops above `commit_max` that have become verified and durable in `log`.
     pub(crate) fn advance(&mut self, log: &Log, commit_max: Op) {
         let Some(covered) = &mut self.covered else {
             return;
@@ -65,8 +69,8 @@ impl Adoption {
         }
     }
 
-    /// Frees the headers once every prepare that they name is here. Until then the chain of
-    /// committed ops depends on them.
+    /// Frees the headers once `log` has all their prepares. Until then they are needed to verify
+    /// the hash chain of the committed ops.
     pub(crate) fn release_if_served(&mut self, log: &Log, commit_min: Op) {
         let may_release = !self.headers.is_empty() && self.is_complete();
         if may_release && self.first_missing_above(commit_min, log).is_none() {
@@ -74,7 +78,7 @@ impl Adoption {
         }
     }
 
-    /// Stops working toward this log.
+    /// Frees the headers, and stops waiting for their prepares.
     pub(crate) fn release(&mut self) {
         self.headers = Vec::new();
         self.covered = None;

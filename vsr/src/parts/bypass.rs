@@ -1,20 +1,23 @@
-//! The backups that a primary sends its prepares past, because they have held up the ring.
+//! Tracks the slow backups that a primary bypasses.
 //!
-//! Such a backup still gets every prepare, so a bypass costs bytes. A short delay therefore counts
-//! for small prepares only.
+//! Prepares travel along a ring, so one slow backup delays all replicas behind it. The primary then
+//! also sends each prepare directly to the next replica. The slow backup still gets every prepare,
+//! so a bypass costs bandwidth. After a short delay, only small prepares bypass the backup; after a
+//! retransmission timeout, all do.
 
 use biplane_wire::{Message, ReplicaId};
 
 use crate::quorum::ReplicaSet;
 
-/// Bytes up to which a prepare is cheaper to repeat than to wait for.
+/// The size up to which sending a prepare twice is cheaper than waiting for it.
 const SMALL_BYTES_MAX: usize = 8 << 10;
-/// Timely acknowledgements in a row after which a backup is relied on again.
+/// The number of consecutive timely acknowledgements after which a bypass ends.
 const TIMELY_RUN: u8 = 64;
-/// An acknowledgement is timely within twice the time that the last quorum took, and this.
+/// An acknowledgement is timely if it arrives within twice the time that the last quorum took, plus
+/// this margin.
 const TIMELY_SLACK_MICROS: u64 = 10_000;
 
-/// What a second copy of a prepare costs.
+/// The size class of a prepare, which decides whether a second copy is cheap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
     Small,
@@ -32,17 +35,18 @@ impl Size {
 
 #[derive(Debug, Default)]
 pub(crate) struct Bypass {
-    /// Backups that small prepares pass.
+    /// The backups that small prepares bypass.
     late: ReplicaSet,
-    /// Those of them that all prepares pass.
+    /// The subset of `late` that all prepares bypass.
     slow: ReplicaSet,
-    /// The backup that acknowledged in time last, and how often in a row.
+    /// The bypassed backup that is acknowledging in time again, and how many times in a row it has.
     run: Option<(ReplicaId, u8)>,
+    /// The time that the last committed prepare took to reach its quorum.
     quorum_micros: u64,
 }
 
 impl Bypass {
-    /// The backups that prepares of this size pass.
+    /// Returns the backups that prepares of this size bypass.
     pub(crate) fn passed(&self, size: Size) -> ReplicaSet {
         match size {
             Size::Small => self.late,
@@ -50,13 +54,14 @@ impl Bypass {
         }
     }
 
-    /// The backups that all prepares pass, but for one that answers in time again.
+    /// Returns the backups that all prepares bypass, except one that is acknowledging in time
+    /// again.
     pub(crate) fn doubted(&self) -> ReplicaSet {
         self.run
             .map_or(self.slow, |(runner, _)| self.slow.without(runner))
     }
 
-    /// Prepares up to this size pass `backup` from now on.
+    /// Makes prepares up to this size bypass `backup` from now on.
     pub(crate) fn pass(&mut self, backup: ReplicaId, size: Size) {
         self.late.insert(backup);
         if size == Size::Large {
@@ -65,12 +70,13 @@ impl Bypass {
         self.run = None;
     }
 
-    /// A prepare of this age got its quorum.
+    /// Records how long a prepare took to reach its quorum.
     pub(crate) fn note_quorum(&mut self, age_micros: u64) {
         self.quorum_micros = age_micros;
     }
 
-    /// `backup` acknowledged a prepare of this age. One backup at a time earns its place back.
+    /// Records that `backup` acknowledged a prepare of this age, and ends its bypass after enough
+    /// timely ones. Only one backup is counted at a time: the one with the lowest id.
     pub(crate) fn note_acknowledgement(&mut self, backup: ReplicaId, age_micros: u64) {
         if !self.late.contains(backup) {
             return;
@@ -93,7 +99,7 @@ impl Bypass {
         }
     }
 
-    /// What was known of `backup` holds no more.
+    /// Ends the bypass of `backup`.
     pub(crate) fn forget(&mut self, backup: ReplicaId) {
         self.late.remove(backup);
         self.slow.remove(backup);

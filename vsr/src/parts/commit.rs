@@ -1,5 +1,8 @@
-//! The commit point: what is applied here, what is known to be committed, and what the superblock
-//! may say of it.
+//! Tracks a replica's commit point: the highest applied op, the highest op known to be committed,
+//! and the commit point that may be written to the superblock.
+//!
+//! The last two can differ. A commit point is valid only for the log that it was learned from, so
+//! it must not be stored with an older log view, whose log may have other prepares at those ops.
 
 use biplane_wire::{Checksum, Op, PrepareHeader};
 
@@ -10,10 +13,10 @@ use crate::mutation::mutated;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Applied {
     pub(crate) op: Op,
-    /// Identity of its prepare, when known.
+    /// The identity of its prepare, if known.
     pub(crate) identity: Option<Checksum>,
-    /// Its header where state was installed without the prepare: the `DoViewChange` of an idle
-    /// group must be able to name it.
+    /// Its header, if the state was installed without the prepare. The `DoViewChange` of an idle
+    /// group must include that header.
     pub(crate) header: Option<PrepareHeader>,
 }
 
@@ -30,10 +33,10 @@ impl Applied {
 pub(crate) struct CommitPoint {
     applied: Applied,
     max: Op,
-    /// `max` as far as it concerns the log of the log view. A commit point learned from a later
-    /// log says nothing about the entries of this one.
+    /// The highest value of `max` that is valid for the log of the current log view. A commit point
+    /// learned from a later log says nothing about the entries of this one.
     logged: Op,
-    /// The same for the log view that is in the superblock, or being written to it.
+    /// The value of `logged` for the log view that is in the superblock, or being written to it.
     recorded: Op,
 }
 
@@ -60,7 +63,7 @@ impl CommitPoint {
         self.max
     }
 
-    /// The next op was applied.
+    /// Records that the next op was applied.
     pub(crate) fn apply(&mut self, op: Op, identity: Option<Checksum>) {
         assert!(
             op == self.applied.op.next(),
@@ -72,17 +75,18 @@ impl CommitPoint {
         self.applied.header = None;
     }
 
-    /// The plane's state is the result of `applied`, without having applied the ops up to it.
+    /// Records that the plane's state is the result of `applied`, although the ops were not applied
+    /// one by one.
     pub(crate) fn install(&mut self, applied: Applied) {
         self.applied = applied;
     }
 
-    /// Supplies the identity of the applied op, unless it is known.
+    /// Sets the identity of the applied op, unless it is already known.
     pub(crate) fn identify(&mut self, identity: Option<Checksum>) {
         self.applied.identity = self.applied.identity.or(identity);
     }
 
-    /// `op` is committed; whether that is new.
+    /// Records that `op` is committed. Returns whether the commit point rose.
     pub(crate) fn raise(&mut self, op: Op) -> bool {
         let is_raised = op > self.max;
         if is_raised {
@@ -91,33 +95,34 @@ impl CommitPoint {
         is_raised
     }
 
-    /// Takes back what is committed above `head`, for a log that an operator has chosen.
+    /// Lowers the commit point to at most `head`, when an operator forces this replica to lead.
     pub(crate) fn cap(&mut self, head: Op) {
         self.max = self.max.min(head);
     }
 
-    /// Sets `commit_max` for a view that need not have all that was committed before it.
+    /// Sets `commit_max` for a view that may lack ops that were committed before it.
     pub(crate) fn reset(&mut self, op: Op) {
         self.max = op;
         self.logged = self.logged.min(op);
     }
 
-    /// The replica holds the log of its log view, so `commit_max` is true of that log.
+    /// Records that the replica has the whole log of its log view, so `commit_max` is valid for
+    /// that log.
     pub(crate) fn note_log_complete(&mut self) {
         self.logged = self.max;
     }
 
-    /// The log view is in the superblock, or being written to it.
+    /// Records that the log view is in the superblock, or being written to it.
     pub(crate) fn note_log_view_recorded(&mut self) {
         self.recorded = self.logged;
     }
 
-    /// The commit point to record with the current log view.
+    /// Returns the commit point to record with the current log view.
     pub(crate) fn of_log_view(&self) -> Op {
         self.logged
     }
 
-    /// The one to record with the older log view that the superblock still has.
+    /// Returns the commit point to record with the older log view that the superblock still has.
     pub(crate) fn of_recorded_log_view(&self) -> Op {
         match mutated!(LaterCommitRecorded) {
             true => self.logged,

@@ -1,16 +1,18 @@
-//! What only a replica with its log in memory keeps: its position, and whether it is a member.
+//! The extra state of a replica whose log is only in memory: its position, whether it is a member,
+//! and what it knows about absent peers. An election by position needs it, because a crash loses
+//! acknowledged ops.
 //!
-//! Such a replica restarts at a checkpoint of its owner. It is a *member*, and votes, only while it
-//! remembers all that it acknowledged: after a clean stop, or once it holds the head of a view that
-//! started since its crash.
+//! Such a replica restarts at a checkpoint that its caller saved. It is a *member*, and votes, only
+//! while it remembers all that it acknowledged: after a clean stop, or once its log reaches the
+//! head of a `StartView` that is newer than its crash.
 //!
-//! Its *position* is the last view whose starting head it has held, and the last op before the
-//! first hole of its log. It acknowledges only what its position covers, so the highest position of
-//! any quorum of members covers every committed op.
+//! Its *position* is the last view whose starting head it has had in its log, and the last op
+//! before the first hole. It acknowledges only ops that its position covers, so the highest
+//! position in any quorum of members covers every committed op.
 //!
 //! A replica is *detached* while its plane's state is not the result of its log: the group has
-//! continued without ops that it applied, or nothing says which ops made that state. It then takes
-//! no prepare until the primary's state is installed.
+//! continued without ops that it applied, or it is unknown which ops produced that state. It then
+//! accepts no prepare until the primary's state is installed.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -20,25 +22,30 @@ use crate::log::{Log, chains};
 use crate::peer_query::Position;
 use crate::quorum::ReplicaSet;
 
-/// How a replica became primary without a quorum of votes.
+/// The result of an election by position, in which a replica became primary without merging
+/// `DoViewChange` messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ElectedByPosition {
-    /// No quorum remembered its acknowledgements, so acknowledged ops may be lost.
+    /// Whether acknowledged ops may be lost, because too few replicas remembered their
+    /// acknowledgements.
     pub may_have_lost: bool,
-    /// Every replica answered.
+    /// Whether every replica answered.
     pub was_complete: bool,
-    /// The plane's state had no position, and is now the result of the applied op.
+    /// Whether the plane's state had no position, and now counts as the result of a newly invented
+    /// applied op.
     pub has_new_base: bool,
 }
 
-/// Where a detached replica still stands if it has to lead.
+/// The view and applied op that a replica had when it detached. They are its position in an
+/// election.
 #[derive(Clone, Copy, Debug)]
 struct Base {
     view: View,
     applied: Applied,
 }
 
+/// A disconnected peer, and the tick from which its absence counts.
 #[derive(Clone, Copy, Debug)]
 struct Disconnected {
     peer: ReplicaId,
@@ -49,31 +56,34 @@ struct Disconnected {
 pub(crate) struct InMemory {
     /// The view of the position.
     view: View,
-    /// Every op up to here is applied, or held and known to be of this view.
+    /// Every op up to here is applied, or is in the log and verified in this view.
     held: Op,
-    /// The view in which the replica started, while it may have forgotten acknowledgements.
+    /// The view in which the replica restarted or detached, while it may have forgotten
+    /// acknowledgements. It is `None` for a member.
     forgot_in: Option<View>,
     detached: Option<Box<Base>>,
     disconnected: Vec<Disconnected>,
-    /// Disconnected peers that may still be connected to another replica.
+    /// The disconnected peers that may still be connected to another replica.
     linked_elsewhere: ReplicaSet,
-    /// Peers that stand behind another connected peer, and the tick until which that counts.
-    /// They outlast a view whose head the replica did not get: its position does not outrank them.
+    /// The peers that rank below another connected peer, and the tick until which that applies.
+    /// They stay outranked across a view whose head this replica did not reach, because its own
+    /// position does not outrank them.
     outranked: (ReplicaSet, u64),
-    /// Tick at which the replica last stopped being normal.
+    /// The tick at which the replica last left status Normal.
     normal_until: u64,
-    /// Tick since which it has had a quorum and no primary.
+    /// The tick since which it has had a quorum of answers and no primary.
     quorum_since: Option<u64>,
-    /// Tick from which it may pass on its turn as primary-elect again.
+    /// The tick from which it may again pass on its turn as primary-elect.
     may_pass_at: u64,
-    /// Peers that the owner knows to hold positions too.
+    /// The peers that the caller knows to track positions too.
     pub(crate) current_peers: ReplicaSet,
-    /// For [`crate::Replica::take_election`].
+    /// The result that [`crate::Replica::take_election`] returns.
     pub(crate) elected: Option<ElectedByPosition>,
 }
 
 impl InMemory {
-    /// A member whose position is of `view`, with the ops up to `commit_min` applied.
+    /// Creates the state of a member whose position is in `view`, with the ops up to `commit_min`
+    /// applied.
     pub(crate) fn new(view: View, commit_min: Op) -> Self {
         Self {
             view,
@@ -82,7 +92,7 @@ impl InMemory {
         }
     }
 
-    /// The replica may have forgotten what it acknowledged in `view` or before.
+    /// Ends membership: the replica may have forgotten what it acknowledged in `view` or before.
     pub(crate) fn forget(&mut self, view: View) {
         self.forgot_in.get_or_insert(view);
     }
@@ -95,18 +105,19 @@ impl InMemory {
         self.forgot_in.is_some_and(|forgot_in| view <= forgot_in)
     }
 
-    /// The plane's state stays the result of `applied` in `view`, whatever the log says from now.
+    /// Detaches the replica. The plane's state stays the result of `applied` in `view`, whatever
+    /// happens to the log.
     pub(crate) fn detach(&mut self, view: View, applied: Applied) {
         self.detached = Some(Box::new(Base { view, applied }));
     }
 
-    /// The log was dropped.
+    /// Resets the position after the log was dropped.
     pub(crate) fn clear_position(&mut self) {
         self.view = View(0);
         self.held = Op::ZERO;
     }
 
-    /// Ends the detachment; what was applied before it.
+    /// Ends the detachment. Returns the op that was applied when it began.
     pub(crate) fn attach(&mut self) -> Option<Applied> {
         self.detached.take().map(|base| base.applied)
     }
@@ -122,7 +133,8 @@ impl InMemory {
         }
     }
 
-    /// Makes position and membership follow the log of a normal replica.
+    /// Advances the position of a Normal replica along its log. The replica becomes a member when
+    /// it reaches the head with which the view started.
     pub(crate) fn advance(&mut self, log: &Log, applied: &Applied, views: &Views) {
         if self.is_detached() {
             return;
@@ -141,22 +153,24 @@ impl InMemory {
         }
     }
 
+    /// Whether the position includes `op` of `view`, so that the replica may acknowledge it.
     pub(crate) fn covers(&self, view: View, op: Op) -> bool {
         !self.is_detached() && self.view == view && op <= self.held
     }
 
-    /// Entries from `op` on have left the log, or are in doubt.
+    /// Records that the entries from `op` on were removed from the log, or are no longer verified.
     pub(crate) fn cut(&mut self, op: Op) {
         self.held = self.held.min(Op(op.0 - 1));
     }
 
-    /// A view starts, which has yet to confirm the entries above `commit_min`.
+    /// Records that a view starts. It has yet to confirm the entries above `commit_min`.
     pub(crate) fn begin_normal(&mut self, commit_min: Op) {
         self.cut(commit_min.next());
         self.quorum_since = None;
     }
 
-    /// Outranked peers stay so for the `comparing_ticks` in which the replica compares them again.
+    /// Records that the replica leaves status Normal. Outranked peers stay so for another
+    /// `comparing_ticks`, in which the replica compares them again.
     pub(crate) fn end_normal(&mut self, now: u64, comparing_ticks: u64) {
         self.normal_until = now;
         self.outranked.1 = now + comparing_ticks;
@@ -171,6 +185,8 @@ impl InMemory {
 
     pub(crate) fn set_linked_elsewhere(&mut self, peers: ReplicaSet, now: u64) {
         let before = std::mem::replace(&mut self.linked_elsewhere, peers);
+        // A peer that was linked to another replica until now may have acknowledged ops, so its
+        // absence counts only from now.
         for link in self
             .disconnected
             .iter_mut()
@@ -180,8 +196,8 @@ impl InMemory {
         }
     }
 
-    /// For how many ticks the replica was last normal while neither it nor a connected peer had a
-    /// link to any of `peers`. They had no part in what was committed then.
+    /// Returns for how many ticks the replica was last Normal while neither it nor a connected peer
+    /// had a link to any of `peers`. Those peers acknowledged none of the ops committed then.
     pub(crate) fn normal_without(&self, peers: ReplicaSet) -> u64 {
         let without = |peer| {
             let link = self.disconnected.iter().find(|link| link.peer == peer);
@@ -191,7 +207,7 @@ impl InMemory {
         peers.iter().map(without).min().unwrap_or(0)
     }
 
-    /// Ticks since a replica that is not normal last was, or since its start.
+    /// Returns the ticks since the replica was last Normal, or since its start.
     pub(crate) fn without_primary(&self, now: u64) -> u64 {
         now.saturating_sub(self.normal_until)
     }
@@ -209,12 +225,13 @@ impl InMemory {
         peers.contains(peer) && now < until
     }
 
-    /// The replica has a quorum and no primary; for how many ticks that has been so.
+    /// Records that the replica has a quorum of answers and no primary. Returns for how many ticks
+    /// that has been so.
     pub(crate) fn wait_with_quorum(&mut self, now: u64) -> u64 {
         now - *self.quorum_since.get_or_insert(now)
     }
 
-    /// Whether the primary-elect may pass on its turn now, which it may once in `interval` ticks.
+    /// Whether the primary-elect may pass on its turn now. It may do so once in `interval` ticks.
     pub(crate) fn try_pass_turn(&mut self, now: u64, interval: u64) -> bool {
         let may_pass = now >= self.may_pass_at;
         if may_pass {

@@ -1,4 +1,5 @@
-//! The links to the other replicas, and which of them to work around.
+//! Tracks which peers are connected, and routes prepares along the ring: each replica forwards to
+//! the next connected one, starting at the primary.
 //!
 //! Nothing here affects safety. A peer that is down makes an ordinary view change start early, and
 //! a slow one makes the primary send a prepare to more replicas than the ring needs.
@@ -16,7 +17,8 @@ pub(crate) struct Peers {
     own: ReplicaId,
     replica_count: u8,
     connected: ReplicaSet,
-    /// Disconnected from a quorum, not just from this replica. None of them is in `connected`.
+    /// The peers that are disconnected from a quorum, not just from this replica. None of them is
+    /// in `connected`.
     gone: ReplicaSet,
     /// See [`Delays::shortcuts`].
     shortcuts: ReplicaSet,
@@ -35,17 +37,17 @@ impl Peers {
         }
     }
 
-    /// The connected replicas, this one included.
+    /// Returns the connected replicas, including this one.
     pub(crate) fn connected(&self) -> ReplicaSet {
         self.connected
     }
 
-    /// The connected replicas without this one.
+    /// Returns the connected replicas without this one.
     pub(crate) fn reachable(&self) -> ReplicaSet {
         self.connected.without(self.own)
     }
 
-    /// Notes the state of a link; whether it changed.
+    /// Records the state of a link. Returns whether it changed.
     pub(crate) fn note_link(&mut self, peer: ReplicaId, is_connected: bool) -> bool {
         let was_connected = self.connected.contains(peer);
         if is_connected {
@@ -58,7 +60,8 @@ impl Peers {
         was_connected != is_connected
     }
 
-    /// A quorum has lost its links to `peer`; whether this replica agrees.
+    /// Records that a quorum has lost its links to `peer`, provided that this replica has too.
+    /// Returns whether it has.
     pub(crate) fn note_gone(&mut self, peer: ReplicaId) -> bool {
         let agrees = peer.0 < self.replica_count && !self.connected.contains(peer);
         if agrees {
@@ -71,7 +74,8 @@ impl Peers {
         self.gone.contains(peer)
     }
 
-    /// The connected replicas behind this one in the ring, up to the primary.
+    /// Returns the connected replicas that follow this one in the ring, stopping before the
+    /// primary.
     fn ring(&self, primary: ReplicaId) -> impl Iterator<Item = ReplicaId> + '_ {
         let (own, count) = (self.own.0, self.replica_count);
         let ring = (1..count).map(move |step| ReplicaId((own + step) % count));
@@ -79,8 +83,8 @@ impl Peers {
             .filter(|peer| self.connected.contains(*peer))
     }
 
-    /// Where a prepare goes: to the next replica of the ring, and from the primary also to the one
-    /// behind each backup that it passes, and over each shortcut.
+    /// Returns the receivers of a prepare: the next replica of the ring. The primary also sends it
+    /// to the replica after each bypassed backup, and to each peer in `shortcuts`.
     pub(crate) fn next_hops(
         &self,
         primary: ReplicaId,
@@ -94,13 +98,14 @@ impl Peers {
         })
     }
 
-    /// Returns those that are new.
+    /// Replaces the shortcuts, and returns the new ones.
     pub(crate) fn set_shortcuts(&mut self, shortcuts: ReplicaSet) -> ReplicaSet {
         shortcuts.minus(std::mem::replace(&mut self.shortcuts, shortcuts))
     }
 
-    /// Ticks in which the quickest `backups` acknowledge a prepare of this replica, on the ways
-    /// that it takes now. If too few can be counted on, any may be needed.
+    /// Returns the ticks in which the fastest `backups` acknowledge a prepare of this replica, on
+    /// its current routes. If too few backups are reliable, any of them may be needed, so it
+    /// returns the delay of the slowest.
     pub(crate) fn quorum_delay(&self, backups: u8, delays: &Delays) -> u32 {
         let doubted = self.bypass.doubted().union(delays.silent);
         let mut hops = self.next_hops(self.own, Size::Large).peekable();
@@ -124,15 +129,15 @@ impl Peers {
         arrivals[usize::from(backups.saturating_sub(1))].min(latest)
     }
 
-    /// The primary's oldest prepare is overdue: prepares up to this size pass the first backup in
-    /// the ring that has not acknowledged it. Returns the backup behind that one.
+    /// Makes prepares up to this size bypass the first backup in the ring that has not acknowledged
+    /// the primary's oldest, overdue prepare. Returns the backup after that one.
     pub(crate) fn pass_silent(
         &mut self,
         acknowledged: ReplicaSet,
         size: Size,
     ) -> Option<ReplicaId> {
         let excused = acknowledged.union(self.bypass.passed(size));
-        // A shortcut passes the backup before it already.
+        // A backup whose successor has a shortcut is bypassed already.
         let (silent, behind) = self
             .ring(self.own)
             .zip(self.ring(self.own).skip(1))
@@ -141,7 +146,7 @@ impl Peers {
         Some(behind)
     }
 
-    /// The first view after `view` whose primary is a connected peer.
+    /// Returns the first view after `view` whose primary is a connected peer.
     pub(crate) fn next_reachable_view(&self, view: View) -> Option<View> {
         let steps = 1..=u32::from(self.replica_count);
         let mut views = steps.map(|step| View(view.0.saturating_add(step)));

@@ -1,10 +1,12 @@
-//! What the superblock says of the views, and the write that is to bring it up to date.
+//! Tracks what the superblock has on disk (view, log view and commit point), and decides when to
+//! request a write or retry a failed one. A replica may send the frames of a view only after that
+//! view is durable, so it consults this state before it sends them.
 
 use biplane_wire::{Op, View};
 
 use crate::constants::PERSIST_RETRY_TICKS_MAX;
 
-/// What the superblock says of a group's views.
+/// The values that the superblock stores for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) view: View,
@@ -14,32 +16,32 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Whether both say the same of views.
+    /// Whether both records have the same view and log view.
     pub(crate) fn has_views_of(&self, other: &Self) -> bool {
         (self.view, self.log_view) == (other.view, other.log_view)
     }
 }
 
-/// How the superblock write stands.
+/// The state of the superblock write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Persist {
-    /// Nothing was asked for since the last record was durable.
+    /// No write is pending.
     Settled,
-    /// Asked for.
+    /// A write was requested and has not completed.
     Requested,
-    /// Failed; to be asked for again at this tick.
+    /// The write failed, and is requested again at this tick.
     RetryAt(u64),
 }
 
-/// The durable record, the requested one, and the truncations that have to come first.
+/// The durable record, the requested one, and the truncations that must complete before a write.
 #[derive(Clone, Debug)]
 pub(crate) struct Superblock {
     durable: Record,
-    /// The last record asked for.
+    /// The last record that was requested.
     requested: Record,
     persist: Persist,
     failures: u32,
-    /// `from` of every truncation the journal has not confirmed, oldest first.
+    /// The first op of every truncation that the journal has not confirmed, oldest first.
     truncations: Vec<Op>,
 }
 
@@ -58,19 +60,19 @@ impl Superblock {
         self.durable
     }
 
-    /// The last record that was asked for; at least the durable one.
+    /// Returns the last record that was requested. It is never older than the durable one.
     pub(crate) fn requested(&self) -> Record {
         self.requested
     }
 
-    /// Whether a write of `wanted` is to be asked for at tick `now`; then it counts as asked.
+    /// Whether to request a write of `wanted` at tick `now`. If so, it counts as requested.
     ///
-    /// The journal comes first: if the superblock said that the log of a view is installed
-    /// while entries that view discarded were still on disk, a crash would bring them back as
-    /// part of it.
+    /// The write waits for pending truncations. If the superblock recorded a log view while entries
+    /// that the view discarded were still on disk, a crash would bring them back as part of its
+    /// log.
     pub(crate) fn take_persist_request(&mut self, wanted: Record, now: u64) -> bool {
-        // A higher commit point than is wanted may be recorded: by the plane with its checkpoint,
-        // or before a restart. It stays, and another write would only report it again.
+        // The superblock may already have a higher commit point, from the plane's checkpoint or
+        // from before a restart. It would stay, so another write would change nothing.
         if wanted.has_views_of(&self.durable) && wanted.commit <= self.durable.commit {
             self.persist = Persist::Settled;
             self.failures = 0;
@@ -92,7 +94,7 @@ impl Superblock {
         is_due
     }
 
-    /// The tick of the retry, if one is waiting.
+    /// Returns the tick of the next retry, if one is scheduled.
     pub(crate) fn retry_at(&self) -> Option<u64> {
         match self.persist {
             Persist::RetryAt(tick) => Some(tick),
@@ -100,8 +102,8 @@ impl Superblock {
         }
     }
 
-    /// A write completed with these values, also one that the plane asked for. Records only ever
-    /// move forward.
+    /// Records a completed write, which the plane may also have requested itself. The durable views
+    /// never move back.
     pub(crate) fn persisted(&mut self, done: Record) {
         let views = |it: &Record| (it.view, it.log_view);
         self.durable.commit = match done.has_views_of(&self.durable) {
@@ -118,7 +120,8 @@ impl Superblock {
         }
     }
 
-    /// A write failed at tick `now`: ask again after 1, 2, 4 ... ticks, at most a second.
+    /// Records that a write failed at tick `now`. The retry comes after 1, 2, 4 ... ticks, and at
+    /// most a second.
     pub(crate) fn persist_failed(&mut self, now: u64) {
         if self.persist == Persist::Settled {
             return;
@@ -134,7 +137,7 @@ impl Superblock {
         self.truncations.push(from);
     }
 
-    /// The journal confirmed a truncation; whether it was one of ours.
+    /// Records that the journal confirmed a truncation. Returns whether it was pending.
     pub(crate) fn truncation_done(&mut self, from: Op) -> bool {
         let Some(index) = self.truncations.iter().position(|waiting| *waiting == from) else {
             return false;
@@ -143,9 +146,9 @@ impl Superblock {
         true
     }
 
-    /// Whether an append of `op` that completes now was issued before a truncation that took
-    /// it out again. The journal works in order, so a completion that arrives while the
-    /// truncation is out belongs to the entry that is gone, even if an equal one came back.
+    /// Whether a pending truncation removes `op`. The journal works in order, so an append that
+    /// completes before the truncation belongs to the removed entry, even if an equal entry was
+    /// added since.
     pub(crate) fn is_cut(&self, op: Op) -> bool {
         self.truncations.iter().any(|from| *from <= op)
     }
@@ -240,7 +243,8 @@ mod tests {
             ..ONE
         };
         assert!(superblock.take_persist_request(at(9), 0));
-        // The plane's write of the same views completes first, and may have replaced ours.
+        // The plane's write of the same views completes first, and may have superseded the
+        // replica's.
         superblock.persisted(at(5));
         assert_eq!(superblock.durable(), at(5));
         assert!(superblock.take_persist_request(at(9), 0), "asked again");

@@ -1,4 +1,9 @@
-//! The view and the log view. Both only rise, and the log view never passes the view.
+//! Tracks a replica's view and log view in memory. Both only rise, and the log view never exceeds
+//! the view.
+//!
+//! It also tracks the highest view seen in a peer's frame, which shows that the replica is behind,
+//! and whether the replica has been Normal since its boot, because its first election has extra
+//! rules.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -10,22 +15,22 @@ use crate::quorum::ReplicaSet;
 pub(crate) struct Views {
     view: View,
     log_view: View,
-    /// The log of `log_view` did not survive a restart.
+    /// Whether the log of `log_view` was lost in a restart.
     is_log_lost: bool,
-    /// Highest view of the frames that were ignored for being ahead.
+    /// The highest view of the frames that were ignored for being ahead.
     observed: View,
     since_boot: SinceBoot,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SinceBoot {
-    /// The replica has not been normal yet. See [`crate::Replica::hear_all_first`].
+    /// The replica has not been Normal yet. See [`crate::Replica::hear_all_first`].
     NeverNormal {
         hears_all_first: bool,
         /// See [`crate::Delays::awaited`].
         awaited: ReplicaSet,
     },
-    /// `log_view` started with a log that ended at `head`.
+    /// The replica has been Normal, and `log_view` started with a log that ended at `head`.
     WasNormal { head: Op },
 }
 
@@ -55,7 +60,7 @@ impl Views {
         self.is_log_lost
     }
 
-    /// The head with which the log view started; `None` until the replica has been normal.
+    /// Returns the head with which the log view started; `None` until the replica has been Normal.
     pub(crate) fn start_head(&self) -> Option<Op> {
         match self.since_boot {
             SinceBoot::NeverNormal { .. } => None,
@@ -72,34 +77,38 @@ impl Views {
         self.log_view = self.view;
     }
 
-    /// The replica was in `log_view` before it restarted without its log.
+    /// Records that the replica was in `log_view` before it restarted without its log.
     pub(crate) fn lose_log(&mut self, log_view: View) {
         self.log_view = self.log_view.max(log_view);
         self.raise(self.log_view);
         self.is_log_lost = true;
     }
 
-    /// The replica becomes normal with the log it booted with, which ends at `head`.
+    /// Records that the replica becomes Normal with the log that it booted with, which ends at
+    /// `head`.
     pub(crate) fn start_with_own_log(&mut self, head: Op) {
         self.claim_log();
         self.since_boot = SinceBoot::WasNormal { head };
     }
 
-    /// The replica becomes normal in `view` with the log of a view change, which ends at `head`.
+    /// Records that the replica becomes Normal in `view` with the log of a view change, which ends
+    /// at `head`.
     pub(crate) fn start(&mut self, view: View, head: Op) {
         self.raise(view);
         self.start_with_own_log(head);
         self.is_log_lost = false;
     }
 
-    /// The replica dropped a log of this view that reached `op`, and has to hold that much again.
+    /// Raises the head that the log must reach in this view to `op`, for example because the
+    /// replica dropped a log that reached that far.
     pub(crate) fn raise_start_head(&mut self, op: Op) {
         if let SinceBoot::WasNormal { head } = &mut self.since_boot {
             *head = op.max(*head);
         }
     }
 
-    /// No effect once the replica has been normal.
+    /// Makes the first election wait for all connected peers. It has no effect once the replica has
+    /// been Normal.
     pub(crate) fn hear_all_first(&mut self) {
         if let SinceBoot::NeverNormal {
             hears_all_first, ..
@@ -115,7 +124,8 @@ impl Views {
         }
     }
 
-    /// Whether the first election still needs the word of a peer that it has not heard.
+    /// Whether the first election must still wait for `peer`, which has not answered. `has_waited`
+    /// says whether a probe interval has passed.
     pub(crate) fn awaits(&self, peer: ReplicaId, has_waited: bool) -> bool {
         match self.since_boot {
             SinceBoot::NeverNormal {
@@ -130,7 +140,7 @@ impl Views {
         matches!(self.since_boot, SinceBoot::NeverNormal { hears_all_first, .. } if hears_all_first)
     }
 
-    /// A frame of a later view was ignored.
+    /// Records that a frame of a later view was ignored.
     pub(crate) fn observe(&mut self, view: View) {
         self.observed = self.observed.max(view);
     }
@@ -144,7 +154,8 @@ impl Views {
         self.observed > self.view
     }
 
-    /// A quorum has joined the current view, so no later one can have started.
+    /// Forgets the later views that were seen. A quorum has joined the current view, so none of
+    /// them can have started.
     pub(crate) fn forget_observed(&mut self) {
         self.observed = self.view;
     }

@@ -1,4 +1,5 @@
-//! What the owner may read of a replica, and how it paces the clocks of many.
+//! The getters of a replica, and the calls with which a host of many groups skips idle ticks and
+//! spreads out heartbeats and elections.
 
 use biplane_wire::{Checksum, Op, ReplicaId, View};
 
@@ -11,14 +12,14 @@ use crate::status::{Begins, IgnoredCounts, Status, StatusView, TransferStage};
 use crate::timeout::TimerName;
 
 impl Replica {
-    /// View.
+    /// Returns the current view.
     #[must_use]
     #[inline]
     pub fn view(&self) -> View {
         self.views.view()
     }
 
-    /// Bytes of the prepares in memory that are not applied: those of the log, and those that
+    /// Returns the size of the unapplied prepares in memory: those in the log, and those that
     /// arrived early and wait for a gap to close.
     #[must_use]
     pub fn unapplied_bytes(&self) -> usize {
@@ -29,41 +30,41 @@ impl Replica {
         open.map(|it| it.size()).sum::<usize>() + early
     }
 
-    /// Highest applied op.
+    /// Returns the highest applied op.
     #[must_use]
     #[inline]
     pub fn commit_min(&self) -> Op {
         self.commit.applied().op
     }
 
-    /// Identity of the prepare of the highest applied op, where it is known.
+    /// Returns the identity of the prepare of the highest applied op, if it is known.
     #[must_use]
     pub fn applied_identity(&self) -> Option<Checksum> {
         self.commit.applied().identity.filter(|it| !it.is_zero())
     }
 
-    /// Header of that prepare, where it is known.
+    /// Returns the header of the prepare of the highest applied op, if it is known.
     #[must_use]
     pub fn applied_header(&self) -> Option<&biplane_wire::PrepareHeader> {
         let applied = self.commit.applied();
         self.log.header(applied.op).or(applied.header.as_ref())
     }
 
-    /// Highest op known to be committed.
+    /// Returns the highest op known to be committed.
     #[must_use]
     #[inline]
     pub fn commit_max(&self) -> Op {
         self.commit.max()
     }
 
-    /// Highest op of the logical log. On a backup the bodies below it may be missing.
+    /// Returns the highest op of the log. A backup may still lack prepares up to it.
     #[must_use]
     #[inline]
     pub fn op_head(&self) -> Op {
         self.op_head
     }
 
-    /// The highest timestamp of the log. No later prepare has a lower one.
+    /// Returns the highest timestamp of the log. No later prepare has a lower one.
     #[must_use]
     pub fn last_timestamp(&self) -> u64 {
         self.last_timestamp
@@ -76,22 +77,24 @@ impl Replica {
         self.role.status() == Status::Normal
     }
 
-    /// Primary of the current view.
+    /// Returns the primary of the current view.
     #[must_use]
     #[inline]
     pub fn primary(&self) -> ReplicaId {
         self.view().primary(self.config.replica_count)
     }
 
-    /// Whether this replica takes requests: primary of its view, normal, not
-    /// transferring.
+    /// Whether this replica accepts requests: it is the primary of its view, and is neither
+    /// transferring state nor halted.
     #[must_use]
     #[inline]
     pub fn is_primary(&self) -> bool {
         self.leads() && !self.is_transferring() && self.halted.is_none()
     }
 
-    /// Whether recovered state may answer clients (chapter 03 section 3).
+    /// Whether this replica is a primary whose state may answer clients: it has applied every
+    /// committed op, and the uncommitted ops that it recovered at its start have committed (chapter
+    /// 03 section 3).
     #[must_use]
     pub fn is_caught_up_primary(&self) -> bool {
         self.is_primary()
@@ -99,7 +102,7 @@ impl Replica {
             && self.commit_max() >= self.recovery_barrier
     }
 
-    /// Always `false`: [`Replica::take_election`] tells of a possible loss.
+    /// Always returns `false`. [`Replica::take_election`] reports a possible loss.
     #[doc(hidden)]
     #[deprecated(note = "use `Replica::take_election`")]
     #[must_use]
@@ -107,13 +110,13 @@ impl Replica {
         false
     }
 
-    /// The log.
+    /// Returns the log.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.log
     }
 
-    /// Access for dropping applied entries.
+    /// Returns a handle for evicting applied entries from the log.
     pub fn log_mut(&mut self) -> LogMut<'_> {
         LogMut {
             commit_min: self.commit_min(),
@@ -121,54 +124,53 @@ impl Replica {
         }
     }
 
-    /// The freshest heartbeat taken from a primary, or sent as one: its view, then its counter.
+    /// Returns the view and counter of the newest heartbeat that this replica sent or accepted.
     #[must_use]
     pub fn heartbeat(&self) -> (View, u64) {
         (self.heartbeat.view, self.heartbeat.counter)
     }
 
-    /// Where state transfer stands.
+    /// Returns the stage of the state transfer.
     #[must_use]
     pub fn transfer_stage(&self) -> TransferStage {
         self.transfer_stage
     }
 
-    /// Why the replica stopped, if it did.
+    /// Returns why the replica stopped, if it did.
     #[must_use]
     pub fn halted(&self) -> Option<HaltReason> {
         self.halted
     }
 
-    /// How often inputs had no effect, and why.
+    /// Returns the counts of the inputs that had no effect.
     #[must_use]
     pub fn ignored(&self) -> &IgnoredCounts {
         &self.ignored
     }
 
-    /// What the replica was configured with.
+    /// Returns the replica's configuration.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// How many ticks from now the first one comes that can have an effect: at least one. An
-    /// owner of thousands of idle replicas lets the others pass with
-    /// [`Replica::skip_ticks`], before it hands in anything else.
+    /// Returns the number of ticks until the first one that can have an effect; at least one. A
+    /// caller with thousands of idle replicas omits the ticks in between, and reports them with
+    /// [`Replica::skip_ticks`] before any other input.
     #[must_use]
     pub fn ticks_to_wake(&self) -> u64 {
         self.timers.ticks_to_wake()
     }
 
-    /// Moves the first heartbeat to some tick of its interval, chosen by `seed`. Primaries of
-    /// thousands of groups that begin on one tick would all speak on one tick for ever after. A
-    /// backup does not hear less for it: its own first deadline, an election, stays where it is.
+    /// Moves the first heartbeat to a tick of its interval that `seed` chooses. Otherwise the
+    /// primaries of thousands of groups that start on one tick would always send their heartbeats
+    /// on the same tick. The heartbeat never comes later, and a backup's timeout is not changed.
     pub fn stagger_heartbeat(&mut self, seed: u64) {
         self.timers.stagger(TimerName::Commit, seed);
     }
 
-    /// What the next tick would begin, if anything that occupies all replicas of the group. For
-    /// hosts of thousands of groups, which cannot all elect at once: such a host may hold the
-    /// tick back.
+    /// Returns the probe or election that the next tick would start, if any. A host of thousands of
+    /// groups cannot run all their elections at once, so it may delay that tick.
     #[must_use]
     pub fn begins_next_tick(&self) -> Option<Begins> {
         let is_due = |timer| self.halted.is_none() && self.timers.is_due_next(timer);
@@ -181,7 +183,8 @@ impl Replica {
         }
     }
 
-    /// Lets `count` ticks pass that have no effect: fewer than [`Replica::ticks_to_wake`].
+    /// Advances the clock by `count` ticks that have no effect: fewer than
+    /// [`Replica::ticks_to_wake`].
     ///
     /// # Panics
     ///
@@ -191,7 +194,7 @@ impl Replica {
         self.timers.skip(count);
     }
 
-    /// All numbers at once.
+    /// Returns a snapshot of the status and all counters.
     #[must_use]
     #[inline]
     pub fn status(&self) -> StatusView {

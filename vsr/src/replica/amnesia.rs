@@ -1,5 +1,8 @@
-//! The handlers of a replica that may have lost its durable state, and the answers to peers'
-//! queries. [`crate::role::amnesia`] describes the recovery.
+//! The handlers of an amnesic replica, which may have lost its durable state, and every replica's
+//! answers to peer queries.
+//!
+//! An amnesic replica queries its peers for their views, follows the current primary, and votes
+//! again only once it is refilled. [`crate::role::amnesia`] explains that recovery with an example.
 
 use biplane_wire::{
     Command, Message, Op, RepairRangeReplyHeader, ReplicaId, RequestPreparesHeader,
@@ -20,12 +23,12 @@ use crate::timeout::TimerName;
 use crate::unready::Unready;
 
 impl Replica {
-    /// As [`Replica::open`] with [`crate::Start::Used`], for a replica that may have lost its
-    /// durable state. `extent` is how far the plane's state reaches, 0 without any.
+    /// Like [`Replica::open`] with [`crate::Start::Used`], for a replica that may have lost its
+    /// durable state. `extent` is how far the plane's state reaches, or 0 if it has none.
     ///
-    /// The owner makes a mark of this durable and calls [`Replica::amnesia_marked`]. It hands
-    /// frames to [`Replica::answer_query`] and [`Replica::take_answer`], clears the mark when
-    /// [`Replica::is_refilled`], and then calls [`Replica::end_amnesia`].
+    /// The caller writes a durable marker and calls [`Replica::amnesia_marked`]. It passes frames
+    /// to [`Replica::answer_query`] and [`Replica::take_answer`]. When [`Replica::is_refilled`] is
+    /// true, it removes the marker and calls [`Replica::end_amnesia`].
     ///
     /// # Errors
     ///
@@ -33,7 +36,7 @@ impl Replica {
     ///
     /// # Panics
     ///
-    /// When the replica has no peers, or the start is not that of a used replica.
+    /// If the replica has no peers, or the start is not [`crate::Start::Used`].
     pub fn open_amnesic(
         config: Config,
         boot: Boot,
@@ -55,20 +58,21 @@ impl Replica {
         Ok(replica)
     }
 
-    /// A replica that may have forgotten must tell the answers to this boot's probes from others.
+    /// Chooses an incarnation if the caller gave none. A replica that may have lost data must
+    /// distinguish the answers to this boot's probes from older ones.
     pub(super) fn ensure_incarnation(&mut self) {
         if self.config.incarnation == 0 {
             self.config.incarnation = u128::from(self.prng.next_u64()) << 1 | 1;
         }
     }
 
-    /// Whether the replica may have forgotten, and so neither votes nor leads.
+    /// Whether the replica may have lost its durable state, and so neither votes nor leads.
     #[must_use]
     pub fn is_amnesic(&self) -> bool {
         self.role.amnesia().is_some()
     }
 
-    /// The owner's mark is durable.
+    /// Reports that the caller's amnesia marker is durable, so that the recovery may proceed.
     pub fn amnesia_marked<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
         if let Some(amnesia) = self.role.amnesia_mut() {
             amnesia.note_marked();
@@ -78,9 +82,10 @@ impl Replica {
         self.settle(&mut cx);
     }
 
-    /// For an owner that compares settings with its peers: of the peers that take reports, an
-    /// amnesic replica counts only the answers of `peers`, and without `may_conclude` it waits
-    /// whatever they say. At first it trusts all.
+    /// Restricts whose answers an amnesic replica counts, for a caller that first compares its
+    /// settings with its peers'. Among the peers that exchange node reports, only `peers` count.
+    /// While `may_conclude` is false, the query does not end, whatever the answers are. Initially
+    /// all peers count.
     pub fn trust<P: Plane>(
         &mut self,
         peers: ReplicaSet,
@@ -96,7 +101,7 @@ impl Replica {
         }
     }
 
-    /// Whether an amnesic replica holds, durably, every op that it may have acknowledged.
+    /// Whether an amnesic replica durably has every op that it may have acknowledged.
     #[must_use]
     pub fn is_refilled(&self) -> bool {
         if self.role.amnesia().and_then(Amnesia::vacancy).is_some() {
@@ -116,7 +121,7 @@ impl Replica {
             && (first.0..=head.0).rev().all(is_written)
     }
 
-    /// Whether an amnesic replica has found all replicas empty, and too few of them remember to
+    /// Whether an amnesic replica has found all replicas empty, and too few of them are members to
     /// prove that nothing was ever committed.
     #[must_use]
     pub fn may_have_lost_all(&self) -> bool {
@@ -127,7 +132,7 @@ impl Replica {
         })
     }
 
-    /// How far the state of the peers that answered an amnesic replica reached, at most.
+    /// Returns the largest extent that a peer reported to an amnesic replica.
     #[must_use]
     pub fn extent_of_peers(&self) -> u64 {
         let amnesia = self.role.amnesia();
@@ -135,7 +140,7 @@ impl Replica {
         answers.filter_map(|it| it.extent).max().unwrap_or(0)
     }
 
-    /// The owner's mark is gone: the replica is a member.
+    /// Ends the recovery, after the caller has removed its marker. The replica may vote again.
     pub fn end_amnesia<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
         let Some(amnesia) = self.role.take_amnesia() else {
             return;
@@ -161,8 +166,8 @@ impl Replica {
         self.settle(&mut cx);
     }
 
-    /// The answer to a peer's query; `None` when the frame asks for a transfer. `extent` is how far
-    /// the plane's state reaches.
+    /// Builds the answer to a peer's query. Returns `None` if the frame requests a real transfer.
+    /// `extent` is how far the plane's state reaches.
     #[must_use]
     pub fn answer_query(
         &self,
@@ -174,7 +179,8 @@ impl Replica {
             standing.position = Some(self.position());
             let asker = request.frame.replica();
             standing.view = match &self.in_memory {
-                // Only an answer from the asker's view counts, and no election is in view 0.
+                // Keeps an outranked peer from counting this answer: it counts only answers from
+                // its own view, and no election is in view 0.
                 Some(log) if log.is_outranked(asker, self.timers.now()) => View(0),
                 _ => self.superblock.durable().view,
             };
@@ -182,7 +188,8 @@ impl Replica {
         standing.answer(&self.config, request)
     }
 
-    /// The same for a plane without state outside the log, which tells its peers `note` instead.
+    /// Like [`Replica::answer_query`], for a plane without state outside the log. It sends its
+    /// peers `detail` in place of an extent.
     #[must_use]
     pub fn answer_query_with(
         &self,
@@ -196,7 +203,7 @@ impl Replica {
         standing.answer(&self.config, request)
     }
 
-    /// The answer to a query of [`PeerQuery::for_read`], whose read is to wait for `op`.
+    /// Builds the answer to a query of [`PeerQuery::for_read`]. The read must wait for `op`.
     #[must_use]
     pub fn answer_read_query(
         &self,
@@ -210,6 +217,7 @@ impl Replica {
         standing.answer(&self.config, request)
     }
 
+    /// Returns the status that this replica reports to a query.
     fn standing(&self, extent: u64) -> Standing {
         Standing {
             view: self.view(),
@@ -231,7 +239,7 @@ impl Replica {
         }
     }
 
-    /// Whether a frame answers a query of this replica, and so is for [`Replica::take_answer`].
+    /// Whether a frame answers a query of this replica. If so, pass it to [`Replica::take_answer`].
     #[must_use]
     pub fn is_answer(&self, header: &StateTransferTargetHeader) -> bool {
         let amnesic = self.role.amnesia().map(Amnesia::query);
@@ -240,7 +248,7 @@ impl Replica {
         queries.any(|query| query.read(&self.config, header).is_some())
     }
 
-    /// A peer's answer to a query of this replica.
+    /// Handles a peer's answer to a query of this replica.
     pub fn take_answer<P: Plane>(
         &mut self,
         header: &StateTransferTargetHeader,
@@ -263,14 +271,15 @@ impl Replica {
         self.settle(&mut cx);
     }
 
-    /// A RangeEvicted frame, which may say that an older peer has no log.
+    /// Handles a `RangeEvicted` frame, which may show that an older peer has no log.
     pub fn take_range_evicted(&mut self, header: &RepairRangeReplyHeader) {
         if let Some(amnesia) = self.role.amnesia_mut() {
             amnesia.take_range_evicted(header);
         }
     }
 
-    /// The probe timer of an amnesic replica. It never runs out.
+    /// Repeats the query or the probe of an amnesic replica. Unlike a member, it never gives up and
+    /// starts an election.
     pub(super) fn on_amnesic_timer<P>(&mut self, cx: &mut Context<'_, P>) {
         self.timers.start(TimerName::Probe);
         if self.role.amnesia().is_some_and(Amnesia::is_following) {
@@ -283,8 +292,9 @@ impl Replica {
         self.conclude_query(cx);
     }
 
-    /// A peer was connected. A group that may be new asks at once, which is before it answers:
-    /// replicas that start together then see each other blank.
+    /// Queries a newly connected peer at once if the group may be new. The query is then sent
+    /// before this replica answers the peer's, so replicas that start together see each other as
+    /// blank.
     pub(super) fn ask_new_peer<P>(&mut self, peer: ReplicaId, cx: &mut Context<'_, P>) {
         if self.role.amnesia().is_some_and(Amnesia::may_be_first_boot) {
             self.ask_peer(peer, cx);
@@ -299,7 +309,8 @@ impl Replica {
         if to == self.config.replica || query.answered().contains(to) {
             return;
         }
-        // A replica that may lead asks for the log first, so that both answers are here together.
+        // An older peer's answer does not show whether it has a log. A replica that may lead the
+        // first view asks for the log first, so that this answer arrives before the query can end.
         if amnesia.is_blank() && self.is_primary_by_index() {
             let mut header = RequestPreparesHeader::new(Command::RequestPrepares);
             header.frame.set_cluster(self.config.cluster);
@@ -330,26 +341,28 @@ impl Replica {
         self.views.raise(floor);
         probe.move_to(&self.config, floor);
         if amnesia.is_following() {
-            // If this replica led that view, its probe makes the others elect at once.
+            // If this replica was the primary of that view, its probe makes the others start an
+            // election at once.
             self.timers.start(TimerName::Probe);
             self.broadcast_request_start_view(cx.out);
         }
     }
 
-    /// The op through which an amnesic backup has to hold everything, once it has applied it.
+    /// Returns the head up to which an amnesic backup must refill, once it has applied that op.
     fn applied_refill_head(&self) -> Option<Op> {
         let head = self.role.amnesia()?.refill_head()?;
         (self.is_normal() && self.commit_min() >= head).then_some(head)
     }
 
-    /// Has the commit point recorded once the refill has reached its head.
+    /// Requires the superblock to record the commit point once the refill has reached its head.
     pub(super) fn record_refill(&mut self) {
         if let Some(head) = self.applied_refill_head() {
             self.acknowledged.record_at_least(head);
         }
     }
 
-    /// Why the consensus core cannot be relied on now. Lag and contact are the owner's to judge.
+    /// Returns why the replica is not ready, if consensus knows a reason. The caller checks lag and
+    /// contact with a quorum itself.
     #[must_use]
     pub fn unready(&self) -> Option<Unready> {
         if let Some(amnesia) = self.role.amnesia() {

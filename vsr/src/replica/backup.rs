@@ -1,5 +1,9 @@
-//! The backup at work: accepting prepares in order, passing them on, acknowledging what it
-//! holds, following heartbeats (chapter 03 sections 6.3 to 6.5, 6.8).
+//! The backup in normal operation: it accepts prepares in order, forwards them along the ring,
+//! acknowledges them once they are durable, and follows the primary's heartbeats (chapter 03
+//! sections 6.3 to 6.5, 6.8).
+//!
+//! The primary uses the same code to forward and acknowledge its own prepares, and to handle
+//! completed appends.
 
 use biplane_wire::{Checksum, CommitHeader, Message, Op, PrepareHeader, prepare};
 
@@ -15,7 +19,8 @@ use crate::status::Ignored;
 use crate::timeout::TimerName;
 
 impl Replica {
-    /// The table of chapter 03 section 6.4; the first condition that holds decides.
+    /// Handles a `Prepare`. The checks follow the table in chapter 03 section 6.4 of the
+    /// specification, in which the first matching row decides.
     pub(super) fn on_prepare<P: Plane>(
         &mut self,
         message: Message,
@@ -34,8 +39,9 @@ impl Replica {
         }
         let (op, view) = (header.op(), header.frame.view());
         if view > self.view() {
-            // No sign of life of our primary: the heartbeat timer runs on, and when it expires
-            // this replica asks for the newer view instead of starting another.
+            // This does not show that the current primary is alive, so the heartbeat timer keeps
+            // running. When it expires, this replica probes for the newer view instead of starting
+            // another.
             self.views.observe(view);
             return Err(Ignored::ViewNewer);
         }
@@ -45,11 +51,11 @@ impl Replica {
         if self.leads() {
             return Err(Ignored::OwnPrepare);
         }
-        // Even a prepare that cannot be taken says what is committed.
+        // Even a prepare that cannot be accepted carries a valid commit point.
         self.commit.raise(header.commit());
         if op <= self.commit_min() {
-            // A primary elected with a lower commit point may lack this acknowledgement, and
-            // with the third replica behind no other can give it.
+            // A primary that was elected with a lower commit point may still need this
+            // acknowledgement. If the third replica is behind, no other can give it.
             match self.log.held(op) {
                 Some(held) if !is_equal_prepare(&held.message, &message) => {}
                 Some(held) if held.trust == Trust::Verified => self.acknowledge_again(op, cx),
@@ -86,7 +92,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Handles the prepares that waited for the op below them, as far as it is here now.
+    /// Handles the buffered prepares that now follow the head directly.
     pub(super) fn take_early<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let is_transferring = self.is_transferring();
         while let Some(backup) = self.role.backup_mut().filter(|it| !it.early.is_empty()) {
@@ -102,8 +108,9 @@ impl Replica {
         }
     }
 
-    /// Row 8: the entry is here. Acknowledged once more, since the primary asks. Only a small one
-    /// is passed on again: the primary itself sends to every backup that it has not heard.
+    /// Handles a retransmitted prepare that is already in the log (row 8), and acknowledges it
+    /// again. Only a small one is forwarded again, because the primary itself retransmits to every
+    /// backup that has not acknowledged.
     fn on_prepare_again<P: Plane>(
         &mut self,
         message: Message,
@@ -123,8 +130,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Passes a prepare on under the view in which it came; the entry keeps the view under
-    /// which it was journaled.
+    /// Forwards a retransmitted prepare with the view in which it arrived. The journal keeps the
+    /// view with which the entry was written.
     fn forward_again<P: Plane>(&mut self, message: Message, cx: &mut Context<'_, P>) {
         let op = message.header::<PrepareHeader>().op();
         let Some(held) = self.log.held_mut(op) else {
@@ -138,7 +145,8 @@ impl Replica {
         }
     }
 
-    /// Rows 9 and 9b: the chain to the op before, as far as that is here.
+    /// Checks that a prepare chains to the previous op, if that op's identity is known (rows 9 and
+    /// 9b).
     fn check_parent<P>(&mut self, header: &PrepareHeader, cx: &mut Context<'_, P>) -> Handled {
         let Some(below) = header.op().previous() else {
             return Err(Ignored::Unchained);
@@ -167,15 +175,16 @@ impl Replica {
         };
         let earlier = self.log.header(below).or_else(|| self.named(below));
         match earlier {
-            // A suffix with such a pair in it could not be decoded.
+            // Timestamps must rise along the log, or peers could not decode a suffix with these two
+            // ops.
             Some(earlier) if header.timestamp() <= earlier.timestamp() => Err(Ignored::Timestamp),
             _ => Ok(()),
         }
     }
 
-    /// Row 10: an op of the log that was adopted, whose body is missing or doubtful here. The
-    /// prepare is of the current view, so what has to be shown is that it is no stray: the
-    /// adopted suffix names it, or it links to a neighbour and contradicts none.
+    /// Accepts a prepare at or below the head whose entry is missing or unverified (row 10). It is
+    /// of the current view, but it must also be shown to belong to the view's log: either the
+    /// adopted headers list it, or it chains to a verified neighbour and contradicts none.
     fn fill_hole<P: Plane>(&mut self, message: Message, cx: &mut Context<'_, P>) -> Handled {
         let header = message.header::<PrepareHeader>();
         let op = header.op();
@@ -198,7 +207,7 @@ impl Replica {
             }
         }
         if self.log.held(op).is_some() {
-            // A leftover of an older view stands here, and the view has something else.
+            // An entry of an older view is at this op, and the current view has another prepare.
             self.cut(op, cx);
         }
         if let Err(reason) = cx.plane.accept(&message, Source::Repair) {
@@ -210,7 +219,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Passes the prepare of `op` to the next replica, if it is due and may go now.
+    /// Forwards the prepare of `op` to the next replica, if that is still due and durability allows
+    /// it.
     pub(super) fn forward_when_allowed<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
         let Some(held) = self.log.held(op) else {
             return;
@@ -219,8 +229,9 @@ impl Replica {
         if !held.forward_due || !is_ready {
             return;
         }
-        // A backup may apply an op before its own append ends. The replicas behind it in the ring
-        // still lack the op, and the primary sends nothing again once it has a quorum.
+        // A backup may apply an op before its own append completes, and must still forward it. The
+        // replicas after it in the ring lack the op, and the primary does not retransmit once it
+        // has a quorum.
         let is_current = self.is_normal()
             && !self.is_transferring()
             && held.header().frame.view() == self.view()
@@ -236,8 +247,8 @@ impl Replica {
         }
     }
 
-    /// Acknowledges what has become durable, in order: an acknowledgement promises that every
-    /// op from the commit point up to it is held too.
+    /// Acknowledges the ops that have become durable, in order. An acknowledgement promises that
+    /// the replica also has every op between the commit point and the acknowledged one.
     pub(super) fn acknowledge_held<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if !self.is_normal() || self.acknowledged.through() >= self.op_head {
             return;
@@ -255,7 +266,7 @@ impl Replica {
                 if op > limit {
                     return;
                 }
-                // What is committed without this replica needs no word of it.
+                // An op that was committed without this replica needs no acknowledgement.
                 self.acknowledged.skip(&self.log, limit);
                 continue;
             }
@@ -271,13 +282,13 @@ impl Replica {
         }
     }
 
-    /// Whether a restart would know of the view and of its log.
+    /// Whether the superblock has both the current view and the current log view.
     fn is_recorded(&self) -> bool {
         self.view_is_durable() && self.log_view_is_durable()
     }
 
-    /// Whether `op` is held as the plane asks, and is known to be of this view's log. What a
-    /// peer merely offered may still turn out to be another's, and a vote would not show it.
+    /// Whether `op` is as durable as the plane requires, and verified. A prepare that a peer merely
+    /// offered may still belong to another log, and a `DoViewChange` would not include it.
     fn is_acknowledgeable(&self, op: Op) -> bool {
         self.log.is_durable(op) && self.log.is_verified(op)
     }
@@ -296,8 +307,8 @@ impl Replica {
         }
     }
 
-    /// The primary sent a prepare that was considered before: answer again, now or when it is
-    /// durable.
+    /// Acknowledges a retransmitted prepare again, now or when it is durable. An op that the
+    /// regular acknowledgements have not reached yet is left to them.
     fn acknowledge_again<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
         if op > self.acknowledged.through() || !self.position_covers(op) {
             return;
@@ -313,8 +324,9 @@ impl Replica {
         }
     }
 
-    /// The entry was applied and evicted. What is committed at an op is one prepare, and the
-    /// log of every later view has it, so the one the primary sends is the one applied here.
+    /// Acknowledges a prepare whose entry was applied and evicted. Only one prepare is ever
+    /// committed at an op, and the log of every later view has it. So the prepare that the primary
+    /// sends is the one that was applied here.
     fn acknowledge_evicted<P: Plane>(&mut self, header: &PrepareHeader, cx: &mut Context<'_, P>) {
         if self.is_recorded()
             && self.position_covers(header.op())
@@ -374,10 +386,10 @@ impl Replica {
         Ok(())
     }
 
-    /// Undoes the newest entry, whose append failed; whether that was possible.
+    /// Removes the newest entry, whose append failed. Returns whether that was possible.
     fn take_back<P: Plane>(&mut self, op: Op, checksum: Checksum, cx: &mut Context<'_, P>) -> bool {
         if let Some(primary) = self.role.primary_mut() {
-            // What left this replica already cannot be unsaid, and its op not be given again.
+            // A prepare that was already sent cannot be recalled, and its op must not be reused.
             if self.config.forward == Forward::Immediately || self.op_head != op {
                 return false;
             }
@@ -400,7 +412,8 @@ impl Replica {
         true
     }
 
-    /// The heartbeat of the primary (chapter 03 section 6.8).
+    /// Handles the primary's heartbeat, which restarts the heartbeat timer and carries the commit
+    /// point (chapter 03 section 6.8).
     pub(super) fn on_commit(&mut self, header: &CommitHeader) -> Handled {
         self.check_sender(&header.frame, header.group())?;
         let view = header.frame.view();
@@ -454,8 +467,8 @@ impl Replica {
     }
 }
 
-/// Whether two frames are one prepare. Where the header vouches for the body the identity
-/// decides; elsewhere the bodies are compared too.
+/// Whether two frames are the same prepare. If the header has a body checksum, the identity
+/// decides; otherwise the bodies are compared too.
 fn is_equal_prepare(held: &Message, received: &Message) -> bool {
     let (one, other) = (
         held.header::<PrepareHeader>(),

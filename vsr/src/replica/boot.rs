@@ -1,10 +1,10 @@
-//! From what the disk held to a replica (chapter 03 section 9.3).
+//! Opens a replica from the state recovered from disk, and decides which journal entries it can
+//! trust (chapter 03 section 9.3).
 //!
-//! A log may come back with holes, because prepares are journaled as they arrive and not in
-//! order. It may contain strays: prepares journaled toward a log that was never recorded as
-//! this replica's own, told by a view above the recorded log view. And it may contain leftovers
-//! from before the recorded log, below its commit point; there the hash chain tells what was
-//! committed.
+//! The journal may have holes, because prepares are written as they arrive and not in order. It may
+//! have *strays*: prepares written for a view that was never recorded as the log view, which show
+//! by a view above the recorded one. Below the commit point it may have entries left over from
+//! older views. There the hash chain shows which prepares were committed.
 
 use biplane_wire::{Message, Op, View};
 
@@ -27,12 +27,12 @@ use crate::role::probe::Probe;
 use crate::status::{IgnoredCounts, TransferStage};
 use crate::timeout::{TimerName, TimerSet};
 
-/// Furthest apart two entries of one journal can be: far above any retention, far below what
-/// would exhaust memory.
+/// The largest distance between two ops of one journal: far above what any journal retains, and far
+/// below what would exhaust memory.
 const LOG_SPAN_MAX: u64 = 1 << 24;
 
 impl Replica {
-    /// A replica as the disk left it. Its first outputs come with its first step.
+    /// Opens a replica from its recovered state. Its first outputs come with its first step.
     ///
     /// # Errors
     ///
@@ -76,7 +76,7 @@ impl Replica {
     }
 
     fn with_log(config: Config, boot: &Boot, log: Log) -> Self {
-        // A damaged entry at the top may have been acknowledged: the log does not end below it.
+        // A damaged entry at the top may have been acknowledged, so it counts for the head.
         let op_head = log.top().unwrap_or_default().max(boot.commit_min);
         let last_timestamp = log
             .iter()
@@ -92,7 +92,7 @@ impl Replica {
             superblock: Superblock::new(Record {
                 view: boot.view,
                 log_view: boot.log_view,
-                // It may be lower than what the log taught since.
+                // The stored commit point may be lower than `boot.commit_max`, so none is assumed.
                 commit: Op::ZERO,
             }),
             log,
@@ -115,8 +115,8 @@ impl Replica {
         }
     }
 
-    /// Tells strays from the log of the recorded log view, finds head and commit point of that
-    /// log, and which of its entries are sure.
+    /// Separates strays from the log of the recorded log view, finds the head and commit point of
+    /// that log, and verifies its entries.
     fn restore_log(&mut self) {
         if self.commit_min() == Op::ZERO {
             self.commit.install(Applied::NOTHING);
@@ -138,12 +138,12 @@ impl Replica {
                     self.commit.raise(commit);
                 }
             } else if self.log.is_damaged(op) {
-                // It may have been acknowledged: the log does not end below it.
+                // The entry may have been acknowledged, so it counts for the head.
                 self.op_head = self.op_head.max(op);
             }
             op = op.next();
         }
-        // Committed ops are part of the log, whether they are held or not.
+        // Committed ops are part of the log, even if the journal lacks them.
         self.op_head = self.op_head.max(self.commit_max());
         self.commit.note_log_complete();
         self.commit.note_log_view_recorded();
@@ -152,8 +152,9 @@ impl Replica {
         self.judge_applied();
     }
 
-    /// The first op that may be another than the record says. What was applied may have been
-    /// written down elsewhere before its record here replaced an older one.
+    /// Returns the first op whose journal entry must be verified. That includes the applied op if
+    /// its identity is unknown: its effects may have reached the disk before its entry replaced an
+    /// older one.
     fn first_to_judge(&self) -> Op {
         match self.commit.applied().identity {
             Some(_) => self.commit_min().next(),
@@ -161,19 +162,20 @@ impl Replica {
         }
     }
 
+    /// Takes the identity of the applied op from its journal entry, if that entry is verified.
     fn name_applied_by_record(&mut self) {
         let held = self.log.held(self.commit_min());
         let sure = held.filter(|held| held.trust == Trust::Verified || mutated!(StaleRecordNames));
         self.commit.identify(sure.map(Held::checksum));
         if self.commit.applied().identity.is_none() {
-            // The view's log will say what it is.
+            // The entries cannot be verified. The view's log will supply the identity later.
             self.log.evict_through(self.commit_min());
         }
     }
 
-    /// The mark of an entry that is not sure is for the boot that reads it, and that was this
-    /// one. Peers, who may be sent the entry once it is confirmed, take the view of a frame at
-    /// its word: to them one that no replica ever reaches is from another incarnation.
+    /// Replaces `VIEW_UNSURE` with the current view in all entries in memory. That value is meant
+    /// only for the boot that reads it. An entry may be sent to peers once it is verified, and they
+    /// would take a view that no replica ever reaches for a sign of another incarnation.
     fn forget_unsure_marks(&mut self) {
         let view = self.view();
         let marked = |held: &&mut Held| held.header().frame.view() == VIEW_UNSURE;
@@ -182,9 +184,9 @@ impl Replica {
         }
     }
 
-    /// Entries up to the applied op serve peers only, and only as far as the chain leads down
-    /// from the op that was applied: state may have been installed over a journal that had
-    /// something else.
+    /// Verifies the entries up to the applied op, which are kept only to serve peers. An entry
+    /// counts only if the hash chain leads down to it from the applied op, because state may have
+    /// been installed over a journal with other prepares.
     fn judge_applied(&mut self) {
         let mut expected = self.commit.applied().identity;
         let mut op = self.commit_min();
@@ -203,17 +205,19 @@ impl Replica {
         }
     }
 
-    /// From the commit point up the journal is the log of the recorded log view: when that was
-    /// recorded, everything else had been cut. Below it something older may be left over, so
-    /// there an entry is sure when it was made in that view, when the chain above leads to it,
-    /// or when a prepare that stands on it knew it to be committed.
+    /// Marks each unapplied entry as verified or suspect, from the top down.
+    ///
+    /// From the commit point up, the journal is the log of the recorded log view, because all other
+    /// entries were truncated before that view was recorded. Below it, older entries may be left
+    /// over. There an entry is verified if it was written in that view, if a verified entry above
+    /// chains to it, or if a prepare further up its chain carries a commit point that covers it.
     fn judge_restored(&mut self) {
         let mut vouched = Op::ZERO;
-        // Below a broken link nothing is sure, and a vote that showed both ends of it would
-        // not even decode.
+        // Below a broken link of the chain, an entry needs its own proof. A `DoViewChange` with
+        // both ends of that link would not even decode.
         let mut is_unbroken = true;
-        // Times rise along a log: what is not older than a sure entry above is not of its log,
-        // also where what stood between them is gone.
+        // Timestamps rise along a log. An entry that is not older than a verified entry above it
+        // belongs to another log, even if the entries between them are gone.
         let mut sure_since = None;
         let mut op = self.log.top().unwrap_or_default().min(self.op_head);
         let first = self.first_to_judge();
@@ -233,7 +237,7 @@ impl Replica {
             }
             let is_above_sure = above.is_some_and(|above| above.trust == Trust::Verified);
             let is_named = is_linked && is_above_sure;
-            // A prepare of a later log stands above, known to be committed, on something else.
+            // The verified entry above belongs to a later log, and has another parent.
             let is_refuted = link == Some(false) && is_above_sure;
             let (log_view, commit_max) = (self.views.log_view(), self.commit_max());
             let held = self
@@ -261,7 +265,8 @@ impl Replica {
         }
     }
 
-    /// A cluster of one: what is journaled is committed, and there is no peer to repair it from.
+    /// Opens the only replica of a cluster. Every op in the journal is committed, and a missing one
+    /// is fatal, since no peer can repair it.
     fn open_single(&mut self) -> Result<(), OpenError> {
         self.commit.identify(self.log.checksum(self.commit_min()));
         self.op_head = self.op_head.max(self.commit_max());
@@ -279,7 +284,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Becomes normal without a view change, with the log that the replica booted with.
+    /// Becomes Normal without a view change, with the log that the replica booted with.
     pub(super) fn start_normal(&mut self) {
         self.views.start_with_own_log(self.op_head);
         self.acknowledged.continue_after(self.commit_max());
@@ -294,6 +299,7 @@ impl Replica {
         self.timers.wake_at(1);
     }
 
+    /// Starts probing for the current view after a restart.
     fn open_used(&mut self, await_transfer: bool, view_floor: View) {
         if self.views.log_view() == View(0) {
             self.views.raise(view_floor);
@@ -317,7 +323,7 @@ fn quorums(replica_count: u8) -> Quorums {
     quorums
 }
 
-/// The journal as a log. Every entry that is there is as durable as it will be.
+/// Builds the log from the recovered journal entries, which all count as durable.
 fn load(config: &Config, boot: &Boot) -> Result<Log, OpenError> {
     let op_of = |entry: &LogEntry| match entry {
         LogEntry::Intact(message) => prepare_op(config, message),
@@ -332,7 +338,8 @@ fn load(config: &Config, boot: &Boot) -> Result<Log, OpenError> {
             return Err(OpenError::LogOrder { op });
         }
         let lowest = *first.get_or_insert(op);
-        // The applied op counts too: what is held must be within reach of it.
+        // The span includes the applied op, because the log allocates a slot for every op in
+        // between.
         let bottom = lowest.min(boot.commit_min.next());
         if op.0 - bottom.0 > LOG_SPAN_MAX {
             return Err(OpenError::LogSpan {

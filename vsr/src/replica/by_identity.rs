@@ -1,9 +1,10 @@
-//! Repair by identity, for a primary-elect that ordinary repair does not bring further.
+//! Repair by identity, for a primary-elect that ordinary repair cannot help.
 //!
-//! A replica cannot prove an intact record that lies below a damaged one, so it does not serve it.
-//! If the logs of all replicas are damaged in different places, each may hold what another lacks.
-//! The elect knows the identity of the highest op that it lacks, from the op above. It asks all
-//! peers for just that op, with the identity as the nonce, and any holder may answer.
+//! A replica cannot verify an intact record that lies below a damaged one, so it does not serve it.
+//! If all replicas' logs are damaged at different ops, each may have what another lacks, and the
+//! election would never end. But the primary-elect knows the identity of the highest op that it
+//! lacks, from the parent checksum of the next op. It asks all peers for just that op, with the
+//! identity as the nonce, and any peer that has the prepare answers.
 
 use biplane_wire::{Command, Message, Op, PrepareHeader, RequestPreparesHeader};
 
@@ -12,6 +13,8 @@ use crate::io::Output;
 use crate::mutation::mutated;
 
 impl Replica {
+    /// Asks all connected peers for the highest op that the primary-elect lacks, if its identity is
+    /// known.
     pub(super) fn ask_by_identity(&mut self, out: &mut Vec<Output>) {
         let Some(elect) = self
             .role
@@ -45,8 +48,8 @@ impl Replica {
         }
     }
 
-    /// Whether this replica has asked for this very prepare. The owner then hands it to
-    /// [`Replica::ingest_repaired`] also outside a session of repair.
+    /// Whether this replica has requested exactly this prepare by identity. The caller then passes
+    /// it to [`Replica::ingest_repaired`], even outside a repair session.
     #[must_use]
     pub fn has_asked_for(&self, prepare: &PrepareHeader) -> bool {
         self.role
@@ -54,8 +57,8 @@ impl Replica {
             .is_some_and(|elect| elect.asked == Some(prepare.frame.checksum()))
     }
 
-    /// The `RepairPrepare` for a request whose nonce is the identity of a prepare that is here,
-    /// proven or not. The owner sends it in place of an ordinary answer.
+    /// Returns the `RepairPrepare` for a request whose nonce is the identity of a prepare in the
+    /// log, verified or not. The caller sends it in place of an ordinary answer.
     #[must_use]
     pub fn answer_by_identity(&self, request: &RequestPreparesHeader) -> Option<Message> {
         let held = self.log.held(request.from_op())?;

@@ -1,14 +1,63 @@
-//! The election by position: how a group whose logs are in memory finds a primary when the votes
-//! cannot decide, because too few replicas are members or their histories have forked.
+//! The election by position: how a group whose logs are only in memory finds a primary when
+//! `DoViewChange` messages cannot decide.
 //!
-//! The primary-elect queries its peers' positions. An answer counts if its sender is durably in
-//! this view, and so acknowledges nothing older. With a quorum of answers it passes its turn
-//! to the replica with the highest position, or leads with its own log if that is itself.
+//! # The problem
 //!
-//! With a quorum of members nothing is lost. Without one, a replica that has not answered may hold
-//! acknowledged ops that the others have forgotten, so the primary-elect waits for it, and then
-//! reports a possible loss. That replica may only lack a link to the primary-elect. So a replica
-//! that is no member compares its peers meanwhile, and then counts only for those not behind.
+//! A replica with its log in memory restarts at a checkpoint after a crash. It has then forgotten
+//! ops that it acknowledged, so it is not a member and sends no `DoViewChange`. If too few members
+//! are left, an ordinary view change never ends. It is also unsafe if the logs have forked after an
+//! earlier loss. The group must still find its most complete log, and report if acknowledged ops
+//! may be gone.
+//!
+//! So the primary-elect queries its peers' positions (see [`crate::parts::in_memory`]). An answer
+//! counts if its sender is durably in this view, and so acknowledges nothing in an older one. With
+//! a quorum of answers, the primary-elect passes its turn to the replica with the highest position.
+//! If that is its own, it leads with its own log.
+//!
+//! # Example
+//!
+//! Positions are written (view, op).
+//!
+//! ```text
+//!                                 A (primary)   B                    C
+//! 1. A and B commit op 2          (0, 2)        (0, 2)               (0, 1)
+//! 2. A is cut off, B crashes      no link       (0, 1), no member    (0, 1), member
+//! ```
+//!
+//! B and C then start a view change, and B is the primary-elect. The two are a quorum, but only C
+//! is a member. B cannot rule out that A has an op that B acknowledged and forgot, so B waits.
+//!
+//! - If A returns, it joins the view change and answers (0, 2). B passes its turn to A, which leads
+//!   with op 2. Nothing is lost.
+//! - If A stays away for twelve view change timeouts, B or C leads with op 1 and reports a possible
+//!   loss. The view begins with an offset jump, so the offsets of op 2 are not used again. When A
+//!   returns, it finds that the new log lacks its applied op, and detaches.
+//!
+//! A may also be alive and lack only its link to the primary-elect. So a replica that is not a
+//! member compares its peers' positions while it waits, and its answer then does not count for a
+//! peer that ranks below another.
+//!
+//! # Invariants
+//!
+//! The tests are in `vsr/tests/positions.rs`, unless another file is named.
+//!
+//! - A replica acknowledges only ops that its position covers:
+//!   `backup_acknowledges_nothing_above_a_hole`.
+//! - Only a member sends its log in a `DoViewChange`:
+//!   `stopped_replica_votes_with_the_op_that_it_acknowledged` and
+//!   `replica_that_detaches_while_its_vote_waits_for_the_disk_does_not_vote`.
+//! - The highest position leads: `highest_position_leads_as_soon_as_all_crashed_replicas_answer`. A
+//!   later view outranks a longer log: `later_history_wins_over_a_member_with_a_longer_one` in
+//!   `partition-plane/tests/checkpoints.rs`.
+//! - If the members that answered intersect every replication quorum, nothing is lost:
+//!   `one_member_of_two_replicas_has_every_committed_op`.
+//! - Otherwise the primary-elect waits for the absent replicas, and then reports a possible loss:
+//!   `crashed_replica_and_stale_member_wait_for_the_third_and_then_report_the_loss`.
+//! - A connected replica gets time to answer in each view:
+//!   `connected_replica_gets_time_to_answer_although_the_wait_has_ended_in_an_earlier_view`.
+//! - A view that may have lost ops reuses no offset:
+//!   `an_order_to_lead_after_a_crash_of_all_nodes_reuses_no_offset` in
+//!   `simulator/tests/stage/beliefs.rs`.
 
 use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, StateTransferTargetHeader, prepare};
 
@@ -22,19 +71,21 @@ use crate::quorum::ReplicaSet;
 use crate::role::census::{Candidate, Census, best};
 use crate::suffix_merge::{MergedLog, Vote};
 
-/// View change timeouts for which a quorum that may have forgotten waits for the other replicas.
+/// The number of view change timeouts for which a quorum with too few members waits for the absent
+/// replicas.
 const ABSENT_TIMEOUTS: u64 = 12;
-/// Those without a primary after which a replica that is no member compares its peers, and for
-/// which the result holds.
+/// The number of view change timeouts without a primary after which a replica that is not a member
+/// compares its peers. The result stays valid for as long.
 const COMPARING_TIMEOUTS: u64 = 3;
-/// Those for which the first election after a start waits for a better replica that still probes.
+/// The number of view change timeouts for which the first election after a start waits for a better
+/// replica that is still probing.
 const PROBING_TIMEOUTS: u64 = 2;
-/// The first op that a replica without a position may lead with. No log has op 1 then, so a peer
-/// that is empty cannot get by without the state.
+/// The lowest op that a replica may assign to state without a position. No log then has op 1, so an
+/// empty peer cannot catch up by repair and must fetch the state.
 const BASE_OP_MIN: Op = Op(2);
 
 impl Replica {
-    /// How this replica was elected, once, if that was by position.
+    /// Returns the result of the election by position that made this replica primary, once.
     pub fn take_election(&mut self) -> Option<ElectedByPosition> {
         self.in_memory.as_mut()?.elected.take()
     }
@@ -43,7 +94,8 @@ impl Replica {
         self.role.election()?.census.as_deref()
     }
 
-    /// Whether the merge of these votes may miss something that positions would show.
+    /// Whether the merge of these votes is not enough, because positions may show state or a fork
+    /// that the votes do not.
     pub(super) fn needs_positions(&self, votes: &[Vote], merged: &MergedLog, extent: u64) -> bool {
         let Some(in_memory) = &self.in_memory else {
             return false;
@@ -51,12 +103,15 @@ impl Replica {
         let own = self.config.replica;
         let is_known =
             |it: &Vote| it.replica == own || in_memory.current_peers.contains(it.replica);
+        // An empty merged log is not conclusive if this replica has state, or if a voter may be an
+        // older peer, which votes with an empty log although it has state.
         let hides_state = merged.head == Op::ZERO && (extent > 0 || !votes.iter().all(is_known));
         hides_state || may_have_forked(votes)
     }
 
-    /// Queries `peers`, as far as their answers are needed: by a primary-elect, or by a replica
-    /// that has no vote for a primary-elect that may be an older one.
+    /// Queries the positions of those `peers` whose answers this replica needs. The primary-elect,
+    /// and a replica that compares its peers, ask all of them. Any other replica asks only the
+    /// primary-elect, and only if it is not a member and the primary-elect may be an older peer.
     pub(super) fn ask_positions<P>(&mut self, peers: ReplicaSet, cx: &mut Context<'_, P>) {
         let Some(in_memory) = &self.in_memory else {
             return;
@@ -83,6 +138,8 @@ impl Replica {
         COMPARING_TIMEOUTS * u64::from(self.config.timers.view_change_status)
     }
 
+    /// Whether this replica ranks its peers, because it is not a member and has long had no
+    /// primary.
     fn compares_peers(&self) -> bool {
         let is_due = |log: &InMemory| {
             log.has_outranked() || log.without_primary(self.timers.now()) >= self.comparing_ticks()
@@ -90,7 +147,8 @@ impl Replica {
         !self.is_member() && self.in_memory.as_deref().is_some_and(is_due)
     }
 
-    /// A peer is durably in this view change, so its answer would count now.
+    /// Queries `peer`, which has just shown that it is durably in this view, so its answer counts
+    /// now.
     pub(super) fn on_peer_in_view<P>(&mut self, peer: ReplicaId, cx: &mut Context<'_, P>) {
         match self.census() {
             None if !self.is_member() => self.ask_positions(self.peers.connected(), cx),
@@ -101,6 +159,7 @@ impl Replica {
         }
     }
 
+    /// Handles a peer's answer to the query for positions.
     pub(super) fn take_position<P: Plane>(
         &mut self,
         header: &StateTransferTargetHeader,
@@ -137,6 +196,8 @@ impl Replica {
             && candidate.is_older_and_ahead
             && self.view_is_durable()
         {
+            // An older primary-elect needs a quorum of `DoViewChange` messages, even from replicas
+            // that are not members.
             self.send_empty_vote(cx.out);
         }
     }
@@ -161,7 +222,8 @@ impl Replica {
         }
     }
 
-    /// Whether an older replica should lead in place of this one, by its commit point or its state.
+    /// Whether an older peer should lead in place of this replica, judged by its commit point or
+    /// the extent of its state. `has_offered` says whether it offered state for a transfer.
     fn is_behind_older(&self, older: &Standing, has_offered: bool, extent: u64) -> bool {
         let (own, commit) = (self.position().op, older.commit_max);
         let unknown = if has_offered { extent.max(1) } else { extent };
@@ -170,12 +232,12 @@ impl Replica {
             (true, is_member) => theirs > extent && (own == Op::ZERO || !is_member),
             (false, _) if own == Op::ZERO => theirs >= extent,
             (false, true) => commit > own,
-            // Its log may go on above its commit point, and this one's is lost.
+            // The peer's log may continue above its commit point, while this replica's log is lost.
             (false, false) => commit >= own,
         }
     }
 
-    /// Leads or passes the turn on, if the answers suffice.
+    /// On the primary-elect: leads, or passes the turn to a better replica, if the answers suffice.
     pub(super) fn elect_by_position<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let Some(census) = self.census().filter(|_| self.is_primary_by_index()) else {
             return;
@@ -210,11 +272,15 @@ impl Replica {
             let known = all.iter().filter(|it| is_wanted(it));
             known.fold(everyone, |rest, it| rest.without(it.replica))
         };
+        // An amnesic replica has nothing to contribute, so it is not waited for.
         let missing = others(|it| it.is_in_view || it.is_marked);
-        // One of so many is in every replication quorum.
+        // A nack quorum intersects every replication quorum, so one of these members has every
+        // committed op.
         let has_members =
             counted.iter().filter(|it| it.is_member).count() >= self.quorums.nack.into();
         let may_lead = if !has_members {
+            // A member also counts the time for which it worked without the absent replicas: they
+            // have none of the ops committed then.
             let earlier = if own.is_member {
                 in_memory.normal_without(missing)
             } else {
@@ -226,7 +292,9 @@ impl Replica {
             let expects_answer = age < answer_ticks.into() && missing.iter().any(is_connected);
             missing.is_empty() || !expects_answer && waited + earlier >= timeouts(ABSENT_TIMEOUTS)
         } else if self.views.hears_all_first() {
-            // The folders may be copies of different ages, whose members have forgotten too.
+            // In the first election after a start, the data folders may be copies of different
+            // ages. A member with an old copy has also forgotten ops, so wait for every connected
+            // peer.
             let has_waited = age >= timers.request_start_view.into();
             let is_awaited =
                 |peer| self.peers.connected().contains(peer) && self.views.awaits(peer, has_waited);
@@ -247,8 +315,9 @@ impl Replica {
         }
     }
 
-    /// Whether the members among these started from old copies, and the newest replica is none of
-    /// them: it has applied what they lack, or the owner has named it.
+    /// Whether the members among these candidates started from old copies of their data folders,
+    /// while the newest replica is not a member. That shows if this replica has applied ops that
+    /// they all lack, or if the caller has named a newer replica.
     fn are_old_copies(&self, counted: &[Candidate]) -> bool {
         let mut members = counted.iter().filter(|candidate| candidate.is_member);
         let mut others = counted.iter().filter(|candidate| !candidate.is_member);
@@ -257,7 +326,9 @@ impl Replica {
                 || others.any(|other| self.views.awaits(other.replica, true)))
     }
 
-    /// At most once in a probe interval: a replica that is about to stop passes its turn back.
+    /// Starts a view change to the next view of `peer`, at most once in a probe interval. Without
+    /// that limit views would race upward, because a replica that is about to stop passes the turn
+    /// back.
     fn pass_turn_to<P>(&mut self, peer: ReplicaId, cx: &mut Context<'_, P>) {
         let interval = u64::from(self.config.timers.request_start_view);
         if let Some(in_memory) = &mut self.in_memory
@@ -268,8 +339,8 @@ impl Replica {
         }
     }
 
-    /// Makes the log up to the position that of this view. State without a position gets one above
-    /// the op `highest`.
+    /// Makes the replica's own log, up to its position, the log of this view. State without a
+    /// position is assigned one above the op `highest`.
     pub(super) fn lead_with_own_log<P: Plane>(
         &mut self,
         highest: Op,
@@ -298,7 +369,8 @@ impl Replica {
             .log
             .header(head)
             .map_or(Op::ZERO, PrepareHeader::commit);
-        // The pipeline keeps a place for the op that follows a loss.
+        // The uncommitted ops must fit the pipeline, with one slot left for the op that follows a
+        // loss. The oldest ops that do not fit count as committed.
         let places = self.config.limits.prepare_queue - u16::from(outcome.may_have_lost);
         let beyond_queue = head.0.saturating_sub(places.into());
         self.lower_commit_max(commit.max(proven).max(Op(beyond_queue)));
@@ -308,7 +380,8 @@ impl Replica {
         }
     }
 
-    /// Begins a view that may have lost ops with the plane's op for that, before it is announced.
+    /// Prepares the plane's [`Plane::after_loss`] request if this view may have lost ops. It runs
+    /// before the `StartView` is sent, so that the message includes the op.
     pub(super) fn log_loss<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let elected = self.in_memory.as_ref().and_then(|log| log.elected);
         if elected.is_some_and(|outcome| outcome.may_have_lost)
@@ -319,7 +392,8 @@ impl Replica {
         }
     }
 
-    /// Calls the plane's state the result of `op`, with an identity that no other state has.
+    /// Declares the plane's state to be the result of `op`. The op gets a random identity that no
+    /// other state has, so every peer must fetch this state.
     fn make_base<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
         let parent = Checksum::of(&self.prng.next_u64().to_le_bytes());
         let header = cx.plane.no_op(self.config.group).map(|request| {
@@ -342,7 +416,7 @@ impl Replica {
 }
 
 /// Whether a vote of an earlier log view has committed an op that the latest log may not have. The
-/// merge would take that commit point for one of the latest log.
+/// merge would wrongly apply that commit point to the latest log.
 fn may_have_forked(votes: &[Vote]) -> bool {
     let Some(latest) = votes.iter().max_by_key(|it| (it.log_view, it.commit)) else {
         return false;

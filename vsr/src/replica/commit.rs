@@ -1,8 +1,8 @@
-//! Moving the commit point, and what the owner does with it: applying, evicting, installing.
+//! Applying committed ops, and installing transferred state in their place.
 //!
-//! `commit_max` is what is known to be committed anywhere; `commit_min` is what is applied here.
-//! The first only rises. The second rises by one per applied op, or jumps when transferred
-//! state or a repaired floor takes the place of the ops below it.
+//! `commit_max` is the highest op known to be committed, and `commit_min` is the highest op applied
+//! here. The caller raises `commit_min` by one for each op that it applies. It skips ahead when
+//! transferred state, or data that the disk already has, replaces a range of ops.
 
 use biplane_wire::{Checksum, Message, Op};
 
@@ -16,8 +16,9 @@ use crate::status::{Ignored, TransferStage};
 use crate::timeout::TimerName;
 
 impl Replica {
-    /// The next prepare to apply: known to be committed, held, and proven to be the one the
-    /// cluster committed. `None` when there is none, or when it has to be repaired first.
+    /// Returns the next prepare to apply: it is committed, in the log, and verified to be the one
+    /// that the cluster committed. Returns `None` if there is none, or if it must be repaired
+    /// first.
     #[must_use]
     #[inline]
     pub fn next_committed(&self) -> Option<&Message> {
@@ -32,8 +33,8 @@ impl Replica {
         }
     }
 
-    /// The owner applied what [`Self::next_committed`] gave it. The token of the request when
-    /// this replica admitted it as primary of this view, so that it is the one to answer.
+    /// Reports that the caller applied the prepare from [`Self::next_committed`]. Returns the
+    /// request's token if this replica admitted it as primary of this view, and so must reply.
     ///
     /// # Panics
     ///
@@ -45,7 +46,7 @@ impl Replica {
             held.is_some_and(|held| held.trust == Trust::Verified) || mutated!(SuspectApplied),
             "only a verified entry is applied"
         );
-        // A primary-elect may apply committed ops of the merged log that reach above its own.
+        // A primary-elect may apply committed ops of the merged log that lie above its own head.
         self.op_head = self.op_head.max(op);
         let pipeline = &mut self.role.primary_mut()?.pipeline;
         let entry = pipeline.pop(op)?;
@@ -55,7 +56,7 @@ impl Replica {
         entry.token
     }
 
-    /// Tells the core where state transfer stands.
+    /// Reports the stage of the state transfer.
     ///
     /// # Panics
     ///
@@ -66,11 +67,11 @@ impl Replica {
             "a legal transition of the stage"
         );
         self.transfer_stage = stage;
-        // Acknowledgements held back during the transfer go out with the next tick.
+        // Acknowledgements that were withheld during the transfer are sent on the next tick.
         self.timers.wake_at(self.timers.now() + 1);
     }
 
-    /// Gives a transfer up unless it is past the point of return.
+    /// Abandons the state transfer, if one is in progress or awaited.
     pub(super) fn abandon_transfer<P>(&mut self, cx: &mut Context<'_, P>) {
         if self.transfer_stage.may_become(TransferStage::Idle) && self.is_transferring() {
             self.transfer_stage = TransferStage::Idle;
@@ -78,14 +79,14 @@ impl Replica {
         }
     }
 
-    /// The state here now includes every op up to `floor`, without having applied them one by
-    /// one: transferred state was installed, or the disk turned out to hold their effects.
-    /// Nothing happens when `floor` is not above the applied op, except that `commit_max` is
-    /// taken over.
+    /// Reports that the local state now includes every op up to `floor`, although they were not
+    /// applied one by one: transferred state was installed, or the disk turned out to have their
+    /// effects. If `floor` is not above the applied op, only `commit_max` is updated.
     ///
-    /// Entries up to `floor` leave the log, but for the one at `floor` if it is the one that
-    /// was committed. Entries above it stay when they chain to it or are part of the view's log;
-    /// others are leftovers that would collide with ops still to come, and go.
+    /// Entries up to `floor` are dropped from the log, except the one at `floor` if it is the
+    /// committed prepare. Entries above it stay if they chain to it or are part of the view's log.
+    /// Others are left over from older views and would collide with future ops, so they are
+    /// truncated.
     pub fn install_floor<P: Plane>(
         &mut self,
         floor: Op,
@@ -98,7 +99,8 @@ impl Replica {
         self.commit.raise(commit_max.max(floor));
         let merged_head = self.role.elect().map(|elect| elect.merged().head);
         if merged_head.is_some_and(|head| head < self.commit_max()) {
-            // More is committed than the votes could tell: this is not the log to lead with.
+            // More is committed than the `DoViewChange` messages showed, so the merged log is
+            // outdated.
             self.abandon_elect();
         }
         if floor > self.commit_min() {
@@ -140,14 +142,14 @@ impl Replica {
         };
         if !stays {
             self.cut(above, cx);
-            // Without an adopted log that reaches higher, the log now ends where it was cut.
+            // Without an adopted log that reaches higher, the log now ends where it was truncated.
             if self.named(self.op_head).is_none() && self.log.held(self.op_head).is_none() {
                 self.op_head = self.log.top().unwrap_or_default().max(self.commit_min());
             }
         }
     }
 
-    /// The head follows what was journaled directly above it.
+    /// Advances the head over the entries that directly follow it, except strays.
     pub(super) fn extend_head(&mut self) {
         let is_own = |held: &Held| held.trust != Trust::Stray;
         while self.log.held(self.op_head.next()).is_some_and(is_own) {
@@ -155,10 +157,10 @@ impl Replica {
         }
     }
 
-    /// An adopted log whose uncommitted ops are all here, durably, is this replica's own: its
-    /// log view may be recorded and its ops acknowledged.
+    /// Checks whether the replica durably has all uncommitted ops of the adopted log. From then on
+    /// its log view may be recorded and its ops acknowledged.
     pub(super) fn complete_adoption(&mut self) {
-        // A commit point learned while another view is formed says nothing of this log.
+        // A commit point learned during a view change may belong to another log.
         if self.is_normal() {
             self.adoption.advance(&self.log, self.commit_max());
         }

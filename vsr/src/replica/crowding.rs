@@ -1,15 +1,17 @@
-//! Timers on a link that the heartbeats and votes of many partitions fill.
+//! Lengthens a partition's timeouts while the heartbeats and view change messages of many
+//! partitions congest a link.
 //!
-//! A timeout that is shorter than the link's queue only adds to that queue, so that no election
-//! would ever end. Frames of the metadata group pass the queue.
+//! A timeout that is shorter than the link's queueing delay only adds frames to that queue, so no
+//! election would ever end. The metadata group does not need this, because its frames bypass the
+//! queue.
 
 use super::Replica;
 use crate::delays::Delays;
 use crate::role::Role;
 use crate::timeout::TimerName;
 
-/// Round trips by which each timer is put off. An election takes several, and a wait that grows is
-/// known late.
+/// The number of round trips by which each timer is deferred. An election takes several, and the
+/// measured delay lags behind a growing queue.
 const ROUND_TRIPS: [(TimerName, u16); 5] = [
     (TimerName::Heartbeat, 2),
     (TimerName::StartViewChange, 1),
@@ -19,7 +21,7 @@ const ROUND_TRIPS: [(TimerName, u16); 5] = [
 ];
 
 impl Replica {
-    /// Puts off the timers that the next tick would serve.
+    /// Defers the timers that would expire on the next tick.
     pub(super) fn wait_for_crowd(&mut self, delays: &Delays) {
         for (name, round_trips) in ROUND_TRIPS {
             if self.timers.is_due_next(name) {
@@ -29,7 +31,7 @@ impl Replica {
         }
     }
 
-    /// Of the links that this replica depends on now.
+    /// Returns the round trip time on the congested links that this replica depends on in its role.
     fn crowded_round_trip(&self, delays: &Delays) -> u16 {
         let quorum_of = |peers| delays.crowded_among(peers, self.quorums.view_change - 1);
         let reachable = self.peers.reachable();
@@ -39,7 +41,8 @@ impl Replica {
             Role::Primary(_) | Role::Backup { .. } => delays.crowded(self.primary()),
             Role::Recovering { .. } => delays.crowded(self.primary()).max(quorum_of(reachable)),
             Role::ViewChange(_) if self.peers.is_gone(self.primary()) => 0,
-            // Each replica has had its turn, so the quickest may lack what a slower one has.
+            // Every replica has failed as primary-elect, so the fastest quorum may lack an op that
+            // a slower replica has.
             Role::ViewChange(_) if views_tried > all.into() => delays.crowded_among(reachable, all),
             Role::ViewChange(election) => quorum_of(election.peers()).max(quorum_of(reachable)),
         }

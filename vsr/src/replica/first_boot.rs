@@ -1,4 +1,7 @@
-//! What lets a first boot go on after a restart has interrupted it.
+//! Lets the first boot of a cluster continue after a restart has interrupted it.
+//!
+//! A restarted blank replica must assume that it lost data as soon as a peer is a member or has a
+//! log. Without these calls, such a cluster could be left with too few members to elect a primary.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -9,31 +12,34 @@ use crate::quorum::ReplicaSet;
 use crate::role::amnesia::Amnesia;
 
 impl Replica {
-    /// The blank peers with which this replica waits to form a group by majority. The owner keeps
-    /// them with its mark, for [`Replica::recall_cofounders`].
+    /// Returns the blank peers with which this replica waits to form a new group by majority. The
+    /// caller stores them with its amnesia marker, and passes them to
+    /// [`Replica::recall_cofounders`] after a restart.
     #[must_use]
     pub fn cofounders(&self) -> ReplicaSet {
         let amnesia = self.role.amnesia();
         amnesia.map_or(ReplicaSet::EMPTY, Amnesia::cofounders)
     }
 
-    /// These peers count as blank even if they have become members, as long as they are empty.
+    /// Counts these peers as blank even if they have become members, as long as they are empty.
     pub fn recall_cofounders(&mut self, peers: ReplicaSet) {
         if let Some(amnesia) = self.role.amnesia_mut() {
             amnesia.recall_cofounders(peers);
         }
     }
 
-    /// Whether this replica shows no sign of an earlier life, and only a primary can make it a
-    /// member.
+    /// Whether this replica is empty, shows no sign of having run before, and needs a primary to
+    /// become a member. The *founder* is replica 0, the primary of the first view.
     #[must_use]
     pub fn awaits_founder(&self) -> bool {
         self.role.amnesia().is_some_and(Amnesia::awaits_founder)
     }
 
     /// Lets the first primary lead again, in a view above `above`, if it has followed no other
-    /// and has committed none of its ops. The owner has heard from every peer: none knows of a
-    /// commit, and too many [await the founder](Replica::awaits_founder) for an election.
+    /// primary and has committed none of its ops.
+    ///
+    /// The caller must have an answer from every peer: none knows of a commit, and so many [wait
+    /// for the first primary](Replica::awaits_founder) that the rest cannot hold an election.
     pub fn resume_first_boot<P: Plane>(
         &mut self,
         above: View,

@@ -1,8 +1,9 @@
-//! Leading without a quorum of votes, because an operator says so and accepts the possible loss.
+//! The forced lead: a replica becomes primary without a quorum, because an operator commands it and
+//! accepts the possible loss.
 //!
-//! When too many replicas have forgotten, no election can end. The replica that is told to lead
-//! first gives the group time to recover by itself. Then it asks its peers, and unless one of them
-//! knows of a later commit it starts a view above theirs with the part of its log that is intact.
+//! If too many replicas have lost their data, no election can succeed. The chosen replica first
+//! gives the group time to recover by itself. Then it queries its peers. Unless one of them knows
+//! of a later commit, it starts a view above theirs with the intact part of its log.
 
 use biplane_wire::{Op, StateTransferTargetHeader, View};
 
@@ -12,14 +13,14 @@ use crate::parts::in_memory::ElectedByPosition;
 use crate::peer_query::PeerQuery;
 use crate::plane::Plane;
 
-/// View change timeouts in which the group may still find a primary by itself.
+/// The number of view change timeouts for which the group may still find a primary by itself.
 const WAIT_TIMEOUTS: u64 = 2;
 
-/// An order to lead.
+/// A pending operator command to lead.
 #[derive(Clone, Debug)]
 pub(super) struct Forced {
     query: PeerQuery,
-    /// Tick from which peers are asked.
+    /// The tick at which the replica starts to query its peers.
     due: u64,
 }
 
@@ -32,8 +33,9 @@ impl Forced {
 }
 
 impl Replica {
-    /// Orders a replica that was just opened to lead its group if that stands still. Acknowledged
-    /// ops that this replica lacks are lost then. The order ends when the group has a primary.
+    /// Makes a replica that was just opened become primary if its group cannot elect one.
+    /// Acknowledged ops that this replica lacks are then lost. The command ends when the group has
+    /// a primary.
     pub fn force_lead(&mut self) {
         let wait = WAIT_TIMEOUTS * u64::from(self.config.timers.view_change_status);
         self.orders.forced = (!self.is_normal()).then(|| {
@@ -44,7 +46,7 @@ impl Replica {
         });
     }
 
-    /// Whether such an order still stands.
+    /// Whether a command of [`Replica::force_lead`] is still pending.
     #[must_use]
     pub fn is_forced(&self) -> bool {
         self.orders.forced.is_some()
@@ -54,7 +56,7 @@ impl Replica {
         Some(&self.orders.forced.as_ref()?.query)
     }
 
-    /// Asks the peers, or acts on their answers; whether the replica now starts a view.
+    /// Queries the peers, or acts on their answers. Returns whether the replica now starts a view.
     pub(super) fn try_forced_lead<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
         let now = self.timers.now();
         let Some(forced) = self.orders.forced.take_if(|forced| now >= forced.due) else {
@@ -76,6 +78,8 @@ impl Replica {
             || self.orders.is_partial
             || self.is_installing_in_memory()
         {
+            // The group may still recover without a loss, or this replica's state is incomplete.
+            // Start the wait again.
             self.force_lead();
             return false;
         }
@@ -100,7 +104,8 @@ impl Replica {
         true
     }
 
-    /// The end of the unbroken run of sure ops above the applied one that fits a pipeline.
+    /// Returns the end of the unbroken run of verified and durable ops above the applied op, at
+    /// most one pipeline above the commit point.
     pub(super) fn intact_head(&self) -> Op {
         let most = Op(self.commit_max().0 + u64::from(self.config.limits.prepare_queue));
         let mut head = self.commit_min();

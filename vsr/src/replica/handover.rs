@@ -1,12 +1,13 @@
-//! Giving up the lead: on purpose, or because no quorum can be heard.
+//! How a primary gives up its role: by a planned handover, or because it is cut off from a quorum.
 //!
-//! A handover is an ordinary view change that the primary begins, so no backup waits for a timeout.
-//! The primary takes no more requests, lets its pipeline drain and broadcasts the commit point,
-//! which backups would ignore once they are in a view change. Then it votes for the next view
-//! that the owner's choice of successor leads, or else any connected peer.
+//! A handover is an ordinary view change that the primary starts, so no backup waits for a timeout.
+//! The primary refuses new requests, lets its pipeline drain, and broadcasts the commit point,
+//! which backups would ignore during the view change. Then it starts a change to the next view of
+//! the chosen successor, or else of any connected peer.
 //!
-//! A primary that is cut off must not do that: unable to hear the outcome, it would drag the
-//! others from view to view. It only falls silent, and they elect without it.
+//! A primary that is cut off must not do that. It could not receive the outcome, and would force
+//! the others into one view change after another. It only stops its heartbeats, and the others
+//! elect a primary without it.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -16,21 +17,22 @@ use crate::plane::Plane;
 use crate::status::Status;
 use crate::timeout::TimerName;
 
-/// Commit intervals for which a pipeline may drain.
+/// The number of heartbeat intervals for which the pipeline may drain.
 const WAIT_INTERVALS: u64 = 2;
 
 /// A handover under way.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Handover {
-    /// The node stops: the replica takes no request and no turn as primary any more.
+    /// Whether the node is stopping, so that the replica accepts no more requests and no further
+    /// turn as primary.
     is_final: bool,
-    /// The owner's choice.
+    /// The successor that the caller chose.
     successor: Option<ReplicaId>,
     stage: Stage,
 }
 
 impl Handover {
-    /// Only the chosen successor will do.
+    /// Whether only the chosen successor is acceptable.
     fn is_directed(self) -> bool {
         !self.is_final && self.successor.is_some()
     }
@@ -38,11 +40,11 @@ impl Handover {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The ops up to `head` are to be applied first, by the tick `until`.
+    /// The replica waits until it has applied the ops up to `head`, at most until the tick `until`.
     Draining { head: Op, until: u64 },
-    /// Nothing is to be done unless the replica's turn comes.
+    /// The replica has nothing to do unless it is, or becomes, the primary or primary-elect.
     Drained,
-    /// It began the change to `view`, after trying so many successors before.
+    /// The replica has started the change to `view`, after trying `tried` other successors.
     Electing { view: View, tried: u8 },
 }
 
@@ -54,8 +56,8 @@ impl Replica {
         }
     }
 
-    /// Makes a primary pass its role to `successor`, and keep it if that peer is not connected.
-    /// This replica votes too, so the two may be all of a quorum.
+    /// Makes a primary pass its role to `successor`, or keep it if that peer is not connected. This
+    /// replica votes too, so the two alone may form the quorum.
     pub fn hand_over_to<P: Plane>(
         &mut self,
         successor: ReplicaId,
@@ -67,7 +69,7 @@ impl Replica {
         }
     }
 
-    /// Makes a primary that is of no use start a view change at once, whichever peers are
+    /// Makes a primary that cannot serve start a view change at once, whichever peers are
     /// connected.
     pub fn step_down<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
         if self.leads() && self.halted.is_none() {
@@ -77,13 +79,13 @@ impl Replica {
         }
     }
 
-    /// The node is about to stop. A primary hands over, a backup waits a moment to learn that what
-    /// it holds is committed, and neither takes its next turn as primary.
+    /// Prepares for a stop of the node. A primary hands over, a backup waits briefly to learn that
+    /// the ops in its log are committed, and neither takes its next turn as primary.
     pub fn retire<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
         self.retire_to(None, plane, out);
     }
 
-    /// As [`Replica::retire`], with a choice of who leads next.
+    /// Like [`Replica::retire`], with a preferred successor.
     pub fn retire_to<P: Plane>(
         &mut self,
         successor: Option<ReplicaId>,
@@ -125,12 +127,15 @@ impl Replica {
         }
     }
 
-    /// Whether the peers could elect: with this replica, if it stays to vote for a chosen one.
+    /// Whether the connected peers are a view-change quorum. This replica counts too if it stays to
+    /// vote for a chosen successor.
     fn peers_are_quorum(&self) -> bool {
         let votes_too = self.orders.handover.is_some_and(Handover::is_directed);
         self.peers.reachable().len() + u8::from(votes_too) >= self.quorums.view_change
     }
 
+    /// Moves a handover to its next stage, and tries another successor if the current one
+    /// disconnects.
     pub(super) fn advance_handover<P>(&mut self, cx: &mut Context<'_, P>) {
         let Some(mut handover) = self.orders.handover else {
             return;
@@ -166,7 +171,7 @@ impl Replica {
         }
     }
 
-    /// The view to change to, if there is one that can be elected.
+    /// Returns the view to change to, if there is one that can be elected.
     fn next_view(&self, handover: Handover) -> Option<View> {
         let reachable = self.peers.reachable();
         let view = match handover.successor.filter(|it| reachable.contains(*it)) {
@@ -177,9 +182,9 @@ impl Replica {
         view.filter(|_| self.peers_are_quorum())
     }
 
-    /// Whether the owner has heard no quorum for as long as a backup waits for its primary. Such
-    /// a primary sends no heartbeats and takes no requests, and the clients that wait for it are
-    /// told to try again. It stays normal, and answers probes and repair.
+    /// Sets whether the caller has had no contact with a quorum for a heartbeat timeout. Such a
+    /// primary sends no heartbeats and accepts no requests, and its waiting clients are told to
+    /// retry. It stays Normal, and answers probes and repair requests.
     pub fn set_cut_off<P: Plane>(
         &mut self,
         is_cut_off: bool,

@@ -1,7 +1,7 @@
-//! What must hold of a replica between any two calls.
+//! Checks the invariants that hold for a replica between any two calls.
 //!
-//! Owners in tests and simulations call this after every step; it walks the whole log, so a
-//! server does not.
+//! Tests and the simulator run the check after every step. The server does not, because it walks
+//! the whole log.
 
 use biplane_wire::Op;
 
@@ -11,7 +11,7 @@ use crate::role::Role;
 use crate::role::primary::Primary;
 
 impl Replica {
-    /// Panics when the replica contradicts itself.
+    /// Checks that the replica's views, commit points, log and pipeline are consistent.
     ///
     /// # Panics
     ///
@@ -41,6 +41,7 @@ impl Replica {
         }
     }
 
+    /// Checks the order of the views and ops, and that the role fits the view.
     fn check_ladder(&self) {
         let durable = self.superblock.durable();
         assert!(
@@ -107,7 +108,7 @@ impl Replica {
                 );
             }
         }
-        // What a failed election fetched may stand above the own head until a view starts.
+        // Prepares fetched in a failed election may lie above the head until a view starts.
         if self.is_normal() {
             let reach = self.op_head.max(self.commit_max());
             assert!(

@@ -1,8 +1,9 @@
-//! Every frame that leaves.
+//! Builds and sends the frames of the consensus protocol. Every `Output::Send` is created in this
+//! file.
 //!
-//! The single place where frames are built and sent. Each function asserts who may send its
-//! frame, in which status and view, and what must be on disk; the callers made those facts
-//! true, so a failure here is a bug of ours and stops the replica before it can lie to others.
+//! Each function asserts which role may send its frame, in which status and view, and what must be
+//! on disk first. The callers have already checked those conditions. So a failed assertion is a
+//! bug, and stops the replica before it can make a false promise to its peers.
 
 use biplane_wire::{
     Command, CommitHeader, DoViewChangeHeader, FramePrefix, Message, Op, PrepareHeader,
@@ -54,8 +55,8 @@ impl Replica {
         }
     }
 
-    /// A prepare to the next replica of the ring that is connected, up to the primary. The primary
-    /// also sends it past each slow backup.
+    /// Sends a prepare to the next connected replica of the ring, unless that is the primary. The
+    /// primary also sends it past each slow backup.
     pub(super) fn forward_prepare(&self, prepare: &Message, out: &mut Vec<Output>) {
         self.assert_prepare_may_leave(prepare);
         for next in self.peers.next_hops(self.primary(), Size::of(prepare)) {
@@ -63,7 +64,7 @@ impl Replica {
         }
     }
 
-    /// A prepare again, to a replica whose acknowledgement is missing.
+    /// Retransmits a prepare to a replica whose acknowledgement is missing.
     pub(super) fn retransmit_prepare(&mut self, op: Op, to: ReplicaId, out: &mut Vec<Output>) {
         assert!(self.leads(), "only the primary sends prepares again");
         let view = self.view();
@@ -109,7 +110,7 @@ impl Replica {
         assert!(is_ready, "a prepare is durable before it is forwarded");
     }
 
-    /// Acknowledges `op`, which is held here.
+    /// Acknowledges `op`, which is in the log.
     pub(super) fn send_prepare_ok(&mut self, op: Op, out: &mut Vec<Output>) {
         assert!(op <= self.op_head, "PrepareOk is for an op of the log");
         let held = self.log.held(op).expect("PrepareOk is for a held op");
@@ -140,7 +141,7 @@ impl Replica {
         self.send(self.primary(), message, out);
     }
 
-    /// Acknowledges a prepare that is applied here and not held any more.
+    /// Acknowledges a prepare that is applied here and no longer in the log.
     pub(super) fn send_prepare_ok_applied(
         &mut self,
         prepare: &PrepareHeader,
@@ -153,11 +154,12 @@ impl Replica {
         self.send_acknowledgement(PrepareOkHeader::acknowledging(prepare), out);
     }
 
-    /// Heartbeat: the applied op, never merely what is known to be committed.
+    /// Broadcasts a heartbeat. It carries the applied op, not the possibly higher `commit_max`.
     pub(super) fn broadcast_commit(&mut self, out: &mut Vec<Output>) {
         assert!(self.leads(), "only the primary has a heartbeat");
         self.assert_view_is_durable();
-        // Within a view only a larger counter counts; it goes on from the last one accepted.
+        // Backups accept only a rising counter within a view. It continues from the last heartbeat
+        // that this replica sent or accepted.
         self.heartbeat = Heartbeat {
             view: self.view(),
             counter: self.heartbeat.counter.saturating_add(1),
@@ -193,8 +195,8 @@ impl Replica {
         self.broadcast(&message, out);
     }
 
-    /// The vote of a replica without a log, for an older primary-elect, which knows no other way to
-    /// elect.
+    /// Sends the `DoViewChange` of an empty log to a primary-elect that is an older peer, and so
+    /// cannot elect by position.
     pub(super) fn send_empty_vote(&self, out: &mut Vec<Output>) {
         self.assert_may_change_view();
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);
@@ -204,7 +206,8 @@ impl Replica {
         self.send(self.primary(), message, out);
     }
 
-    /// To all peers: the view has just started, or the primary of an earlier one was heard.
+    /// Broadcasts `StartView`, because the view has just started or the primary of an earlier view
+    /// is still sending heartbeats.
     pub(super) fn broadcast_start_view(&self, head: Op, out: &mut Vec<Output>) {
         let message = self.start_view_message(head, 0);
         self.broadcast(&message, out);
@@ -230,7 +233,8 @@ impl Replica {
         self.start_view_suffix(head).start_view(header)
     }
 
-    /// Asks for the current view. That commits this replica to nothing, so nothing need be durable.
+    /// Broadcasts a probe for the current view. A probe promises nothing, so nothing needs to be
+    /// durable first.
     pub(super) fn broadcast_request_start_view(&self, out: &mut Vec<Output>) {
         assert!(!self.is_normal(), "a normal replica does not probe");
         let mut header = RequestStartViewHeader::new(Command::RequestStartView);

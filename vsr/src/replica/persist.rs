@@ -1,8 +1,9 @@
-//! Persisting the view, and the messages that wait for it.
+//! Writes the view and log view to the superblock, and sends the messages that had to wait for that
+//! write. A replica must not send a frame of a view that it could forget in a crash.
 //!
-//! Persistence fences what leaves, not what is done: queues are rebuilt, entries cut and ops
-//! applied while the superblock is still being written. When the write completes, the replica
-//! may be in another view or role, so what is due is kept in the role and goes with it.
+//! Only sending waits. The replica rebuilds queues, truncates entries and applies ops while the
+//! write is in progress. It may be in another view or role when the write completes, so the pending
+//! messages are stored in the role and dropped with it.
 
 use biplane_wire::Op;
 
@@ -15,18 +16,18 @@ use crate::role::Role;
 use crate::status::Ignored;
 
 impl Replica {
-    /// Whether the superblock says what it should.
+    /// Whether the superblock has the current view, and the log view that may be recorded with it.
     pub(super) fn view_is_durable(&self) -> bool {
         self.superblock.durable().has_views_of(&self.record()) || mutated!(ViewBeforeRecord)
     }
 
-    /// Whether a restart would know that this replica has the log of its log view.
+    /// Whether the superblock has the current log view.
     pub(super) fn log_view_is_durable(&self) -> bool {
         self.superblock.durable().log_view == self.views.log_view()
     }
 
-    /// Whether a restart would know how far the holes below `op` reach. If not, that is recorded
-    /// before `op` is acknowledged: see [`crate::parts::acknowledged`].
+    /// Whether the superblock's commit point covers the holes below `op`. If not, it requests that
+    /// write, which must complete before `op` is acknowledged: see [`crate::parts::acknowledged`].
     pub(super) fn holes_are_recorded<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) -> bool {
         let recorded = self.superblock.durable().commit;
         let is_recorded = self.acknowledged.check_holes(self.log.held(op), recorded);
@@ -36,11 +37,12 @@ impl Replica {
         is_recorded
     }
 
-    /// What the superblock should say. The log view of an adopted log is recorded once that log
-    /// is complete here. Until then the record speaks of the log before it, and so does its commit
-    /// point: one that the adopted log told would commit what the older log has there.
+    /// Returns the record that the superblock should have. The log view of an adopted log is
+    /// recorded only once that log is complete here. Until then the record keeps the previous log
+    /// view and that log's commit point. The adopted log's commit point would wrongly commit the
+    /// older log's entries.
     fn record(&self) -> Record {
-        // A record that was asked for is on its way, and records never go back.
+        // A requested record may reach the disk at any time, and records never move back.
         let recorded = self.superblock.requested();
         let is_older = !self.adoption.is_complete() && recorded.log_view < self.views.log_view();
         let (log_view, commit) = match is_older && !mutated!(LogViewBeforeBodies) {
@@ -52,7 +54,8 @@ impl Replica {
             log_view,
             commit,
         };
-        // What is durable, or on its way, will do while it says how far holes reach.
+        // A durable or requested record with the same views suffices if its commit point covers the
+        // holes. That avoids a write for every commit.
         let known = [self.superblock.durable(), recorded];
         let will_do = |known: &Record| {
             known.has_views_of(&wanted) && self.acknowledged.to_record() <= known.commit
@@ -60,7 +63,7 @@ impl Replica {
         known.into_iter().find(will_do).unwrap_or(wanted)
     }
 
-    /// Asks for the superblock write that is due, if one is.
+    /// Requests a superblock write if one is due.
     pub(super) fn request_persist<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let record = self.record();
         let now = self.timers.now();
@@ -104,7 +107,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Prepares of a new primary that had to wait for its view. They follow its `StartView`.
+    /// Forwards the prepares of a new primary that waited for its view to become durable. They are
+    /// sent after its `StartView`.
     fn forward_withheld<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let mut op = self.commit_min().next();
         while op <= self.op_head {
@@ -133,8 +137,9 @@ impl Replica {
             }
         } else if let Some(primary) = self.role.primary_mut() {
             let due = primary.take_messages_due();
-            // Apache Iggy takes no prepare at or below the head that it has adopted. So the ops
-            // that were admitted while the view became durable, of which none has left, stay out.
+            // Apache Iggy accepts no prepare at or below the head that it has adopted. So the first
+            // `StartView` leaves out the ops that were admitted during the superblock write, none
+            // of which has been sent yet.
             let start_head = self.views.start_head().filter(|_| due.is_first);
             let head = start_head.map_or(self.op_head, |head| head.min(self.op_head));
             if due.to_all {

@@ -1,5 +1,8 @@
-//! Restarting, detaching and suspending a replica whose log is in memory.
-//! [`crate::parts::in_memory`] defines the terms.
+//! The life cycle of a replica whose log is only in memory: saving the log at a clean stop,
+//! resuming after a restart, and detaching when its state no longer matches the group's log.
+//!
+//! A crash loses such a log, so these replicas need extra checks before they acknowledge an op or
+//! adopt a `StartView`. [`crate::parts::in_memory`] defines position, member and detached.
 
 use biplane_wire::{Message, Op, PrepareHeader, StartViewHeader, View};
 
@@ -15,8 +18,8 @@ use crate::quorum::ReplicaSet;
 use crate::role::Role;
 use crate::status::TransferStage;
 
-/// What the owner of a replica whose log is in memory keeps across a restart, beside the applied op
-/// and its identity.
+/// The state that the caller saves across a restart for a replica whose log is in memory, besides
+/// the applied op and its identity.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Resume {
@@ -28,14 +31,15 @@ pub struct Resume {
     pub applied: Option<PrepareHeader>,
     /// The prepares that follow the applied op without a hole.
     pub prepares: Vec<Message>,
-    /// The replica has acknowledged nothing beyond them.
+    /// Whether the replica has acknowledged nothing beyond those prepares, so that it may vote.
     pub is_member: bool,
-    /// The plane has state, and nothing says which ops made it.
+    /// Whether the plane has state, and it is unknown which ops produced it.
     pub is_detached: bool,
 }
 
 impl Replica {
-    /// Declares the log of a replica that was just opened, with an empty one, to be in memory.
+    /// Declares that this replica keeps its log in memory, and restores the saved state. The
+    /// replica must just have been opened, with an empty log.
     ///
     /// # Panics
     ///
@@ -71,7 +75,7 @@ impl Replica {
         }
     }
 
-    /// What [`Replica::resume`] needs to continue exactly here.
+    /// Returns the state that [`Replica::resume`] needs to continue exactly here.
     #[must_use]
     pub fn suspend(&self) -> Resume {
         let ops = self.commit_min().0 + 1..=self.last_chained().0;
@@ -98,23 +102,24 @@ impl Replica {
         self.in_memory.as_deref().is_some_and(InMemory::is_detached)
     }
 
-    /// The view in which a checkpoint at the applied op `op` is a position, if that is the last one
-    /// that this replica adopted. Otherwise the checkpoint keeps the view of the one before.
+    /// Returns the view to store with a checkpoint at the applied op `op`: the log view, if `op`
+    /// has reached the head with which that view started. On `None`, the checkpoint keeps the view
+    /// of the previous one.
     #[must_use]
     pub fn view_of_checkpoint(&self, op: Op) -> Option<View> {
         let head = self.views.start_head().filter(|_| !self.is_detached())?;
         (op >= head).then_some(self.views.log_view())
     }
 
-    /// Whether the replica works in a view and has applied all that the view inherited. Until then
-    /// its state may lack what an earlier primary acknowledged.
+    /// Whether the replica is Normal and has applied every op that its view inherited. Until then
+    /// its state may lack ops that an earlier primary acknowledged.
     #[must_use]
     pub fn has_applied_view(&self) -> bool {
         self.is_normal() && self.view_of_checkpoint(self.commit_min()).is_some()
     }
 
-    /// Says which peers are known to hold positions: see [`Standing::has_positions`]. Any other may
-    /// vote with an empty log although it has state.
+    /// Sets the peers that are known to track positions: see [`Standing::has_positions`]. Any other
+    /// peer may vote with an empty log although it has state.
     ///
     /// [`Standing::has_positions`]: crate::Standing::has_positions
     pub fn set_current_peers(&mut self, peers: ReplicaSet) {
@@ -123,22 +128,23 @@ impl Replica {
         }
     }
 
-    /// The disconnected peers that may be connected to another replica, and so take part in
-    /// commits. An election that may lose ops waits its whole time for them.
+    /// Sets the disconnected peers that may be connected to another replica, and so take part in
+    /// commits. An election that may lose ops waits for them for its full time.
     pub fn set_linked_elsewhere(&mut self, peers: ReplicaSet) {
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.set_linked_elsewhere(peers, self.timers.now());
         }
     }
 
-    /// The owner has found that the plane's state is not the result of the group's log. The replica
-    /// drops its log, and a primary steps down. No effect where the log is durable.
+    /// Reports that the plane's state is not the result of the group's log. The replica drops its
+    /// log, and a primary steps down. It has no effect if the log is durable.
     pub fn detach<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
         let mut cx = Context { plane, out };
         if self.in_memory.is_some() && self.halted.is_none() {
             let was_primary = self.leads();
             self.detach_log(&mut cx);
-            // What it acknowledged in this view went with the log.
+            // The ops that it acknowledged in this view are gone with the log. It must have them
+            // again before it is a member.
             self.views.raise_start_head(self.op_head);
             if was_primary {
                 self.enter_view_change(self.view().next(), &mut cx);
@@ -147,8 +153,8 @@ impl Replica {
         }
     }
 
-    /// The plane's state is the result of op 0 of the group's log, or an install is about to make
-    /// it that of a later op with [`Replica::install_floor`].
+    /// Ends the detachment. Call it when the plane's state is the result of op 0 of the group's
+    /// log, or just before [`Replica::install_floor`] makes it the result of a later op.
     pub fn attach(&mut self) {
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.attach();
@@ -156,6 +162,7 @@ impl Replica {
         self.timers.wake_at(self.timers.now() + 1);
     }
 
+    /// Drops the log and ends membership, but remembers the old position for an election.
     pub(super) fn detach_log<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let (view, applied) = (self.position().view, self.applied_with_header());
         let Some(in_memory) = self.in_memory.as_mut().filter(|it| !it.is_detached()) else {
@@ -180,7 +187,7 @@ impl Replica {
         self.commit.install(Applied::NOTHING);
     }
 
-    /// The applied op, with its header also where only the log has that.
+    /// Returns the applied op, with its header taken from the log if the log has it.
     fn applied_with_header(&self) -> Applied {
         let applied = *self.commit.applied();
         let header = self.log.header(applied.op).copied().or(applied.header);
@@ -192,13 +199,13 @@ impl Replica {
         self.in_memory.as_deref().map(position).unwrap_or_default()
     }
 
-    /// The end of the hash chain above the applied op.
+    /// Returns the end of the hash chain above the applied op.
     pub(super) fn last_chained(&self) -> Op {
         self.log
             .last_chained(self.commit_min(), self.commit.applied().identity)
     }
 
-    /// Follows the log of a replica that works in a view with its position and membership.
+    /// Updates the position and the membership of a Normal replica from its log.
     pub(super) fn advance_position(&mut self) {
         if self.is_normal()
             && !self.is_transferring()
@@ -208,7 +215,7 @@ impl Replica {
         }
     }
 
-    /// Whether the position covers `op` in this view; always where the log is durable.
+    /// Whether the position covers `op` in this view. It is always true if the log is durable.
     pub(super) fn position_covers(&self, op: Op) -> bool {
         let covers = |it: &InMemory| it.covers(self.view(), op);
         self.in_memory.as_deref().is_none_or(covers)
@@ -222,15 +229,15 @@ impl Replica {
             && header.incarnation() != self.config.incarnation
     }
 
-    /// Whether a `StartView` is younger than all that this replica knows of the log, and so
-    /// overrules it: without durable logs a view may continue without committed ops.
+    /// Whether a `StartView` is newer than everything that this replica knows about the log, and so
+    /// overrules its commit point. With logs in memory, a later view may lack committed ops.
     pub(super) fn is_overruled_by(&self, header: &StartViewHeader) -> bool {
         let is_answer =
             self.views.start_head().is_none() && header.incarnation() == self.config.incarnation;
         self.in_memory.is_some() && (header.frame.view() > self.views.log_view() || is_answer)
     }
 
-    /// Whether the log of a `StartView`, which ends at `head`, lacks the applied op.
+    /// Whether the log of a `StartView`, which ends at `head`, lacks or contradicts the applied op.
     pub(super) fn lacks_applied(&self, adoption: &Adoption, head: Op) -> bool {
         let applied = self.commit_min();
         let differs = self.applied_identity().is_some_and(|identity| {
@@ -242,18 +249,19 @@ impl Replica {
         self.in_memory.is_some() && (head < applied || differs)
     }
 
-    /// Whether an install is under way whose op may not be one of a later view's log.
+    /// Whether a replica with its log in memory is installing transferred state. A later view may
+    /// not have the op of that state, so the replica must not adopt or start one meanwhile.
     pub(super) fn is_installing_in_memory(&self) -> bool {
         self.in_memory.is_some() && self.transfer_stage == TransferStage::Installing
     }
 
-    /// Forgets the commit point above `op`, which a later view need not have.
+    /// Lowers the commit point to `op`, because a later view may lack the ops above it.
     pub(super) fn lower_commit_max(&mut self, op: Op) {
         self.commit.reset(op);
         self.acknowledged.record_at_most(op);
     }
 
-    /// The replica becomes normal in a view.
+    /// Updates the position when the replica becomes Normal in a view.
     pub(super) fn begin_normal(&mut self) {
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.begin_normal(self.commit.applied().op);

@@ -1,18 +1,21 @@
-//! Rare heartbeats, for an owner that knows by other means that the primary works.
+//! Coalesced heartbeats: while a node's reports stand in for the heartbeats of all its partitions,
+//! an idle primary sends its own heartbeats rarely, and its backups wait longer for them. This
+//! saves most of the traffic of thousands of idle groups.
 //!
-//! Only timers change, so safety does not depend on the owner being right. Each deadline is
-//! postponed once: a backup that hears nothing still starts a view change in the end.
+//! Only timers change, so safety does not depend on the caller being right. Each deadline is
+//! postponed only once, so a backup that receives no heartbeat still starts a view change in the
+//! end.
 
 use super::Replica;
 use crate::timeout::TimerName;
 
-/// Intervals by which a heartbeat, or the timeout for one, is postponed.
+/// The number of intervals by which a heartbeat, or the timeout for one, is postponed.
 const INTERVALS: u64 = 15;
 
 impl Replica {
-    /// Postpones what the next tick would do: the heartbeat of a primary that has long been idle,
-    /// or the view change of a backup. The owner calls it before each tick while the primary's
-    /// node vouches for its groups, and [`Replica::resume_heartbeats`] when that ends.
+    /// Postpones a heartbeat of a long idle primary, or the heartbeat timeout of a backup, if it is
+    /// due on the next tick. The caller calls it before each tick while the reports of the
+    /// primary's node count as heartbeats, and calls [`Replica::resume_heartbeats`] when that ends.
     pub fn postpone_heartbeat(&mut self) {
         let timers = &self.config.timers;
         let (name, interval) = match self.role.primary() {
@@ -24,8 +27,9 @@ impl Replica {
         self.timers.postpone(name, INTERVALS * u64::from(interval));
     }
 
-    /// The primary's node last vouched `age` ticks ago, which a backup counts as a heartbeat. A
-    /// primary sends one at some tick of the idle interval, chosen by `seed`.
+    /// Returns to ordinary heartbeats. A backup counts the last report of the primary's node, `age`
+    /// ticks ago, as a heartbeat. A primary sends one at a tick of the idle interval that `seed`
+    /// chooses.
     pub fn resume_heartbeats(&mut self, age: u32, seed: u64) {
         let timers = &self.config.timers;
         if self.leads() {
@@ -41,7 +45,8 @@ impl Replica {
         self.role.backup().is_some() && !self.peers.is_gone(self.primary())
     }
 
-    /// A replica that has heard of a later view asks for it at its next deadline.
+    /// Ends the postponement if the replica has seen a later view, so that it probes for that view
+    /// on the next tick.
     pub(super) fn end_postponement_if_behind(&mut self) {
         if self.views.is_behind() {
             self.timers.cut_postponement(TimerName::Commit, 1);

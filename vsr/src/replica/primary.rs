@@ -1,5 +1,6 @@
-//! The primary at work: admitting requests, preparing them, counting acknowledgements, sending
-//! again what got lost (chapter 03 sections 6.1, 6.2, 6.6, 6.7, 6.8).
+//! The primary in normal operation: it admits requests, turns them into prepares, counts
+//! acknowledgements, retransmits lost prepares and sends heartbeats (chapter 03 sections 6.1, 6.2,
+//! 6.6, 6.7, 6.8).
 
 use biplane_wire::{
     Checksum, Command, FrameBuffer, Op, Operation, PrepareHeader, PrepareOkHeader, ReplicaId,
@@ -20,9 +21,9 @@ use crate::status::Ignored;
 use crate::timeout::TimerName;
 
 impl Replica {
-    /// A client request for this group: a frame with a routed request header in which client,
-    /// user, operation, request number, request checksum and release are final, and the body as
-    /// it shall be replicated. `token` comes back with whatever becomes of it.
+    /// Submits a client request. `request` has a routed request header whose client, user,
+    /// operation, request number, request checksum and release are final, and the body to
+    /// replicate. `token` comes back with the outcome of the request.
     pub fn admit<P: Plane>(
         &mut self,
         request: FrameBuffer,
@@ -37,7 +38,7 @@ impl Replica {
         self.timers.set_wall_micros(wall_micros);
         let mut cx = Context { plane, out };
         if self.requests_queued() > 0 {
-            // Waiting requests come first, or requests of one client would change places.
+            // Queued requests go first, or the requests of one client could be reordered.
             self.promote_waiting(&mut cx);
         }
         let must_wait =
@@ -53,8 +54,8 @@ impl Replica {
         admission
     }
 
-    /// As [`Self::admit`], but the request waits in the queue until the plane lets it through
-    /// in [`Plane::promote`].
+    /// Like [`Self::admit`], but always queues the request until [`Plane::promote`] lets it
+    /// through.
     pub fn park(&mut self, request: FrameBuffer, token: u64) -> Admission {
         match self.refusal(&request) {
             Some(reason) => Admission::Refused { request, reason },
@@ -79,7 +80,7 @@ impl Replica {
     }
 
     /// Keeps fewer prepares in flight than [`Limits::prepare_queue`](crate::Limits), so that a peer
-    /// with that lower limit can take them over.
+    /// with that lower limit can take them over in a view change.
     pub fn limit_pipeline(&mut self, depth: u16) {
         self.orders.depth_max = Some(depth.max(1));
     }
@@ -103,8 +104,8 @@ impl Replica {
         admission
     }
 
-    /// Turns waiting requests into prepares while the pipeline has capacity; whether any was. Call
-    /// it after applying ops.
+    /// Turns queued requests into prepares while the pipeline has capacity. Returns whether it
+    /// prepared any. Call it after applying ops.
     pub fn promote<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) -> bool {
         if self.requests_queued() == 0 {
             return false;
@@ -150,8 +151,8 @@ impl Replica {
         promoted
     }
 
-    /// Builds the next prepare and puts it in log and pipeline. Leaving and acknowledging it
-    /// are decided elsewhere.
+    /// Builds the next prepare and adds it to the log and the pipeline. It is forwarded and
+    /// acknowledged once durability allows that.
     pub(super) fn prepare_request<P: Plane>(
         &mut self,
         mut request: FrameBuffer,
@@ -187,6 +188,8 @@ impl Replica {
         header.set_group(self.config.group);
         header.set_op(self.op_head.next());
         header.set_commit(self.commit_max());
+        // Timestamps must rise along the log, even if the clock steps back or differs from the last
+        // primary's.
         let floor = self.last_timestamp.saturating_add(1);
         let wall_micros = self.timers.wall_micros();
         header.set_timestamp(if mutated!(TimestampUnordered) {
@@ -194,8 +197,8 @@ impl Replica {
         } else {
             wall_micros.max(floor)
         });
-        // The identity of the head is known to a primary; a log that begins on transferred
-        // state whose last prepare no replica has any more begins a new chain.
+        // A primary normally knows the identity of its head. If the log begins at transferred state
+        // whose last prepare no replica has any more, a new hash chain begins with parent zero.
         header.set_parent(self.identity_at(self.op_head).unwrap_or_default());
         if matches!(header.operation(), Operation::Register | Operation::Logout) {
             header.set_request_checksum(Checksum::ZERO);
@@ -255,7 +258,7 @@ impl Replica {
         self.role.primary()?.pipeline.get(op)
     }
 
-    /// The commit point follows the run of prepares with a quorum directly above it.
+    /// Advances the commit point over the consecutive prepares that have a quorum.
     fn commit_contiguous(&mut self) {
         let before = self.commit_max();
         while self
@@ -274,9 +277,10 @@ impl Replica {
         }
     }
 
-    /// Lets the timers wait for what is under way, and sends prepares past a backup that is
-    /// slower than the others. An owner that measures its links calls it before each tick that it
-    /// does not skip, and skips none while a primary has uncommitted ops.
+    /// Adapts the replica to measured link delays: timers wait for frames in transit, and prepares
+    /// bypass a backup that is slower than the others. A caller that measures its links calls it
+    /// before each tick that it does not skip, and skips no tick while a primary has uncommitted
+    /// ops.
     pub fn heed_delays(&mut self, delays: &Delays, out: &mut Vec<Output>) {
         self.views.set_awaited(delays.awaited);
         let opened = self.peers.set_shortcuts(delays.shortcuts);
@@ -289,6 +293,7 @@ impl Replica {
             }
         }
         if self.role.backup().is_some() && delays.occupied.contains(self.primary()) {
+            // The primary's heartbeats wait behind a long frame, so their absence proves nothing.
             self.timers.hold(TimerName::Heartbeat);
         }
         if delays.is_crowded() && !self.config.group.is_metadata() {
@@ -303,6 +308,8 @@ impl Replica {
         }
     }
 
+    /// Bypasses the backup that delays the oldest prepare, and sends the pending small prepares to
+    /// its successor.
     fn pass_late_backup(&mut self, out: &mut Vec<Output>) {
         let is_small = |replica: &Self, op| replica.log.get(op).map(Size::of) == Some(Size::Small);
         let mut op = self.commit_max().next();
@@ -331,7 +338,8 @@ impl Replica {
             self.timers.stop(TimerName::Prepare);
             return;
         }
-        // The timer stays expired, so the next tick looks again.
+        // The prepares may still be in transit. The timer stays expired, so the next tick checks
+        // again.
         if self.timers.overdue(TimerName::Prepare) < u64::from(self.orders.patience) {
             return;
         }
@@ -375,6 +383,7 @@ impl Replica {
 
     pub(super) fn on_commit_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if self.leads() && self.views.is_behind() {
+            // A frame of a later view was seen, so this primary may have been replaced.
             return self.begin_probe(cx);
         }
         let (is_idle, may_send) = (self.has_nothing_to_tell(), self.may_send_heartbeat());
@@ -394,17 +403,17 @@ impl Replica {
         }
     }
 
-    /// Whether this replica, where it leads, keeps its heartbeats to itself: its owner knows that
-    /// it cannot commit anything for now. Backups take over after the usual silence if they are
-    /// enough; if they are not, it goes on when it may speak again. To its peers these
-    /// heartbeats were lost on the way.
+    /// Stops or resumes the heartbeats of a primary, for a caller that knows that it cannot commit
+    /// anything for now. The backups elect a new primary after the usual timeout if they are a
+    /// quorum. Otherwise this primary continues when it is unmuted. To its peers the heartbeats
+    /// appear lost.
     pub fn set_mute(&mut self, is_mute: bool) {
         self.orders.is_mute = is_mute;
     }
 
-    /// Whether the plane lacks a part of the state that the applied ops had made. Such a replica
-    /// votes and follows, since its log is whole, and starts no view: what it lacks would be gone
-    /// for all who ask its primary.
+    /// Sets whether the plane lacks part of the state that the applied ops produced. Such a replica
+    /// votes and acts as a backup, since its log is complete. It starts no view, because clients of
+    /// that primary would miss the data.
     pub fn set_partial(&mut self, is_partial: bool) {
         self.orders.is_partial = is_partial;
     }
@@ -415,15 +424,16 @@ impl Replica {
         self.orders.is_partial
     }
 
-    /// Whether backups that heard the last heartbeats lack nothing.
+    /// Whether every op is committed and applied and no request is queued, so that a heartbeat
+    /// carries nothing new.
     fn has_nothing_to_tell(&self) -> bool {
         self.op_head == self.commit_min()
             && self.commit_min() == self.commit_max()
             && self.requests_queued() == 0
     }
 
-    /// There is something to tell, or a new peer to tell it to: the heartbeats come at their
-    /// usual interval again, the next one within it.
+    /// Returns the heartbeats to their normal interval, and sends the next one within it. It is
+    /// called when there is a new op or a newly connected peer.
     pub(super) fn hasten_heartbeat(&mut self) {
         if let Some(primary) = self.role.primary_mut() {
             primary.end_idle();

@@ -1,9 +1,10 @@
-//! Entering prepares into the log, taking them out, and telling leftovers from the view's log.
+//! Adds prepares to the log, truncates it, and reconciles it with the log of a new view.
 //!
-//! When a view is adopted or about to be led, its log is known from the head down to the commit
-//! point by name, and below that by the hash chain as far as it is unbroken. What disagrees is
-//! cut, together with what stands on it. What can be neither confirmed nor refuted stays as a
-//! suspect: it may be the only copy of something committed, and it may be wrong.
+//! A replica that adopts or is about to lead a view knows that view's headers from the head down to
+//! the commit point. Below that it knows the log as far as the hash chain is unbroken. An entry
+//! that contradicts them is truncated, together with its descendants. An entry that can be neither
+//! confirmed nor refuted stays as a suspect: it may be the only copy of a committed op, and it may
+//! be wrong.
 
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
@@ -16,8 +17,8 @@ use crate::parts::commit::Applied;
 use crate::plane::{Durability, Plane, Source};
 
 impl Replica {
-    /// Enters a prepare the plane has accepted, over whatever stood at its op, and asks for the
-    /// append its durability needs.
+    /// Adds a prepare that the plane has accepted to the log, replacing any entry at its op. It
+    /// requests an append if the prepare must be on disk.
     pub(super) fn journal<P: Plane>(
         &mut self,
         message: Message,
@@ -63,14 +64,17 @@ impl Replica {
         }
     }
 
-    /// The prepare under the view with which it goes to disk; the identity does not cover the
-    /// view, and only a later boot of this replica reads it there.
+    /// Returns the prepare with the view that is to be written to the journal. The identity does
+    /// not cover the view, and only a later boot of this replica reads it there.
     ///
-    /// That boot must know which entries belong to the log of the recorded log view. Those
-    /// carry a view up to it. What is journaled toward a log that is not recorded yet carries
-    /// the present view, which is higher: never acknowledged, not part of the older log. And
-    /// what takes the place of an unreadable entry, or is not proven yet, is marked as unsure:
-    /// the older log may have had, and this replica acknowledged, something else.
+    /// That boot must know which entries belong to the log of the recorded log view:
+    ///
+    /// - An entry of that log gets a view up to the recorded log view.
+    /// - An entry of a log that is not recorded yet gets the current view, which is higher. It was
+    ///   never acknowledged, and is not part of the older log.
+    /// - An entry that is unverified, or that replaces an unreadable one before the log view is
+    ///   recorded, gets `VIEW_UNSURE`. The older log may have had another prepare there, which this
+    ///   replica acknowledged.
     fn journaled_form(&self, message: &Message, trust: Trust) -> Message {
         let header = message.header::<PrepareHeader>();
         let view = header.frame.view();
@@ -79,7 +83,8 @@ impl Replica {
         let fills_damage = self.log.is_damaged(header.op());
         let is_above_own = self.role.elect().is_some() && header.op() > self.op_head;
         message.prepare_in_view(match (is_recorded, trust) {
-            // The log this replica votes with ends below: it never had anything here.
+            // The log that this replica votes with ends below this op, so it acknowledged nothing
+            // here.
             _ if is_above_own => self.view(),
             (_, Trust::Stray | Trust::Suspect | Trust::Offered) => VIEW_UNSURE,
             (true, Trust::Verified) => view.min(recorded),
@@ -88,19 +93,19 @@ impl Replica {
         })
     }
 
-    /// Whether `op` is near enough to the applied op to be held.
+    /// Whether `op` is close enough to the applied op to be added to the log.
     pub(super) fn is_within_window(&self, op: Op) -> bool {
         op.0.saturating_sub(self.commit_min().0) <= u64::from(self.config.limits.repair_window)
     }
 
-    /// Takes everything from `from` on out of the log. Verified entries up to the head come
-    /// back: they only stood above something wrong.
+    /// Removes the entries from `from` on, and puts back the verified ones up to the head, which
+    /// were removed only because they lie above a wrong entry.
     ///
-    /// On disk those stay where they are, and so does what stands behind a hole and may be right.
-    /// They may have been acknowledged, and between a truncation and their second append a crash
-    /// would find them gone: this replica would then nack what it acknowledged. What is wrong below
-    /// them therefore stays on disk too, as a stray, until the right prepare is written over it; a
-    /// log view is not recorded before that.
+    /// On disk those entries are never truncated, and neither are unverified entries above a hole
+    /// that may be right. They may have been acknowledged. A crash between a truncation and their
+    /// second append would lose them, and this replica would then nack ops that it acknowledged. So
+    /// a wrong entry below them also stays on disk, as a stray, until the right prepare overwrites
+    /// it. The log view is not recorded before that.
     pub(super) fn cut<P: Plane>(&mut self, from: Op, cx: &mut Context<'_, P>) {
         assert!(from > self.commit_min(), "applied ops are never taken out");
         let damaged = self.damaged_between(from, self.op_target());
@@ -132,7 +137,8 @@ impl Replica {
             let is_kept = goes_back && is_right;
             let is_on_disk = held.storage != Storage::Memory && op < cut_from;
             if is_on_disk && !is_kept {
-                // What the plane will not have back was right all the same, and no denial.
+                // An entry that is or may be right must not be nacked, even if the plane refuses to
+                // take it back.
                 held.trust = if is_right || is_doubtful {
                     Trust::Suspect
                 } else {
@@ -145,7 +151,7 @@ impl Replica {
                 self.log.insert(held);
             }
         }
-        // What could not be read may have been acknowledged, and still cannot be denied.
+        // An unreadable entry may have been acknowledged, so it must still not be nacked.
         for op in damaged {
             if self.log.held(op).is_none() {
                 self.log.insert_damaged(op);
@@ -153,7 +159,7 @@ impl Replica {
         }
     }
 
-    /// The highest op from `from` on whose record on disk has to survive a cut.
+    /// Returns the highest op from `from` on whose record on disk must survive a truncation.
     fn last_kept_on_disk(&self, from: Op) -> Option<Op> {
         let top = self.log.top()?.min(self.op_target());
         let mut ops = (from.0..=top.0).rev().map(Op);
@@ -163,9 +169,10 @@ impl Replica {
         })
     }
 
-    /// Ops above `from`, whose entry is wrong, of which this replica may have acknowledged what it
-    /// has on disk and would deny it after a restart, although nothing says that it is wrong too:
-    /// neither is it contradicted from above nor does it stand on something wrong. Ascending.
+    /// Returns, in ascending order, the suspect ops above the wrong entry at `from` that must stay
+    /// on disk. This replica may have acknowledged them, and would nack them after a restart if
+    /// they were gone. Nothing shows that they are wrong too: the view's log does not contradict
+    /// them, and they do not chain to a wrong entry.
     fn doubtful_above(&self, from: Op) -> Vec<Op> {
         let top = self.log.top().unwrap_or_default().min(self.op_target());
         let recorded = self.superblock.durable().commit;
@@ -190,8 +197,8 @@ impl Replica {
         doubtful
     }
 
-    /// Whether a header is the one that the view names for its op, or that the certain prepare
-    /// above stands on; `None` where neither says.
+    /// Whether a header belongs to the view's log: the view lists it, or it is the parent of the
+    /// verified prepare above. Returns `None` if neither is known.
     fn judged(&self, header: &PrepareHeader) -> Option<bool> {
         match self.named(header.op()) {
             Some(named) => Some(is_same(header, named)),
@@ -210,9 +217,9 @@ impl Replica {
             .collect()
     }
 
-    /// Brings the log in line with the one the view names (see [`Self::named`]) up to its
-    /// head. `commit_known` is the commit point known here before the view: entries up to
-    /// it were confirmed once and need no new proof.
+    /// Makes the log agree with the adopted or merged log, up to that log's head. `commit_known` is
+    /// the commit point that this replica knew before the view. Entries up to it were verified
+    /// before and need no new proof.
     pub(super) fn reconcile<P: Plane>(&mut self, commit_known: Op, cx: &mut Context<'_, P>) {
         self.name_applied();
         self.doubt_above(commit_known);
@@ -226,6 +233,7 @@ impl Replica {
         }
     }
 
+    /// Marks every entry above `commit_known` as suspect, since the new view may have replaced it.
     fn doubt_above(&mut self, commit_known: Op) {
         let top = self.log.top().unwrap_or_default();
         let mut op = self.commit_min().max(commit_known).next();
@@ -239,14 +247,14 @@ impl Replica {
         }
     }
 
-    /// From the head down: confirms every entry that is named or that the chain leads to, and
-    /// marks as suspect what they contradict. The lowest op that is contradicted.
+    /// Verifies, from the head down, every entry that the view lists or that the hash chain leads
+    /// to. Marks the contradicted entries as suspect, and returns the lowest of their ops.
     fn judge_entries(&mut self) -> Option<Op> {
         let mut lowest_wrong = None;
         let mut op = self.log.top().unwrap_or_default().min(self.op_target());
         while op > self.commit_min() {
             let held = self.log.held(op).map(Held::header);
-            // The entry above was judged before this one, so its trust is final.
+            // The entry above was checked before this one, so its trust is final.
             let is_right = held.and_then(|held| self.judged(held));
             if let (Some(is_right), Some(held)) = (is_right, self.log.held_mut(op)) {
                 held.trust = if is_right {
@@ -264,9 +272,10 @@ impl Replica {
         lowest_wrong
     }
 
-    /// A replica may come back at an op that its journal has dropped and that nothing here names: a
-    /// purge took its effect back. The view's log says what it is. As primary this replica would
-    /// otherwise have nothing to put the next prepare on, and no backup would take that.
+    /// Takes the identity of the applied op from the view's log, if it is unknown. That happens
+    /// when a replica restarts at an op that its journal has dropped and whose effects a purge has
+    /// removed. As primary it would otherwise have no parent for its next prepare, and no backup
+    /// would accept that prepare.
     fn name_applied(&mut self) {
         if self.commit.applied().identity.is_some() || mutated!(AppliedUnnamed) {
             return;
@@ -298,7 +307,7 @@ impl Replica {
         }
     }
 
-    /// `op` has become certain: so does what it names below it, as far as the chain is held.
+    /// Verifies the entries below the newly verified `op`, as far as the hash chain is unbroken.
     pub(super) fn spread_trust(&mut self, op: Op) {
         let mut above = op;
         while above > self.commit_min().next() {
@@ -322,8 +331,9 @@ impl Replica {
         }
     }
 
-    /// Without a name to hang the chain on, a committed op that a peer offers is believed when
-    /// it stands on a certain one.
+    /// Verifies the committed entries above `op` that peers offered and that chain to it. It is
+    /// used only if the view has no header at its commit point, so that they cannot be verified
+    /// from above.
     fn trust_what_stands_on(&mut self, op: Op) {
         let mut below = op;
         while below < self.commit_max() {
@@ -340,13 +350,13 @@ impl Replica {
         }
     }
 
-    /// Whether a prepare made certain that an op below it was committed: its primary knew, and
-    /// the unbroken chain from it down is that primary's log. Looks up from `op` for such a
-    /// prepare, then marks what it makes certain.
+    /// Verifies entries by the commit field of a later prepare. That prepare's primary knew the op
+    /// to be committed, and the unbroken hash chain below the prepare is that primary's log. This
+    /// searches upward from `op` for such a prepare, and then marks the entries that it proves.
     pub(super) fn vouch(&mut self, op: Op) {
         let mut commit = Op::ZERO;
         let mut at = op;
-        // A prepare trails the commit point by one pipeline at most.
+        // A prepare's commit field is at most one pipeline below its op, which bounds the search.
         for _ in 0..2 * PIPELINE_MAX {
             let Some(held) = self.log.held(at) else { break };
             commit = commit.max(held.header().commit());
@@ -377,8 +387,8 @@ impl Replica {
         }
     }
 
-    /// What is known for certain of the identity directly below `op`: the applied op, or a
-    /// verified entry.
+    /// Returns the identity of the op directly below `op`, if that is the applied op or a verified
+    /// entry.
     pub(super) fn certain_below(&self, op: Op) -> Option<Checksum> {
         let below = op.previous()?;
         if below == self.commit_min() {
@@ -388,13 +398,14 @@ impl Replica {
         (held.trust == Trust::Verified).then(|| held.checksum())
     }
 
-    /// Identity of the prepare of `op`, when it is certain.
+    /// Returns the identity of the prepare of `op`, if the view lists it or it is applied or
+    /// verified.
     pub(super) fn certain_identity(&self, op: Op) -> Option<Checksum> {
         let named = self.named(op).map(|named| named.frame.checksum());
         named.or_else(|| self.certain_below(op.next()))
     }
 
-    /// The header directly above `op`, when it is certain.
+    /// Returns the header directly above `op`, if the view lists it or it is verified.
     pub(super) fn certain_above(&self, op: Op) -> Option<&PrepareHeader> {
         let above = op.next();
         if let Some(named) = self.named(above) {
@@ -405,7 +416,8 @@ impl Replica {
     }
 }
 
-/// Whether two headers are of one prepare. A zero identity was never sealed and passes.
+/// Whether two headers belong to the same prepare. A zero identity means that no checksum was
+/// computed, and matches any.
 pub(super) fn is_same(one: &PrepareHeader, other: &PrepareHeader) -> bool {
     let (one, other) = (one.frame.checksum(), other.frame.checksum());
     one == other || one.is_zero() || other.is_zero()

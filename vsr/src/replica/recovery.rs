@@ -1,8 +1,10 @@
-//! Probing for the current view, answering probes, and giving up on a silent primary.
+//! Probing: a replica that has restarted or fallen behind asks for the current view with
+//! `RequestStartView`, and the primary answers with `StartView`. This file also handles the timeout
+//! for a silent primary.
 //!
-//! A replica that does not know whether its view still stands acknowledges nothing until a primary
-//! answers it. If none does, all replicas may have restarted at once, and it starts a view change
-//! with the log it has: when its probes have run out, or as soon as all peers probe too.
+//! A probing replica acknowledges nothing until a primary answers. If none does, all replicas may
+//! have restarted at once, so it starts a view change with the log that it has. It does that when
+//! its probes have timed out, or as soon as all peers probe too.
 
 use biplane_wire::{FramePrefix, GroupId, ReplicaId, RequestStartViewHeader, View};
 
@@ -17,7 +19,7 @@ use crate::status::{Ignored, TransferStage};
 use crate::timeout::TimerName;
 
 impl Replica {
-    /// Stops working in this view and asks which one is current.
+    /// Leaves the current role and starts probing for the current view.
     pub(super) fn begin_probe<P>(&mut self, cx: &mut Context<'_, P>) {
         self.leave_role(cx);
         self.role.recover(Probe::new(&self.config, self.view()));
@@ -37,8 +39,9 @@ impl Replica {
         );
     }
 
-    /// The first probe waits, so that replicas that start together hear each other. A frame that
-    /// only a primary makes shows that there is one to ask.
+    /// Sends the first probe early, because a frame that only a primary creates has arrived.
+    /// Otherwise the first probe waits one interval, so that replicas that start together receive
+    /// each other's probes.
     pub(super) fn probe_at_once(&mut self, frame: &FramePrefix, group: GroupId) {
         let is_current = self.check_sender(frame, group).is_ok() && frame.view() >= self.view();
         if let Role::Recovering {
@@ -52,7 +55,8 @@ impl Replica {
         }
     }
 
-    /// The primary has been silent for too long.
+    /// Handles the heartbeat timeout. A backup that has seen a later view probes for it; otherwise
+    /// it starts a view change.
     pub(super) fn on_heartbeat_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if self.role.backup().is_none() {
             self.timers.stop(TimerName::Heartbeat);
@@ -72,7 +76,8 @@ impl Replica {
             Role::ViewChange(election) => {
                 election.has_waited = true;
                 self.timers.start(TimerName::Probe);
-                // Covers a lost `StartView`. The primary-elect has no replica to ask.
+                // The view may have started and its `StartView` been lost. The primary-elect has no
+                // replica to ask.
                 if !self.is_primary_by_index() && !mutated!(NoViewProbe) {
                     self.broadcast_request_start_view(cx.out);
                 }
@@ -94,7 +99,7 @@ impl Replica {
         }
     }
 
-    /// No primary answers: starts a view change with the log it has.
+    /// Starts a view change with the replica's own log, because no primary has answered.
     pub(super) fn elect_after_probing<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
         if self.transfer_stage == TransferStage::AwaitingTarget {
             self.abandon_transfer(cx);
@@ -121,8 +126,9 @@ impl Replica {
         }
     }
 
-    /// Joins the change to `view` that `from` begins, if all peers have probed. Where the replicas
-    /// stopped in different views, only the primary of the highest can tell that it is dead.
+    /// Joins the change to `view` that `from` starts, if all peers have probed. If the replicas
+    /// stopped in different views, only the primary of the highest one can tell that it has no
+    /// primary, so the others must follow its lead.
     pub(super) fn join_election_of_probers<P>(
         &mut self,
         from: ReplicaId,
@@ -157,10 +163,11 @@ impl Replica {
         }
         if from == self.primary() {
             if header.frame.view() != self.view() {
-                // Left over from another time at which the same replica was to lead.
+                // The probe dates from another view of which the same replica was the primary.
                 return Err(Ignored::ViewOlder);
             }
-            // Our primary asks who leads: it does not.
+            // The primary itself is probing, so it no longer leads. There is no need to wait for
+            // the heartbeat timeout.
             self.enter_view_change(self.view().next(), cx);
             return Ok(());
         }

@@ -1,9 +1,9 @@
-//! What is missing here, and taking it in when a peer sends it (chapter 03 section 6.9,
-//! chapter 04 sections 2.2, 2.6, 2.7).
+//! The replica's side of journal repair: it reports which ops are missing, and verifies the
+//! prepares that peers send for them (chapter 03 section 6.9, chapter 04 sections 2.2, 2.6, 2.7).
 //!
-//! A repaired prepare comes from a journal, not from the primary, and its frame names no
-//! session. So it is believed for its content only: the adopted or merged log names it, a
-//! certain neighbour names it, or it stands on a certain neighbour and its op is committed.
+//! A repaired prepare comes from a peer's journal, not from the primary, and its frame identifies
+//! no repair session. So only its content can prove it right: the adopted or merged log lists it,
+//! it is the parent of a verified prepare, or its op is committed and it chains to a verified one.
 
 use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, ReplicaId, prepare};
 
@@ -18,8 +18,8 @@ use crate::role::elect::{Elect, Fetched};
 use crate::suffix_merge::Vote;
 
 impl Replica {
-    /// What this replica misses now, if anything. Nothing while state is transferred, and
-    /// nothing while it neither works nor is about to lead.
+    /// Returns the ops that this replica lacks now. Returns `None` during a state transfer, and if
+    /// the replica is neither Normal nor a primary-elect that has decided on its log.
     #[must_use]
     pub fn repair_need(&self) -> Option<RepairNeed> {
         if self.is_transferring() || self.is_detached() || self.halted.is_some() {
@@ -61,20 +61,23 @@ impl Replica {
         suffix.map(|from| need(NeedKind::Suffix, from, self.op_head))
     }
 
-    /// What a peer sent already and only waits for proof is not asked for again.
+    /// Whether `op` need not be requested: it is verified, or a peer has sent it and it only awaits
+    /// proof.
     fn is_here(&self, op: Op) -> bool {
         let held = self.log.held(op);
         held.is_some_and(|held| matches!(held.trust, Trust::Verified | Trust::Offered))
     }
 
-    /// The ops of a range that a peer has to send next.
+    /// Returns the ops of a range that a peer must send next.
     ///
-    /// Where a leftover stands, a peer's word against it decides nothing; the chain from above
-    /// does. So holes come first, wherever they are, and then the leftovers from the top down,
-    /// each as soon as the prepare above it is certain. To ask for the lowest leftover first
-    /// would bring a chunk that is refused, again and again, if there are more of them than a
-    /// chunk has room for. Only where what would prove them has no room yet are they asked for
-    /// from below: most are right, and what a peer agrees with makes room.
+    /// A peer's prepare cannot overrule a suspect entry; only the hash chain from above can. So
+    /// holes come first, wherever they are. Then come the suspects from the top down, each as soon
+    /// as the prepare above it is verified. Asking for the lowest suspect first would bring the
+    /// same refused chunk again and again, if there are more suspects than fit a chunk.
+    ///
+    /// Suspects are requested from below only if the prepare that would prove them is outside the
+    /// repair window. Most of them are right, and each one that a peer confirms lets the window
+    /// advance.
     fn missing_between(&self, from: Op, to: Op) -> Option<(Op, Op)> {
         let mut first = from;
         while first <= to && self.is_here(first) {
@@ -87,7 +90,7 @@ impl Replica {
         while hole <= to && self.log.held(hole).is_some() {
             hole = hole.next();
         }
-        // There is no room yet for what is far above.
+        // An op outside the repair window could not be stored yet.
         if hole <= to && self.is_within_window(hole) {
             return Some((hole, to));
         }
@@ -115,9 +118,10 @@ impl Replica {
         })
     }
 
-    /// Voters that can serve `op`, best first: where the merged log names it, those that hold
-    /// that prepare; where it does not, those that know the op to be committed. What others
-    /// hold there may have been replaced. Higher log views first.
+    /// Returns the voters that can serve `op`, best first: those that have the prepare listed in
+    /// the merged log, then those that know the op to be committed. Other voters may have a
+    /// replaced prepare there, so they come last, and only if the merged log lists none. Within
+    /// each class, higher log views come first.
     fn elect_sources(&self, op: Op, votes: &[Vote]) -> Vec<ReplicaId> {
         let named = self.named(op);
         let others = votes
@@ -142,7 +146,8 @@ impl Replica {
         ranked.into_iter().map(|(_, _, replica)| replica).collect()
     }
 
-    /// The identity a prepare for `op` must have, where something certain says so.
+    /// Returns the identity that a prepare for `op` must have, if the view's log or a verified
+    /// prepare above shows it.
     #[must_use]
     pub fn expected_identity(&self, op: Op) -> Option<Checksum> {
         if let Some(named) = self.named(op) {
@@ -151,7 +156,8 @@ impl Replica {
         self.certain_above(op).map(PrepareHeader::parent)
     }
 
-    /// A prepare from the journal of a peer, its command restored. All checks happen here.
+    /// Verifies a prepare from a peer's journal and adds it to the log. The caller must have
+    /// changed its command back to `Prepare`; all other checks happen here.
     pub fn ingest_repaired<P: Plane>(
         &mut self,
         prepare: Message,
@@ -213,7 +219,7 @@ impl Replica {
         self.judge(header)
     }
 
-    /// Whether the content is believed, and how much.
+    /// Decides whether a repaired prepare enters the log, and with which trust.
     fn judge(&self, header: &PrepareHeader) -> Result<Verdict, IngestRefusal> {
         let op = header.op();
         if mutated!(RepairUnchecked) && self.log.held(op).is_none() {
@@ -240,7 +246,7 @@ impl Replica {
             .held(op)
             .is_some_and(|held| held.trust != Trust::Stray)
         {
-            // One word against another: what is here stays until the chain decides.
+            // Neither prepare is proven, so the local one stays until the hash chain decides.
             return Err(IngestRefusal::Unchained);
         }
         Ok(Verdict::Enter(Trust::Offered))
@@ -254,14 +260,14 @@ impl Replica {
             || below.is_some_and(|below| !chains(header, below))
     }
 
-    /// Whether a prepare that contradicts nothing is proven to be of this view's log.
+    /// Whether a prepare that contradicts no neighbour is proven to belong to this view's log.
     fn is_certain(&self, header: &PrepareHeader) -> bool {
         let op = header.op();
         let is_committed = op <= self.commit_max();
         let is_of_view = self.is_normal() && header.frame.view() == self.view();
         self.named(op).is_some()
             || self.certain_above(op).is_some()
-            // Its primary numbers an op once, and what it sends again is of its log.
+            // A primary assigns each op only once in its view, and retransmits only its own log.
             || (is_committed && is_of_view)
             || (is_committed && self.adoption.lacks_anchor() && self.certain_below(op).is_some())
             || (is_committed && self.adoption.lacks_anchor() && op == self.commit_min().next())
@@ -289,7 +295,7 @@ impl Replica {
         Ingest::Journaled
     }
 
-    /// A peer has the same prepare that is only suspected of being right here.
+    /// Raises the trust in the unverified entry at `op`, because a peer has sent the same prepare.
     fn agree_with_peer(&mut self, op: Op) {
         let Some(held) = self.log.held(op) else {
             return;
@@ -317,8 +323,8 @@ impl Replica {
 
 /// What to do with a repaired prepare.
 enum Verdict {
-    /// It is here already.
+    /// The log already has an entry for it.
     Held,
-    /// It goes into the log.
+    /// Add it to the log with this trust.
     Enter(Trust),
 }

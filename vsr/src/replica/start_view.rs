@@ -1,7 +1,9 @@
-//! Adopting the log of a new primary's `StartView` message.
+//! Handles `StartView`: a replica adopts the log of the new primary and becomes its backup. It
+//! first rejects messages that are stale or would discard committed ops.
 //!
-//! The head is taken over at once, the bodies follow. What disagrees with that log is
-//! cut before anything is acknowledged, and the superblock says so only after the journal did.
+//! The replica takes over the head at once, and fetches missing prepares later. Entries that
+//! contradict the new log are truncated before anything is acknowledged, and the superblock records
+//! the new log view only after the journal has confirmed the truncation.
 
 use biplane_wire::{Op, StartViewHeader, Suffix, SuffixError, Typed};
 
@@ -60,7 +62,7 @@ impl Replica {
         }
         let is_known = view == self.views.log_view() && header.op() <= self.op_head;
         if self.is_normal() && is_known && !mutated!(ViewAdoptedAgain) {
-            // Said before, or overtaken by prepares of the same view.
+            // The message is a duplicate, or later prepares of the same view have already arrived.
             let raised = self.commit.raise(header.commit());
             return if raised {
                 Ok(())
@@ -88,8 +90,8 @@ impl Replica {
         Ok(())
     }
 
-    /// An answer to a probe of this replica before it restarted, which would move its head
-    /// back within a view.
+    /// Whether the message answers a probe from before this replica restarted. Adopting it would
+    /// move the head back within a view.
     fn answers_an_earlier_life(&self, header: &StartViewHeader) -> bool {
         let own = self.config.incarnation;
         self.role.status() == Status::Recovering
@@ -100,9 +102,9 @@ impl Replica {
             && header.op() < self.op_head
     }
 
-    /// A `StartView` from before a prepare of the same view that is here: this replica may
-    /// have acknowledged that prepare, restarted, and receives the old message again. A primary's
-    /// log does not become shorter within its view.
+    /// Whether the log already has a later prepare of the message's view. The replica may have
+    /// acknowledged that prepare, restarted, and now receives the old `StartView` again. A
+    /// primary's log never becomes shorter within its view, so the message is stale.
     fn is_overtaken(&self, header: &StartViewHeader) -> bool {
         let view = header.frame.view();
         let last = self.log.last().filter(|last| *last > header.op());
@@ -133,8 +135,8 @@ impl Replica {
             self.recovery_barrier = self.recovery_barrier.min(self.op_head);
         }
         self.reconcile(commit_known, cx);
-        // The primary may know less to be committed than this replica, and then needs its word
-        // for those ops too.
+        // The primary's commit point may be lower than this replica's. It then needs
+        // acknowledgements for the ops in between too.
         let uncommitted_low = self.op_head.0.saturating_sub(PIPELINE_MAX);
         let low = header.commit().max(Op(uncommitted_low));
         self.acknowledged

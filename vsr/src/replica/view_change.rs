@@ -1,10 +1,10 @@
-//! Leaving a view, voting for the next, and starting it as its primary (chapter 03 sections
-//! 8.1 to 8.6).
+//! The view change: leaving a view, voting for the next one, and starting it as its primary
+//! (chapter 03 sections 8.1 to 8.6).
 //!
-//! A replica that wants a new view says so (StartViewChange). One that heard it from enough
-//! others votes (DoViewChange). The primary of the new view merges a quorum of votes, fetches
-//! the bodies it lacks while it stays in view change under its old log view, and only then
-//! becomes normal and sends the log (StartView).
+//! A replica that wants a new view broadcasts `StartViewChange`. Once it has received that from
+//! enough peers, it sends `DoViewChange` with the suffix of its log. The primary-elect merges a
+//! quorum of those, and fetches the prepares that it lacks while it keeps its old log view. Only
+//! then does it become Normal and broadcast the new log in `StartView`.
 
 use biplane_wire::{DoViewChangeHeader, Op, ReplicaId, StartViewChangeHeader, Suffix, Typed, View};
 
@@ -24,14 +24,14 @@ use crate::suffix_merge::{Merge, MergedLog, Vote, merge_with};
 use crate::timeout::TimerName;
 
 impl Replica {
-    /// Makes a replica that was just opened wait one probe interval for the votes of all connected
-    /// peers, if it is elected before it has worked in a view. Nodes that start together may have
-    /// copies of their data from different times, and the newest then wins.
+    /// Makes a replica that was just opened wait one probe interval for the `DoViewChange` of every
+    /// connected peer, if it becomes primary-elect before it has been Normal. Nodes that start
+    /// together may have copies of their data from different times, and this lets the newest win.
     pub fn hear_all_first(&mut self) {
         self.views.hear_all_first();
     }
 
-    /// The failed round that the present view change follows, if it does.
+    /// Returns the failed round of view changes that precedes the current view change, if any.
     #[must_use]
     pub fn failed_round(&self) -> Option<FailedRound> {
         self.role
@@ -39,14 +39,14 @@ impl Replica {
             .failed_round(&self.config, self.timers.now())
     }
 
-    /// The first view above `view` whose primary is `replica`.
+    /// Returns the first view above `view` whose primary is `replica`.
     pub(super) fn next_view_of(&self, replica: ReplicaId, view: View) -> Option<View> {
         let mut views = (view.0 + 1..=VIEW_LAST.0).map(View);
         views.find(|it| it.primary(self.config.replica_count) == replica)
     }
 
-    /// Leaves the current view for `view`. A replica that may have forgotten has no vote to give,
-    /// and asks for the outcome instead.
+    /// Leaves the current view and starts a view change to `view`. An amnesic replica must not
+    /// vote, so it probes for the outcome instead.
     pub(super) fn enter_view_change<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
         if view > VIEW_LAST {
             self.stay_in_last_view();
@@ -78,18 +78,18 @@ impl Replica {
         );
     }
 
-    /// There is no further view: a peer has driven the group there by numbers. Nothing can be
-    /// elected any more, and what there is stays as it is.
+    /// Restarts the timers when the view numbers are exhausted, which a peer can cause by sending a
+    /// huge view. No further election is possible, so the replica stays as it is.
     fn stay_in_last_view(&mut self) {
         self.timers.reset(TimerName::Heartbeat);
         self.timers.reset(TimerName::Probe);
         self.timers.reset(TimerName::ViewChangeStatus);
     }
 
-    /// The state for the next view change, which counts this view if it has failed.
+    /// Creates the state for the next view change, and counts the current one if it has failed.
     fn next_election(&self) -> Election {
         let now = self.timers.now();
-        // A primary-elect that gets committed ops, or state, is slow and not stuck.
+        // A primary-elect that is fetching committed ops or installing state is slow, not stuck.
         let elect = self.role.elect();
         let makes_progress = self.transfer_stage == TransferStage::Installing
             || elect.is_some_and(|it| it.has_fetched_committed(self.commit_max()));
@@ -101,7 +101,7 @@ impl Replica {
         }
     }
 
-    /// Winds up the present role before it is replaced.
+    /// Cleans up the current role before it is replaced.
     pub(super) fn leave_role<P>(&mut self, cx: &mut Context<'_, P>) {
         let comparing_ticks = self.comparing_ticks();
         if self.is_normal()
@@ -115,7 +115,7 @@ impl Replica {
         self.abandon_elect();
     }
 
-    /// Gives up the log that a primary-elect had decided on.
+    /// Discards the log that a primary-elect had decided on.
     pub(super) fn abandon_elect(&mut self) {
         if let Some(elect) = self.role.election_mut().and_then(|it| it.elect.take()) {
             elect.abandon(&mut self.log, self.commit.max());
@@ -186,6 +186,7 @@ impl Replica {
         }
         self.on_peer_in_view(header.frame.replica(), cx);
         if !self.is_member() {
+            // A primary-elect that is not a member has no vote of its own. It elects by position.
             return Ok(());
         }
         self.record_own_vote();
@@ -206,8 +207,8 @@ impl Replica {
         }
     }
 
-    /// Merges the votes once there is a quorum of them, and again with every further one until
-    /// they suffice. Status, head and log view stay what they are.
+    /// Merges the `DoViewChange` messages once there is a quorum, and again with each further one
+    /// until the merge decides. The status, head and log view change only when the view starts.
     fn decide<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let Some(election) = self.role.election().filter(|it| it.elect.is_none()) else {
             return;
@@ -221,7 +222,8 @@ impl Replica {
         if self.peers.connected().iter().any(is_awaited) {
             return;
         }
-        // Older copies nack what the newest has committed and not yet recorded as such.
+        // In the first election after a start, replicas with old copies of their data may nack ops
+        // that the newest replica has committed but not yet recorded as committed.
         let (count, is_first) = (self.config.replica_count, self.views.hears_all_first());
         let merged = match merge_with(votes, count, self.commit_min(), is_first) {
             Merge::Decided(merged) => merged,
@@ -252,7 +254,7 @@ impl Replica {
         }
     }
 
-    /// Decides on the replica's own log up to `head`, without a merge.
+    /// Chooses the replica's own log up to `head` as the log of the view, without a merge.
     pub(super) fn elect_with_own_log<P: Plane>(&mut self, head: Op, cx: &mut Context<'_, P>) {
         self.op_head = head;
         self.adoption.release();
@@ -274,7 +276,8 @@ impl Replica {
         election.elect = Some(Box::new(elect));
     }
 
-    /// A probe interval has passed, and the view has not started.
+    /// Handles a view that has not started within a probe interval: stops waiting for slow voters,
+    /// or falls back to an election by position.
     pub(super) fn on_slow_election<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if self.in_memory.is_none() && self.views.hears_all_first() {
             return self.decide(cx);
@@ -286,6 +289,8 @@ impl Replica {
         }
     }
 
+    /// Whether the merged log includes every committed op, and its uncommitted ops fit this
+    /// replica's pipeline.
     fn can_lead(&self, merged: &MergedLog) -> bool {
         let commit = self.commit_max().max(merged.commit);
         if merged.head < commit {
@@ -309,7 +314,7 @@ impl Replica {
         true
     }
 
-    /// Starts the view if every op of its log, from the applied one up, is here.
+    /// Starts the view if the primary-elect has every op of the decided log above the applied op.
     pub(super) fn try_start_view<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let Some(election) = self.role.election_mut() else {
             return;
@@ -352,8 +357,8 @@ impl Replica {
         );
     }
 
-    /// What is uncommitted becomes the pipeline again; own acknowledgements are counted as
-    /// soon as the view is durable.
+    /// Takes the primary's role, and puts the uncommitted ops into the pipeline. The primary counts
+    /// its own acknowledgements of them once the view is durable.
     fn become_primary(&mut self) {
         let mut primary = Primary::new(&self.config.limits);
         primary.owe_first_start_view();
@@ -398,14 +403,14 @@ impl Replica {
     }
 
     pub(super) fn on_view_change_status_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        // The probe timer may have won the election in this very tick.
+        // The probe timer's handler may have won the election in this same tick.
         self.try_start_view(cx);
         let Some(election) = self.role.election() else {
             return self.timers.stop(TimerName::ViewChangeStatus);
         };
-        // Without a quorum the next view would fail too, and a replica that climbed alone would
-        // depose a working primary each time it is heard. A primary-elect does not probe, so one
-        // that has seen a later view moves on to where it may.
+        // Without a quorum the next view would fail too, and a replica that raised its view alone
+        // would depose a working primary whenever it reconnects. A primary-elect does not probe, so
+        // one that has seen a later view moves to the next view, in which it can probe.
         let has_quorum = election.has_quorum(self.quorums);
         if has_quorum || self.is_primary_by_index() && self.views.is_behind() {
             self.enter_view_change(self.view().next(), cx);

@@ -1,8 +1,8 @@
-//! What this replica can say about its own log, op by op: the suffix of `DoViewChange` and
-//! `StartView` messages.
+//! Builds the suffix of `DoViewChange` and `StartView` messages: for each op from the head down to
+//! the commit point, its header, and whether this replica can serve it or nacks it.
 //!
-//! The suffix is built from the log each time it is needed. Nothing is cached, so there is
-//! nothing that could describe a log from before a truncation.
+//! The suffix is built from the log each time it is needed. Nothing is cached, so a suffix can
+//! never describe the log from before a truncation.
 
 use biplane_wire::{Op, PrepareHeader, SuffixBuilder, View};
 
@@ -13,15 +13,17 @@ use crate::mutation::mutated;
 use crate::suffix_merge::{Vote, VoteEntry};
 
 impl Replica {
-    /// The commit point as those messages state it: never above the head.
+    /// Returns the commit point for those messages, which is never above the head.
     pub(super) fn commit_to_send(&self) -> Op {
         self.commit_max().min(self.op_head)
     }
 
-    /// The log view a vote may claim. One whose head this replica cannot name is none of its
-    /// own: it took that log over, restarted before it had fetched the head, and lost the name.
-    /// It has acknowledged nothing from there on, so a replica that did is in some other vote,
-    /// under the log view it was acknowledged in or a later one.
+    /// Returns the log view that a `DoViewChange` may claim.
+    ///
+    /// A replica that does not know the header of its head claims view 0. It adopted that log,
+    /// restarted before it had fetched the head, and lost the header. It has acknowledged nothing
+    /// from there on, so a replica that did is among the other voters, with the log view of the
+    /// acknowledgement or a later one.
     pub(super) fn log_view_to_send(&self) -> View {
         if self.views.is_log_lost() && self.in_memory.is_some() {
             // It restarted with the log up to its position.
@@ -33,7 +35,7 @@ impl Replica {
         }
     }
 
-    /// Nothing is known of the head but that it is committed.
+    /// Whether the replica knows nothing about its head except that it is committed.
     fn is_headless(&self) -> bool {
         let head = self.op_head;
         let held = self.log.held(head);
@@ -44,7 +46,7 @@ impl Replica {
             && !self.log.is_damaged(head)
     }
 
-    /// The ops the suffix describes, from `top` down to the commit point.
+    /// Returns the ops that the suffix describes, from `top` down to the commit point.
     fn suffix_ops(&self, top: Op) -> impl Iterator<Item = Op> + use<> {
         let low = self
             .commit_to_send()
@@ -53,11 +55,10 @@ impl Replica {
         (low.0..=top.0).rev().map(Op)
     }
 
-    /// What is known here about `op`.
+    /// Returns what a `DoViewChange` says about `op`.
     ///
-    /// A nack says that this replica never acknowledged the op. So an entry that could not be
-    /// read, or one the adopted view did not confirm, is passed over in silence: it may have
-    /// been acknowledged, and it may be wrong.
+    /// A nack states that this replica never acknowledged the op. So an unreadable or unverified
+    /// entry is neither nacked nor offered: it may have been acknowledged, and it may be wrong.
     fn evidence(&self, op: Op) -> VoteEntry {
         const SILENCE: VoteEntry = VoteEntry {
             header: None,
@@ -89,15 +90,15 @@ impl Replica {
             .header
             .filter(|_| op == self.commit_min())
         {
-            // Its effects are here, and a replica that has them too needs no body.
+            // The op is applied here, and a replica that has also applied it needs no body.
             return VoteEntry {
                 header: Some(header),
                 nack: false,
                 present: true,
             };
         }
-        // Also at the primary-elect: without the name, a vote of an older log view that holds this
-        // very prepare would count as a nack of it.
+        // The adopted header is included, also on the primary-elect. Without it, a vote of an older
+        // log view that has this same prepare would count as a nack of it.
         if let Some(header) = self.adoption.at(op) {
             return VoteEntry {
                 header: Some(*header),
@@ -110,7 +111,7 @@ impl Replica {
         }
     }
 
-    /// This replica's vote as the merge takes it.
+    /// Returns this replica's own `DoViewChange` as an input for the merge.
     pub(super) fn own_vote(&self) -> Vote {
         Vote {
             replica: self.config.replica,
@@ -124,7 +125,7 @@ impl Replica {
         }
     }
 
-    /// The same for the wire.
+    /// Returns the suffix of this replica's `DoViewChange` in wire format.
     pub(super) fn own_suffix(&self) -> SuffixBuilder {
         let mut suffix = SuffixBuilder::new(self.op_head);
         for op in self.suffix_ops(self.op_head) {
@@ -134,7 +135,7 @@ impl Replica {
         suffix
     }
 
-    /// The headers of the log this primary leads up to `head`, for a `StartView`.
+    /// Returns the headers of this primary's log up to `head`, for a `StartView`.
     pub(super) fn start_view_suffix(&self, head: Op) -> SuffixBuilder {
         let mut suffix = SuffixBuilder::new(head);
         for op in self.suffix_ops(head) {

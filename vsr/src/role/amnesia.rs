@@ -1,20 +1,54 @@
-//! A replica that may have lost its durable state neither votes nor leads until it holds all
-//! that it could have acknowledged (Viewstamped Replication Revisited, section 4.3).
+//! The recovery of an *amnesic* replica: one that may have lost its durable state, for example
+//! because its disk was replaced. It follows Viewstamped Replication Revisited, section 4.3. This
+//! file has the state machine, and `replica/amnesia.rs` has the handlers.
+//!
+//! # The problem
+//!
+//! A view change is safe only if each voter remembers what it acknowledged. A replica with an empty
+//! disk would nack ops that it helped to commit, and together with a lagging replica it could elect
+//! a primary that lacks them. So it must neither vote nor lead until it again has every op that it
+//! could have acknowledged. It also cannot tell by itself whether it lost its disk or the cluster
+//! is new.
 //!
 //! ```text
-//!   Querying ─► Probing ─► Refilling ─► the owner clears its mark ─► member
-//!       └─► Vacant (no replica has anything) ──────┘
+//!   Querying ─► Following: probe, then refill ─► the caller removes its marker ─► member
+//!       └─────► GroupEmpty: nothing to recover ──────┘
 //! ```
 //!
-//! 1. The replica asks its peers for their views. Every view it voted in is durable on one of
-//!    those it waits for, so the highest answer is a floor for its own view.
-//! 2. It adopts only a StartView that is younger than its loss: an answer to this boot's probe, or
-//!    one of a view above the floor. All it acknowledged, and that still matters, is at or below
-//!    the head named there. From here on it acknowledges what it holds.
-//! 3. Once it has applied that head and recorded the commit point, it nacks nothing that it
-//!    acknowledged.
+//! # Example
 //!
-//! The owner keeps a durable mark throughout, so that a restart begins again at step 1.
+//! Replica A is the primary of view 3. A and B have committed op 50, and C has only op 40. Then B
+//! restarts with an empty disk.
+//!
+//! 1. The caller writes a durable marker, so that a restart of B begins again here.
+//! 2. B queries its peers, until all have answered or a view-change quorum that is not amnesic.
+//!    Every view in which B voted is durable on one of them, so the highest answer, 3, is a floor
+//!    for B's view. If A is down, B keeps waiting, and C cannot be elected with op 40.
+//! 3. B probes with the incarnation of this boot. It adopts only a `StartView` that is newer than
+//!    its loss: one that echoes that incarnation, or has a view above the floor. A answers with
+//!    head 52. Every op that B acknowledged, and that survived, is at or below that head.
+//! 4. B is a backup now, and acknowledges the ops that it has. It refills its log by repair or
+//!    state transfer. If A fails meanwhile, B probes again and does not vote.
+//! 5. B has applied op 52 and recorded that commit point, so it will never nack an op that it
+//!    acknowledged. The caller removes the marker, and B is a member.
+//!
+//! # Invariants
+//!
+//! The tests are in `metadata-plane/tests/recovery.rs`, unless another file is named.
+//!
+//! - An amnesic replica neither votes nor leads, also after a restart:
+//!   `empty_node_and_stale_node_serve_nothing_until_the_holder_is_back`, and
+//!   `empty_replica_and_stale_replica_elect_nobody` in `partition-plane/tests/recovery.rs`.
+//! - The marker decides whether a replica is amnesic, whatever data it has:
+//!   `marked_node_recovers_although_it_has_data`.
+//! - It becomes a member only with every committed op:
+//!   `every_disk_is_replaced_in_turn_and_nothing_is_lost`.
+//! - It does not lead again in a view that it led before the loss:
+//!   `wiped_primary_does_not_lead_again_beside_older_nodes_that_hold_one_login`.
+//! - Without an answer from every peer, only a blank majority forms a new group, and only after a
+//!   wait: `majority_forms_a_cluster_after_a_wait_and_a_lone_node_never`.
+//! - Replicas that have heard of data form no new group. If too few members remain, only an
+//!   operator can choose a primary: `survivor_of_two_lost_disks_leads_only_when_it_is_told_to`.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +61,7 @@ use crate::peer_query::{Membership, PeerQuery, Standing};
 use crate::quorum::{Quorums, ReplicaSet};
 use crate::unready::Unready;
 
-/// View change timeouts for which a majority of blank replicas waits for one with data.
+/// The number of view change timeouts for which a blank majority waits for a replica with data.
 const FIRST_BOOT_TIMEOUTS: u64 = 2;
 
 /// When replicas without data may conclude that their group is new. They cannot tell that from the
@@ -46,14 +80,15 @@ pub enum FirstBoot {
     Restored,
 }
 
-/// How far the recovery has come.
+/// The progress of the recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Peers are asked; a majority has been blank since this tick.
+    /// The replica queries its peers. `blank_since` is the tick since which a majority has been
+    /// blank.
     Querying { blank_since: Option<u64> },
-    /// No replica has anything that this one could have acknowledged.
+    /// No replica has any op that this one could have acknowledged, so there is nothing to recover.
     Vacant(Entry),
-    /// It follows, or looks for, a primary of the view `floor` or above.
+    /// The replica follows, or probes for, a primary of the view `floor` or above.
     Following {
         floor: View,
         /// The last view it adopted.
@@ -61,40 +96,43 @@ enum Stage {
     },
 }
 
-/// A view, and the head that its `StartView` message named.
+/// A view, and the head in its `StartView` message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Adopted {
     view: View,
     head: Op,
 }
 
-/// How a replica enters a group that has nothing.
+/// How a replica joins a group in which there is nothing to recover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
-    /// It works in the first view at once.
+    /// It becomes Normal in the first view at once.
     FirstView,
-    /// The primary of the first view is not there.
+    /// It starts a view change, because the primary of the first view has not answered.
     Election,
-    /// As after a restart.
+    /// It probes for the current view, as after a restart.
     Probe,
 }
 
-/// The recovery of one replica.
+/// The recovery state of one amnesic replica.
 #[derive(Clone, Debug)]
 pub(crate) struct Amnesia {
     stage: Stage,
     query: PeerQuery,
     first_boot: FirstBoot,
-    /// The replica was opened without log and state.
+    /// Whether the replica was opened without a log and without state.
     is_empty: bool,
-    /// The owner's mark is durable: the replica may write.
+    /// Whether the caller's marker is durable. The replica must not write anything before that.
     is_marked: bool,
-    /// Older peers that hold no prepare. Their answers to a query do not say.
+    /// The peers that need no further check for a log. An older peer that knows of no commit is
+    /// added only when it answers `RangeEvicted`, because its answer to the query does not show
+    /// whether it has a log.
     without_log: ReplicaSet,
     /// See [`crate::Replica::recall_cofounders`].
     recalled: ReplicaSet,
     /// See [`crate::Replica::trust`].
     trusted: ReplicaSet,
+    /// Whether the caller allows the query to end. See [`crate::Replica::trust`].
     may_conclude: bool,
     /// The first answer of each peer that is not trusted yet.
     set_aside: BTreeMap<ReplicaId, Standing>,
@@ -120,6 +158,7 @@ impl Amnesia {
         &self.query
     }
 
+    /// Sets the peers whose answers count, and counts those of their answers that already arrived.
     pub(crate) fn trust(&mut self, peers: ReplicaSet, may_conclude: bool) {
         (self.trusted, self.may_conclude) = (peers, may_conclude);
         for from in peers.iter() {
@@ -145,7 +184,7 @@ impl Amnesia {
         matches!(self.stage, Stage::Following { .. })
     }
 
-    /// How to enter the group, if it was found to have nothing.
+    /// Returns how to join the group, if there turned out to be nothing to recover.
     pub(crate) fn vacancy(&self) -> Option<Entry> {
         match self.stage {
             Stage::Vacant(entry) => Some(entry),
@@ -153,12 +192,13 @@ impl Amnesia {
         }
     }
 
-    /// Whether all that is known fits a first boot.
+    /// Whether this replica and all answers so far are consistent with a first boot.
     pub(crate) fn is_blank(&self) -> bool {
         let is_blank = |it: &Standing| it.membership == Membership::Blank;
         self.is_empty && self.may_be_first_boot() && self.query.answers().all(is_blank)
     }
 
+    /// Returns the peers that have answered, while they and this replica are a blank majority.
     pub(crate) fn cofounders(&self) -> ReplicaSet {
         match self.stage {
             Stage::Querying {
@@ -172,6 +212,7 @@ impl Amnesia {
         self.recalled = peers;
     }
 
+    /// Whether the replica is empty in a group that may be new, and has adopted no view yet.
     pub(crate) fn awaits_founder(&self) -> bool {
         self.is_empty
             && matches!(
@@ -181,7 +222,7 @@ impl Amnesia {
             && matches!(self.stage, Stage::Following { adopted: None, .. })
     }
 
-    /// Notes a peer's answer; whether the frame was one.
+    /// Records a peer's answer to the query. Returns whether the frame was such an answer.
     pub(crate) fn take_answer(
         &mut self,
         config: &Config,
@@ -191,8 +232,8 @@ impl Amnesia {
             return false;
         };
         let from = header.frame.replica();
-        // An older node starts without asking its peers. While it knows of no commit it has
-        // acknowledged a login at most, so a first boot goes on beside it.
+        // An older peer starts without querying its peers. While it knows of no commit, it has
+        // acknowledged a login at most, so it counts as blank and the first boot continues.
         let is_older = standing.extent.is_none();
         if is_older && self.may_be_first_boot() && standing.commit_max == Op::ZERO {
             standing.membership = Membership::Blank;
@@ -201,7 +242,8 @@ impl Amnesia {
         } else {
             self.without_log.insert(from);
         }
-        // Without the restart, the answer that it gave before it became a member would count.
+        // This peer was blank before this replica restarted. Only its first answer would have
+        // counted without the restart, so it still counts as blank.
         let is_empty_member = standing.is_empty && standing.membership == Membership::Member;
         if is_empty_member && self.recalled.contains(from) {
             standing.membership = Membership::Blank;
@@ -214,14 +256,15 @@ impl Amnesia {
         true
     }
 
+    /// Records that a peer has no op 1, if the frame answers this query's `RequestPrepares`.
     pub(crate) fn take_range_evicted(&mut self, header: &RepairRangeReplyHeader) {
         if header.nonce() == self.query.nonce() && header.op() == Op(1) {
             self.without_log.insert(header.frame.replica());
         }
     }
 
-    /// Ends the query if the answers suffice. Returns the view from which the replica, now in
-    /// `view`, continues.
+    /// Ends the query if the answers suffice, and returns the view floor. `view` is the replica's
+    /// current view.
     pub(crate) fn conclude(
         &mut self,
         config: &Config,
@@ -245,7 +288,8 @@ impl Amnesia {
             return None;
         }
         let floor = view.max(self.query.view_max());
-        // That an old group is empty, only replicas that have kept their files can say.
+        // If the group is known to have existed, only a nack quorum of replicas that kept their
+        // files can confirm that it is empty.
         let is_witnessed = self.may_be_first_boot()
             || self.query.view_keepers() >= quorums.nack
             || crate::mutated!(MissingStartsEmpty);
@@ -253,6 +297,8 @@ impl Amnesia {
             && !is_detached
             && is_witnessed
             && self.query.answers().all(|peer| peer.is_empty);
+        // A restored group commits nothing before its first election, so the backup is still
+        // current.
         let is_unchanged = self.first_boot == FirstBoot::Restored
             && floor == View(0)
             && self.query.answers().all(|peer| !peer.is_normal);
@@ -274,7 +320,8 @@ impl Amnesia {
         Some(floor)
     }
 
-    /// Whether a `StartView` may be older than what this boot, `incarnation`, has forgotten.
+    /// Whether a `StartView` may be older than the data loss, and so must not be adopted.
+    /// `incarnation` identifies this boot.
     pub(crate) fn may_predate(&self, header: &StartViewHeader, incarnation: u128) -> bool {
         match self.stage {
             Stage::Querying { .. } | Stage::Vacant(_) => true,
@@ -290,7 +337,7 @@ impl Amnesia {
         }
     }
 
-    /// The op through which the replica has to hold everything.
+    /// Returns the op up to which the replica must refill its log, once it has adopted a view.
     pub(crate) fn refill_head(&self) -> Option<Op> {
         match self.stage {
             Stage::Following { adopted, .. } => adopted.map(|it| it.head),
@@ -308,13 +355,16 @@ impl Amnesia {
         }
     }
 
-    /// How to enter a group in which no replica has anything, and none is above `view`.
+    /// Chooses how to join a group in which there is nothing to recover, and no replica is above
+    /// `view`.
     fn entry(&self, view: View, own: ReplicaId, replica_count: u8) -> Entry {
         let (primary, answered) = (view.primary(replica_count), self.query.answered());
         if matches!(self.first_boot, FirstBoot::Never | FirstBoot::Restored) || view > View(0) {
             Entry::Probe
         } else if primary == own {
-            // A peer that has followed this replica may yet get a prepare of its earlier life.
+            // This replica may have led view 0 before it lost its disk, and a peer may have, or
+            // still receive, a prepare from then. So it leads view 0 only if every peer is blank
+            // and has no log.
             match self.is_blank() && answered.minus(self.without_log).is_empty() {
                 true => Entry::FirstView,
                 false => Entry::Probe,

@@ -1,4 +1,5 @@
-//! What only a backup keeps.
+//! The state that only a backup has: prepares that arrived out of order, and a pool of `PrepareOk`
+//! frames that saves an allocation for each acknowledgement.
 
 use std::collections::VecDeque;
 
@@ -10,15 +11,15 @@ use crate::constants::ACKNOWLEDGEMENT_FRAMES_MAX;
 #[derive(Debug, Default)]
 pub(crate) struct Backup {
     pub(crate) early: Early,
-    /// `PrepareOk` frames that were sent, oldest first. Each is reused when its receiver has
-    /// dropped it, so that the one frame a backup makes for every op costs no allocation.
+    /// The `PrepareOk` frames that were sent, oldest first. Each is reused once all other
+    /// references to it are dropped.
     sent: VecDeque<Message>,
-    /// Whether one was made since the last heartbeat.
+    /// Whether a `PrepareOk` was built since the last heartbeat.
     has_sent: bool,
 }
 
 impl Backup {
-    /// A sealed frame of this header.
+    /// Builds a sealed `PrepareOk` frame, reusing the oldest buffer if it is free.
     pub(crate) fn acknowledgement(&mut self, mut header: PrepareOkHeader) -> Message {
         self.has_sent = true;
         header.frame.set_size(HEADER_SIZE as u32);
@@ -37,7 +38,8 @@ impl Backup {
         message
     }
 
-    /// Frees the frames if none was needed since the last call: thousands of groups are idle.
+    /// Frees the pool if it was not used since the last call, so that thousands of idle groups keep
+    /// no buffers.
     pub(crate) fn release_idle_frames(&mut self) {
         if !std::mem::take(&mut self.has_sent) {
             self.sent = VecDeque::new();

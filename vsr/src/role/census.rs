@@ -1,4 +1,6 @@
-//! The positions that a primary-elect has collected in one view, and which of them should lead.
+//! The census of an election by position: the positions that a replica has collected from its peers
+//! in one view, and the ranking that chooses the next primary from them.
+//! `replica/election_by_position.rs` explains the election.
 
 use biplane_wire::{Op, ReplicaId};
 
@@ -9,11 +11,12 @@ use crate::quorum::ReplicaSet;
 #[derive(Debug)]
 pub(crate) struct Census {
     query: PeerQuery,
+    /// The tick at which the census began.
     began: u64,
     candidates: Vec<Candidate>,
 }
 
-/// A replica as the election sees it.
+/// One replica's answer in the census.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
     pub(crate) replica: ReplicaId,
@@ -21,11 +24,12 @@ pub(crate) struct Candidate {
     /// See [`crate::Plane::extent`].
     pub(crate) extent: u64,
     pub(crate) is_member: bool,
-    /// It has lost its views too.
+    /// Whether it is amnesic: it may have lost its durable views as well as its log.
     pub(crate) is_marked: bool,
-    /// Its answer counts.
+    /// Whether it is durably in the current view and not amnesic. Only then does its answer count.
     pub(crate) is_in_view: bool,
-    /// An older replica that has more than this one. It holds no positions, and elects by votes.
+    /// Whether it is an older peer with more data than this replica. Such a peer has no position,
+    /// and can be elected only by `DoViewChange` messages.
     pub(crate) is_older_and_ahead: bool,
 }
 
@@ -52,7 +56,7 @@ impl Census {
         self.candidates.iter().any(counts)
     }
 
-    /// Only an answer that counts replaces an earlier one.
+    /// Records a peer's answer. Only an answer that counts replaces an earlier one.
     pub(crate) fn note(&mut self, candidate: Candidate) {
         let is_outdated = |it: &Candidate| it.replica == candidate.replica;
         if candidate.is_in_view || !self.candidates.iter().any(is_outdated) {
@@ -61,11 +65,13 @@ impl Census {
         }
     }
 
-    /// The peers that would pass their turn to another one, if they heard it.
+    /// Returns the peers that rank below another peer. As primary-elect they would pass their turn
+    /// to that peer, if they could reach it.
     pub(crate) fn outranked(&self, quorum: u8) -> ReplicaSet {
         let voters = || self.candidates.iter().filter(|peer| !peer.is_marked);
         let mut outranked = ReplicaSet::EMPTY;
         for peer in voters() {
+            // The peer is added again at the end, so that it wins a tie.
             let all: Vec<_> = voters().chain([peer]).copied().collect();
             if best(&all, quorum) != peer.replica {
                 outranked.insert(peer.replica);
@@ -74,19 +80,22 @@ impl Census {
         outranked
     }
 
-    /// All candidates, with `own` last so that it wins a tie.
+    /// Returns all candidates, with `own` last so that it wins a tie.
     pub(crate) fn with(&self, own: Candidate) -> Vec<Candidate> {
         self.candidates.iter().copied().chain([own]).collect()
     }
 }
 
-/// The replica that should lead; of equals the last.
+/// Returns the replica that should lead. In order of precedence, that is an older peer that is
+/// ahead, a replica without a position that has more data than all with one, or the highest
+/// position. The last candidate wins a tie.
 pub(crate) fn best(candidates: &[Candidate], quorum: u8) -> ReplicaId {
     let has_position = |it: &&Candidate| it.position.op > Op::ZERO;
     let placed = candidates.iter().filter(has_position);
     let is_settled = placed.clone().filter(|it| it.is_member).count() >= quorum.into();
     let most = placed.clone().map(|it| it.extent).max();
-    // State without a position can only be compared by its size.
+    // State without a position can be compared only by its extent. It never wins against a quorum
+    // of members with positions, which has every committed op.
     let unplaced = candidates.iter().filter(|it| !has_position(it));
     let larger = unplaced.filter(|it| !is_settled && Some(it.extent) > most);
     let winner = (candidates.iter().find(|it| it.is_older_and_ahead))

@@ -1,11 +1,10 @@
-//! Prepares that came before the one below them.
+//! Buffers the prepares that reach a backup before their predecessor.
 //!
-//! A log grows at its head, so a backup that lost one frame cannot take those that follow it
-//! (chapter 03 section 6.4 row 10b). If it dropped them, the repair of the lost one would find
-//! it behind once more, by what came meanwhile, and so on until there is a pause. Here the
-//! newest of them wait for what is below. When that is here they are handled as if they had
-//! just come: to the protocol they were late, and any frame may be that. None of them is
-//! acknowledged before.
+//! A backup appends only at its head, so after one lost frame it cannot accept the following
+//! prepares (chapter 03 section 6.4 row 10b). If it dropped them, it would be behind again after
+//! each repair, by the prepares sent meanwhile, until the load pauses. So it buffers the newest of
+//! them. When the gap is filled, it handles them as if they had just arrived, which is safe because
+//! the network may delay any frame. It acknowledges none of them before that.
 
 use std::collections::VecDeque;
 
@@ -13,7 +12,7 @@ use biplane_wire::{Message, Op, PrepareHeader, View};
 
 use crate::config::Limits;
 
-/// The waiting prepares of one view, ascending.
+/// The buffered prepares of one view, in ascending order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Early {
     view: View,
@@ -38,14 +37,14 @@ impl Early {
         self.bytes
     }
 
-    /// Nothing waits any more.
+    /// Drops all buffered prepares.
     pub(crate) fn clear(&mut self) {
         self.waiting.clear();
         self.bytes = 0;
     }
 
-    /// Lets a prepare of `view` wait. The first one of an op stays. Where there are too many the
-    /// lowest go: repair, which works from below, brings them anyway.
+    /// Buffers a prepare of `view`, unless one with its op is already buffered. Above the limits
+    /// the lowest ops are dropped, since repair works upward and fetches those first.
     pub(crate) fn keep(&mut self, message: Message, view: View, limits: &Limits) {
         if view != self.view {
             self.clear();
@@ -65,7 +64,7 @@ impl Early {
         }
     }
 
-    /// Takes the prepare of `op` out, and what lies below it away.
+    /// Removes and returns the prepare of `op`, and drops all lower ones.
     pub(crate) fn take(&mut self, op: Op, view: View) -> Option<Message> {
         if view != self.view {
             self.clear();

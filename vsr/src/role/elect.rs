@@ -1,4 +1,6 @@
-//! The log that a primary-elect has decided on, and how much of it is here.
+//! The state of a primary-elect between deciding on the log of its view and starting that view. It
+//! must first fetch the prepares that it lacks. This file tracks that progress, and makes sure that
+//! the fetched prepares do not count as its own log if the view never starts.
 
 use biplane_wire::{Checksum, Op};
 
@@ -9,25 +11,26 @@ use crate::suffix_merge::MergedLog;
 #[derive(Debug)]
 pub(crate) struct Elect {
     merged: MergedLog,
-    /// Every op up to here is held, verified and durable.
+    /// Every op up to here is in the log, verified and durable.
     covered: Op,
-    /// Until the view starts these are not part of the log that this replica's `DoViewChange`
-    /// describes.
+    /// The ops fetched from peers. Until the view starts, they are not part of the log that this
+    /// replica's `DoViewChange` describes.
     fetched: Vec<Fetched>,
-    /// The prepare that it has last asked for by identity.
+    /// The identity of the prepare that it last requested by identity.
     pub(crate) asked: Option<Checksum>,
 }
 
-/// An op that a primary-elect took from a peer.
+/// An op that a primary-elect fetched from a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fetched {
     pub(crate) op: Op,
-    /// It replaces an unreadable entry, which may have been acknowledged.
+    /// Whether it replaces an unreadable entry, which may have been acknowledged.
     pub(crate) fills_damage: bool,
 }
 
 impl Elect {
-    /// The outcome of a merge, of which the ops up to `covered` are here.
+    /// Creates the state from the result of a merge. The replica already has the ops up to
+    /// `covered`.
     pub(crate) fn new(merged: MergedLog, covered: Op) -> Self {
         Self {
             covered: covered.min(merged.head),
@@ -37,7 +40,8 @@ impl Elect {
         }
     }
 
-    /// The replica's own log up to `head`, of which nothing is missing.
+    /// Creates the state for leading with the replica's own log up to `head`. Nothing has to be
+    /// fetched.
     pub(crate) fn with_own_log(head: Op, commit: Op) -> Self {
         let merged = MergedLog {
             head,
@@ -52,12 +56,12 @@ impl Elect {
         &self.merged
     }
 
-    /// The lowest op that may be missing.
+    /// Returns the lowest op that may still be missing.
     pub(crate) fn first_unchecked(&self, commit_min: Op) -> Op {
         self.covered.max(commit_min).next()
     }
 
-    /// Whether `log` durably holds every op above `commit_min`.
+    /// Whether `log` has every op of the merged log above `commit_min`, verified and durable.
     pub(crate) fn is_covered_by(&mut self, log: &Log, commit_min: Op) -> bool {
         mutated!(ElectWithoutBodies)
             || log.extend_intact(&mut self.covered, commit_min, self.merged.head)
@@ -71,10 +75,13 @@ impl Elect {
         self.fetched.iter().any(|it| it.op <= commit_max)
     }
 
-    /// The view did not start. The uncommitted ops fetched for it were never acknowledged, and as
-    /// part of this replica's last log they would contradict the replicas that have the rest of
-    /// that log. One that replaced an unreadable entry may equal what was acknowledged there, so it
-    /// is neither offered nor nacked.
+    /// Marks the uncommitted fetched ops as not part of this replica's log, because the view did
+    /// not start.
+    ///
+    /// The replica never acknowledged them, and under its old log view they would contradict the
+    /// other replicas of that log view. So they become strays. An op that replaced an unreadable
+    /// entry may equal what was acknowledged there, so it becomes a suspect, which is neither
+    /// offered nor nacked.
     pub(crate) fn abandon(self, log: &mut Log, commit_max: Op) {
         let fetched = self.fetched.into_iter();
         let uncommitted = fetched.filter(|it| it.op > commit_max && !mutated!(FetchedIsOwn));

@@ -1,7 +1,9 @@
-//! What a replica collects in a view change, and the count of those that failed before it.
+//! The state of a replica in a view change: the messages received and due, and a count of the view
+//! changes that failed directly before this one.
 //!
-//! When every replica has had its turn as primary-elect, with a quorum each time, and no view has
-//! started, waiting longer will not help. What to do then is the owner's decision.
+//! If every replica has had its turn as primary-elect, each with a quorum, and no view has started,
+//! waiting longer will not help. The replica reports that as a [`FailedRound`], and the caller
+//! decides what to do.
 
 use biplane_wire::ReplicaId;
 
@@ -13,22 +15,23 @@ use crate::suffix_merge::Vote;
 
 #[derive(Debug, Default)]
 pub(crate) struct Election {
-    /// Tick at which this replica entered the view.
+    /// The tick at which this replica entered the view.
     since: u64,
-    /// Peers that sent `StartViewChange`.
+    /// The peers that sent `StartViewChange`.
     changers: ReplicaSet,
-    /// Peers that sent `DoViewChange`.
+    /// The peers that sent `DoViewChange`.
     voters: ReplicaSet,
-    /// At the primary-elect: the first `DoViewChange` of each replica.
+    /// On the primary-elect: the first `DoViewChange` of each replica.
     votes: Vec<Vote>,
-    /// The own `DoViewChange` was sent, or is due.
+    /// Whether this replica's `DoViewChange` was sent, or is due.
     has_voted: bool,
     due: MessagesDue,
     failed: FailedViews,
-    /// A probe interval has passed in this view.
+    /// Whether a probe interval has passed in this view.
     pub(crate) has_waited: bool,
+    /// The peers' positions, once this replica has asked for them.
     pub(crate) census: Option<Box<Census>>,
-    /// The outcome, once decided.
+    /// On the primary-elect: the log of the new view, once it is decided.
     pub(crate) elect: Option<Box<Elect>>,
 }
 
@@ -39,30 +42,33 @@ pub(crate) struct MessagesDue {
     pub(crate) do_view_change: bool,
 }
 
-/// The views in a row that had a quorum and did not start.
+/// The consecutive views that had a quorum and did not start.
 #[derive(Clone, Copy, Debug, Default)]
 struct FailedViews {
     count: u32,
-    /// Those at the end of the row in which all replicas voted.
+    /// How many of the latest of these views had a `DoViewChange` from every replica.
     complete: u32,
-    /// This replica's own turn was among them, and it could not get the log together.
+    /// Whether this replica was primary-elect in one of these views, and could not complete the
+    /// log.
     lacked_ops: bool,
-    /// Tick at which the first began.
+    /// The tick at which the first of these views began.
     since: u64,
 }
 
-/// A round of view changes in which no replica could lead.
+/// A round of view changes in which every replica was primary-elect once, and none could start its
+/// view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FailedRound {
-    /// Every replica voted throughout: none can come with more.
+    /// Whether every replica voted in each of these views, so that no absent replica can have more
+    /// data.
     pub is_complete: bool,
-    /// How long views have been failing.
+    /// The ticks since the first of the failed views began.
     pub ticks: u64,
 }
 
 impl Election {
-    /// A view change that follows no failed one.
+    /// Creates the state of a view change that does not follow a failed one.
     pub(crate) fn new(now: u64) -> Self {
         Self {
             since: now,
@@ -84,7 +90,7 @@ impl Election {
             && now - self.since >= u64::from(config.timers.view_change_status / 2)
     }
 
-    /// The view change that follows this one, which counts as failed.
+    /// Creates the state of the next view change, and counts this one as failed.
     pub(crate) fn after_failure(&self, config: &Config, was_own_turn: bool, now: u64) -> Self {
         let failed = FailedViews {
             count: self.failed.count.saturating_add(1),
@@ -121,8 +127,8 @@ impl Election {
         };
     }
 
-    /// A primary-elect that joins only now has dropped the votes that came before, so the own
-    /// one is due again.
+    /// Records a peer's `StartViewChange`. A primary-elect that joins only now has dropped the
+    /// earlier `DoViewChange` messages, so this replica sends its own again.
     pub(crate) fn hear_start_view_change(&mut self, from: ReplicaId, elect: ReplicaId) {
         let is_new = self.changers.insert(from);
         self.due.do_view_change |= is_new && from == elect && self.has_voted;
@@ -132,7 +138,7 @@ impl Election {
         self.voters.insert(from);
     }
 
-    /// The peers that are known to be in this view.
+    /// Returns the peers that are known to be in this view.
     pub(crate) fn peers(&self) -> ReplicaSet {
         self.changers.union(self.voters)
     }
@@ -142,7 +148,8 @@ impl Election {
         self.peers().len() + 1 >= quorums.view_change
     }
 
-    /// Makes the own `DoViewChange` due if enough peers want this view; whether it did so now.
+    /// Marks this replica's `DoViewChange` as due once enough peers have sent `StartViewChange`.
+    /// Returns whether this call did so.
     pub(crate) fn try_vote(&mut self, quorums: Quorums) -> bool {
         let votes_now = !self.has_voted && self.changers.len() >= quorums.others_before_vote;
         self.has_voted |= votes_now;
@@ -162,7 +169,7 @@ impl Election {
         self.votes.iter().any(|vote| vote.replica == replica)
     }
 
-    /// Keeps `vote` if it is the first of its replica; whether it was.
+    /// Stores `vote` if it is the first from its replica. Returns whether it was.
     pub(crate) fn count(&mut self, vote: Vote) -> bool {
         let is_first = !self.has_vote_of(vote.replica);
         if is_first {
@@ -175,7 +182,8 @@ impl Election {
         self.due.start_view_change = true;
     }
 
-    /// A primary-elect that has decided does not repeat it: the others have no use for it.
+    /// Marks the `DoViewChange` as due again, except on a primary-elect that has decided: its peers
+    /// have no use for it.
     pub(crate) fn repeat_do_view_change(&mut self) {
         self.due.do_view_change |= self.elect.is_none();
     }

@@ -1,6 +1,7 @@
-//! The primary's prepares that are not applied yet.
+//! The pipeline: the primary's prepares that are not applied yet, each with the replicas that have
+//! acknowledged it. The primary finds out here when an op has reached its quorum.
 //!
-//! They are consecutive, so an entry is found by subtraction.
+//! The ops are consecutive, so an entry's index is its distance from the first op.
 
 use std::collections::VecDeque;
 
@@ -15,10 +16,11 @@ pub(crate) struct InFlight {
     pub(crate) op: Op,
     pub(crate) checksum: Checksum,
     pub(crate) client: ClientId,
-    /// Given with the request; `None` for an entry taken over from an older view.
+    /// The token that the caller passed with the request. It is `None` for an op inherited from an
+    /// older view, and after [`InFlight::cancel`].
     pub(crate) token: Option<u64>,
     pub(crate) acknowledged: ReplicaSet,
-    /// Latched when the acknowledgements first reached the replication quorum.
+    /// Whether the acknowledgements have reached the replication quorum.
     pub(crate) quorum: bool,
 }
 
@@ -34,7 +36,7 @@ impl InFlight {
         }
     }
 
-    /// Tells the client, once, that the outcome of its request is unknown.
+    /// Reports, once, that the outcome of the client's request is unknown.
     pub(crate) fn cancel(&mut self, out: &mut Vec<Output>) {
         if let Some(token) = self.token.take() {
             out.push(Output::Canceled { token, op: self.op });
@@ -42,22 +44,22 @@ impl InFlight {
     }
 }
 
-/// The prepare queue.
+/// The prepares in flight, in the order of their ops.
 #[derive(Clone, Debug)]
 pub(crate) struct Pipeline {
     entries: VecDeque<InFlight>,
 }
 
-/// What became of an acknowledgement.
+/// The result of counting an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Counted {
-    /// No entry of that op and identity.
+    /// The pipeline has no entry with that op and identity.
     Unknown,
-    /// This replica was counted before.
+    /// The sender had already acknowledged the op.
     Again,
-    /// Counted.
+    /// The acknowledgement was counted.
     Added,
-    /// Counted, and it is the one that makes the quorum.
+    /// The acknowledgement was counted, and completed the quorum.
     Quorum,
 }
 
@@ -80,7 +82,7 @@ impl Pipeline {
     ///
     /// # Panics
     ///
-    /// When it does not follow the last one: then this replica numbered its ops wrongly.
+    /// If it does not follow the last one, which means that this replica numbered its ops wrongly.
     pub(crate) fn push(&mut self, entry: InFlight) {
         if let Some(last) = self.entries.back() {
             assert!(
@@ -128,7 +130,7 @@ impl Pipeline {
         usize::try_from(op.0.checked_sub(front.op.0)?).ok()
     }
 
-    /// Takes the entry of `op` out when it is the first.
+    /// Removes the entry of `op` if it is the first.
     pub(crate) fn pop(&mut self, op: Op) -> Option<InFlight> {
         match self.entries.front() {
             Some(front) if front.op == op => self.entries.pop_front(),
@@ -136,7 +138,7 @@ impl Pipeline {
         }
     }
 
-    /// Takes the entry of `op` out when it is the last and has this identity.
+    /// Removes the entry of `op` if it is the last and has this identity.
     pub(crate) fn pop_back(&mut self, op: Op, checksum: Checksum) -> Option<InFlight> {
         match self.entries.back() {
             Some(back) if back.op == op && back.checksum == checksum => self.entries.pop_back(),
@@ -144,7 +146,7 @@ impl Pipeline {
         }
     }
 
-    /// Cancels and takes out everything up to `op`.
+    /// Cancels and removes all entries up to and including `op`.
     pub(crate) fn drop_through(&mut self, op: Op, out: &mut Vec<Output>) {
         let count = self.entries.partition_point(|entry| entry.op <= op);
         for mut entry in self.entries.drain(..count) {
@@ -156,7 +158,7 @@ impl Pipeline {
         self.entries.iter()
     }
 
-    /// Cancels every entry. They stay in flight.
+    /// Cancels the request of every entry. The prepares stay in flight, and may still commit.
     pub(crate) fn cancel_all(&mut self, out: &mut Vec<Output>) {
         self.entries.iter_mut().for_each(|entry| entry.cancel(out));
     }

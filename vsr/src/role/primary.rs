@@ -1,5 +1,5 @@
-//! What only a primary keeps: prepares in flight, requests that wait for a place among them, and
-//! `StartView` messages that wait for the view to become durable.
+//! The state that only a primary has: the prepares in flight, the requests that wait for a slot in
+//! the pipeline, and the `StartView` messages that wait for the view to become durable.
 
 use std::collections::VecDeque;
 
@@ -10,19 +10,19 @@ use crate::config::{Limits, Timers};
 use crate::constants::{CODE_NOT_COMMITTED, HEARTBEATS_UNTIL_IDLE, PROBE_ANSWERS_MAX};
 use crate::io::{Admission, DenyReason, Output, Refusal};
 
-/// Places of a pipeline that are allocated at once: most of many groups never fill more.
+/// The maximum number of pipeline slots that are allocated in advance. Most groups never use more.
 const RESERVED_MAX: u16 = 32;
 
 #[derive(Debug)]
 pub(crate) struct Primary {
     pub(crate) pipeline: Pipeline,
     requests: VecDeque<Waiting>,
-    /// Heartbeats in a row that carried nothing new.
+    /// The number of consecutive heartbeats that carried nothing new.
     idle_heartbeats: u8,
     due: StartViewsDue,
 }
 
-/// A request that waits.
+/// A request that waits to be prepared, with the caller's token.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) request: FrameBuffer,
@@ -32,13 +32,14 @@ pub(crate) struct Waiting {
 /// The `StartView` messages to send.
 #[derive(Debug, Default)]
 pub(crate) struct StartViewsDue {
+    /// Whether a `StartView` must be broadcast.
     pub(crate) to_all: bool,
-    /// No frame of the view has left yet.
+    /// Whether no frame of this view has been sent yet.
     pub(crate) is_first: bool,
     pub(crate) answers: Vec<ProbeAnswer>,
 }
 
-/// An answer owed to a probe.
+/// A probe that must be answered with a `StartView`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProbeAnswer {
     pub(crate) to: ReplicaId,
@@ -63,7 +64,7 @@ impl Primary {
         self.pipeline.len() < usize::from(depth)
     }
 
-    /// Whether a request of `client` is in flight or waits.
+    /// Whether a request of `client` is in flight or queued.
     pub(crate) fn has_client(&self, client: ClientId) -> bool {
         let is_own = |it: &Waiting| it.request.header::<RoutedRequestHeader>().client() == client;
         self.pipeline.has_client(client) || self.requests.iter().any(is_own)
@@ -80,7 +81,7 @@ impl Primary {
         Admission::Queued
     }
 
-    /// Takes the oldest waiting request if the pipeline has capacity and `is_ready` agrees.
+    /// Removes the oldest queued request if the pipeline has capacity and `is_ready` returns true.
     pub(crate) fn dequeue_if(
         &mut self,
         depth: u16,
@@ -90,8 +91,7 @@ impl Primary {
         may_go.then(|| self.requests.pop_front())?
     }
 
-    /// Tells the clients of prepares in flight that the outcome is unknown, and rejects the
-    /// requests that only waited.
+    /// Reports an unknown outcome for the prepares in flight, and rejects the queued requests.
     pub(crate) fn release_clients(&mut self, out: &mut Vec<Output>) {
         self.pipeline.cancel_all(out);
         for Waiting { request, token } in self.requests.drain(..) {
@@ -104,12 +104,13 @@ impl Primary {
         }
     }
 
-    /// Heartbeats return to their usual interval.
+    /// Returns the heartbeats to their normal interval.
     pub(crate) fn end_idle(&mut self) {
         self.idle_heartbeats = 0;
     }
 
-    /// Whether some heartbeats at the idle interval have left too.
+    /// Whether the primary has been idle long enough to send several heartbeats at the idle
+    /// interval.
     pub(crate) fn is_long_idle(&self) -> bool {
         self.idle_heartbeats >= 2 * HEARTBEATS_UNTIL_IDLE
     }
@@ -134,7 +135,7 @@ impl Primary {
         self.due.to_all = true;
     }
 
-    /// The latest probe of a peer is the one that is answered.
+    /// Queues the answer to a probe. It replaces the answer to an earlier probe of the same peer.
     pub(crate) fn owe_answer(&mut self, answer: ProbeAnswer) {
         self.due.answers.retain(|owed| owed.to != answer.to);
         if self.due.answers.len() < PROBE_ANSWERS_MAX {

@@ -1,20 +1,21 @@
-//! What a recovering replica keeps: how often it has sent `RequestStartView`, and which peers it
-//! has heard send the same.
+//! The state of a recovering replica: how many probes (`RequestStartView`) it has sent, and which
+//! peers it has seen probing. With it, a cluster that restarts as a whole starts an election
+//! without waiting for all probes to time out.
 //!
-//! When that is all of them, no replica leads and no answer will come. The argument, with `w` the
-//! highest view named by any of them or by this replica:
+//! If all peers probe, no replica is primary and no answer will come. Let `w` be the highest view
+//! of this replica and of those probes:
 //!
-//! - A replica that asks is not normal: it neither leads nor acknowledges.
-//! - The primary of `w` asked under `w` (or is this replica). A primary-elect does not ask, so it
-//!   was recovering, and it leaves `w` for a higher view only. So view `w` has not started since,
+//! - A replica that probes is not Normal, so it neither leads nor acknowledges.
+//! - The primary of `w` probed in `w`, or is this replica. A primary-elect does not probe, so it
+//!   was recovering, and it leaves `w` only for a higher view. So view `w` has not started since,
 //!   and never will.
-//! - A lower view can have started meanwhile only among replicas that have seen `w` or will hear
-//!   of `w + 1` in any case.
+//! - A lower view can have started meanwhile only among replicas that have seen `w`, or that will
+//!   learn of `w + 1` in any case.
 //!
-//! So all replicas must go to the next view anyway, and going there at once only saves time. Safety
-//! rests on none of this: a replica votes with what its disk holds, as it would some seconds later,
-//! and a wrong guess costs one view change. Replicas that do not do this ignore the messages of
-//! the view change until their own probes have run out, and then find that view under way.
+//! So all replicas must move to the next view anyway, and doing so at once only saves time. Safety
+//! does not depend on this argument: a replica votes with what is on its disk, as it would some
+//! seconds later, and a wrong guess costs one view change. Replicas without this optimization
+//! ignore the view change until their own probes have timed out, and then join it.
 
 use biplane_wire::{ReplicaId, View};
 
@@ -25,9 +26,9 @@ use crate::status::Begins;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Probe {
     attempts: u8,
-    /// Peers that were not heard probing.
+    /// The peers from which no probe has arrived.
     silent: ReplicaSet,
-    /// Highest view named.
+    /// The highest view of this replica and of the peers' probes.
     view: View,
     /// Whether the primary of that view probes.
     includes_primary: bool,
@@ -45,12 +46,13 @@ impl Probe {
         }
     }
 
-    /// A primary is at work; whether that is news which the first probe need not wait for.
+    /// Records that a primary is active. Returns whether this is the first such sign and no probe
+    /// was sent yet, so that the first probe need not wait.
     pub(crate) fn hear_primary(&mut self) -> bool {
         !std::mem::replace(&mut self.has_heard_primary, true) && self.attempts == 0
     }
 
-    /// The replica has moved to `view`: what it heard before no longer counts.
+    /// Moves to `view`, and forgets the peers' earlier probes.
     pub(crate) fn move_to(&mut self, config: &Config, view: View) {
         *self = Self {
             attempts: self.attempts,
@@ -58,7 +60,8 @@ impl Probe {
         };
     }
 
-    /// The probe timer has expired; whether to ask again rather than start a view change.
+    /// Counts an expiry of the probe timer. Returns whether to probe again instead of starting a
+    /// view change.
     pub(crate) fn count_attempt(&mut self, config: &Config) -> bool {
         self.attempts = self.attempts.saturating_add(1);
         self.attempts < config.limits.view_probe_attempts_max
@@ -68,7 +71,8 @@ impl Probe {
         self.attempts = 0;
     }
 
-    /// What the next expiry of the probe timer begins. An amnesic replica never stops asking.
+    /// Returns what the next expiry of the probe timer would start. An amnesic replica never stops
+    /// probing.
     pub(crate) fn begins(mut self, config: &Config, is_amnesic: bool) -> Option<Begins> {
         match self.count_attempt(config) || is_amnesic {
             true => (self.attempts == 1).then_some(Begins::Question),
@@ -76,26 +80,27 @@ impl Probe {
         }
     }
 
-    /// The peer `from` probes in `view`.
+    /// Records that the peer `from` probes in `view`.
     pub(crate) fn hear(&mut self, config: &Config, from: ReplicaId, view: View) {
         self.silent.remove(from);
         let primary = view.primary(config.replica_count);
         if view > self.view {
             self.view = view;
-            // A replica that recovers in a lower view has not started this one.
+            // If this replica is the primary of that higher view, it knows that it has not started
+            // it.
             self.includes_primary = primary == config.replica;
         }
         self.includes_primary |= view == self.view && primary == from;
     }
 
-    /// The highest view, once it is known to have no primary. Not before this replica has sent its
-    /// own probe, or the others could not know.
+    /// Returns the highest view once it is known to have no primary. This replica must have sent
+    /// its own probe first, or its peers could not reach the same conclusion.
     pub(crate) fn dead_view(&self) -> Option<View> {
         let is_dead = self.attempts > 0 && self.includes_primary && self.silent.is_empty();
         is_dead.then_some(self.view)
     }
 
-    /// The peer `from` starts a view change; whether to join it, because all peers have probed.
+    /// Whether to join the view change that `from` starts, because all peers have probed.
     pub(crate) fn joins(&mut self, from: ReplicaId, hears_all_first: bool) -> bool {
         // The last node to start may have missed the probes, and the primary-elect waits for its
         // `DoViewChange` only one probe interval.

@@ -1,8 +1,8 @@
-//! The table as bytes for a peer, and as values for a snapshot (chapter 03 sections 7.7, 7.8,
-//! chapter 04 section 4.2).
+//! Serializes the client table: as bytes for a state transfer, and as values for a snapshot
+//! (chapter 03 sections 7.7, 7.8, chapter 04 section 4.2).
 //!
-//! A transferred table carries the whole rings but not the slot numbers: sessions are packed
-//! into the first slots. A snapshot keeps the slot numbers and only the newest reply of each.
+//! A transferred table has all cached replies but no slot numbers, so its sessions are packed into
+//! the first slots. A snapshot keeps the slot numbers, and only the newest reply of each session.
 
 use biplane_wire::{Checksum, ClientId, Command, Message, RequestNumber, xxh3};
 use thiserror::Error;
@@ -18,67 +18,67 @@ const TRAILER_SIZE: usize = size_of::<u64>();
 /// One slot in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotSnapshot {
-    /// Its number.
+    /// The slot number.
     pub slot: usize,
     /// The client.
     pub client: ClientId,
-    /// Its epoch.
+    /// The session's epoch.
     pub epoch: u64,
-    /// Its user.
+    /// The session's user.
     pub user_id: u32,
-    /// Highest committed request.
+    /// The highest committed request number.
     pub watermark: RequestNumber,
-    /// Request checksum of that request.
+    /// The request checksum of that request.
     pub watermark_checksum: Checksum,
     /// The newest reply.
     pub reply: Message,
 }
 
-/// Why bytes or values are not a client table.
+/// The reason why bytes or snapshot values are not a valid client table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TableDecodeError {
-    /// The trailer does not match.
+    /// The checksum at the end does not match.
     #[error("client table: the checksum does not match")]
     Checksum,
-    /// Neither of the known layouts.
+    /// The magic number is not that of a known layout.
     #[error("client table: unknown layout")]
     Magic,
     /// The bytes end early.
     #[error("client table: it ends inside {field}")]
     Truncated {
-        /// What was being read.
+        /// The field that was being read.
         field: &'static str,
     },
-    /// More entries than any table has.
+    /// A count exceeds the size of the largest table.
     #[error("client table: {count} {what} are more than 65536")]
     TooMany {
-        /// Entries or fences.
+        /// What was counted: entries or fences.
         what: &'static str,
-        /// How many were announced.
+        /// The count in the bytes.
         count: u32,
     },
-    /// A session without a reply, or with more than five.
+    /// A session has no reply, or more than five.
     #[error("client table: {count} replies in one session")]
     RingLength {
-        /// How many were announced.
+        /// The count in the bytes.
         count: u8,
     },
     /// A cached reply is not a reply frame of the announced length.
     #[error("client table: a cached reply does not decode")]
     Reply,
-    /// Two sessions of one client.
+    /// One client has two sessions.
     #[error("client table: client {client} appears twice")]
     DuplicateClient {
         /// The client.
         client: ClientId,
     },
-    /// Two sessions in one slot.
+    /// Two sessions have the same slot.
     #[error("client table: slot {slot} appears twice")]
     DuplicateSlot {
         /// The slot.
         slot: usize,
     },
-    /// A slot number no table has.
+    /// A slot number exceeds the size of the largest table.
     #[error("client table: slot {slot} is out of range")]
     SlotOutOfRange {
         /// The slot.
@@ -87,13 +87,13 @@ pub enum TableDecodeError {
     /// Bytes are left over.
     #[error("client table: {left} bytes too many")]
     Trailing {
-        /// How many.
+        /// The number of extra bytes.
         left: usize,
     },
 }
 
 impl ClientTable {
-    /// The table in the transfer layout with fences.
+    /// Encodes the table for a state transfer, in the layout that includes fences.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC_WITH_FENCES.to_vec();
@@ -123,12 +123,12 @@ impl ClientTable {
         out
     }
 
-    /// A table from either transfer layout. It has `capacity` slots, or more if it holds more
-    /// sessions; of more fences than slots the oldest go.
+    /// Decodes a table from either transfer layout. It gets `capacity` slots, or more if it has
+    /// more sessions. If there are more fences than slots, the oldest are dropped.
     ///
     /// # Errors
     ///
-    /// The first rule the bytes break; they may come from a peer.
+    /// The first rule that the bytes break. They come from a peer, so none is assumed to hold.
     ///
     /// # Panics
     ///
@@ -172,7 +172,8 @@ impl ClientTable {
         }
     }
 
-    /// The slots for a snapshot, ascending; fences are in [`ClientTable::fences`].
+    /// Returns the occupied slots for a snapshot, in order. The fences come from
+    /// [`ClientTable::fences`].
     pub fn snapshot(&self) -> impl Iterator<Item = SlotSnapshot> + '_ {
         self.sessions().map(|(slot, session)| SlotSnapshot {
             slot,
@@ -185,12 +186,13 @@ impl ClientTable {
         })
     }
 
-    /// A table from a snapshot, every session in its old slot. It has `capacity` slots, or more
-    /// if an occupied one lies higher.
+    /// Builds a table from a snapshot, with every session in its old slot. It gets `capacity`
+    /// slots, or more if a higher slot is occupied.
     ///
     /// # Errors
     ///
-    /// Slots that no table has, or two of a kind; such a snapshot must not be started from.
+    /// A slot is out of range, a slot or client appears twice, or a reply is not a reply frame. The
+    /// node must not start from such a snapshot.
     ///
     /// # Panics
     ///
@@ -254,7 +256,7 @@ fn put_reply(out: &mut Vec<u8>, reply: Option<&Message>) {
     }
 }
 
-/// Cuts values off the front of foreign bytes.
+/// Reads values from the front of untrusted bytes.
 struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -326,7 +328,7 @@ impl Reader<'_> {
         })
     }
 
-    /// A reply frame under its length; `None` for length 0.
+    /// Reads a length-prefixed reply frame; `None` for length 0.
     fn reply(&mut self) -> Result<Option<Message>, TableDecodeError> {
         let length = self.u32("reply length")? as usize;
         if length == 0 {

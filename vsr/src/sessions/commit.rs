@@ -1,41 +1,42 @@
-//! How committed ops change the table (chapter 03 sections 7.2, 7.4 to 7.6).
+//! Applies committed registrations, requests and logouts to the client table (chapter 03 sections
+//! 7.2, 7.4 to 7.6).
 //!
-//! Everything here runs on every replica with the same arguments, so nothing may look at what
-//! only one of them knows. Cache first, deliver after.
+//! This code runs on every replica with the same arguments, so it must not use any local
+//! information. The caller caches a reply here before it sends the reply to the client.
 
 use biplane_wire::{ClientId, Message, PrepareHeader, RequestNumber};
 
 use super::fences::Fence;
 use super::{ClientTable, REQUEST_DISCONNECT, Session, reply_header};
 
-/// What a committed register did.
+/// The result of a committed `Register`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Registered {
     /// The session number of the client from now on.
     pub epoch: u64,
-    /// Highest request it ever committed under this client id.
+    /// The highest request number ever committed under this client id.
     pub watermark: RequestNumber,
-    /// The client that lost its slot for it.
+    /// The client whose session was evicted to free a slot.
     pub evicted: Option<ClientId>,
 }
 
-/// What became of the reply of a committed request.
+/// Where the reply to a committed request was cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cached {
-    /// In the session's ring.
+    /// In the client's session.
     InSession,
-    /// In the fence of a session that ended meanwhile.
+    /// In the fence of a session that ended while the request was in flight.
     InFence,
-    /// Nowhere: there is nobody to keep it for, or something newer is kept.
+    /// Nowhere: the client has neither a session nor a fence, or a newer reply is cached.
     Nowhere,
 }
 
 impl ClientTable {
-    /// A register committed. `reply` is the reply frame to it, request number 0.
+    /// Applies a committed `Register`. `reply` is its reply frame, with request number 0.
     ///
     /// # Panics
     ///
-    /// When `reply` is not a reply frame: replies are built by our own code.
+    /// If `reply` is not such a frame. Replies are built by the server, so that is a bug.
     pub fn commit_register(&mut self, prepare: &PrepareHeader, reply: Message) -> Registered {
         assert!(
             reply_header(&reply).request() == RequestNumber(0),
@@ -55,6 +56,7 @@ impl ClientTable {
                 evicted: None,
             };
         }
+        // The fence is taken first, because the eviction adds a fence and may push this one out.
         let fence = self.fences.take(client, prepare.user_id());
         let evicted = if self.len() == self.capacity() {
             self.evict()
@@ -86,7 +88,7 @@ impl ClientTable {
         }
     }
 
-    /// A request committed with this reply.
+    /// Caches the reply to a committed request, and raises the client's watermark.
     pub fn commit_request(&mut self, prepare: &PrepareHeader, reply: &Message) -> Cached {
         let (client, request) = (prepare.client(), prepare.request());
         let Some(session) = self.get_mut(client) else {
@@ -124,13 +126,13 @@ impl ClientTable {
         Cached::InFence
     }
 
-    /// A logout committed; the session that ended. The caller takes the client out of its
-    /// consumer groups in the same commit.
+    /// Applies a committed logout, and returns the session that ended. The caller removes the
+    /// client from its consumer groups in the same commit.
     pub fn commit_logout(&mut self, prepare: &PrepareHeader) -> Option<Session> {
         let client = prepare.client();
         let session = self.vacate(client);
         if prepare.request() == REQUEST_DISCONNECT {
-            // The client did not say goodbye and may come back.
+            // The connection was lost without a logout, so the client may return and retry.
             if let Some(fence) = session.as_ref().and_then(Fence::of) {
                 self.fences.push(fence);
             }
@@ -145,8 +147,8 @@ impl ClientTable {
         session
     }
 
-    /// Frees the slot of the session whose newest reply is the oldest; ties go to the lowest
-    /// slot. Its client learns it from its next request.
+    /// Evicts the session whose newest reply is the oldest; ties go to the lowest slot. The client
+    /// learns of it from its next request.
     fn evict(&mut self) -> Option<ClientId> {
         let victim = self
             .sessions()

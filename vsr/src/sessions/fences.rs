@@ -1,5 +1,6 @@
-//! Fences: what remains of a session that lost its slot, so that its user can come back without
-//! having requests executed twice (chapter 03 section 7.1).
+//! Keeps a *fence* for each session that was evicted or lost its connection: the last request
+//! number and its reply. If the same client and user register again, a retried request is still not
+//! executed twice (chapter 03 section 7.1).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -7,25 +8,25 @@ use biplane_wire::{Checksum, ClientId, Message, RequestNumber};
 
 use super::Session;
 
-/// The memory of a session without a slot.
+/// What remains of a session that no longer has a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     /// The client.
     pub client: ClientId,
-    /// Epoch of the session that ended.
+    /// The epoch of the session that ended.
     pub epoch: u64,
-    /// Its user. A fence is never handed to another one.
+    /// The session's user. Another user never gets this fence.
     pub user_id: u32,
-    /// Highest committed request number.
+    /// The highest committed request number.
     pub watermark: RequestNumber,
-    /// Request checksum of that request.
+    /// The request checksum of that request.
     pub watermark_checksum: Checksum,
     /// The reply to that request, if it was still cached.
     pub reply: Option<Message>,
 }
 
 impl Fence {
-    /// What to remember of a session; nothing when it never committed a request.
+    /// Returns the fence of a session; `None` if the session never committed a request.
     pub(super) fn of(session: &Session) -> Option<Self> {
         if session.watermark == RequestNumber(0) {
             return None;
@@ -41,7 +42,8 @@ impl Fence {
     }
 }
 
-/// All fences, oldest first: at most one per client and user, at most one per slot.
+/// All fences, oldest first. There is at most one per client and user, and no more than the table
+/// has slots.
 #[derive(Clone, Debug)]
 pub(super) struct Fences {
     capacity: usize,
@@ -64,7 +66,7 @@ impl Fences {
         self.queue.len()
     }
 
-    /// Adds the youngest fence, in place of an older one of the same client and user.
+    /// Adds the newest fence, replacing an older one of the same client and user.
     pub(super) fn push(&mut self, fence: Fence) {
         self.queue
             .retain(|old| (old.client, old.user_id) != (fence.client, fence.user_id));
@@ -72,7 +74,8 @@ impl Fences {
         self.trim();
     }
 
-    /// Fences that were stored, oldest first. The youngest of a client and user counts.
+    /// Loads stored fences, given oldest first. It keeps only the newest one of each client and
+    /// user.
     pub(super) fn load(&mut self, stored: Vec<Fence>) {
         let mut seen = BTreeSet::new();
         for fence in stored.into_iter().rev() {

@@ -1,4 +1,5 @@
-//! The client table by example: commits in order, and what a client may still be told.
+//! Tests the client table: eviction, fences, the handling of retried requests, and the transfer and
+//! snapshot formats.
 
 use biplane_wire::{
     Checksum, ClientId, Command, Message, Op, Operation, PrepareHeader, ReplyHeader, RequestNumber,
@@ -211,7 +212,7 @@ fn logout_by_the_client_forgets_and_a_lost_connection_remembers() {
         .expect("there was one");
     assert_eq!(ended.client, ALICE);
     assert_eq!(table.fences().count(), 1);
-    // Nobody is named: the fence stays. The owner is named: it goes.
+    // A logout without a user keeps the fence. A logout by the fence's user removes it.
     assert!(table.commit_logout(&prepare(4, ALICE, 5, 0, 0)).is_none());
     assert_eq!(table.fences().count(), 1);
     table.commit_logout(&prepare(5, ALICE, 5, 1, 0));
@@ -240,7 +241,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Vectors 17.11.
+/// Test vectors 17.11 of the specification.
 #[test]
 fn empty_tables_are_those_of_the_vectors() {
     let table = ClientTable::new(8);
@@ -267,7 +268,7 @@ fn empty_tables_are_those_of_the_vectors() {
     assert_eq!(hex(&fenced.encode()), expected);
 }
 
-/// Vector of chapter 04 section 8.5: one session and one fence.
+/// The test vector of chapter 04 section 8.5 of the specification: one session and one fence.
 #[test]
 fn table_with_a_session_and_a_fence_is_that_of_the_vector() {
     let client = ClientId(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
@@ -371,7 +372,7 @@ fn snapshot_keeps_slots_and_the_newest_reply() {
     assert_eq!(grown.capacity(), 10);
 }
 
-/// Replaces bytes and makes the trailer right again.
+/// Replaces bytes and recomputes the trailing checksum.
 fn resealed(mut bytes: Vec<u8>, at: usize, value: &[u8]) -> Vec<u8> {
     bytes[at..at + value.len()].copy_from_slice(value);
     let split = bytes.len() - 8;
@@ -428,7 +429,7 @@ fn broken_tables_are_refused_with_a_reason() {
             "flip at {index}"
         );
     }
-    // Truncated content under a right trailer ends in a reason too.
+    // Truncated content with a valid checksum also gives an error.
     for cut in 4..bytes.len() - 8 {
         let mut short = bytes[..cut].to_vec();
         short.extend_from_slice(&xxh3(&bytes[..cut]).to_le_bytes());
