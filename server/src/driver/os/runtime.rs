@@ -1,5 +1,8 @@
-//! The one file that names the asynchronous runtime. Everything else in the server asks this module
-//! for tasks, sockets, timers and channels, so that replacing the runtime touches one file.
+//! The server's async runtime: tasks, sockets, timers and channels. Only this file names the
+//! runtime crates, so replacing them touches one file.
+//!
+//! Every task must be started through this module. A node's threads sleep in their own reactor (see
+//! `runtime/reactor.rs`), which notices only the wake-ups of tasks that were started here.
 
 use std::future::Future;
 use std::pin::pin;
@@ -30,8 +33,8 @@ static EXECUTOR: OnceLock<Arc<Reactor>> = OnceLock::new();
 
 /// Sets the number of executor threads. Must run before the first task is spawned.
 ///
-/// A node needs one: its loop and the sockets beside it. It starts further threads itself, since it
-/// must choose which task runs where.
+/// A node needs one, for its event loop and the sockets next to it. It starts further threads
+/// itself, since it must choose which task runs where.
 pub fn configure(threads: usize) {
     let config = async_global_executor::GlobalExecutorConfig::default()
         // No variable has this name, so none overrides the number.
@@ -42,11 +45,11 @@ pub fn configure(threads: usize) {
     async_global_executor::init_with_config(config);
 }
 
-/// Gives the executor one thread, which waits for its own sockets and timers. A request then goes
-/// from socket to plane to socket without a wake-up in between.
+/// Gives the executor one thread with its own reactor. A request then goes from socket to plane to
+/// socket without waking another thread.
 pub(crate) fn configure_for_node() {
     configure(1);
-    // Without descriptors for a reactor, the thread uses the shared one.
+    // If there are no file descriptors for a reactor, the thread uses the shared one.
     if let Ok(reactor) = Reactor::new()
         && EXECUTOR.set(Arc::clone(&reactor)).is_ok()
     {
@@ -71,8 +74,8 @@ where
     }
 }
 
-/// Starts a task that is woken for most requests. On a node's executor its wake-ups cost less than
-/// those of [`spawn`], and its panic ends all tasks.
+/// Starts a task that is woken for most requests. On a node, the reactor polls it directly, so its
+/// wake-ups cost less than those of [`spawn`]. If it panics, all tasks of the thread end.
 pub(crate) fn spawn_hot(task: impl Future<Output = ()> + Send + 'static) {
     match EXECUTOR.get() {
         Some(reactor) => reactor.host(task),
@@ -90,11 +93,12 @@ pub(crate) fn run_local(has_reactor: bool, main: impl Future<Output = ()> + 'sta
         let main = reactor.track(main, async_global_executor::spawn_local);
         select(main, pin!(reactor.drive(None))).await;
     };
-    // As a task it takes turns with the others; the outer future is polled only now and then.
+    // `main` runs as a task so that it takes turns with the others. `block_on` polls its own future
+    // only now and then.
     async_global_executor::block_on(async_global_executor::spawn_local(main));
 }
 
-/// Starts a task that stays on the calling thread, which is in [`run_local`].
+/// Starts a task that stays on the calling thread. That thread must be inside [`run_local`].
 pub(crate) fn spawn_local(task: impl Future<Output = ()> + 'static) {
     let task = match Reactor::own() {
         Some(reactor) => reactor.track(task, async_global_executor::spawn_local),
@@ -113,7 +117,7 @@ where
     spawn(async_global_executor::spawn_blocking(work))
 }
 
-/// Waits.
+/// Waits for `duration`.
 pub async fn sleep(duration: Duration) {
     match Instant::now().checked_add(duration) {
         Some(at) => timer::Timer::at(at).await,
@@ -121,7 +125,7 @@ pub async fn sleep(duration: Duration) {
     }
 }
 
-/// The result of `future`, or `None` when `duration` passes first.
+/// Returns the result of `future`, or `None` if `duration` passes first.
 pub async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Output> {
     let (future, limit) = (pin!(future), pin!(sleep(duration)));
     match select(future, limit).await {
@@ -130,7 +134,7 @@ pub async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Outp
     }
 }
 
-/// Awaits `future`, and lets the other tasks have their turn even if it is ready at once.
+/// Awaits `future`, and lets the other tasks run first even if it is ready at once.
 pub(crate) async fn after_others(future: impl Future<Output = ()>) {
     let mut future = pin!(future);
     if futures::poll!(future.as_mut()).is_ready() {
@@ -140,7 +144,7 @@ pub(crate) async fn after_others(future: impl Future<Output = ()>) {
     future.await;
 }
 
-/// Lets every other task that can run have its turn.
+/// Yields, so that every other runnable task can run.
 pub async fn yield_now() {
     async_std::task::yield_now().await;
 }

@@ -1,7 +1,8 @@
-//! Decides how many threads are in use, from the CPU time that they took.
+//! Decides how many threads are in use, from the CPU time that they consume. It adds a thread when
+//! one is saturated, and gives threads up after a period of low load.
 //!
-//! A thread that shares its CPU with other work never looks saturated. So a node on a crowded host
-//! stays on one thread, where more would only add wake-ups.
+//! A thread that shares its CPU with other work never appears saturated. So a node on an
+//! oversubscribed machine stays on one thread, where more threads would only add wake-ups.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -13,13 +14,13 @@ use rustix::time::{ClockId, clock_gettime};
 use super::Threads;
 use crate::driver::os::runtime;
 
-/// Ticks between two measurements.
+/// The time between two measurements.
 const PERIOD_TICKS: u64 = 10;
-/// The part of a CPU from which on a thread is saturated.
+/// The fraction of a CPU at or above which a thread is saturated.
 const SATURATED: f64 = 0.75;
-/// The average part below which fewer threads will do.
+/// The average fraction of a CPU below which fewer threads suffice.
 const BUSY: f64 = 0.5;
-/// Periods for which that must last.
+/// The number of consecutive periods of low load after which threads are given up.
 const CALM_PERIODS: u32 = 5;
 
 fn cpu_nanos() -> u64 {
@@ -27,9 +28,9 @@ fn cpu_nanos() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// Lives on the loop's thread.
+/// Measures the threads' load. It runs on the event loop's thread.
 pub(crate) struct Balancer {
-    /// CPU time that the threads have reported since the last measurement, by thread.
+    /// The CPU time in nanoseconds that each thread has reported since the last measurement.
     taken: Arc<[AtomicU64]>,
     measured_at: Instant,
     calm_periods: u32,
@@ -48,7 +49,8 @@ impl Balancer {
         if !tick.is_multiple_of(PERIOD_TICKS) || !threads.follows_load {
             return;
         }
-        // The reports of the other threads count one period late. Unused ones are not woken.
+        // A thread reads its own CPU clock, so the other threads' reports count one period late.
+        // Unused threads are not woken for a report.
         let used = threads.in_use();
         report(&self.taken[0]);
         let began = std::mem::replace(&mut self.measured_at, Instant::now());
@@ -62,7 +64,8 @@ impl Balancer {
         }
     }
 
-    /// `loads` has the part of a CPU that each thread took while `used` of them had work.
+    /// Returns how many threads are needed. `loads` has the fraction of a CPU that each thread
+    /// consumed while `used` of them had work.
     fn needed(&mut self, used: usize, loads: &[f64]) -> usize {
         let total: f64 = loads.iter().sum();
         let is_calm = total < BUSY * (used - 1) as f64;
@@ -77,7 +80,8 @@ impl Balancer {
     }
 }
 
-/// Adds the CPU time of the calling thread since its last report. Spinning is no load.
+/// Adds the CPU time of the calling thread since its last report. Busy-polling does not count as
+/// load.
 fn report(taken: &AtomicU64) {
     thread_local!(static REPORTED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
     let now = cpu_nanos();

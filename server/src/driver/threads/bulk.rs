@@ -1,8 +1,10 @@
-//! The thread on which large HTTP requests are parsed and encoded, so that the loop's stays free.
+//! The thread on which large HTTP requests are parsed and encoded, so that they do not block the
+//! event loop.
 //!
-//! A request begins beside the loop, because a hop costs more than a small request. Once it turns
-//! out to be large, it calls [`leave_loop`], and the rest of its future runs on the bulk thread.
-//! There is one such thread, so only one reply at a time is in memory both as batches and as JSON.
+//! A request begins on the loop's thread, because a hop to another thread costs more than a small
+//! request. Once it turns out to be large, it calls [`leave_loop`], and the rest of its future runs
+//! on the bulk thread. There is one such thread, so only one reply at a time is in memory both as
+//! batches and as JSON.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -21,6 +23,7 @@ use crate::driver::os::runtime::{self, Sender};
 /// Converting this many bytes from or to JSON takes about a millisecond.
 const LARGE_BYTES: usize = 128 << 10;
 
+/// Whether a future may move to the bulk thread, and whether it has asked to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mobility {
     Fixed,
@@ -33,11 +36,11 @@ thread_local! {
     static MOBILITY: Cell<Mobility> = const { Cell::new(Mobility::Fixed) };
 }
 
-/// The thread ends when this is dropped.
+/// The handle of the bulk thread. The thread ends when this is dropped.
 pub(crate) struct BulkThread(Sender<Work>);
 
 impl BulkThread {
-    /// The thread inherits the caller's CPUs, so the caller must not be pinned.
+    /// Starts the thread. It inherits the caller's CPU affinity, so the caller must not be pinned.
     ///
     /// # Errors
     /// When the operating system refuses a thread.
@@ -79,11 +82,12 @@ impl BulkThread {
 pub(crate) async fn leave_loop() {
     if MOBILITY.get() != Mobility::Fixed {
         MOBILITY.set(Mobility::Leaving);
+        // The yield returns `Pending` to `run_movable`, which then sees the request to move.
         runtime::yield_now().await;
     }
 }
 
-/// Calls [`leave_loop`] if converting so many `bytes` would hold up the loop.
+/// Calls [`leave_loop`] if converting this many `bytes` would delay the loop.
 pub(crate) async fn leave_loop_for(bytes: usize) {
     if bytes >= LARGE_BYTES {
         leave_loop().await;

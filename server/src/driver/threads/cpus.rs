@@ -1,6 +1,8 @@
-//! From `[sharding]` and the CPUs that the process may use to threads and their places.
+//! Chooses the number of shard threads and the CPUs that they are pinned to, from the `[sharding]`
+//! settings and the CPUs that the process may use.
 //!
-//! An allocation that this host cannot meet is cut down with a warning: one file serves many hosts.
+//! An allocation that this machine cannot meet is reduced with a warning, so that one configuration
+//! file can serve different machines.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,27 +14,28 @@ use crate::config::{Config, CpuAllocation};
 use crate::core::SHARDS_MAX;
 use crate::driver::os::platform;
 
-/// What the process may use.
+/// The CPUs that the process may use.
 struct Host {
-    /// Its affinity, ascending; empty when the system does not tell.
+    /// The CPUs of its affinity mask, ascending; empty if the system does not report them.
     allowed: Vec<usize>,
-    /// CPUs that it can keep busy: fewer under a cgroup's quota.
+    /// The number of CPUs that it can keep busy, which is lower under a cgroup quota.
     usable: usize,
-    /// Where the system describes CPUs and NUMA nodes, if it does.
+    /// The directory in which the system describes CPUs and NUMA nodes, if it has one.
     system: Option<PathBuf>,
 }
 
-/// The threads of a node, one for each shard.
+/// The number of a node's threads, one for each shard, and their CPUs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) threads: usize,
-    /// The operator has chosen the CPUs, so the node need not expect other work on them.
+    /// Whether the operator has chosen the CPUs, so that the node need not expect other work on
+    /// them.
     pub(super) is_dedicated: bool,
     /// The CPU of each thread; empty without pinning.
     pins: Vec<usize>,
     /// The CPUs of all other threads; empty for any.
     bound: Vec<usize>,
-    /// The allocation asks for CPUs that the process does not have.
+    /// Whether the allocation asks for CPUs that the process does not have.
     is_cut: bool,
 }
 
@@ -56,7 +59,8 @@ impl Host {
         text.trim().split(',').filter_map(range).flatten().collect()
     }
 
-    /// The allowed CPUs of one NUMA node.
+    /// Returns the allowed CPUs of one NUMA node. With `no_ht` it returns one hyperthread of each
+    /// core.
     fn of_node(&self, node: usize, no_ht: bool) -> Vec<usize> {
         let mut cpus = self.read_list(&format!("node/node{node}/cpulist"));
         let mut taken = BTreeSet::new();
@@ -71,7 +75,8 @@ impl Host {
         cpus
     }
 
-    /// The CPUs that an allocation names by number or node, and whether some are missing.
+    /// Returns the CPUs that an allocation selects by range or NUMA node, and whether some are
+    /// missing. Returns `None` for any other allocation.
     fn named(&self, allocation: &CpuAllocation) -> Option<(Vec<usize>, bool)> {
         match allocation {
             CpuAllocation::Range(range) => {
@@ -106,7 +111,8 @@ impl Host {
 }
 
 impl Plan {
-    /// Nodes of one cluster on one host begin at different CPUs, by their `replica` id.
+    /// Computes the plan for this process. Nodes of one cluster on one machine begin at different
+    /// CPUs, by their `replica` id.
     pub(crate) fn of(config: &Config, replica: u8) -> Self {
         let allocation = CpuAllocation::parse(&config.sharding.cpu_allocation);
         let allocation = allocation.unwrap_or(CpuAllocation::Auto);
@@ -116,7 +122,7 @@ impl Plan {
 
     fn on(host: &Host, allocation: &CpuAllocation, pins: bool, replica: usize) -> Self {
         let available = host.allowed.len().max(host.usable);
-        // Unpinned, a range only gives a number.
+        // Without pinning, a range only gives the number of threads.
         let named = host.named(allocation);
         let named = named.filter(|_| pins || !matches!(allocation, CpuAllocation::Range(_)));
         let wanted = match (allocation, &named) {
@@ -147,14 +153,15 @@ impl Plan {
         }
     }
 
-    /// By default the loop's thread stays free: other nodes on the host might choose its CPU.
+    /// Returns the CPU to pin a thread to. By default the loop's thread is not pinned, because
+    /// other nodes on the machine might choose the same CPU.
     fn cpu_of(&self, thread: usize) -> Option<usize> {
         let cpu = self.pins.get(thread).copied();
         cpu.filter(|_| thread > 0 || self.is_dedicated)
     }
 
-    /// Keeps the threads that the caller starts from now on to the named CPUs. A failure shows when
-    /// the shards are pinned.
+    /// Restricts the threads that the caller starts from now on to the selected CPUs. A failure is
+    /// ignored here, because pinning the shards reports it.
     pub(crate) fn confine(&self) {
         if !self.bound.is_empty() {
             let _ = platform::bind_thread(&self.bound);
@@ -203,7 +210,8 @@ mod tests {
             let file = format!("cpu/cpu{cpu}/topology/thread_siblings_list");
             write(file, format!("{},{}", cpu % 4, cpu % 4 + 4));
         }
-        // Allocation, pinning, CPUs under the quota, replica: threads, their CPUs, a warning.
+        // Each row: allocation, pinning, CPUs under the quota and replica, then the expected
+        // threads, their CPUs and whether there is a warning.
         for (text, pins, usable, replica, expected) in [
             ("numa:auto", true, 7, 0, "7 [2, 3, 4, 5, 6, 7] false"),
             ("numa:auto", true, 2, 0, "2 [] false"),

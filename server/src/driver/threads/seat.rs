@@ -1,7 +1,9 @@
-//! The thread of a connection, and how its tasks move to another one.
+//! Chooses the thread of each connection, its *seat*, and moves the connection's tasks when that
+//! changes.
 //!
-//! A connection runs beside the loop, because a hop costs more than a small request. While it moves
-//! many bytes for each wake-up it runs on the thread whose turn it was.
+//! A connection runs on the event loop's thread, because a hop to another thread costs more than a
+//! small request. While it moves many bytes for each wake-up, it runs on a thread that is chosen
+//! round-robin, so that its copying and TLS do not delay the loop.
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
@@ -15,24 +17,27 @@ use parking_lot::Mutex;
 use super::Threads;
 use crate::driver::os::traffic::Traffic;
 
-/// Bytes for each wake-up from which on a connection leaves the loop's thread, and below which it
-/// returns.
+/// The average bytes per wake-up at which a connection leaves the loop's thread.
 const LEAVING_BYTES: u64 = 16 << 10;
+/// The average below which it returns. The gap keeps it from moving back and forth.
 const RETURNING_BYTES: u64 = LEAVING_BYTES / 4;
-/// Wake-ups over which those bytes are averaged.
+/// The number of wake-ups over which the moving average is taken.
 const WINDOW: u64 = 16;
 
+/// The recent traffic of a connection, and the thread that follows from it.
 #[derive(Default)]
 struct Place {
-    /// Of the connection, at its last wake-up.
+    /// The connection's total bytes at its last wake-up.
     bytes: u64,
+    /// The moving average of the bytes per wake-up.
     average: u64,
-    /// `None` beside the loop.
+    /// The round-robin ticket of a busy connection; `None` on the loop's thread.
     turn: Option<usize>,
 }
 
 impl Place {
-    /// Counts a wake-up after `bytes` in all, and returns its turn, or 0.
+    /// Counts a wake-up, at which the connection has moved `bytes` in total. Returns its ticket, or
+    /// 0 for the loop's thread.
     fn follow(&mut self, bytes: u64, next_turn: impl FnOnce() -> usize) -> usize {
         let moved = bytes.saturating_sub(std::mem::replace(&mut self.bytes, bytes));
         self.average = (self.average * (WINDOW - 1) + moved) / WINDOW;
@@ -45,7 +50,8 @@ impl Place {
     }
 }
 
-/// The place of one connection. All tasks that are spawned on it run on one thread.
+/// The thread assignment of one connection. All tasks that are spawned on it run on the same
+/// thread.
 pub(crate) struct Seat {
     threads: Arc<Threads>,
     traffic: Arc<Traffic>,
@@ -53,7 +59,8 @@ pub(crate) struct Seat {
 }
 
 impl Seat {
-    /// A connection that `has_handshake` of TLS begins as a busy one.
+    /// Creates a seat. A connection with a TLS handshake (`has_handshake`) counts as busy from the
+    /// start.
     pub(crate) fn new(
         threads: &Arc<Threads>,
         traffic: Arc<Traffic>,
@@ -70,13 +77,15 @@ impl Seat {
         })
     }
 
-    /// Starts a task of the connection. It goes on when the receiver of its result is dropped.
+    /// Starts a task of the connection. The task continues even if the receiver of its result is
+    /// dropped.
     pub(crate) fn spawn<T: Send + 'static>(
         self: &Arc<Self>,
         task: impl Future<Output = T> + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, result) = oneshot::channel();
-        // Boxed first: a block that awaits a future which it has captured holds it twice.
+        // The task is boxed first, because an async block that awaits a captured future stores it
+        // twice.
         let task = Box::pin(task);
         let task = Box::pin(async move { drop(sender.send(task.await)) });
         match self.threads.count() {
@@ -86,7 +95,9 @@ impl Seat {
         result
     }
 
-    /// Sockets follow the reactor that waits for them, so a task moves by being polled elsewhere.
+    /// Runs `task` on the thread `here`, until the connection belongs on another one. A socket
+    /// registers with the reactor of the thread that waits for it, so a task moves simply by being
+    /// polled there.
     fn run_on(self: Arc<Self>, here: usize, mut task: BoxFuture<'static, ()>) {
         let threads = Arc::clone(&self.threads);
         let stay = async move {

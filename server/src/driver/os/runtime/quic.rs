@@ -1,4 +1,5 @@
-//! The tasks, timers and UDP socket that quinn runs on.
+//! Implements quinn's runtime traits with the server's own tasks, timers and UDP socket, so that
+//! QUIC runs on the node's reactor and needs no second async runtime.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -13,7 +14,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
 use super::source::{Direction, Source};
 use super::timer::Timer;
 
-/// Named for each endpoint, since quinn would else pick any runtime that is linked in.
+/// The runtime for quinn. Pass it to each endpoint, or quinn picks any runtime that is linked in.
 #[derive(Debug)]
 pub(crate) struct QuicRuntime;
 

@@ -1,12 +1,55 @@
-//! How a node's thread waits for its sockets, timers and tasks with one system call.
+//! The reactor: how a node's thread waits for its sockets, timers and tasks with one system call.
 //!
-//! The runtime's own reactor arms a socket, a timer descriptor and an event descriptor again for
-//! each wait, which is half of the calls of a small request. So one more task runs on the thread's
-//! executor, [`Reactor::drive`], and blocks in `mio` whenever no other task is runnable. It learns
-//! that from [`Reactor::track`], which must wrap every other task of the thread.
+//! # The problem
 //!
-//! The tasks that every request passes are [hosted](Reactor::host) instead: `drive` polls them
-//! itself, which spares each wake-up two passes through the executor's queues.
+//! The async runtime's own reactor re-arms a socket, a timer descriptor and an event descriptor for
+//! each wait, which is half of the system calls of a small request. This reactor registers each
+//! socket once with `mio`, edge-triggered, and keeps its timers in a map.
+//!
+//! It runs as one more task on the thread's executor, [`Reactor::drive`], and blocks the whole
+//! thread while it waits. So it must know whether any other task is runnable, which the executor
+//! does not tell it. Every other task of the thread is therefore of one of two kinds:
+//!
+//! - A *tracked* task ([`Reactor::track`]) runs on the executor, with a waker that also counts it
+//!   as runnable here.
+//! - A *direct* task ([`Reactor::spawn_direct`]) is polled by `drive` itself, which saves each
+//!   wake-up two passes through the executor's queues. The tasks that every request passes are
+//!   direct.
+//!
+//! A task that is started in another way may stay unpolled for up to [`WAIT_MAX`].
+//!
+//! # Example
+//!
+//! 1. No task is runnable. `drive` sets `is_waiting`, checks the tasks and timers once more, and
+//!    blocks until the next timer is due.
+//! 2. A request arrives. The wait returns, marks the socket as readable, and wakes the connection's
+//!    task.
+//! 3. `drive` polls that task, which reads the request and wakes the node's event loop. In the next
+//!    round the loop handles the request and submits a disk write. `is_waiting` is false, so the
+//!    wake-up made no system call.
+//! 4. Nothing is runnable, so `drive` blocks again.
+//! 5. A disk thread finishes the write and wakes the loop. It queues the task first, then finds
+//!    `is_waiting` set, and interrupts the wait. Had it come just before step 4 set the flag, the
+//!    check after setting it would have found the task.
+//!
+//! # Invariants
+//!
+//! The tests are in this file, unless another is named.
+//!
+//! - `runnable` counts each woken tracked task once, and never a task that has ended. A count that
+//!   is too low would stall a task, and one that is too high would keep the thread from sleeping:
+//!   `a_task_counts_once_while_runnable_and_never_after_its_end`.
+//! - A wake-up from another thread reaches its task, and a busy direct task starves no other:
+//!   `direct_and_tracked_tasks_timers_and_other_threads_all_get_their_turn`.
+//! - A thread that is never idle still checks its sockets and timers, and a dropped timer leaves no
+//!   entry: `timers_fire_beside_a_task_that_never_waits_and_leave_nothing`.
+//! - A socket loses no event when it moves to another thread's reactor, including the end of its
+//!   stream: `a_socket_moves_between_threads_and_sees_an_end_that_came_with_its_last_bytes` in
+//!   `tcp.rs`.
+//! - A socket that never blocks cannot occupy the thread:
+//!   `a_socket_that_never_blocks_moves_one_slice_in_each_round` in `slice.rs`.
+//! - No other module of the server starts a task on the runtime itself:
+//!   `the_runtime_is_named_in_one_file` in `server/tests/tidy.rs`.
 
 use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -29,12 +72,13 @@ use rustc_hash::FxHashMap;
 use super::spin::{SPIN_MAX, Spin};
 use crate::driver::os::platform;
 
-/// Events that one wait returns.
+/// The maximum number of events that one wait returns.
 const EVENTS_MAX: usize = 1024;
 /// A thread that always has a runnable task checks its sockets and timers this often.
 const BUSY_PERIOD: Duration = Duration::from_millis(1);
 /// The longest wait, and so the longest delay of a task that an embedding program starts itself.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The token of the event with which another thread interrupts a wait.
 const INTERRUPT: Token = Token(0);
 
 thread_local! {
@@ -42,19 +86,20 @@ thread_local! {
     static SPUN: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// How long the calling thread has spun since the last call.
+/// Returns how long the calling thread has busy-polled since the last call.
 pub(crate) fn take_spin_time() -> Duration {
     SPUN.take()
 }
 
-/// What is known of one direction of a socket.
+/// The readiness of one direction of a socket.
 #[derive(Debug, Default)]
 pub(super) struct Readiness {
-    /// Events so far. One that arrives during a call outdates what the call has found.
+    /// The number of events so far. If it changes during a system call, that call's `WouldBlock`
+    /// may already be outdated.
     pub(super) events: u64,
-    /// A call would block.
+    /// Whether a read or write would block.
     pub(super) is_blocked: bool,
-    /// The stream has ended or failed, and no further event will say so.
+    /// Whether the stream has ended or failed. No further event will report that.
     pub(super) is_closed: bool,
     pub(super) waiters: Vec<Waker>,
 }
@@ -67,19 +112,21 @@ impl Readiness {
     }
 }
 
-/// For reading, then for writing.
+/// The readiness of a socket for reading and for writing, in that order.
 pub(super) type Directions = Arc<Mutex<[Readiness; 2]>>;
 
-/// The sockets and timers of one thread.
+/// Waits for the sockets and timers of one thread.
 #[derive(Debug)]
 pub(super) struct Reactor {
     poll: Mutex<(mio::Poll, Events)>,
     registry: Registry,
     interrupt: mio::Waker,
+    /// Whether the thread is blocked in a wait, or about to be, so that a wake-up must interrupt
+    /// it.
     is_waiting: AtomicBool,
-    /// Tracked tasks that were woken and not yet polled.
+    /// The number of tracked tasks that were woken and not yet polled.
     runnable: AtomicUsize,
-    /// The same of the hosted ones, in the order of their wake-ups.
+    /// The direct tasks that were woken and not yet polled, in the order of their wake-ups.
     hosted: Mutex<VecDeque<Runnable>>,
     next_key: AtomicUsize,
     sockets: Mutex<FxHashMap<Token, Directions>>,
@@ -102,7 +149,7 @@ impl Reactor {
         }))
     }
 
-    /// That of the calling thread.
+    /// Returns the reactor of the calling thread, if it has one.
     pub(super) fn own() -> Option<Arc<Self>> {
         OWN.with(|own| own.get().cloned())
     }
@@ -112,8 +159,8 @@ impl Reactor {
         OWN.with(|own| drop(own.set(Arc::clone(self))));
     }
 
-    /// Threads without their own use the executor's. In tools and embedding programs, where it has
-    /// none, they share one that has a thread.
+    /// Returns the calling thread's reactor, or else the executor's. In tools and embedding
+    /// programs the executor has none, so this starts a shared reactor on a thread of its own.
     pub(super) fn own_or_shared() -> io::Result<Arc<Self>> {
         static SHARED: Mutex<Option<Arc<Reactor>>> = Mutex::new(None);
         if let Some(own) = Self::own().or_else(|| super::EXECUTOR.get().cloned()) {
@@ -134,7 +181,8 @@ impl Reactor {
         Ok(Arc::clone(shared.insert(reactor)))
     }
 
-    /// Never returns.
+    /// Runs the reactor forever. Each round waits for events if needed, polls the direct tasks, and
+    /// yields to the tracked ones.
     pub(super) async fn drive(&self, mut spin: Option<Spin>) {
         let mut check_at = Instant::now();
         let mut woken = Vec::new();
@@ -146,6 +194,8 @@ impl Reactor {
                 check_at = self.wait(Duration::ZERO, &mut woken) + BUSY_PERIOD;
             }
             super::slice::begin_round();
+            // Only the tasks woken so far run in this round, so one that wakes itself cannot starve
+            // the others.
             std::mem::swap(&mut round, &mut self.hosted.lock());
             let is_round_empty = round.is_empty();
             while let Some(task) = round.pop_front() {
@@ -161,7 +211,7 @@ impl Reactor {
         self.runnable.load(SeqCst) != 0 || !self.hosted.lock().is_empty()
     }
 
-    /// Starts a task that [`Self::drive`] polls. Its panic ends that too.
+    /// Starts a task that [`Self::drive`] polls itself. If the task panics, `drive` ends too.
     pub(super) fn host(self: &Arc<Self>, future: impl Future<Output = ()> + Send + 'static) {
         let reactor = Arc::clone(self);
         let (runnable, task) = async_task::spawn(future, move |runnable| {
@@ -172,7 +222,7 @@ impl Reactor {
         runnable.schedule();
     }
 
-    /// Waits for work, at first without sleeping if `spin` says so. Returns the time.
+    /// Waits for work, and busy-polls first if `spin` allows it. Returns the current time.
     fn idle(&self, spin: Option<&mut Spin>, woken: &mut Vec<Waker>) -> Instant {
         let Some(spin) = spin else {
             return self.wait(WAIT_MAX, woken);
@@ -192,13 +242,14 @@ impl Reactor {
         now
     }
 
-    /// Blocks for at most `longest` unless a task is runnable, wakes the tasks that can go on, and
-    /// returns the time.
+    /// Blocks for at most `longest`, and not at all if a task is runnable. Then it wakes the tasks
+    /// whose sockets or timers are ready, and returns the current time.
     fn wait(&self, longest: Duration, woken: &mut Vec<Waker>) -> Instant {
         let mut guard = self.poll.lock();
         let (poll, events) = &mut *guard;
         loop {
-            // Set first: another thread's change is either seen below or followed by an interrupt.
+            // The flag is set before the checks below. So another thread's new task or timer is
+            // either seen there, or that thread sees the flag and interrupts the wait.
             self.is_waiting.store(!longest.is_zero(), SeqCst);
             let next = self.timers.lock().first_key_value().map(|(key, _)| key.0);
             let limit = match next {
@@ -208,7 +259,8 @@ impl Reactor {
             };
             match poll.poll(events, Some(limit)) {
                 Ok(()) => break,
-                // A process that was frozen must see its sockets before its timers.
+                // After the process was suspended, poll again: it must see the data that arrived
+                // meanwhile before its timeouts fire.
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => panic!("cannot wait for sockets: {error}"),
             }
@@ -244,6 +296,7 @@ impl Reactor {
         now
     }
 
+    /// Ends the current wait, if there is one. Only the first caller makes the system call.
     fn interrupt(&self) {
         if self.is_waiting.load(SeqCst) && self.is_waiting.swap(false, SeqCst) {
             // Should this fail, the wait still ends at its limit.
@@ -251,7 +304,7 @@ impl Reactor {
         }
     }
 
-    /// The first event reports what the socket is ready for already.
+    /// Registers a socket. Its first event reports what it is already ready for.
     pub(super) fn add_socket(&self, socket: RawFd, state: &Directions) -> io::Result<Token> {
         let token = Token(self.next_key.fetch_add(1, Relaxed));
         self.sockets.lock().insert(token, Arc::clone(state));
@@ -277,7 +330,8 @@ impl Reactor {
         self.timers.lock().remove(&(at, key));
     }
 
-    /// Gives `future` to `spawn` as a task that keeps this thread from blocking while it can run.
+    /// Wraps `future` so that this thread does not block while it is runnable, and passes it to
+    /// `spawn`.
     pub(super) fn track<F, T>(
         self: &Arc<Self>,
         future: F,
@@ -299,6 +353,7 @@ impl Reactor {
     }
 }
 
+/// The waker of a tracked task. It counts the task as runnable, and then wakes it on the executor.
 struct TaskState {
     reactor: Arc<Reactor>,
     /// Stays set once the task has ended, so that late wake-ups do not count.
@@ -333,6 +388,7 @@ impl<F: Future> Future for Tracked<F> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.get_mut();
         this.state.executor.register(context.waker());
+        // The flag is cleared before the poll, so that a wake-up during the poll counts again.
         if this.state.is_runnable.swap(false, SeqCst) {
             this.state.reactor.runnable.fetch_sub(1, SeqCst);
         }

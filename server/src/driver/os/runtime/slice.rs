@@ -1,7 +1,8 @@
-//! How many bytes a socket moves before the other tasks of its thread get their turn.
+//! Limits how many bytes a socket moves before the other tasks of its thread run. Like a
+//! scheduler's time slice, each socket gets a *slice* of bytes in each round of the reactor.
 //!
-//! A socket with a fast peer never blocks. Without this bound, its task would copy, encrypt or
-//! unmask a whole large frame in one poll. Only threads with their own reactor have the bound.
+//! A socket with a fast peer never blocks. Without this limit, its task would copy, encrypt or
+//! unmask a whole large frame in one poll. Only threads with their own reactor have the limit.
 
 use std::cell::Cell;
 use std::io::{self, IoSlice};
@@ -9,20 +10,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::{Context, Poll, ready};
 
-/// The most that one call moves, and the bytes after which a socket waits for the next round.
+/// The maximum bytes of one read or write, and the bytes after which a socket waits for the next
+/// round.
 const SLICE_BYTES: usize = 512 << 10;
 
 thread_local! {
-    /// 0 on a thread without a reactor.
+    /// The number of the reactor's current round; 0 on a thread without a reactor.
     static ROUND: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The calling thread's reactor begins a round of its tasks, which renews all slices.
+/// Starts the next round on the calling thread, which gives every socket a new slice.
 pub(super) fn begin_round() {
     ROUND.set(ROUND.get() + 1);
 }
 
-/// The size of a slice on the calling thread.
+/// Returns the size of a slice on the calling thread.
 pub(super) fn bytes_max() -> usize {
     match ROUND.get() {
         0 => usize::MAX,
@@ -30,7 +32,7 @@ pub(super) fn bytes_max() -> usize {
     }
 }
 
-/// What one direction of a socket has moved in a round.
+/// The bytes that one direction of a socket has moved in a round.
 #[derive(Debug, Default)]
 pub(super) struct Slice {
     round: AtomicU64,
@@ -61,7 +63,7 @@ impl Slice {
     }
 }
 
-/// The first [`bytes_max`] bytes of `parts`; `None` if they have no more than that.
+/// Returns the first [`bytes_max`] bytes of `parts`, or `None` if they are not longer than that.
 pub(super) fn shortened<'a>(parts: &'a [IoSlice<'a>]) -> Option<Vec<IoSlice<'a>>> {
     let mut left = bytes_max();
     for (index, part) in parts.iter().enumerate() {

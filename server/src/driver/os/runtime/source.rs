@@ -1,4 +1,8 @@
-//! A socket that is registered once, with the reactor of the thread that waits for it.
+//! Connects a non-blocking socket to a reactor, for both TCP and UDP.
+//!
+//! Events are edge-triggered, so the socket remembers whether a call would block, and makes no
+//! system call until the next event. It stays registered with the reactor of the thread that last
+//! waited for it, and moves when another thread waits for it.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -17,6 +21,7 @@ pub(super) enum Direction {
     Write,
 }
 
+/// A socket with its readiness and its current registration.
 #[derive(Debug)]
 pub(super) struct Source<T: AsRawFd> {
     pub(super) socket: T,
@@ -24,7 +29,7 @@ pub(super) struct Source<T: AsRawFd> {
     registration: Mutex<Option<(Arc<Reactor>, Token)>>,
 }
 
-// A call on the socket holds no lock, so its panic leaves the state whole.
+// No lock is held during a call on the socket, so a panic there leaves the state consistent.
 impl<T: AsRawFd> UnwindSafe for Source<T> {}
 impl<T: AsRawFd> RefUnwindSafe for Source<T> {}
 
@@ -38,7 +43,8 @@ impl<T: AsRawFd> Source<T> {
         }
     }
 
-    /// Makes `call` once it may succeed. If its result `is_last`, the next waits for an event.
+    /// Runs `call` once the socket may be ready. If `is_last` returns true for its result, the
+    /// socket counts as drained, and the next call waits for an event.
     pub(super) fn poll<R>(
         &self,
         direction: Direction,
@@ -64,7 +70,8 @@ impl<T: AsRawFd> Source<T> {
         }
     }
 
-    /// Ready once the reactor has seen the end of the stream, even if bytes are still unread.
+    /// Returns `Ready` once the reactor has seen the end of the stream, even if bytes are still
+    /// unread.
     pub(super) fn poll_ended(&self, context: &Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state.lock()[Direction::Read as usize] {
             state if state.is_closed => return Poll::Ready(Ok(())),
@@ -74,7 +81,7 @@ impl<T: AsRawFd> Source<T> {
         Poll::Pending
     }
 
-    /// Makes `call` now, and notes whether the next would block.
+    /// Runs `call` now, and records whether the next call would block.
     pub(super) fn attempt<R>(
         &self,
         direction: Direction,
@@ -89,10 +96,14 @@ impl<T: AsRawFd> Source<T> {
             Ok(value) => is_last(value) && !state.is_closed,
             Err(error) => error.kind() == io::ErrorKind::WouldBlock,
         };
+        // An event that arrived during the call will not be repeated, so the socket must stay
+        // ready.
         state.is_blocked |= is_blocked && state.events == events;
         result
     }
 
+    /// Registers the socket with the calling thread's reactor, and removes it from the previous
+    /// one.
     fn register_here(&self) -> io::Result<()> {
         let (here, socket) = (Reactor::own_or_shared()?, self.socket.as_raw_fd());
         let mut registration = self.registration.lock();

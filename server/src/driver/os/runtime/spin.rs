@@ -1,8 +1,8 @@
-//! Decides whether the loop's thread polls for a moment before it sleeps.
+//! Decides whether the event loop's thread busy-polls (spins) for a moment before it sleeps.
 //!
 //! For a client with one request in flight, waking the thread takes longer than serving the
-//! request. The thread spins only while nearly all its waits are short and the host has a CPU for
-//! every runnable thread.
+//! request. Spinning avoids that but costs CPU time. So the thread spins only while nearly all its
+//! waits are short and the machine has a CPU for every runnable thread.
 
 use std::time::{Duration, Instant};
 
@@ -11,10 +11,12 @@ pub(super) const SPIN_MAX: Duration = Duration::from_micros(100);
 /// Each short wait earns one credit, and the thread spins while it has this many.
 const CREDITS_NEEDED: u32 = 16;
 const CREDITS_MAX: u32 = 2 * CREDITS_NEEDED;
+/// The credits that a long wait costs.
 const LONG_WAIT_COST: u32 = 4;
-/// Time between two checks of the host while the thread spins.
+/// The time between two checks of the machine's load while the thread spins.
 const CHECK_PERIOD: Duration = Duration::from_millis(1);
-/// Each check that finds the host crowded doubles the pause in spinning, up to this time.
+/// Each check that finds more runnable threads than CPUs doubles the pause in spinning, up to this
+/// time.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -27,8 +29,8 @@ pub(super) struct Spin {
 }
 
 impl Spin {
-    /// For a process that may run on `allowed` CPUs, and whose quota pays for `usable` ones. `None`
-    /// if spinning would take the only CPU, or use up the quota.
+    /// Creates the state for a process that may run on `allowed` CPUs, and whose CPU quota covers
+    /// `usable` ones. Returns `None` if spinning would take the only CPU, or use up the quota.
     pub(super) fn on(allowed: usize, usable: usize, now: Instant) -> Option<Self> {
         (allowed > 1 && usable >= allowed).then_some(Self {
             cpus: allowed,
@@ -39,7 +41,7 @@ impl Spin {
         })
     }
 
-    /// Whether to spin now. `runnable` counts the host's runnable threads, the caller included.
+    /// Whether to spin now. `runnable` counts the machine's runnable threads, including the caller.
     pub(super) fn is_due(
         &mut self,
         now: Instant,
@@ -61,7 +63,7 @@ impl Spin {
         !self.is_crowded
     }
 
-    /// The thread was without work for this long, spinning or asleep.
+    /// Records that the thread was without work for this long, spinning or asleep.
     pub(super) fn note_wait(&mut self, wait: Duration) {
         self.credits = match wait <= SPIN_MAX {
             true => CREDITS_MAX.min(self.credits + 1),
@@ -76,7 +78,7 @@ mod tests {
 
     const WAITS: usize = 100_000;
 
-    /// How many of the waits begin with a spin on two CPUs. Both lists repeat.
+    /// Returns how many of the waits begin with a spin on two CPUs. Both lists repeat.
     fn spins(wait_micros: &[u64], runnable: &[Option<usize>]) -> usize {
         let mut now = Instant::now();
         let mut spin = Spin::on(2, 2, now).expect("two whole CPUs");

@@ -1,5 +1,8 @@
-//! TCP sockets. A read that left room in its buffer has taken all there was, so the next one waits
-//! for the reactor without asking the socket first.
+//! Async TCP listeners and streams on the node's own reactor. The streams count their traffic, and
+//! limit how many bytes they move before other tasks run.
+//!
+//! A read that does not fill its buffer has drained the socket. So the next read waits for the
+//! reactor without trying the socket first, which saves a system call.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice, Read as _, Write as _};
@@ -23,7 +26,7 @@ use crate::driver::os::traffic::Traffic;
 #[derive(Debug)]
 pub struct TcpListener(Source<std::net::TcpListener>);
 
-/// A connection. Clones are the same socket.
+/// A TCP connection. Clones share the same socket.
 #[derive(Debug, Clone)]
 pub struct TcpStream(
     Arc<Source<std::net::TcpStream>>,
@@ -33,19 +36,19 @@ pub struct TcpStream(
 );
 
 impl TcpListener {
-    /// Takes a listener of the standard library.
+    /// Wraps a listener of the standard library.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The operating system's error.
     pub fn new(listener: std::net::TcpListener) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         Ok(Self(Source::new(listener)))
     }
 
-    /// The address it is bound to.
+    /// Returns the address that the listener is bound to.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The operating system's error.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.socket.local_addr()
     }
@@ -53,7 +56,7 @@ impl TcpListener {
     /// Waits for the next connection.
     ///
     /// # Errors
-    /// What the operating system says, of the listener or of one connection.
+    /// The operating system's error, which may concern the listener or only one connection.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let accept = std::net::TcpListener::accept;
         let accepted = poll_fn(|context| self.0.poll(Direction::Read, context, accept, |_| false));
@@ -67,7 +70,7 @@ impl TcpStream {
     /// Connects to `address`.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The operating system's error.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = Async::<std::net::TcpStream>::connect(address).await?;
         stream.into_inner().map(Self::new)
@@ -81,7 +84,7 @@ impl TcpStream {
         )
     }
 
-    /// The bytes that all clones have moved.
+    /// Returns the counters of the bytes that all clones have read and written.
     pub(crate) fn traffic(&self) -> Arc<Traffic> {
         Arc::clone(&self.1)
     }
@@ -92,12 +95,12 @@ impl TcpStream {
         poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
-    /// The result of `future`, unless that has to wait and the other end stops sending.
+    /// Awaits `future`. Returns `None` if it has to wait and the other end stops sending.
     pub(crate) async fn unless_hung_up<F: Future>(&self, future: F) -> Option<F::Output> {
         let mut future = pin!(future);
         let mut has_waited = false;
         poll_fn(|context| match future.as_mut().poll(context) {
-            // The reactor may have yet to see the end.
+            // The reactor may not have seen the end of the stream yet, so ask the socket.
             Poll::Ready(_) if has_waited && self.is_hung_up() => Poll::Ready(None),
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending => {
@@ -108,28 +111,28 @@ impl TcpStream {
         .await
     }
 
-    /// Sends small writes at once, or not.
+    /// Sets `TCP_NODELAY`, with which small writes are sent at once.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The operating system's error.
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
         self.0.socket.set_nodelay(nodelay)
     }
 
-    /// Ends one direction, or both, for every clone.
+    /// Shuts down one direction, or both, for every clone.
     ///
     /// # Errors
-    /// What the operating system says, for example that the connection is gone.
+    /// The operating system's error, for example that the connection is gone.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         self.0.socket.shutdown(how)
     }
 
-    /// Reads some bytes; 0 is the end of the stream.
+    /// Reads some bytes, and returns their number; 0 means the end of the stream.
     ///
-    /// `drained` is set to whether the read took everything.
+    /// `drained` is set to whether the read emptied the socket.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The operating system's error.
     pub async fn read_some(&self, buffer: &mut [u8], drained: &mut bool) -> io::Result<usize> {
         let count = poll_fn(|context| self.poll_some(context, buffer)).await?;
         *drained = count < buffer.len().min(slice::bytes_max());
@@ -144,7 +147,8 @@ impl TcpStream {
         })
     }
 
-    /// [`Source::poll`] within the socket's slice; it also counts the bytes.
+    /// Calls [`Source::poll`] unless the socket has used up its slice of this round, and counts the
+    /// bytes.
     fn transfer(
         &self,
         direction: Direction,

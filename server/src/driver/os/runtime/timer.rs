@@ -1,4 +1,6 @@
-//! A timer on the reactor of the polling thread, or on the runtime's where the thread has none.
+//! The timer future behind `sleep`, `timeout` and QUIC's timers. It uses the reactor of the thread
+//! that polls it, where it needs no timer descriptor. On a thread without a reactor it falls back
+//! to the runtime's timer.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
@@ -11,11 +13,13 @@ use super::reactor::Reactor;
 #[derive(Debug)]
 pub(super) struct Timer {
     at: Instant,
+    /// The registration: the reactor, the timer's key there, and the waker that it will wake.
     entry: Option<(Arc<Reactor>, usize, Waker)>,
     fallback: async_io::Timer,
 }
 
-// Each change of the reactor's timers is one insertion or removal.
+// Each change of the reactor's timers is one insertion or removal, so a panic leaves them
+// consistent.
 impl UnwindSafe for Timer {}
 impl RefUnwindSafe for Timer {}
 
@@ -42,6 +46,7 @@ impl Future for Timer {
         if Instant::now() >= self.at {
             return Poll::Ready(());
         }
+        // A new waker may mean that the future has moved to another thread, so it registers again.
         if !matches!(&self.entry, Some((_, _, waker)) if waker.will_wake(context.waker())) {
             self.cancel();
             let Some(reactor) = Reactor::own() else {
