@@ -8,7 +8,7 @@
 use biplane_wire::{Checksum, ClusterId, GroupId, Message, Op, ReplicaId, View};
 use thiserror::Error;
 
-use crate::constants::{PIPELINE_MAX, REPLICA_COUNT_MAX};
+use crate::constants::{PIPELINE_MAX, REPLICA_COUNT_MAX, ticks_from_millis, ticks_from_secs};
 use crate::timeout::TimerName;
 
 /// When a replica forwards a prepare to the next replica of the ring.
@@ -170,13 +170,13 @@ pub struct Timers {
 impl Default for Timers {
     fn default() -> Self {
         Self {
-            prepare: 25,
-            commit: 50,
-            commit_idle: 50,
-            heartbeat: 500,
-            view_change_retransmit: 50,
-            view_change_status: 500,
-            request_start_view: 100,
+            prepare: ticks_from_millis(250) as u32,
+            commit: ticks_from_millis(500) as u32,
+            commit_idle: ticks_from_millis(500) as u32,
+            heartbeat: ticks_from_secs(5) as u32,
+            view_change_retransmit: ticks_from_millis(500) as u32,
+            view_change_status: ticks_from_secs(5) as u32,
+            request_start_view: ticks_from_secs(1) as u32,
         }
     }
 }
@@ -217,7 +217,7 @@ impl Timers {
     /// in it.
     #[must_use]
     pub fn beat(&self) -> u64 {
-        u64::from(self.heartbeat / 5).clamp(1, 100)
+        u64::from(self.heartbeat / 5).clamp(1, ticks_from_secs(1))
     }
 
     /// Checks that no interval is zero, and that each timeout spans at least four of the messages

@@ -15,7 +15,7 @@ pub const PIPELINE_MAX: u64 = SUFFIX_ENTRIES_MAX as u64 - 1;
 /// growing.
 pub const BACKOFF_EXPONENT_MAX: u32 = 4;
 /// The longest wait before a failed superblock write is retried, in ticks.
-pub const PERSIST_RETRY_TICKS_MAX: u64 = 100;
+pub const PERSIST_RETRY_TICKS_MAX: u64 = ticks_from_secs(1);
 /// The maximum number of probes whose answers wait for the view to become durable. Further probes
 /// are dropped, and their senders repeat them.
 pub const PROBE_ANSWERS_MAX: usize = REPLICA_COUNT_MAX as usize;
@@ -27,7 +27,7 @@ pub(crate) const VIEW_LAST: View = View(u32::MAX - 1);
 /// The maximum number of `PrepareOk` frames that a backup keeps for reuse.
 pub(crate) const ACKNOWLEDGEMENT_FRAMES_MAX: usize = 64;
 /// The longest time for which a replica may lack a committed op and still count as up to date.
-pub(crate) const LAG_TICKS_MAX: u64 = 500;
+pub(crate) const LAG_TICKS_MAX: u64 = ticks_from_secs(5);
 /// Length of one tick in milliseconds.
 pub const TICK_MILLIS: u64 = 10;
 /// Length of one tick in microseconds.

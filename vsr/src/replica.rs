@@ -49,7 +49,7 @@ use biplane_wire::{
 
 pub use self::position::Resume;
 use crate::config::Config;
-use crate::constants::VIEW_LAST;
+use crate::constants::{VIEW_LAST, ticks_from_millis};
 use crate::io::{HaltReason, Input, Output};
 use crate::log::Log;
 use crate::parts::acknowledged::Acknowledged;
@@ -68,7 +68,7 @@ use crate::timeout::{TimerName, TimerSet};
 
 /// How long a view change whose primary-elect is down collects its peers' messages before it moves
 /// to the next view.
-const SKIP_TICKS: u32 = 10;
+const SKIP_TICKS: u32 = ticks_from_millis(100) as u32;
 
 /// The plane and the output list of the current call.
 struct Context<'a, P> {

@@ -9,13 +9,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use biplane_vsr::constants::ticks_from_millis;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Threads;
 use crate::driver::os::runtime;
 
 /// The time between two measurements.
-const PERIOD_TICKS: u64 = 10;
+const PERIOD_TICKS: u64 = ticks_from_millis(100);
 /// The fraction of a CPU at or above which a thread is saturated.
 const SATURATED: f64 = 0.75;
 /// The average fraction of a CPU below which fewer threads suffice.
