@@ -7,6 +7,7 @@
 use biplane_wire::{FramePrefix, GroupId, ReplicaId, RequestStartViewHeader, View};
 
 use super::{Context, Handled, Replica};
+use crate::constants::VIEW_LAST;
 use crate::io::{Output, RoleChange};
 use crate::mutation::mutated;
 use crate::plane::Plane;
@@ -165,6 +166,14 @@ impl Replica {
             return Ok(());
         }
         let primary = self.role.primary_mut().ok_or(Ignored::NotPrimary)?;
+        let view = header.frame.view();
+        if view > self.views.view() {
+            // The sender never follows an older view, and if it is amnesic it cannot start a view
+            // change either. It also cannot lead, so a view that names it as primary is skipped.
+            let is_skipped = view <= VIEW_LAST && view.primary(self.config.replica_count) == from;
+            self.enter_view_change(if is_skipped { view.next() } else { view }, cx);
+            return Ok(());
+        }
         primary.owe_answer(ProbeAnswer {
             to: from,
             incarnation: header.incarnation(),
