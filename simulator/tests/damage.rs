@@ -31,7 +31,6 @@ enum Victims {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
     /// One file of each kind in each directory, and fewer positions of a cut or a flipped bit.
-    /// A cluster that stays unready must name the file, but is not recovered.
     Sample,
     Whole,
 }
@@ -70,13 +69,7 @@ fn check(seed: u64, victims: Victims, ending: Ending, extent: Extent) -> Vec<Str
             }
         }
         let may_lose = victims != Victims::OneOfThree;
-        let mut found = start::judge(
-            &scene,
-            &case,
-            &folders,
-            (may_lose, extent),
-            filter.is_some(),
-        );
+        let mut found = start::judge(&scene, &case, &folders, may_lose, filter.is_some());
         // The commands read one folder, so damage to the other two would only repeat their cases.
         if victims != Victims::AllThree {
             found.extend(commands::judge(&scene, &case, &folders[victim]));

@@ -297,6 +297,12 @@ impl PeerQuery {
         }
     }
 
+    /// The peer that has reported the highest commit point, and that commit point.
+    pub(crate) fn latest_commit(&self) -> Option<(ReplicaId, Op)> {
+        let commits = self.answers.iter().map(|(peer, it)| (*peer, it.commit_max));
+        commits.max_by_key(|(_, commit)| *commit)
+    }
+
     /// The peers that have answered.
     #[must_use]
     pub fn answered(&self) -> ReplicaSet {

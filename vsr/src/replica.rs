@@ -92,6 +92,8 @@ struct Orders {
     depth_max: Option<u16>,
     /// See [`Replica::force_lead`].
     forced: Option<Box<forced::Forced>>,
+    /// Whether that order was refused, and the group has had no primary since.
+    accepts_loss: bool,
     /// See [`Replica::hand_over`] and [`Replica::retire`]. It goes on into the view change.
     handover: Option<handover::Handover>,
 }

@@ -8,7 +8,6 @@ use biplane_simulator::disk::CrashMode;
 use biplane_simulator::play::Entries;
 use biplane_wire::Operation;
 
-use super::Extent;
 use super::client::Client;
 use super::contents::{Contents, payload};
 use super::harm::{Case, Harm};
@@ -37,11 +36,17 @@ impl Log {
     }
 }
 
+#[derive(PartialEq, Eq)]
+enum Recovery {
+    Done,
+    /// No copy of the metadata is left, and a node says so.
+    NeedsBackup,
+}
+
 struct Trial<'a> {
     scene: &'a Scene,
     case: &'a Case,
     folders: &'a [Entries],
-    extent: Extent,
     client: Client,
     log: Log,
     /// The reasons of the nodes that have refused to start.
@@ -53,7 +58,7 @@ pub(super) fn judge(
     scene: &Scene,
     case: &Case,
     folders: &[Entries],
-    (may_lose, extent): (bool, Extent),
+    may_lose: bool,
     prints_log: bool,
 ) -> Vec<String> {
     let log = Log::default();
@@ -69,7 +74,6 @@ pub(super) fn judge(
         scene,
         case,
         folders,
-        extent,
         client: Client::new(play, folders.len() as u8, 100_000),
         log,
         refusals: Vec::new(),
@@ -86,9 +90,15 @@ pub(super) fn judge(
     problems
 }
 
+/// The peer that the first refusal of `recover force-lead` in `log` names.
+fn named_peer(log: &str) -> Option<u8> {
+    let refusal = log.lines().find(|it| it.contains("force-lead refused"))?;
+    refusal.split_once("peer=")?.1.get(..1)?.parse().ok()
+}
+
 impl Trial<'_> {
     fn run(&mut self, may_lose: bool) -> Result<(), String> {
-        self.start_all()?;
+        (0..self.client.nodes).try_for_each(|node| self.start(node))?;
         if !self.refusals.is_empty() {
             return self.judge_refusals(may_lose);
         }
@@ -108,10 +118,9 @@ impl Trial<'_> {
                 return Err(format!("no log line names the file; unready: {unready}"));
             }
             self.judge_kept(&served)?;
-            if self.extent == Extent::Sample && self.client.nodes > 1 {
+            if self.recover()? == Recovery::NeedsBackup {
                 return Ok(());
             }
-            self.recover()?;
         } else if let Some(missing) = missing {
             if self.client.play.counted("losses reported") == 0 {
                 return Err(format!("no loss is counted, but {missing}"));
@@ -124,16 +133,14 @@ impl Trial<'_> {
         self.judge_next_purge()
     }
 
-    fn start_all(&mut self) -> Result<(), String> {
-        for node in 0..self.client.nodes {
-            self.client.play.start(node);
-            match self.client.play.take_failure() {
-                Some(Verdict::Panic(text)) if text.contains("refuses to start") => {
-                    self.refusals.push(text);
-                }
-                Some(panic) => return Err(format!("{panic:?}")),
-                None => {}
+    fn start(&mut self, node: u8) -> Result<(), String> {
+        self.client.play.start(node);
+        match self.client.play.take_failure() {
+            Some(Verdict::Panic(text)) if text.contains("refuses to start") => {
+                self.refusals.push(text);
             }
+            Some(panic) => return Err(format!("{panic:?}")),
+            None => {}
         }
         Ok(())
     }
@@ -215,16 +222,25 @@ impl Trial<'_> {
     }
 
     /// The commands of the manual must end the state of a cluster that stays unready.
-    fn recover(&mut self) -> Result<(), String> {
+    fn recover(&mut self) -> Result<Recovery, String> {
         let before = self.unready();
-        for node in 0..self.client.nodes {
+        // A node that refuses the order names a peer, and the operator repeats the order there.
+        let mut node = 0;
+        for _ in 0..=self.client.nodes {
+            let logged = self.log.text().len();
             self.client.play.crash(node, CrashMode::KeepAll);
-        }
-        self.client.play.order_force_lead(0);
-        self.client.play.order_accept_damage(0);
-        self.start_all()?;
-        if self.refusals.is_empty() && self.settle_and_read()?.0 {
-            return Ok(());
+            self.client.play.order_force_lead(node);
+            self.client.play.order_accept_damage(node);
+            self.start(node)?;
+            if self.refusals.is_empty() && self.settle_and_read()?.0 {
+                return Ok(Recovery::Done);
+            }
+            let log = &self.log.text()[logged..];
+            match named_peer(log) {
+                Some(peer) => node = peer,
+                None if log.contains("restore a backup") => return Ok(Recovery::NeedsBackup),
+                None => break,
+            }
         }
         let (after, refusals) = (self.unready(), &self.refusals);
         Err(format!(

@@ -213,7 +213,7 @@ impl Replica {
     fn standing(&self, extent: u64) -> Standing {
         Standing {
             view: self.view(),
-            commit_max: self.commit_max(),
+            commit_max: self.reported_commit(),
             membership: match self.role.amnesia() {
                 None if self.is_member() => Membership::Member,
                 Some(amnesia) if amnesia.is_blank() => Membership::Blank,

@@ -3,8 +3,13 @@
 //! When too many replicas have forgotten, no election can end. The replica that is told to lead
 //! first gives the group time to recover by itself. Then it asks its peers, and unless one of them
 //! knows of a later commit it starts a view above theirs with the part of its log that is intact.
+//!
+//! If a peer does know of a later commit, the order is refused, and the operator repeats it there.
+//! Every replica may know of a commit that none of them can read any more. So a replica whose order
+//! was refused reports only the commits that it can supply, and follows a new primary that has
+//! those. The last replica in the operator's round then leads, or names the one that has more.
 
-use biplane_wire::{Op, StateTransferTargetHeader, View};
+use biplane_wire::{GroupId, Op, StartViewHeader, StateTransferTargetHeader, View};
 
 use super::{Context, Replica};
 use crate::config::Config;
@@ -79,17 +84,25 @@ impl Replica {
             self.force_lead();
             return false;
         }
-        let head = match self.in_memory {
-            Some(_) => self.position().op,
-            None => self.intact_head(),
-        };
-        if let Some(peer) = forced.query.answers().find(|peer| peer.commit_max > head) {
+        let head = self.usable_head();
+        if let Some((peer, committed)) = forced.query.latest_commit().filter(|it| it.1 > head) {
             tracing::error!(
                 group = %self.config.group,
                 intact = head.0,
-                committed = peer.commit_max.0,
+                committed = committed.0,
+                peer = peer.0,
                 "force-lead refused: a peer knows of later commits; run it on that node"
             );
+            self.orders.accepts_loss = true;
+            return false;
+        }
+        // Metadata without its first op or a snapshot would be that of a new cluster.
+        if self.config.group == GroupId::METADATA && head == Op::ZERO && self.commit_max() > head {
+            tracing::error!(
+                group = %self.config.group,
+                "force-lead refused: no node has usable metadata; restore a backup"
+            );
+            self.orders.accepts_loss = true;
             return false;
         }
         let above = forced.query.view_max().max(self.view());
@@ -98,6 +111,49 @@ impl Replica {
         };
         self.lead_through(view, head, cx);
         true
+    }
+
+    /// The commit point that this replica reports to a peer's query.
+    pub(super) fn reported_commit(&self) -> Op {
+        if self.orders.accepts_loss {
+            self.usable_commit()
+        } else {
+            self.commit_max()
+        }
+    }
+
+    /// Forgets the commits that this replica cannot supply, if the operator has accepted their loss
+    /// here and the new view of `header` lacks only those.
+    pub(super) fn accept_loss_for(&mut self, header: &StartViewHeader) {
+        if (self.orders.accepts_loss || self.is_forced())
+            && header.frame.view() > self.views.log_view()
+            && (self.usable_commit()..self.commit_max()).contains(&header.op())
+        {
+            tracing::warn!(
+                group = %self.config.group,
+                op = header.op().0,
+                committed = self.commit_max().0,
+                "force-lead: following a peer's shorter log; later acknowledged writes are lost"
+            );
+            self.lower_commit_max(self.usable_commit());
+        }
+    }
+
+    /// The group has a primary again, so the operator's order has served its purpose.
+    pub(super) fn end_forced_lead(&mut self) {
+        (self.orders.forced, self.orders.accepts_loss) = (None, false);
+    }
+
+    fn usable_commit(&self) -> Op {
+        self.commit_max().min(self.usable_head())
+    }
+
+    /// The last op of the log with which this replica could lead.
+    fn usable_head(&self) -> Op {
+        match self.in_memory {
+            Some(_) => self.position().op,
+            None => self.intact_head(),
+        }
     }
 
     /// The end of the unbroken run of sure ops above the applied one that fits a pipeline.

@@ -49,6 +49,9 @@ impl Replica {
             return Err(Ignored::Transferring);
         }
         let overrules = self.is_overruled_by(header);
+        if !overrules {
+            self.accept_loss_for(header);
+        }
         if header.op() < self.commit_max() && !overrules && !mutated!(AdoptsBelowCommit) {
             tracing::warn!(
                 group = %self.config.group,
@@ -123,7 +126,7 @@ impl Replica {
         if let Some(amnesia) = self.role.amnesia_mut() {
             amnesia.note_adopted(view, header.op());
         }
-        self.orders.forced = None;
+        self.end_forced_lead();
         self.views.start(view, header.op());
         self.begin_normal();
         self.commit.raise(header.commit());

@@ -324,7 +324,7 @@ impl Replica {
     }
 
     fn start_view<P: Plane>(&mut self, merged: &MergedLog, cx: &mut Context<'_, P>) {
-        self.orders.forced = None;
+        self.end_forced_lead();
         self.op_head = merged.head;
         self.views.start(self.view(), merged.head);
         self.views.forget_observed();
