@@ -38,6 +38,9 @@ pub(crate) struct Purge {
     /// Only `purge.gen` says that `applied` is above `wanted`. Either the metadata here is behind,
     /// or that file is damaged and would hide the next purges.
     is_in_doubt: bool,
+    /// While `applied` is above `wanted`: the round of the read index that shows whether the
+    /// metadata here is merely behind.
+    confirming_round: Option<u64>,
     /// Tick since which a backup waits for the marker.
     since: u64,
     /// Applying the log came to this purge, perhaps while an earlier one is running.
@@ -62,6 +65,8 @@ enum Stage {
     Log(Target),
     /// Files are removed and created.
     Files(Target, Script),
+    /// No purge runs: the files are given the generation of the metadata, which is lower.
+    Lowering(Script),
 }
 
 /// What the group has to do for its purge.
@@ -73,6 +78,9 @@ pub(crate) enum PurgeEvent {
     Emptied,
     /// No marker has come for a heartbeat timeout: fetch the primary's state.
     NeedsTransfer,
+    /// The files name a purge that the cluster's metadata lacks, so they would ignore the next one:
+    /// call [`Purge::lower_generation`], unless files are being written.
+    Uncommitted,
 }
 
 impl Purge {
@@ -88,7 +96,7 @@ impl Purge {
     }
 
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.is_due() || self.is_in_doubt)
+        while_busy(self.is_due() || self.applied > self.wanted)
     }
 
     /// The generation the files have seen.
@@ -104,7 +112,7 @@ impl Purge {
     /// Whether the log has yet to commit the marker of the last purge.
     pub(crate) fn awaits_marker(&self) -> bool {
         let running = match self.stage {
-            Stage::Idle => None,
+            Stage::Idle | Stage::Lowering(_) => None,
             Stage::Frontier(target) | Stage::Log(target) | Stage::Files(target, _) => Some(target),
         };
         let mut committed = self.reached.into_iter().chain(running);
@@ -140,6 +148,7 @@ impl Purge {
     pub(crate) fn want(&mut self, generation: u64, part: &mut Partition, now: u64) {
         if generation > self.wanted {
             (self.wanted, self.since) = (generation, now);
+            self.is_in_doubt &= self.applied > generation;
             self.publish(part);
         }
     }
@@ -171,7 +180,7 @@ impl Purge {
     /// A transfer brought the state of this generation.
     pub(crate) fn on_installed(&mut self, generation: u64, part: &mut Partition) {
         self.applied = generation;
-        self.is_in_doubt = false;
+        (self.is_in_doubt, self.confirming_round) = (false, None);
         self.reached.take_if(|_| !vsr::mutated!(PurgeAfterInstall));
         self.publish(part);
     }
@@ -183,13 +192,11 @@ impl Purge {
         storage: &mut Storage,
         cx: &mut Context,
     ) -> Option<PurgeEvent> {
-        if self.is_in_doubt && cx.read_index.has_confirmed() {
-            self.correct_generation(part);
-        }
         match self.stage {
             Stage::Log(target) => return self.empty(target, part, storage),
-            Stage::Frontier(_) | Stage::Files(..) => self.retry(cx),
+            Stage::Frontier(_) | Stage::Files(..) | Stage::Lowering(_) => self.retry(cx),
             Stage::Idle if self.reached.is_some() => return self.reached.map(PurgeEvent::Due),
+            Stage::Idle if self.applied > self.wanted => return self.check_generation(cx),
             Stage::Idle if !self.is_wanted() => {}
             Stage::Idle if part.replica.is_primary() => self.propose_marker(part, cx),
             Stage::Idle if vsr::mutated!(PurgeAtOnce) => {
@@ -205,19 +212,38 @@ impl Purge {
         None
     }
 
-    /// The metadata is current, and no file can have seen a purge that it lacks.
-    fn correct_generation(&mut self, part: &Partition) {
-        self.is_in_doubt = false;
-        if self.applied > self.wanted {
-            let (group, found) = (part.id(), self.applied);
-            tracing::warn!(%group, found, "purge.gen names a purge that was never committed");
-            self.applied = self.wanted;
+    /// Finds out why the files are ahead of the metadata. Usually the marker has arrived first. But
+    /// `purge.gen` may be damaged, or `recover force-lead` has discarded the purge from metadata.
+    fn check_generation(&mut self, cx: &mut Context) -> Option<PurgeEvent> {
+        // A mistake would purge twice, so a proven purge yields only if the host allows that.
+        if !self.is_in_doubt && !cx.read_index.confirms_purges {
+            return None;
         }
+        let round = *(self.confirming_round).get_or_insert(cx.read_index.next_round());
+        (cx.read_index.confirms(round)).then_some(PurgeEvent::Uncommitted)
+    }
+
+    /// Gives the files the generation of the metadata, and keeps their messages.
+    pub(crate) fn lower_generation(
+        &mut self,
+        part: &mut Partition,
+        storage: &mut Storage,
+        cx: &mut Context,
+    ) {
+        let (group, found) = (part.id(), self.applied);
+        tracing::warn!(%group, found, "purge.gen names a purge that the metadata does not have");
+        (self.applied, self.is_in_doubt, self.confirming_round) = (self.wanted, false, None);
+        storage.checkpoints.set_generation(self.applied, part, cx);
+        storage.syncer.hasten(cx);
+        let (op, revision) = (part.ledger.purged_at, part.spec.created_revision);
+        let steps = part.paths.record_purge(self.applied, op, revision);
+        self.stage = Stage::Lowering(Script::new(part.queues, Vec::from(steps)));
+        self.retry(cx);
     }
 
     /// Submits the disk work that waits.
     pub(crate) fn retry(&mut self, cx: &mut Context) {
-        if let Stage::Files(_, script) = &mut self.stage {
+        if let Stage::Files(_, script) | Stage::Lowering(script) = &mut self.stage {
             script.tick(cx);
         }
     }
@@ -335,7 +361,12 @@ impl Purge {
         {
             tracing::info!(group = %part.id(), floor = %target.op, "purged");
             (self.applied, self.stage) = (target.generation, Stage::Idle);
+            self.confirming_round = None;
             part.state.acks.release(Obstacle::Purge);
+        } else if let Stage::Lowering(script) = &mut self.stage
+            && script.complete(done, "purge record", cx) == Progress::Done
+        {
+            self.stage = Stage::Idle;
         }
     }
 }

@@ -332,7 +332,11 @@ impl Group {
                 self.purge.retry(cx);
             }
             Some(PurgeEvent::NeedsTransfer) => self.pull_state(cx),
-            Some(PurgeEvent::Due(_)) | None => {}
+            Some(PurgeEvent::Uncommitted) if self.are_files_idle() => {
+                let (part, storage) = (&mut self.part, &mut self.storage);
+                self.purge.lower_generation(part, storage, cx);
+            }
+            Some(PurgeEvent::Due(_) | PurgeEvent::Uncommitted) | None => {}
         }
     }
 }

@@ -9,6 +9,8 @@ pub(crate) struct ReadIndex {
     /// The first round after a peer last connected.
     after_link: u64,
     is_wanted: bool,
+    /// See [`crate::Conditions::rounds_confirm_purges`].
+    pub(crate) confirms_purges: bool,
 }
 
 impl ReadIndex {

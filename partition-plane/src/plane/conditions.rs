@@ -51,6 +51,10 @@ pub struct Conditions {
     /// No log created after this revision has run here before this start, so damage that the start
     /// found in the shared files does not concern it.
     pub past_revision: Option<u64>,
+    /// Whether a confirmed round also proves that the plane has been given every committed purge.
+    /// A group that has applied a later purge then forgets it, so that it carries out the next one.
+    #[doc(hidden)]
+    pub rounds_confirm_purges: bool,
 }
 
 impl Conditions {
@@ -74,6 +78,7 @@ impl Conditions {
             vouching_age: 0,
             others_scrubbing: 0,
             past_revision: None,
+            rounds_confirm_purges: false,
         }
     }
 }

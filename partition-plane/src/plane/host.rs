@@ -147,6 +147,7 @@ impl PartitionPlane {
         self.cx.peers.know_sums = features.segment_sums;
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
         self.cx.has_file_records = features.file_records;
+        self.cx.read_index.confirms_purges = conditions.rounds_confirm_purges;
         self.cx.peers.eager = features.eager_peers.unwrap_or(self.cx.identity.peers());
         self.amnesia.past_revision = conditions.past_revision;
         self.cx.is_closed = conditions.is_closed;

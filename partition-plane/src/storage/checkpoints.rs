@@ -298,6 +298,15 @@ impl Checkpoints {
         self.file.restart_with(entry, part)
     }
 
+    /// Appends an entry in which only the purge generation differs.
+    pub(crate) fn set_generation(&mut self, generation: u64, part: &Partition, cx: &mut Context) {
+        if let Some(state) = &mut self.state {
+            state.generation = generation;
+            self.unwritten.get_or_insert_default();
+            self.append(part, cx);
+        }
+    }
+
     /// The state, which is all written, has become that of the applied op without any change.
     pub(crate) fn rebase(&mut self, generation: u64, part: &mut Partition) {
         self.take_state(part.replica.commit_min(), None, generation, part);

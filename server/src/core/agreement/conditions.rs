@@ -40,6 +40,7 @@ impl Agreement {
         conditions.features.segment_sums = self.has(Feature::SegmentSums);
         conditions.features.tail_log = self.has(Feature::TailLog);
         conditions.features.file_records = self.has(Feature::FileRecords);
+        conditions.rounds_confirm_purges = conditions.features.file_records;
         conditions.features.jumps = self.condition.logs_jumps;
         conditions.pipeline_depth = match self.has(Feature::DeepPipelines) {
             true => self.peers.least_pipeline_depth(),
