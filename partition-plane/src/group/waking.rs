@@ -11,6 +11,9 @@ use crate::node::context::{Context, while_busy};
 use crate::repair::RepairStep;
 use crate::transfer::pull::Pull;
 
+/// The longest time between two ticks for the files of a group that waits for its election.
+const QUEUED_WAKE_TICKS_MAX: u64 = 500;
+
 /// The time as one group knows it.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
@@ -43,6 +46,16 @@ impl Clock {
             ticked_at: now,
             ..Self::default()
         }
+    }
+
+    /// Returns `wake`, unless an earlier tick is scheduled. That tick then only schedules the next:
+    /// every heartbeat postpones a backup's deadline, and most deadlines need not be scheduled.
+    fn schedule(&mut self, wake: u64, now: u64) -> Option<u64> {
+        if (now + 1..=wake).contains(&self.scheduled_at) {
+            return None;
+        }
+        self.scheduled_at = wake;
+        Some(wake)
     }
 }
 
@@ -150,7 +163,10 @@ impl Group {
         let (replica, now) = (&self.part.replica, cx.now);
         if self.is_queued() {
             if replica.begins_next_tick().is_some() {
-                return None;
+                // Thousands of elections can take a minute, and acknowledged data must not wait.
+                let wake = self.storage.wake(&self.part, cx);
+                let wake = wake.clamp(now + 1, now + QUEUED_WAKE_TICKS_MAX);
+                return self.clock.schedule(wake, now);
             }
             // The primary was heard meanwhile, or a peer has begun.
             cx.budgets.elections.forget(self.part.id());
@@ -174,13 +190,7 @@ impl Group {
                 .min(now + replica.ticks_to_wake())
                 .max(wake);
         }
-        // A call that comes earlier than it must only schedules the next: every heartbeat puts off
-        // the deadline of a backup, and most of these need not be scheduled.
-        if (now + 1..=wake).contains(&clock.scheduled_at) {
-            return None;
-        }
-        clock.scheduled_at = wake;
-        Some(wake)
+        clock.schedule(wake, now)
     }
 
     /// Hands the replica a heartbeat or a tick; whether the group was idle and nothing came of it.
@@ -222,6 +232,10 @@ impl Group {
                 cx.now,
             ) {
                 self.clock.activity = Activity::Queued;
+                if self.storage.wake(&self.part, cx) <= cx.now {
+                    self.tick_files(cx);
+                    self.settle(cx);
+                }
                 return;
             }
             if self.is_queued() {

@@ -55,6 +55,8 @@ pub(crate) struct Context {
     pub(crate) is_cut_off: bool,
     /// See [`crate::Conditions::is_closed`].
     pub(crate) is_closed: bool,
+    /// Whether the node has begun to stop.
+    pub(crate) is_stopping: bool,
     /// Whether the host allows new records in the tail log.
     pub(crate) has_tail_log: bool,
     /// See [`Features::file_records`](crate::Features::file_records).
@@ -126,6 +128,7 @@ impl Context {
             options,
             is_cut_off: false,
             is_closed: false,
+            is_stopping: false,
             has_tail_log: false,
             has_file_records: false,
             refused: Refused::default(),

@@ -205,6 +205,7 @@ impl PartitionPlane {
     pub fn begin_stop(&mut self, out: &mut Outputs) {
         self.act(out, |plane| {
             plane.handovers.is_stopping = true;
+            plane.cx.is_stopping = true;
             plane.handovers.forget_plans();
             plane.handovers.under_way.clear();
             plane.handovers.rests.clear();

@@ -3,7 +3,8 @@
 #[path = "../../tests/support/mod.rs"]
 mod support;
 
-use biplane_vsr::Timers;
+use biplane_vsr::{Begins, Timers};
+use biplane_wire::{GroupId, ReplicaId};
 
 use self::support::world::World;
 use self::support::{host, send_request, spec, store_request};
@@ -112,4 +113,26 @@ fn every_replica_writes_a_send_within_half_the_flush_delay() {
         assert!(allowed.contains(ticks), "{unwritten_ticks:?}");
         assert_eq!(world.status(node).unwrap().flushed_next, 2);
     }
+}
+
+#[test]
+fn a_group_that_waits_for_its_election_still_writes_its_messages() {
+    let mut world = rested(3);
+    world.send(&[vec![1; 20 << 10]]);
+    world.send(&[vec![2; 20 << 10]]);
+    let plane = world.nodes[1].plane.as_mut().unwrap();
+    assert!(!plane.is_flushed());
+    // Other groups take all turns.
+    for other in 0..512 {
+        let (group, now) = (GroupId(u64::from(u32::MAX) + other), plane.cx.now);
+        let elections = &mut plane.cx.budgets.elections;
+        assert!(elections.admit(group, Begins::Election, true, now));
+    }
+    world.crash(0, false);
+    world.crash(2, false);
+    world.call(1, |plane, out| plane.note_gone(ReplicaId(0), out));
+    world.tick(90);
+    let plane = world.nodes[1].plane.as_ref().unwrap();
+    assert!(plane.cx.budgets.elections.has_queue());
+    assert!(plane.is_flushed());
 }

@@ -197,7 +197,17 @@ impl Superblock {
 
     /// Brings the superblock up to date with the shared file.
     pub(crate) fn write_shared_views(&mut self, part: &mut Partition, cx: &mut Context) {
-        if self.views.is_some() {
+        // A stop changes the view of every group that it hands over, and two syncs for each could
+        // exceed its timeout. A prepare log is complete without the shared file only if the
+        // superblock has its log view and commit point.
+        let written = self.file.newest().map(|it| (it.log_view, it.commit_max));
+        let may_lag = |views: Views| {
+            part.state.is_in_memory() || written == Some((views.log_view, views.commit_max))
+        };
+        if self
+            .views
+            .is_some_and(|it| !(cx.is_stopping && may_lag(it)))
+        {
             self.write(self.frontier, part, cx);
         }
     }

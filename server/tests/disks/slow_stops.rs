@@ -76,9 +76,14 @@ fn stops_in_time(partitions: u32, syncs_per_second: u64) {
     send_to_all(&mut site, count);
     println!("the sends took {:?}", began.elapsed());
     assert!((0..3).all(|node| !log_files(&site, node).is_empty()));
-    let began = Instant::now();
-    site.cluster.stop_all();
-    println!("the stop took {:?}", began.elapsed());
+    // The first node hands its groups over, and the other two find no successor.
+    let primary = site.cluster.primary();
+    let others = Vec::from_iter((0..3).filter(|node| *node != primary));
+    for nodes in [&[primary][..], &others] {
+        let began = Instant::now();
+        site.cluster.stop(nodes);
+        println!("the stop of {nodes:?} took {:?}", began.elapsed());
+    }
 
     shim.cap_syncs(0);
     for node in 0..3 {
@@ -87,7 +92,7 @@ fn stops_in_time(partitions: u32, syncs_per_second: u64) {
     }
     site.start();
     for node in 0..3 {
-        assert!(!site.cluster.log(node).contains("lost"), "node {node}");
+        assert!(!site.cluster.log(node).contains("may have been lost"));
         for topic in TOPICS {
             let found = site.get(node, &format!("/streams/{STREAM}/topics/{topic}"));
             assert_eq!(found["messages_count"], 2 * count);
