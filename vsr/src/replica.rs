@@ -96,6 +96,8 @@ struct Orders {
     depth_max: Option<u16>,
     /// See [`Replica::force_lead`].
     forced: Option<Box<forced::Forced>>,
+    /// Whether a forced lead was refused here, and the group has had no primary since.
+    accepts_loss: bool,
     /// See [`Replica::hand_over`] and [`Replica::retire`]. It continues during the view change.
     handover: Option<handover::Handover>,
 }

@@ -26,7 +26,7 @@
 //! ```
 //!
 //! Elections are rate limited. A group that is about to start one may have to wait in the node's
-//! election queue. It has no deadline there, and its replica's timers are paused.
+//! election queue. Its replica's timers are paused there, but its files are still written.
 //!
 //! # Invariants
 //!
@@ -51,6 +51,9 @@ use super::Group;
 use crate::node::context::{Context, while_busy};
 use crate::repair::RepairStep;
 use crate::transfer::pull::Pull;
+
+/// The longest time between two ticks for the files of a group that waits for its election.
+const QUEUED_WAKE_TICKS_MAX: u64 = vsr::constants::ticks_from_secs(5);
 
 /// The scheduling state of one group.
 #[derive(Debug, Default)]
@@ -86,6 +89,16 @@ impl Clock {
             ticked_at: now,
             ..Self::default()
         }
+    }
+
+    /// Returns `wake`, unless an earlier tick is scheduled. That tick then only schedules the next:
+    /// every heartbeat postpones a backup's deadline, and most deadlines need not be scheduled.
+    fn schedule(&mut self, wake: u64, now: u64) -> Option<u64> {
+        if (now + 1..=wake).contains(&self.scheduled_at) {
+            return None;
+        }
+        self.scheduled_at = wake;
+        Some(wake)
     }
 }
 
@@ -221,7 +234,10 @@ impl Group {
         let (replica, now) = (&self.part.replica, cx.now);
         if self.is_queued() {
             if replica.begins_next_tick().is_some() {
-                return None;
+                // Thousands of elections can take a minute, and acknowledged data must not wait.
+                let wake = self.storage.wake(&self.part, cx);
+                let wake = wake.clamp(now + 1, now + QUEUED_WAKE_TICKS_MAX);
+                return self.clock.schedule(wake, now);
             }
             // No election is needed now: the primary was heard, or a peer has started one.
             cx.budgets.elections.forget(self.part.id());
@@ -245,13 +261,7 @@ impl Group {
                 .min(now + replica.ticks_to_wake())
                 .max(wake);
         }
-        // Keep an earlier entry: an early visit only schedules the next one. Every heartbeat
-        // postpones a backup's deadline, and this saves most updates of the timer wheel.
-        if (now + 1..=wake).contains(&clock.scheduled_at) {
-            return None;
-        }
-        clock.scheduled_at = wake;
-        Some(wake)
+        clock.schedule(wake, now)
     }
 
     /// Passes a heartbeat or a tick to the replica. Returns whether the group was idle and still
@@ -297,6 +307,10 @@ impl Group {
                 cx.now,
             ) {
                 self.clock.activity = Activity::Queued;
+                if self.storage.wake(&self.part, cx) <= cx.now {
+                    self.tick_files(cx);
+                    self.settle(cx);
+                }
                 return;
             }
             if self.is_queued() {
