@@ -10,4 +10,5 @@ mod faults;
 pub(crate) mod hostile;
 mod modes;
 mod nodes;
+mod tapped;
 mod tls;

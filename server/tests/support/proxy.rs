@@ -1,4 +1,4 @@
-//! A link that a test can break: a TCP proxy between a dialing node and an accepting one.
+//! A link that a test can break or record: a TCP proxy between a dialing node and an accepting one.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -8,6 +8,13 @@ use std::thread;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(2);
+
+/// The bytes of one connection.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Recording {
+    pub(crate) from_dialer: Vec<u8>,
+    pub(crate) from_acceptor: Vec<u8>,
+}
 
 /// What happens to bytes, per direction.
 #[derive(Debug, Default)]
@@ -25,6 +32,9 @@ struct State {
     /// The proxy is gone.
     closed: AtomicBool,
     connections: Mutex<Vec<(TcpStream, TcpStream)>>,
+    /// New connections are recorded.
+    records: AtomicBool,
+    recordings: Mutex<Vec<Arc<Mutex<Recording>>>>,
 }
 
 /// A running proxy.
@@ -59,6 +69,19 @@ impl Proxy {
 
     pub(crate) fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Records the bytes of all later connections, before it passes them on.
+    pub(crate) fn record(&self) {
+        self.state.records.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns what has been recorded so far, with one entry for each connection.
+    pub(crate) fn recordings(&self) -> Vec<Recording> {
+        let all = self.state.recordings.lock().expect("not poisoned");
+        all.iter()
+            .map(|one| one.lock().expect("not poisoned").clone())
+            .collect()
     }
 
     /// Passes later connections on to `back`; those that exist stay where they are.
@@ -126,18 +149,27 @@ fn pass(near: TcpStream, far: TcpStream, state: &Arc<State>) {
     let twice = |socket: &TcpStream| socket.try_clone().expect("a second handle");
     let kept = (twice(&near), twice(&far));
     state.connections.lock().expect("not poisoned").push(kept);
+    let recording = state.records.load(Ordering::Relaxed).then(Arc::default);
+    let mut recordings = state.recordings.lock().expect("not poisoned");
+    recordings.extend(recording.clone());
     for up in [true, false] {
         let (from, to) = if up {
             (twice(&near), twice(&far))
         } else {
             (twice(&far), twice(&near))
         };
-        let state = Arc::clone(state);
-        thread::spawn(move || copy(from, to, up, &state));
+        let (state, recording) = (Arc::clone(state), recording.clone());
+        thread::spawn(move || copy(from, to, up, &state, recording.as_deref()));
     }
 }
 
-fn copy(mut from: TcpStream, mut to: TcpStream, up: bool, state: &State) {
+fn copy(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    up: bool,
+    state: &State,
+    recording: Option<&Mutex<Recording>>,
+) {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         let held = if up { &state.up_held } else { &state.down_held };
@@ -156,6 +188,14 @@ fn copy(mut from: TcpStream, mut to: TcpStream, up: bool, state: &State) {
             Err(_) => return reset(&to),
             Ok(count) => count,
         };
+        if let Some(recording) = recording {
+            let mut recording = recording.lock().expect("not poisoned");
+            if up {
+                recording.from_dialer.extend(&buffer[..count]);
+            } else {
+                recording.from_acceptor.extend(&buffer[..count]);
+            }
+        }
         while held.load(Ordering::Relaxed) && !state.closed.load(Ordering::Relaxed) {
             thread::sleep(PAUSE);
         }
