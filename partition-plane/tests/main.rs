@@ -34,6 +34,7 @@ mod rolling;
 mod single;
 mod slow_syncs;
 mod small_files;
+mod stamps;
 mod stragglers;
 mod support;
 mod tail;
