@@ -9,14 +9,24 @@
 //!  peers   ─► peer ───────┘          └──────────┘          └─► peer ───────► peers
 //! ```
 //!
-//! The source has four modules: [`config`], [`core`], `driver` and `tools`. The last two are
-//! private, and their public parts are re-exported here. The driver, whose loop is [`node`],
-//! decides nothing: sessions, permissions, routing, readiness and the stop are the core's, which
-//! the simulator runs too.
+//! The source has four modules, and each imports only those above it in this table. The last two
+//! are private, and their public parts are re-exported here.
 //!
-//! Invariants: only the driver's loop steps the core; a completion of the disk is never dropped; a
-//! frame for a peer never waits; memory taken on behalf of a connection is bounded before it is
-//! taken.
+//! | Module | Contains |
+//! |---|---|
+//! | [`config`] | the configuration file and the environment as typed settings, and their rules |
+//! | [`core`] | the node without IO |
+//! | `driver` | sockets, files, clocks and threads around the core; its loop is [`node`] |
+//! | `tools` | the subcommands of `biplane`, `serve` included |
+//!
+//! The core decides on sessions, permissions, routing, readiness and the stop, and the simulator
+//! runs it too. The driver decides which connections and requests it admits. Its HTTP interface
+//! decides more: it verifies bearer tokens, keeps a session for each credential that writes,
+//! forwards requests to the primary, and retries writes. The simulator covers none of that.
+//!
+//! Invariants: only the driver's loop steps the core; a completion of the disk is never dropped;
+//! sending a frame to a peer never blocks; memory for a connection is reserved before it is
+//! allocated.
 
 pub mod config;
 pub mod core;

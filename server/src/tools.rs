@@ -1,4 +1,7 @@
 //! The command line of `biplane` and its subcommands. A running node imports nothing from here.
+//!
+//! `main.rs` dispatches the subcommands. They reach a cluster through `connect`. `store` keeps a
+//! backup's files in a folder or a bucket, and `archive` defines their format.
 
 mod archive;
 pub mod backup;

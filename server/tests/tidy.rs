@@ -4,6 +4,7 @@
 //! The table of imports is the one in ARCHITECTURE.md. A new edge is a change of both.
 
 mod folders;
+mod maps;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -312,32 +313,6 @@ fn the_server_imports_only_downward() {
             .any(|it| file.ends_with(it))
         {
             problems.push(format!("{}: in no layer", file.display()));
-        }
-    }
-    report(&problems);
-}
-
-#[test]
-fn every_path_in_the_architecture_names_one_source() {
-    let root = root();
-    let sources = CRATES
-        .iter()
-        .flat_map(|(name, ..)| files(&root.join(name).join("src"), &[".rs"]));
-    let mut tree = BTreeSet::new();
-    for file in sources {
-        tree.extend(
-            file.ancestors()
-                .take_while(|it| *it != root)
-                .map(Path::to_owned),
-        );
-    }
-    let text = read(&root.join("ARCHITECTURE.md")).replace("```", "");
-    let quoted = text.split('`').skip(1).step_by(2);
-    let mut problems = Vec::new();
-    for path in quoted.filter(|it| it.ends_with(".rs") || it.ends_with('/')) {
-        let count = tree.iter().filter(|it| it.ends_with(path)).count();
-        if count != 1 && !root.join(path).exists() {
-            problems.push(format!("{path} is the end of {count} paths"));
         }
     }
     report(&problems);

@@ -7,10 +7,12 @@
 //!   socket ◄──────────────── JSON ◄── wire reply ◄──────────────────────────────┘
 //! ```
 //!
-//! A handler translates and nothing else: what it asks is a request of the client protocol, which
-//! the node serves as it serves those of TCP connections, with the same checks, permissions and
-//! sessions. What is decided here is decided by no other transport: which answer has which status,
-//! and which node a request should have gone to.
+//! A handler translates its request into one of the client protocol, which the core serves like
+//! those of TCP connections, with the same checks and permissions.
+//!
+//! This module decides what a TCP client would decide for itself, or does not need: whether a
+//! bearer token is valid, which session a write uses, to which node a request is forwarded, when a
+//! write is retried, and which HTTP status an answer gets. The simulator does not run this code.
 //!
 //! Memory is bounded by the number of connections, the number of requests in flight, and the
 //! largest body, which is only read once its sender is known.

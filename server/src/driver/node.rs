@@ -9,7 +9,7 @@
 //!   ticks    ─┘                      └─► health routes, supervisor
 //! ```
 //!
-//! The driver decides nothing. What it did would not be simulated.
+//! The loop leaves the rules of a node to the core, because the simulator does not run the loop.
 
 pub(crate) mod advice;
 mod boot;
