@@ -93,18 +93,38 @@ impl Storage {
 
     /// Returns the next tick at which any of the state machines has work to do.
     pub(crate) fn wake(&self, part: &Partition, cx: &Context) -> u64 {
-        let small_files = match self.held.is_waiting() {
-            true => NEVER,
-            false if part.state.offsets.is_dirty() => 0,
-            false => self.checkpoints.wake(part, self.flusher.since().is_some()),
+        // The pattern has no `..`, so a new state machine cannot be forgotten here.
+        let Self {
+            superblock,
+            log,
+            flusher,
+            held,
+            checkpoints,
+            syncer,
+            retention,
+            shedder,
+            // These have no deadline of their own.
+            traffic: _,
+            recorder: _,
+            offsets: _,
+            receipts: _,
+            reservation: _,
+            debt: _,
+        } = self;
+        let small_files = if held.is_waiting() {
+            NEVER
+        } else if part.state.offsets.is_dirty() {
+            0
+        } else {
+            checkpoints.wake(part, flusher.since().is_some())
         };
-        let retries = self.superblock.wake().min(self.log.wake());
-        let timers = self.syncer.wake().min(self.retention.wake());
+        let retries = superblock.wake().min(log.wake());
+        let timers = syncer.wake().min(retention.wake());
         retries
             .min(timers)
-            .min(self.flusher.wake(part, cx))
-            .min(self.held.wake(cx))
-            .min(self.shedder.wake(part))
+            .min(flusher.wake(part, cx))
+            .min(held.wake(cx))
+            .min(shedder.wake(part))
             .min(small_files)
     }
 
