@@ -4,33 +4,22 @@
 //! which peers the planes see as connected, whose answers an empty node counts, where its groups
 //! belong, and what time it is. Peers that send no reports are taken as they come.
 
-mod barriers;
 mod clock;
+mod commands;
 mod conditions;
-mod copies;
+mod disk_health;
 mod features;
-mod folders;
-mod freezing;
-mod front;
+mod freeze;
+mod heartbeats;
 mod history;
+mod incarnations;
 mod invariants;
-mod keys;
-mod lead;
-mod lineage;
-mod orders;
-mod origin;
+mod leadership;
 mod past;
 mod peers;
-mod queues;
-mod reliance;
 mod report;
-mod rest;
-mod root;
-mod root_reset;
 mod settings;
 mod small_file;
-mod syncs;
-mod view_floor;
 
 use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
 use biplane_metadata_plane::state::topology::TopologyChange;
@@ -41,28 +30,29 @@ use biplane_vsr::{PeerQuery, Quorums, ReplicaSet};
 use biplane_wire::{Command, ReplicaFrame, ReplicaId, View};
 use tracing::{info, warn};
 
-use self::barriers::Barriers;
 use self::clock::Clock;
-use self::copies::{Consequence, Copies};
+use self::disk_health::Syncs;
 pub(super) use self::features::Feature;
 use self::features::Features;
-use self::folders::Folders;
-use self::freezing::Freezing;
+use self::freeze::Freezing;
+use self::heartbeats::Reliance;
 use self::history::Descent;
+use self::history::partition_folders::Folders;
+use self::history::stale_folder::{Consequence, Copies};
 pub(crate) use self::history::stored_history_id;
-use self::keys::Keys;
-use self::lead::{Causes, Leadership};
-pub(crate) use self::origin::Origin;
+use self::incarnations::barriers::Barriers;
+pub(super) use self::incarnations::view_floor::ViewFloor;
+use self::leadership::{Causes, Leadership};
 use self::peers::{Peer, Peers};
-use self::reliance::Reliance;
+pub(crate) use self::report::Origin;
 pub(super) use self::report::Settings;
 use self::report::{Age, Condition};
-pub(super) use self::root::Password;
-pub use self::root::ROOT_FILE;
-use self::root::Root;
-use self::settings::{Own, Verdict};
-use self::syncs::Syncs;
-pub(super) use self::view_floor::ViewFloor;
+use self::settings::comparison::{Own, Verdict};
+use self::settings::keys::Keys;
+use self::settings::root_reset::RootReset;
+pub(super) use self::settings::root_user::Password;
+pub use self::settings::root_user::ROOT_FILE;
+use self::settings::root_user::Root;
 use super::clients::{Gate, Work};
 use super::cluster_identity::ClusterIdentity;
 use super::level::LevelReport;
@@ -78,7 +68,7 @@ pub(super) struct Agreement {
     folders: Folders,
     barriers: Barriers,
     root: Root,
-    root_reset: root_reset::RootReset,
+    root_reset: RootReset,
     syncs: Syncs,
     view_floor: ViewFloor,
     features: Features,
@@ -115,7 +105,7 @@ impl Agreement {
             folders: Folders::default(),
             barriers: Barriers::default(),
             root: Root::new(password),
-            root_reset: root_reset::RootReset::read(disk),
+            root_reset: RootReset::read(disk),
             syncs: Syncs::default(),
             view_floor,
             features: Features::read(disk),
@@ -369,7 +359,10 @@ impl Core {
             warnings.extend(features.warnings(peers));
             warnings.extend(self.clients.crowding.warning(self.tick));
             warnings.extend(self.network.warnings());
-            warnings.extend(front::warning(&self.metadata, self.policy.front.as_ref()));
+            warnings.extend(leadership::spread::warning(
+                &self.metadata,
+                self.policy.front.as_ref(),
+            ));
             self.monitor.note_warnings(warnings, self.tick);
         }
     }

@@ -21,11 +21,10 @@ const FOLDERS: &[(&str, &[&str])] = &[
     (
         "core::agreement",
         &[
-            "queues small_file lineage origin rest report peers",
-            "features barriers clock copies folders freezing front history keys lead reliance",
-            "root root_reset settings syncs view_floor",
+            "small_file report peers",
+            "features history freeze settings disk_health leadership heartbeats incarnations clock",
             "Agreement",
-            "conditions invariants orders past",
+            "commands conditions invariants past",
         ],
     ),
 ];

@@ -5,9 +5,11 @@
 //! a stranger's report counts for nothing else. An empty node takes the history of its peers.
 
 mod claim;
-mod notice;
+pub(super) mod partition_folders;
 mod proposal;
 mod relation;
+pub(super) mod stale_folder;
+mod warning;
 
 use std::collections::BTreeMap;
 
@@ -20,12 +22,9 @@ use tracing::info;
 use self::claim::{Claim, FIRST_LEVEL};
 use self::relation::{Folder, Other, Standpoint};
 use super::features::Features;
-use super::lineage::{Confirmed, Lineage};
-use super::origin::Origin;
 use super::peers::{Peer, Peers, Relation};
-use super::queues::FileQueue;
-use super::report::Report;
-use super::small_file::SmallFile;
+use super::report::{Confirmed, Lineage, Origin, Report};
+use super::small_file::{FileQueue, SmallFile};
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::Record;
 use crate::core::monitor::Notice;
@@ -277,12 +276,12 @@ impl Descent {
         };
         self.stay = since.map_or(Stay::Arriving, Stay::OutnumberedSince);
         let is_due = now - since? >= FAREWELL_BEATS * config.timers.beat();
-        is_due.then(|| Some(notice::of_strangers(peers)?.message))?
+        is_due.then(|| Some(warning::of_strangers(peers)?.message))?
     }
 
     /// The reason of a node that strangers keep from serving.
     pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
-        self.is_stopped.then(|| notice::of_strangers(peers))?
+        self.is_stopped.then(|| warning::of_strangers(peers))?
     }
 
     pub(super) fn check_invariants(&self, record: &Record, metadata: &MetadataPlane) {
@@ -324,7 +323,7 @@ fn named_by_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<Con
 }
 
 pub(super) fn warning(peers: &Peers) -> Option<Notice> {
-    notice::of_strangers(peers)
+    warning::of_strangers(peers)
 }
 
 /// The peers with which only queries and reports are exchanged. Any new link may lead to a

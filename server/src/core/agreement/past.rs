@@ -4,10 +4,10 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::History;
 use biplane_vsr::Replica;
 
-use super::copies::Consequence;
 use super::features::Feature;
-use super::freezing::hears_majority;
-use super::keys::Standing;
+use super::freeze::hears_majority;
+use super::history::stale_folder::Consequence;
+use super::settings::keys::Standing;
 use super::{Agreement, history};
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::monitor::Planes;

@@ -8,10 +8,7 @@ use biplane_vsr::{Config, PeerQuery, ReplicaSet};
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
-use super::lineage::Lineage;
-use super::origin::Origin;
-use super::report::{Condition, Report, Settings, Version};
-use super::rest::Stand;
+use super::report::{Condition, Lineage, Origin, Report, Settings, Stand, Version};
 use crate::core::Output;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};

@@ -3,6 +3,10 @@
 //! It is the JSON body of a [`Mark::Report`]. A field that is missing means no, so a report leaves
 //! out what is rarely true: every link carries a report for each beat.
 
+mod freeze_status;
+mod history_status;
+mod origin;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;
 
@@ -11,9 +15,9 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
-use super::lineage::{Confirmed, Lineage};
-use super::origin::Origin;
-use super::rest::Stand;
+pub(super) use self::freeze_status::{Rest, Stand};
+pub(super) use self::history_status::{Ballot, Confirmed, Lineage};
+pub(crate) use self::origin::Origin;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, Outlets, Waits};

@@ -1,9 +1,11 @@
 //! A small file that follows a value: one write at a time, repeated until it succeeds.
 
+mod queues;
+
 use biplane_journal::retry::{Attempts, Pause};
 use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskRequest};
 
-use super::queues::FileQueue;
+pub(super) use self::queues::FileQueue;
 
 /// Ticks until a write that failed is repeated.
 const RETRY_TICKS: u64 = 100;

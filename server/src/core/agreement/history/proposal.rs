@@ -8,9 +8,8 @@ use biplane_vsr::{Quorums, Replica};
 
 use super::claim::FIRST_LEVEL;
 use crate::core::agreement::features::Features;
-use crate::core::agreement::lineage::Ballot;
 use crate::core::agreement::peers::{Peer, Peers};
-use crate::core::agreement::report::Report;
+use crate::core::agreement::report::{Ballot, Report};
 use crate::core::cluster_identity::ClusterIdentity;
 
 pub(super) fn own_ballot(replica: &Replica, features: &Features) -> Option<Ballot> {

@@ -4,7 +4,7 @@ use biplane_wire::ErrorCode;
 use tracing::info;
 
 use super::features::Feature;
-use super::freezing::hears_majority;
+use super::freeze::hears_majority;
 use super::peers::Peer;
 use crate::core::export::may_back_up;
 use crate::core::freeze::FreezeReport;

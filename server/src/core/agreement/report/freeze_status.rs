@@ -10,11 +10,11 @@ use crate::core::monitor::Planes;
 /// What a node reports of the freeze.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Stand {
-    pub(super) record: Record,
-    pub(super) is_stored: bool,
+pub(in crate::core::agreement) struct Stand {
+    pub(in crate::core::agreement) record: Record,
+    pub(in crate::core::agreement) is_stored: bool,
     /// As found under this record.
-    pub(super) rest: Rest,
+    pub(in crate::core::agreement) rest: Rest,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ fn has_applied_log(replica: &Replica) -> bool {
 
 impl Rest {
     /// `self` is the result of an earlier tick: a debt to the disk shows only once it has an age.
-    pub(super) fn review(self, planes: Planes<'_>) -> Self {
+    pub(in crate::core::agreement) fn review(self, planes: Planes<'_>) -> Self {
         let metadata = planes.metadata;
         let groups = metadata.state().topology().map(|spec| spec.group);
         let partitions = groups.map(|group| (group, planes.partitions.of(group).replica(group)));

@@ -13,11 +13,10 @@ use biplane_journal::{DiskCompletion, DiskOp, DiskView};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
 use tracing::warn;
 
-use super::peers::{Peer, Peers};
-use super::queues::FileQueue;
-use super::report::{Age, Report};
-use super::small_file::SmallFile;
 use crate::core::Output;
+use crate::core::agreement::peers::{Peer, Peers};
+use crate::core::agreement::report::{Age, Report};
+use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::checked_json;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
@@ -29,13 +28,13 @@ const AWAIT_TIMEOUTS: u64 = 12;
 
 /// What the rest of the node has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Consequence {
+pub(in crate::core::agreement) enum Consequence {
     ReportLoss,
     StartAgain,
 }
 
 #[derive(Debug)]
-pub(super) struct Copies {
+pub(in crate::core::agreement) struct Copies {
     age: Age,
     counters: Counters,
     file: SmallFile<Counters>,
@@ -49,7 +48,7 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    pub(super) fn read(disk: &dyn DiskView) -> Self {
+    pub(in crate::core::agreement) fn read(disk: &dyn DiskView) -> Self {
         let counters = Counters::read(disk);
         Self {
             age: Age::Unjudged,
@@ -63,16 +62,16 @@ impl Copies {
     }
 
     /// An empty node leaves the history from which it has its counters.
-    pub(super) fn forget(&mut self) {
+    pub(in crate::core::agreement) fn forget(&mut self) {
         self.counters = Counters::default();
     }
 
-    pub(super) fn age(&self) -> Age {
+    pub(in crate::core::agreement) fn age(&self) -> Age {
         self.age
     }
 
     /// See [`biplane_vsr::Delays::awaited`].
-    pub(super) fn awaited(&self, now: u64) -> ReplicaSet {
+    pub(in crate::core::agreement) fn awaited(&self, now: u64) -> ReplicaSet {
         match now < self.awaits_until {
             true => self.newer,
             false => ReplicaSet::EMPTY,
@@ -80,7 +79,7 @@ impl Copies {
     }
 
     /// For the peers: the own counter only as far as it is durable.
-    pub(super) fn reported(&self) -> Counters {
+    pub(in crate::core::agreement) fn reported(&self) -> Counters {
         Counters {
             own: self.file.stored().own,
             ..self.counters.clone()
@@ -89,7 +88,7 @@ impl Copies {
 
     /// Whether votes of the metadata group are held back, since a verdict may be on its way.
     /// Partitions use a link only after its first report anyway.
-    pub(super) fn withholds_votes(&self, peers: &Peers, now: u64) -> bool {
+    pub(in crate::core::agreement) fn withholds_votes(&self, peers: &Peers, now: u64) -> bool {
         let may_judge = |peer: &Peer| peer.owes_first_report(now) && !peer.is_older();
         match self.age {
             Age::Unjudged => self.counters.own.is_some() && peers.iter().any(may_judge),
@@ -99,16 +98,16 @@ impl Copies {
     }
 
     #[inline]
-    pub(super) fn note_request(&mut self, op: &DiskOp) {
+    pub(in crate::core::agreement) fn note_request(&mut self, op: &DiskOp) {
         self.has_changed |= matches!(op, DiskOp::Write { .. } | DiskOp::Replace { .. });
     }
 
     #[inline]
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+    pub(in crate::core::agreement) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.file.note_completion(done, now);
     }
 
-    pub(super) fn update(
+    pub(in crate::core::agreement) fn update(
         &mut self,
         peers: &Peers,
         levels: &Record,
@@ -203,7 +202,7 @@ impl Copies {
         peer.is_older() || peer.current_report().is_some_and(is_sound)
     }
 
-    pub(super) fn reason(&self) -> Option<Notice> {
+    pub(in crate::core::agreement) fn reason(&self) -> Option<Notice> {
         let message = "the data folder is older than what the other nodes remember of this one";
         let advice = "start the nodes that are down, on empty folders if their disks are lost";
         (self.age == Age::Old).then(|| Notice::new("old_copy", message.to_owned(), advice))

@@ -6,8 +6,7 @@
 use biplane_journal::{DiskCompletion, DiskPath, DiskRequest, DiskView, read_file};
 use biplane_wire::{View, xxh3};
 
-use super::queues::FileQueue;
-use super::small_file::SmallFile;
+use crate::core::agreement::small_file::{FileQueue, SmallFile};
 
 const FILE: &str = "partitions.view";
 const FILE_BYTES: u64 = 12;
@@ -48,7 +47,11 @@ impl ViewFloor {
     }
 
     /// The write that is due when partitions have come to `reached`.
-    pub(super) fn raise(&mut self, reached: View, now: u64) -> Option<DiskRequest> {
+    pub(in crate::core::agreement) fn raise(
+        &mut self,
+        reached: View,
+        now: u64,
+    ) -> Option<DiskRequest> {
         if biplane_vsr::mutated!(IncarnationByView)
             || reached.0.saturating_sub(self.stored().0) <= SLACK
         {
@@ -57,7 +60,7 @@ impl ViewFloor {
         self.file.store(&reached, |view| Some(encode(*view)), now)
     }
 
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+    pub(in crate::core::agreement) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.file.note_completion(done, now);
     }
 }

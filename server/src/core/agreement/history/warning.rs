@@ -1,9 +1,8 @@
 //! What a node tells its operator about peers of another history.
 
 use super::claim::FIRST_LEVEL;
-use crate::core::agreement::origin::Origin;
 use crate::core::agreement::peers::{Peer, Peers};
-use crate::core::agreement::report::Report;
+use crate::core::agreement::report::{Origin, Report};
 use crate::core::monitor::Notice;
 
 const ADVICE: &str = "check each node's --data and volume, and put the right folders back, in any \

@@ -6,29 +6,29 @@ use crate::core::cluster_identity::ClusterIdentity;
 
 /// An id that a majority has stored in one view, so that its history gets no other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Confirmed {
-    pub(super) id: u64,
+pub(in crate::core::agreement) struct Confirmed {
+    pub(in crate::core::agreement) id: u64,
     /// For operators, in microseconds since the epoch.
-    pub(super) began_at: u64,
+    pub(in crate::core::agreement) began_at: u64,
 }
 
 /// What a report says of its sender's history, beside the origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Lineage {
+pub(in crate::core::agreement) struct Lineage {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) confirmed: Option<Confirmed>,
+    pub(in crate::core::agreement) confirmed: Option<Confirmed>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) ballot: Option<Ballot>,
+    pub(in crate::core::agreement) ballot: Option<Ballot>,
     /// Tells the age of a history without an id.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) oldest_stream_at: Option<u64>,
-    pub(super) streams: usize,
+    pub(in crate::core::agreement) oldest_stream_at: Option<u64>,
+    pub(in crate::core::agreement) streams: usize,
 }
 
 /// The view in which a member works, and the identity that is on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ballot {
-    pub(super) view: u32,
-    pub(super) stored: Option<ClusterIdentity>,
+pub(in crate::core::agreement) struct Ballot {
+    pub(in crate::core::agreement) view: u32,
+    pub(in crate::core::agreement) stored: Option<ClusterIdentity>,
 }

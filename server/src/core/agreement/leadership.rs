@@ -5,6 +5,8 @@
 //! then chooses one successor for all its groups: the first fit node in ring order from the
 //! metadata primary that answers a fresh round of reports.
 
+pub(super) mod spread;
+
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::Lead;
 use biplane_vsr::{Quorums, mutated};

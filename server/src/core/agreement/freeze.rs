@@ -9,10 +9,8 @@ use biplane_wire::{Command, Message, ReplicaId, View};
 use tracing::{info, warn};
 
 use super::peers::{Peer, Peers, Support};
-use super::queues::FileQueue;
-use super::report::Report;
-use super::rest::{Rest, Stand};
-use super::small_file::SmallFile;
+use super::report::{Report, Rest, Stand};
+use super::small_file::{FileQueue, SmallFile};
 use crate::core::clients::{Admission, Pending};
 use crate::core::freeze::{FreezeReport, Phase, Record};
 use crate::core::monitor::Planes;

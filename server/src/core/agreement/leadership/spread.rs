@@ -6,7 +6,10 @@ use crate::config::Front;
 use crate::core::monitor::Notice;
 
 /// Behind the front address clients reach only the leader, so spread topics gather there.
-pub(super) fn warning(metadata: &MetadataPlane, front: Option<&Front>) -> Option<Notice> {
+pub(in crate::core::agreement) fn warning(
+    metadata: &MetadataPlane,
+    front: Option<&Front>,
+) -> Option<Notice> {
     front?;
     let streams = metadata.state().streams().by_id().values();
     let mut topics =

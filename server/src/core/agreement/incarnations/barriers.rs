@@ -10,14 +10,14 @@ use biplane_vsr::{Config, ReplicaSet, mutated};
 use biplane_wire::marks::Mark;
 use biplane_wire::{Message, ReplicaId};
 
-use super::features::{Feature, Features};
-use super::peers::{Peers, Support};
 use crate::core::Output;
+use crate::core::agreement::features::{Feature, Features};
+use crate::core::agreement::peers::{Peers, Support};
 use crate::core::network::Ended;
 use crate::core::shard::Input;
 
 #[derive(Debug, Default)]
-pub(super) struct Barriers {
+pub(in crate::core::agreement) struct Barriers {
     /// All shards have closed what was deleted by this revision.
     own: u64,
     /// The partitions that were deleted after the revision `own`.
@@ -27,7 +27,7 @@ pub(super) struct Barriers {
 }
 
 impl Barriers {
-    pub(super) fn note_topology(&mut self, change: &TopologyChange) {
+    pub(in crate::core::agreement) fn note_topology(&mut self, change: &TopologyChange) {
         match change {
             TopologyChange::Replaced => self.ended = Some(Ended::Any),
             TopologyChange::PartitionDeleted { group, .. } => {
@@ -42,14 +42,18 @@ impl Barriers {
     }
 
     /// The shards have all changes up to this revision. Returns whether the revision is new.
-    pub(super) fn set_own(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
+    pub(in crate::core::agreement) fn set_own(
+        &mut self,
+        revision: u64,
+        out: &mut Vec<Output>,
+    ) -> bool {
         out.extend(self.ended.take().map(Output::Withdraw));
         std::mem::replace(&mut self.own, revision) != revision
     }
 
     /// Sends the barriers that are due, and returns what the shards have to learn. No partition is
     /// shared with the `shunned` peers.
-    pub(super) fn advance(
+    pub(in crate::core::agreement) fn advance(
         &mut self,
         (peers, shunned): (&mut Peers, ReplicaSet),
         config: &Config,

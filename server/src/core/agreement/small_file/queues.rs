@@ -7,7 +7,7 @@ const CORE_MARK: u64 = 1 << 60;
 
 /// A completion names its file only by the queue, so no two files may share one.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum FileQueue {
+pub(in crate::core::agreement) enum FileQueue {
     Root = 0,
     Probe = 1,
     ViewFloor = 2,
@@ -22,7 +22,7 @@ pub(super) enum FileQueue {
 }
 
 impl FileQueue {
-    pub(super) const fn id(self) -> QueueId {
+    pub(in crate::core::agreement) const fn id(self) -> QueueId {
         QueueId(CORE_MARK | self as u64)
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskRequest, GroupCommit, QueueId};
 use biplane_metadata_plane::MetadataPlane;
 
-use super::queues::FileQueue;
+use super::small_file::FileQueue;
 use crate::core::Output;
 
 const PROBE_QUEUE: QueueId = FileQueue::Probe.id();

@@ -10,10 +10,9 @@ use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
 use biplane_vsr::ReplicaSet;
 use tracing::info;
 
-use super::peers::{Peer, Peers};
-use super::queues::FileQueue;
-use super::report::{Report, Settings};
-use super::small_file::SmallFile;
+use crate::core::agreement::peers::{Peer, Peers};
+use crate::core::agreement::report::{Report, Settings};
+use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::monitor::{Notice, Planes};
 use crate::core::network::Moment;
 use crate::core::used_keys::{KeyReport, OtherKeys, Period, UsedKeys};
@@ -33,15 +32,15 @@ enum Wait {
 
 /// What the keys need to know of the node.
 #[derive(Clone, Copy)]
-pub(super) struct Standing {
+pub(in crate::core::agreement) struct Standing {
     /// It has data, and hears a majority.
-    pub(super) is_informed: bool,
+    pub(in crate::core::agreement) is_informed: bool,
     /// The feature level allows a second key.
-    pub(super) may_change: bool,
+    pub(in crate::core::agreement) may_change: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(in crate::core::agreement) struct Keys {
     used: UsedKeys,
     file: SmallFile<UsedKeys>,
     retired: BTreeSet<String>,
@@ -50,7 +49,11 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn read(disk: &dyn DiskView, own: &Settings, others: OtherKeys) -> Self {
+    pub(in crate::core::agreement) fn read(
+        disk: &dyn DiskView,
+        own: &Settings,
+        others: OtherKeys,
+    ) -> Self {
         let stored = UsedKeys::read(disk);
         let mut used = stored.clone().with(&others.found);
         if used.is_empty() && own.previous_keys.is_empty() {
@@ -70,26 +73,26 @@ impl Keys {
         }
     }
 
-    pub(super) fn used(&self) -> &UsedKeys {
+    pub(in crate::core::agreement) fn used(&self) -> &UsedKeys {
         &self.used
     }
 
     #[inline]
-    pub(super) fn may_encrypt(&self) -> bool {
+    pub(in crate::core::agreement) fn may_encrypt(&self) -> bool {
         self.wait.is_none()
     }
 
-    pub(super) fn must_leave(&self) -> bool {
+    pub(in crate::core::agreement) fn must_leave(&self) -> bool {
         matches!(self.wait, Some(Wait::Peers(_) | Wait::Level))
     }
 
     #[inline]
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+    pub(in crate::core::agreement) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.file.note_completion(done, now);
     }
 
     /// Whether either node lacks a key that the other one uses.
-    pub(super) fn differs(&self, own: &Settings, peer: &Report) -> bool {
+    pub(in crate::core::agreement) fn differs(&self, own: &Settings, peer: &Report) -> bool {
         let theirs = &peer.settings;
         let (Some(own_key), Some(their_key)) = (&own.key, &theirs.key) else {
             return own.key != theirs.key;
@@ -102,7 +105,11 @@ impl Keys {
     }
 
     /// Whether the peer shows that this node's cluster has used a key which the node lacks.
-    pub(super) fn has_missed_change(&self, own: &Settings, peer: &Report) -> bool {
+    pub(in crate::core::agreement) fn has_missed_change(
+        &self,
+        own: &Settings,
+        peer: &Report,
+    ) -> bool {
         (peer.used_keys.as_ref()).is_some_and(|used| used.is_related(&self.used))
             && self.lacks_required(own, peer)
     }
@@ -115,7 +122,7 @@ impl Keys {
     }
 
     /// Takes what the peers know, begins to use the node's key if it may, and stores the record.
-    pub(super) fn update(
+    pub(in crate::core::agreement) fn update(
         &mut self,
         peers: &Peers,
         node: Standing,
@@ -190,7 +197,12 @@ impl Keys {
 
     /// Ends the periods of keys that no node has as its `encryption.key`, and finds those whose
     /// messages are gone. Only a primary that is ready knows enough of all partitions.
-    pub(super) fn review(&mut self, peers: &Peers, planes: Planes<'_>, now: Moment) {
+    pub(in crate::core::agreement) fn review(
+        &mut self,
+        peers: &Peers,
+        planes: Planes<'_>,
+        now: Moment,
+    ) {
         if self.used.is_unchanged() || now.tick < self.review_due {
             return;
         }
@@ -214,7 +226,7 @@ impl Keys {
         }
     }
 
-    pub(super) fn reason(&self) -> Option<Notice> {
+    pub(in crate::core::agreement) fn reason(&self) -> Option<Notice> {
         let (why, advice) = match self.wait? {
             Wait::Cluster | Wait::Disk => return None,
             Wait::Peers(lacking) => {
@@ -239,7 +251,7 @@ impl Keys {
         Some(Notice::new("key_not_shared", message, advice))
     }
 
-    pub(super) fn report(&self, own: &Settings) -> Vec<KeyReport> {
+    pub(in crate::core::agreement) fn report(&self, own: &Settings) -> Vec<KeyReport> {
         let held = own.key.iter().chain(&own.previous_keys);
         let all: BTreeSet<&String> = held.chain(self.used.0.keys()).collect();
         let describe = |key: &String| KeyReport {
@@ -256,7 +268,7 @@ impl Keys {
         all.into_iter().map(describe).collect()
     }
 
-    pub(super) fn check_invariants(&self, own: &Settings) {
+    pub(in crate::core::agreement) fn check_invariants(&self, own: &Settings) {
         assert!(
             self.used.required().all(|key| own.has_key(key)),
             "a node can start again with the keys that it has"

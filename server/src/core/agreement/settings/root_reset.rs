@@ -5,19 +5,18 @@ use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
 use biplane_metadata_plane::{MetadataPlane, io};
 
-use super::queues::FileQueue;
-use super::small_file::SmallFile;
+use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::audit::{Actor, Audit, Deed, Verdict};
 use crate::core::root_order::RootOrder;
 
-pub(super) struct RootReset {
+pub(in crate::core::agreement) struct RootReset {
     order: Option<RootOrder>,
     /// Whether the order's file exists.
     file: SmallFile<bool>,
 }
 
 impl RootReset {
-    pub(super) fn read(disk: &dyn DiskView) -> Self {
+    pub(in crate::core::agreement) fn read(disk: &dyn DiskView) -> Self {
         let order = RootOrder::read(disk);
         Self {
             file: SmallFile::new(RootOrder::path(), FileQueue::RootOrder, order.is_some()),
@@ -25,12 +24,12 @@ impl RootReset {
         }
     }
 
-    pub(super) fn wants_lead(&self) -> bool {
+    pub(in crate::core::agreement) fn wants_lead(&self) -> bool {
         self.order.is_some()
     }
 
     /// One tick. Returns the removal of the file when that is due.
-    pub(super) fn advance(
+    pub(in crate::core::agreement) fn advance(
         &mut self,
         metadata: &mut MetadataPlane,
         audit: &mut Audit,
@@ -59,11 +58,11 @@ impl RootReset {
         None
     }
 
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+    pub(in crate::core::agreement) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.file.note_completion(done, now);
     }
 
-    pub(super) fn check_invariants(&self) {
+    pub(in crate::core::agreement) fn check_invariants(&self) {
         assert!(
             self.order.is_none() || *self.file.stored(),
             "an open order keeps its file"

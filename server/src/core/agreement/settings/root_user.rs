@@ -12,9 +12,8 @@ use biplane_vsr::mutated;
 use tracing::warn;
 use zeroize::Zeroizing;
 
-use super::queues::FileQueue;
-use super::report::Settings;
-use super::small_file::SmallFile;
+use crate::core::agreement::report::Settings;
+use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::{Job, JobResult, Output};
 
 /// Name and hash, a line each.
@@ -41,7 +40,7 @@ enum Check {
 }
 
 #[derive(Debug)]
-pub(super) struct Root {
+pub(in crate::core::agreement) struct Root {
     password: Option<Password>,
     /// By hash.
     checks: BTreeMap<String, Check>,
@@ -51,7 +50,7 @@ pub(super) struct Root {
 }
 
 impl Root {
-    pub(super) fn new(password: Option<Password>) -> Self {
+    pub(in crate::core::agreement) fn new(password: Option<Password>) -> Self {
         let path = DiskPath::new(ROOT_FILE).expect("letters and dots");
         Self {
             password,
@@ -61,7 +60,7 @@ impl Root {
         }
     }
 
-    pub(super) fn owns(token: u64) -> bool {
+    pub(in crate::core::agreement) fn owns(token: u64) -> bool {
         token > TOKEN_MARK
     }
 
@@ -85,7 +84,7 @@ impl Root {
     }
 
     /// A check that could not run is started again when it is next needed.
-    pub(super) fn on_job_done(&mut self, token: u64, result: &JobResult) {
+    pub(in crate::core::agreement) fn on_job_done(&mut self, token: u64, result: &JobResult) {
         self.checks.retain(|_, check| match result {
             _ if *check != Check::Running(token) => true,
             JobResult::Verified(hash) => {
@@ -97,7 +96,7 @@ impl Root {
     }
 
     /// Whether two root users are known to differ; `None` while that is being checked.
-    pub(super) fn differs(
+    pub(in crate::core::agreement) fn differs(
         &mut self,
         own: &Settings,
         other: &Settings,
@@ -112,7 +111,7 @@ impl Root {
 
     /// Whether the own root user is that of one of `holders`; stores theirs if not. Where they
     /// differ, the password decides for the larger part.
-    pub(super) fn adopt<'a>(
+    pub(in crate::core::agreement) fn adopt<'a>(
         &mut self,
         own: &Settings,
         holders: impl Iterator<Item = &'a Settings>,
@@ -159,7 +158,11 @@ impl Root {
     }
 
     /// The root user that is stored by `done`.
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<RootUser> {
+    pub(in crate::core::agreement) fn note_completion(
+        &mut self,
+        done: &DiskCompletion,
+        now: u64,
+    ) -> Option<RootUser> {
         self.file.note_completion(done, now)?.clone()
     }
 }

@@ -1,0 +1,199 @@
+//! What follows when nodes differ in their number, their key or their root user.
+//!
+//! | What differs | An empty node | A node with data |
+//! |---|---|---|
+//! | number of nodes | treats that peer as down | the same |
+//! | key | waits, unless half of the peers with data agree | is outvoted by a majority |
+//! | root user | stores that of a peer with data | warns |
+//!
+//! At a first boot an empty node counts only the peers that agree in all three.
+
+use biplane_vsr::{Quorums, ReplicaSet};
+
+use crate::core::Output;
+use crate::core::agreement::peers::{Peer, Peers};
+use crate::core::agreement::report::{Report, Settings};
+use crate::core::agreement::settings::keys::Keys;
+use crate::core::agreement::settings::root_user::Root;
+use crate::core::monitor::Notice;
+
+/// Which peers differ, and what this node does about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::core::agreement) struct Verdict {
+    pub(in crate::core::agreement) other_count: ReplicaSet,
+    other_key: ReplicaSet,
+    other_root: ReplicaSet,
+    /// See [`biplane_vsr::Replica::trust`].
+    pub(in crate::core::agreement) trusted: ReplicaSet,
+    pub(in crate::core::agreement) may_conclude: bool,
+    /// A majority has another key, or the key has changed to one that this node lacks. This
+    /// node must neither encrypt nor decrypt.
+    pub(in crate::core::agreement) is_outvoted: bool,
+    /// This node is the one to mend.
+    is_odd: bool,
+}
+
+impl Verdict {
+    pub(in crate::core::agreement) const NONE: Self = Self {
+        other_count: ReplicaSet::EMPTY,
+        other_key: ReplicaSet::EMPTY,
+        other_root: ReplicaSet::EMPTY,
+        trusted: ReplicaSet::EMPTY,
+        may_conclude: true,
+        is_outvoted: false,
+        is_odd: false,
+    };
+
+    /// Starts the checks of passwords that it lacks, and counts those peers as undecided.
+    pub(in crate::core::agreement) fn of(
+        peers: &Peers,
+        keys: &Keys,
+        root: &mut Root,
+        own: Own,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) -> Self {
+        let settings = peers.settings();
+        let other_count = peers.reporting(|it| it.settings.nodes != settings.nodes);
+        let same = peers.reporting(|_| true).minus(other_count);
+        let with_data = peers.reporting(|it| it.condition.has_data);
+        let is_first_boot = own.is_empty && with_data.is_empty();
+        let other_key = peers
+            .reporting(|report| match is_first_boot {
+                true => report.settings.key != settings.key,
+                false => keys.differs(settings, report),
+            })
+            .minus(other_count);
+        let holders = with_data.minus(other_count);
+        let mut verdict = Self {
+            other_count,
+            other_key,
+            trusted: same,
+            ..Self::NONE
+        };
+        let reports = |set: ReplicaSet| {
+            let of_set = peers.iter().filter(move |it| set.contains(it.id));
+            of_set.filter_map(|it| Some((it.id, it.report.as_ref()?)))
+        };
+        if own.is_empty && !holders.is_empty() {
+            verdict.is_odd = 2 * holders.minus(other_key).len() < holders.len();
+            let has_root = root.adopt(
+                settings,
+                reports(holders).map(|it| &it.1.settings),
+                now,
+                out,
+            );
+            verdict.may_conclude = has_root && !verdict.is_odd;
+            return verdict;
+        }
+        let mut undecided = ReplicaSet::EMPTY;
+        for (id, report) in reports(same) {
+            // A changed password is replicated, and an empty peer stores this node's.
+            let is_first = report.condition.has_first_root && own.has_first_root;
+            if is_first && (own.is_empty || report.condition.has_data) {
+                match root.differs(settings, &report.settings, out) {
+                    Some(false) => {}
+                    Some(true) => _ = verdict.other_root.insert(id),
+                    None => _ = undecided.insert(id),
+                }
+            }
+        }
+        if own.is_empty {
+            let differing = other_key.union(verdict.other_root);
+            verdict.trusted = same.minus(differing).minus(undecided);
+            // Any peer with data prevents a first boot.
+            let is_first = with_data.is_empty() && !peers.iter().any(Peer::is_stranger);
+            verdict.may_conclude = is_first || peers.iter().any(|it| it.is_older());
+            verdict.is_odd = !differing.union(other_count).is_empty();
+        } else {
+            let shares_key = |one: &Report| {
+                reports(other_key)
+                    .filter(|(_, other)| other.settings.key == one.settings.key)
+                    .count()
+            };
+            let majority = Quorums::new(settings.nodes).view_change;
+            let is_majority = |report: &Report| shares_key(report) >= majority.into();
+            verdict.is_outvoted = reports(other_key)
+                .any(|(_, report)| is_majority(report) || keys.has_missed_change(settings, report));
+            verdict.is_odd = verdict.is_outvoted || other_count.len() > same.len() + 1;
+        }
+        verdict
+    }
+
+    /// The reason of a node that cannot be relied on for its settings.
+    pub(in crate::core::agreement) fn reason(&self, peers: &Peers) -> Option<Notice> {
+        self.is_odd.then(|| {
+            self.differences(peers, ReplicaSet::EMPTY)
+                .into_iter()
+                .next()
+        })?
+    }
+
+    /// What differs between this node and those that are connected.
+    pub(in crate::core::agreement) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
+        let absent = peers.those(|_| true).minus(peers.linked());
+        let mut found = self.differences(peers, absent);
+        // All nodes go by the least depth, so a difference in it does no harm.
+        let limits = peers.settings().limits.iter();
+        for (key, own) in limits.filter(|(key, _)| *key != Settings::PIPELINE_DEPTH) {
+            let differs = |it: &Report| it.settings.limits.get(key).is_some_and(|it| it != own);
+            let advice = "give all nodes the same value, and restart them one by one";
+            found.extend(notice(key, peers.reporting(differs).minus(absent), advice));
+        }
+        found
+    }
+
+    fn differences(&self, peers: &Peers, left_out: ReplicaSet) -> Vec<Notice> {
+        let count = format!(
+            "the number of nodes in cluster.nodes ({} here)",
+            peers.settings().nodes
+        );
+        let rows = [
+            (
+                count.as_str(),
+                self.other_count,
+                "stop no other node; start the node that has the wrong roster with the right one \
+                 and --fresh",
+            ),
+            (
+                "encryption.enabled, encryption.key or encryption.previous_keys",
+                self.other_key,
+                "restart the node that lacks a key of its cluster with the keys of the others; if \
+                 it refuses, with --fresh too",
+            ),
+        ];
+        let serious = rows.into_iter().filter_map(|(what, nodes, advice)| {
+            let notice = notice(what, nodes.minus(left_out), advice)?;
+            Some(Notice {
+                is_serious: true,
+                ..notice
+            })
+        });
+        let advice = "in a running cluster change root's password once, which replicates it; for \
+                      another name, or before the first boot, start the node that is wrong with \
+                      the right IGGY_ROOT_USERNAME and IGGY_ROOT_PASSWORD and --fresh";
+        serious
+            .chain(notice(
+                "the root user",
+                self.other_root.minus(left_out),
+                advice,
+            ))
+            .collect()
+    }
+}
+
+/// What the verdict needs to know of this node.
+#[derive(Clone, Copy)]
+pub(in crate::core::agreement) struct Own {
+    pub(in crate::core::agreement) is_empty: bool,
+    pub(in crate::core::agreement) has_first_root: bool,
+}
+
+fn notice(what: &str, nodes: ReplicaSet, advice: &'static str) -> Option<Notice> {
+    let ids: Vec<String> = nodes.iter().map(|it| it.0.to_string()).collect();
+    let message = format!(
+        "{what} differs between this node and replica {}",
+        ids.join(", ")
+    );
+    (!ids.is_empty()).then(|| Notice::new("settings_differ", message, advice))
+}
