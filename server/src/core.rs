@@ -138,7 +138,7 @@ impl Core {
         self.shards.set_wall_clock(self.wall_micros);
         if let Input::Disk(done) = &input {
             self.backlog.note_completion(done);
-            self.note_disk(done, out);
+            self.on_disk_completion(done, out);
         }
         match input {
             Input::Frame(..) | Input::Link(..) | Input::Client(..) if self.stop.is_offline() => {}
@@ -147,7 +147,7 @@ impl Core {
             Input::Frame(from, frame) => {
                 let _span = spans::frame(from, &frame).entered();
                 match frame.route() {
-                    _ if !self.admits(from, &frame, out) => {}
+                    _ if !self.accepts_frame(from, &frame, out) => {}
                     Some(group) if group.is_metadata() => {
                         self.clients.groups.note_heard(from, self.tick);
                         self.queue_metadata(metadata::Input::Frame(frame));
@@ -194,7 +194,7 @@ impl Core {
                 if let ClientInput::Request(it) = &input
                     && it.header().operation() == Operation::SendMessages
                 {
-                    self.agreement.note_send(self.wall_micros);
+                    self.agreement.on_send(self.wall_micros);
                     self.network.note_send(it.body().len());
                 }
                 self.serve(out, |clients, step| clients.on_input(step, id, input));
@@ -203,7 +203,7 @@ impl Core {
             Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(out),
             Input::Stop if self.stop.begin(self.tick) => {
-                self.agree(out);
+                self.update_agreement(out);
                 self.run(out);
                 self.check_health(out);
             }
@@ -231,7 +231,7 @@ impl Core {
         let mut delays = self
             .network
             .tick(self.agreement.reported(), config, self.moment(), out);
-        delays.awaited = self.agreement.newer_copies(self.tick);
+        delays.awaited = self.agreement.awaited_peers(self.tick);
         let mut tick = biplane_metadata_plane::Tick::new(wall_micros);
         tick.delays = delays;
         tick.is_silent = self.agreement.is_silent();
@@ -269,7 +269,7 @@ impl Core {
             && !self.stop.is_offline()
             && self
                 .agreement
-                .note_revision(self.metadata.state().streams().revision(), out)
+                .on_revision(self.metadata.state().streams().revision(), out)
         {
             self.exchange_barriers(out);
             self.run(out);
@@ -310,7 +310,7 @@ impl Core {
     fn check_health(&mut self, out: &mut Vec<Output>) {
         let planes = Planes::of(&self.metadata, &self.shards);
         self.is_check_wanted = planes.is_none();
-        let odd_setting = self.agreement.odd_setting();
+        let odd_setting = self.agreement.unready_reason();
         let conditions = Conditions {
             stopping: self.stop.is_stopping(),
             disk_full: self.is_disk_full,
@@ -407,13 +407,13 @@ impl Core {
             match output {
                 From::Send { message, .. }
                     if self.agreement.withholds(message.command(), self.tick) => {}
-                From::Send { to, message } if self.agreement.shuns(to, message.command()) => {}
+                From::Send { to, message } if self.agreement.blocks(to, message.command()) => {}
                 From::Send { to, message } if self.agreement.freezing.denies(to, &message) => {}
                 From::Send { to, message } => out.push(Output::SendMetadata(to, message)),
                 From::Disk(request) => self.submit(request, out),
                 From::Topology(change) => {
                     self.monitor.note_topology(&self.metadata, &change);
-                    self.agreement.note_topology(&change);
+                    self.agreement.on_topology_change(&change);
                     let inputs = topology::translate(change, &self.metadata, &self.policy);
                     self.work.extend(inputs.into_iter().map(Work::Shard));
                 }
@@ -437,7 +437,7 @@ impl Core {
     }
 
     fn submit(&mut self, request: DiskRequest, out: &mut Vec<Output>) {
-        self.agreement.note_disk_request(&request, self.tick);
+        self.agreement.on_disk_request(&request, self.tick);
         out.push(Output::Disk(request));
     }
 

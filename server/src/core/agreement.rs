@@ -31,28 +31,28 @@ use biplane_wire::{Command, ReplicaFrame, ReplicaId, View};
 use tracing::{info, warn};
 
 use self::clock::Clock;
-use self::disk_health::Syncs;
+use self::disk_health::DiskHealth;
 pub(super) use self::features::Feature;
 use self::features::Features;
 use self::freeze::Freezing;
-use self::heartbeats::Reliance;
-use self::history::Descent;
-use self::history::partition_folders::Folders;
-use self::history::stale_folder::{Consequence, Copies};
+use self::heartbeats::CoalescedHeartbeats;
+use self::history::ClusterHistory;
+use self::history::partition_folders::PartitionFolders;
+use self::history::stale_folder::{StaleFolderAction, StaleFolderCheck};
 pub(crate) use self::history::stored_history_id;
 use self::incarnations::barriers::Barriers;
 pub(super) use self::incarnations::view_floor::ViewFloor;
-use self::leadership::{Causes, Leadership};
+use self::leadership::{Leadership, LeaveCauses};
 use self::peers::{Peer, Peers};
 pub(crate) use self::report::Origin;
 pub(super) use self::report::Settings;
-use self::report::{Age, Condition};
-use self::settings::comparison::{Own, Verdict};
+use self::report::{Condition, FolderAge};
+use self::settings::comparison::{OwnState, SettingsComparison};
 use self::settings::keys::Keys;
 use self::settings::root_reset::RootReset;
 pub(super) use self::settings::root_user::Password;
 pub use self::settings::root_user::ROOT_FILE;
-use self::settings::root_user::Root;
+use self::settings::root_user::RootCredentials;
 use super::clients::{Gate, Work};
 use super::cluster_identity::ClusterIdentity;
 use super::level::LevelReport;
@@ -64,21 +64,21 @@ use super::{Core, Halt, JobResult, Output, shard};
 /// What this node knows of its peers, and has made of it.
 pub(super) struct Agreement {
     peers: Peers,
-    descent: Descent,
-    folders: Folders,
+    history: ClusterHistory,
+    partition_folders: PartitionFolders,
     barriers: Barriers,
-    root: Root,
+    root: RootCredentials,
     root_reset: RootReset,
-    syncs: Syncs,
+    disk_health: DiskHealth,
     view_floor: ViewFloor,
     features: Features,
     keys: Keys,
     pub(super) freezing: Freezing,
-    copies: Copies,
+    stale_folder: StaleFolderCheck,
     clock: Clock,
     leadership: Leadership,
-    reliance: Reliance,
-    verdict: Verdict,
+    heartbeats: CoalescedHeartbeats,
+    comparison: SettingsComparison,
     condition: Condition,
     lead: Lead,
     /// The peers that the planes see as connected.
@@ -86,7 +86,7 @@ pub(super) struct Agreement {
     /// The peers of which only queries and reports are heard.
     barred: ReplicaSet,
     /// The barred peers to which only queries and reports are sent.
-    shunned: ReplicaSet,
+    blocked: ReplicaSet,
 }
 
 impl Agreement {
@@ -101,25 +101,25 @@ impl Agreement {
         Self {
             keys: Keys::read(disk, &settings, other_keys),
             peers: Peers::new(metadata.replica().config(), settings),
-            descent: Descent::read(disk, metadata),
-            folders: Folders::default(),
+            history: ClusterHistory::read(disk, metadata),
+            partition_folders: PartitionFolders::default(),
             barriers: Barriers::default(),
-            root: Root::new(password),
+            root: RootCredentials::new(password),
             root_reset: RootReset::read(disk),
-            syncs: Syncs::default(),
+            disk_health: DiskHealth::default(),
             view_floor,
             features: Features::read(disk),
             freezing: Freezing::read(disk),
-            copies: Copies::read(disk),
+            stale_folder: StaleFolderCheck::read(disk),
             clock: Clock::default(),
             leadership: Leadership::default(),
-            reliance: Reliance::default(),
-            verdict: Verdict::NONE,
+            heartbeats: CoalescedHeartbeats::default(),
+            comparison: SettingsComparison::NONE,
             condition: Condition::default(),
             lead: Lead::Keep,
             admitted: ReplicaSet::EMPTY,
             barred: ReplicaSet::EMPTY,
-            shunned: ReplicaSet::EMPTY,
+            blocked: ReplicaSet::EMPTY,
         }
     }
 
@@ -157,16 +157,16 @@ impl Agreement {
     }
 
     /// The shards have this revision of the topology; whether the peers have yet to be told.
-    pub(super) fn note_revision(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
+    pub(super) fn on_revision(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
         self.barriers.set_own(revision, out)
     }
 
-    pub(super) fn note_topology(&mut self, change: &TopologyChange) {
-        self.barriers.note_topology(change);
+    pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
+        self.barriers.on_topology_change(change);
     }
 
-    pub(super) fn newer_copies(&self, now: u64) -> ReplicaSet {
-        self.copies.awaited(now)
+    pub(super) fn awaited_peers(&self, now: u64) -> ReplicaSet {
+        self.stale_folder.awaited(now)
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -183,40 +183,40 @@ impl Agreement {
 
     /// Whether a majority has another key, so that this node must serve no messages.
     pub(super) fn is_outvoted(&self) -> bool {
-        self.verdict.is_outvoted
+        self.comparison.is_outvoted
     }
 
     pub(super) fn is_restored(&self) -> bool {
-        self.descent.is_restored()
+        self.history.is_restored()
     }
 
     /// The setting, or the old copy, for which this node cannot be relied on.
-    pub(super) fn odd_setting(&self) -> Option<Notice> {
-        let differing = self.verdict.reason(&self.peers).or(self.keys.reason());
-        (self.descent.reason(&self.peers).or(differing)).or(self.copies.reason())
+    pub(super) fn unready_reason(&self) -> Option<Notice> {
+        let differing = self.comparison.reason(&self.peers).or(self.keys.reason());
+        (self.history.reason(&self.peers).or(differing)).or(self.stale_folder.reason())
     }
 
     /// Whether a frame of the metadata group must not reach a peer that may have another history.
     #[inline]
-    pub(super) fn shuns(&self, peer: ReplicaId, command: Command) -> bool {
+    pub(super) fn blocks(&self, peer: ReplicaId, command: Command) -> bool {
         use Command::{RequestStateTransfer, StateTransferTarget};
-        self.shunned.contains(peer)
+        self.blocked.contains(peer)
             && !matches!(command, RequestStateTransfer | StateTransferTarget)
     }
 
     /// Whether a frame of the metadata group is a vote that must neither leave nor count yet.
     pub(super) fn withholds(&self, command: Command, now: u64) -> bool {
-        command == Command::DoViewChange && self.copies.withholds_votes(&self.peers, now)
+        command == Command::DoViewChange && self.stale_folder.withholds_votes(&self.peers, now)
     }
 
     /// A message may be stamped with this time.
-    pub(super) fn note_send(&mut self, micros: u64) {
-        self.clock.note_stamp(micros);
+    pub(super) fn on_send(&mut self, micros: u64) {
+        self.clock.record_stamp(micros);
     }
 
-    pub(super) fn note_disk_request(&mut self, request: &DiskRequest, now: u64) {
-        self.syncs.note_request(request.queue, now);
-        self.copies.note_request(&request.op);
+    pub(super) fn on_disk_request(&mut self, request: &DiskRequest, now: u64) {
+        self.disk_health.on_request(request.queue, now);
+        self.stale_folder.on_request(&request.op);
     }
 
     /// Stores and reports the highest view of partitions; a higher one, if a peer has reported it.
@@ -229,13 +229,13 @@ impl Agreement {
     }
 
     pub(super) fn owns_job(token: u64) -> bool {
-        Root::owns(token)
+        RootCredentials::owns(token)
     }
 }
 
 impl Core {
     /// Whether the frame is for the planes.
-    pub(super) fn admits(
+    pub(super) fn accepts_frame(
         &mut self,
         from: ReplicaId,
         frame: &ReplicaFrame,
@@ -249,8 +249,8 @@ impl Core {
                 if self.network.hear(from, frame, config, now, out) {
                     return false;
                 }
-                if self.agreement.peers.hear(from, frame, config, now) {
-                    self.agree(out);
+                if self.agreement.peers.on_frame(from, frame, config, now) {
+                    self.update_agreement(out);
                     return false;
                 }
             }
@@ -282,14 +282,14 @@ impl Core {
     pub(super) fn on_link(&mut self, peer: ReplicaId, is_linked: bool, out: &mut Vec<Output>) {
         self.network.on_link(peer);
         self.agreement.peers.on_link(peer, is_linked, self.tick);
-        self.agreement.judge_histories(&self.metadata);
+        self.agreement.classify_peers(&self.metadata);
         self.exchange_barriers(out);
         // The planes hear of a link that replaces another one too.
-        self.tell_link(peer, is_linked && !self.agreement.barred.contains(peer));
-        self.agree(out);
+        self.notify_planes(peer, is_linked && !self.agreement.barred.contains(peer));
+        self.update_agreement(out);
     }
 
-    fn tell_link(&mut self, replica: ReplicaId, connected: bool) {
+    fn notify_planes(&mut self, replica: ReplicaId, connected: bool) {
         match connected {
             true => _ = self.agreement.admitted.insert(replica),
             false => self.agreement.admitted.remove(replica),
@@ -299,19 +299,19 @@ impl Core {
     }
 
     /// Notes a completion. A write of the root user that failed is repeated with the next tick.
-    pub(super) fn note_disk(&mut self, done: &DiskCompletion, out: &mut Vec<Output>) {
-        self.agreement.syncs.note_completion(done, self.tick);
-        self.agreement.view_floor.note_completion(done, self.tick);
-        self.agreement.features.note_completion(done, self.tick);
-        self.agreement.keys.note_completion(done, self.tick);
-        self.agreement.copies.note_completion(done, self.tick);
-        self.agreement.root_reset.note_completion(done, self.tick);
-        if self.agreement.descent.note_completion(done, self.tick)
-            || self.agreement.freezing.note_completion(done, self.tick)
+    pub(super) fn on_disk_completion(&mut self, done: &DiskCompletion, out: &mut Vec<Output>) {
+        self.agreement.disk_health.on_completion(done, self.tick);
+        self.agreement.view_floor.on_completion(done, self.tick);
+        self.agreement.features.on_completion(done, self.tick);
+        self.agreement.keys.on_completion(done, self.tick);
+        self.agreement.stale_folder.on_completion(done, self.tick);
+        self.agreement.root_reset.on_completion(done, self.tick);
+        if self.agreement.history.on_completion(done, self.tick)
+            || self.agreement.freezing.on_completion(done, self.tick)
         {
-            self.agree(out);
+            self.update_agreement(out);
         }
-        if let Some(root) = self.agreement.root.note_completion(done, self.tick) {
+        if let Some(root) = self.agreement.root.on_completion(done, self.tick) {
             self.metadata.adopt_root(root);
             let (root, settings) = (
                 self.metadata.first_root(),
@@ -319,7 +319,7 @@ impl Core {
             );
             settings.root_name.clone_from(&root.username);
             settings.root_hash.clone_from(&root.password_hash);
-            self.agree(out);
+            self.update_agreement(out);
         }
     }
 
@@ -331,7 +331,7 @@ impl Core {
     ) {
         self.agreement.root.on_job_done(token, result);
         if !matches!(result, JobResult::Failed) {
-            self.agree(out);
+            self.update_agreement(out);
         }
     }
 
@@ -340,20 +340,20 @@ impl Core {
         peers.tick(self.network.occupied(self.tick), self.tick);
         // After a suspend of all nodes each would outvote its own clock until the next report.
         if clock.tick(self.own_micros, peers, self.tick) {
-            peers.hasten();
+            peers.expedite_reports();
         }
-        self.follow_root_orders(out);
-        self.agree(out);
+        self.advance_root_reset(out);
+        self.update_agreement(out);
         let Agreement {
             peers,
             clock,
-            verdict,
+            comparison,
             features,
             ..
         } = &self.agreement;
         let replica = self.metadata.replica();
         if self.tick.is_multiple_of(replica.config().timers.beat()) {
-            let mut warnings = verdict.warnings(peers);
+            let mut warnings = comparison.warnings(peers);
             warnings.extend(history::warning(peers));
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
@@ -368,15 +368,15 @@ impl Core {
     }
 
     /// Derives all from the reports and from how this node is, and tells whom it concerns.
-    pub(super) fn agree(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn update_agreement(&mut self, out: &mut Vec<Output>) {
         if self.stop.is_offline() {
             return;
         }
-        self.agreement.judge_histories(&self.metadata);
-        self.judge_settings(out);
+        self.agreement.classify_peers(&self.metadata);
+        self.update_settings(out);
         let now = self.moment();
-        self.agreement.judge_features(&self.metadata, now, out);
-        (self.agreement).judge_keys(self.metadata.replica(), self.tick, out);
+        self.agreement.update_features(&self.metadata, now, out);
+        (self.agreement).update_keys(self.metadata.replica(), self.tick, out);
         if self.monitor.is_ready()
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
         {
@@ -384,24 +384,27 @@ impl Core {
         }
         self.work
             .extend(self.agreement.new_history().map(Work::Shard));
-        let Agreement { descent, peers, .. } = &mut self.agreement;
-        if let Some(conflict) = descent.conflict(peers, self.metadata.replica(), self.tick)
+        let Agreement { history, peers, .. } = &mut self.agreement;
+        if let Some(conflict) = history.conflict(peers, self.metadata.replica(), self.tick)
             && !self.stop.is_stopping()
         {
             self.stop.halt(Halt::Conflict(conflict), out);
         }
-        match self.agreement.judge_copy(self.metadata.replica(), now, out) {
-            Some(Consequence::ReportLoss) => self.monitor.note_old_copies(),
-            Some(Consequence::StartAgain) if !self.stop.is_stopping() => {
+        match self
+            .agreement
+            .update_stale_folder(self.metadata.replica(), now, out)
+        {
+            Some(StaleFolderAction::ReportLoss) => self.monitor.note_old_copies(),
+            Some(StaleFolderAction::Restart) if !self.stop.is_stopping() => {
                 self.stop.halt(Halt::OldCopy, out)
             }
-            Some(Consequence::StartAgain) | None => {}
+            Some(StaleFolderAction::Restart) | None => {}
         }
-        self.judge_freeze(out);
-        self.judge_disk(out);
-        self.judge_links();
-        self.judge_lead();
-        self.judge_reliance();
+        self.update_freeze(out);
+        self.update_disk_health(out);
+        self.update_links();
+        self.update_leadership();
+        self.update_heartbeats();
         self.exchange_members();
         let known = self.metadata.highest_partition_view();
         if let Some(view) = self.agreement.share_view_floor(known, self.tick, out) {
@@ -409,7 +412,7 @@ impl Core {
         }
         self.route_metadata(out);
         if !self.stop.is_stopping()
-            && let Some(sweep) = self.agreement.folders.sweep(&self.metadata)
+            && let Some(sweep) = self.agreement.partition_folders.sweep(&self.metadata)
         {
             self.queue_shard(sweep);
         }
@@ -419,13 +422,13 @@ impl Core {
         let config = self.metadata.replica().config();
         condition.waits = self.network.waits(self.tick);
         peers.set_outlets(self.network.outlets(self.tick));
-        peers.tell(*condition, config, now, out);
+        peers.send_due(*condition, config, now, out);
         self.exchange_barriers(out);
     }
 
     pub(super) fn exchange_barriers(&mut self, out: &mut Vec<Output>) {
         let agreement = &mut self.agreement;
-        let peers = (&mut agreement.peers, agreement.shunned);
+        let peers = (&mut agreement.peers, agreement.blocked);
         let config = self.metadata.replica().config();
         for change in agreement.barriers.advance(peers, config, self.tick, out) {
             self.queue_shard(change);
@@ -435,8 +438,8 @@ impl Core {
     fn exchange_members(&mut self) {
         let unplaced = self.clients.groups.unplaced();
         let peers = &mut self.agreement.peers;
-        let beat = self.metadata.replica().config().timers.beat();
-        peers.name_members(unplaced.named(beat, self.tick));
+        let interval = self.metadata.replica().config().timers.beat();
+        peers.set_members(unplaced.named(interval, self.tick));
         for peer in peers.iter() {
             if let Some(report) = &peer.report {
                 unplaced.hear(peer.id, &report.members, peer.record.heard_at());
@@ -444,19 +447,20 @@ impl Core {
         }
     }
 
-    fn judge_settings(&mut self, out: &mut Vec<Output>) {
+    fn update_settings(&mut self, out: &mut Vec<Output>) {
         let (metadata, it) = (&mut self.metadata, &mut self.agreement);
         let root = metadata.state().users().by_id().get(&ROOT_USER_ID);
-        let own = Own {
+        let own = OwnState {
             is_empty: metadata.is_empty(),
             has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
         };
-        let mut verdict = Verdict::of(&it.peers, &it.keys, &mut it.root, own, self.tick, out);
-        verdict.may_conclude &= !own.is_empty || it.descent.is_decided(&it.peers);
-        if std::mem::replace(&mut it.verdict, verdict) != verdict {
+        let mut comparison =
+            SettingsComparison::of(&it.peers, &it.keys, &mut it.root, own, self.tick, out);
+        comparison.may_conclude &= !own.is_empty || it.history.is_decided(&it.peers);
+        if std::mem::replace(&mut it.comparison, comparison) != comparison {
             metadata.trust(
-                verdict.trusted,
-                verdict.may_conclude,
+                comparison.trusted,
+                comparison.may_conclude,
                 &mut self.metadata_out,
             );
         }
@@ -466,66 +470,68 @@ impl Core {
         it.condition.has_data = replica.is_member() || replica.op_head().0 > 0;
     }
 
-    fn judge_disk(&mut self, out: &mut Vec<Output>) {
+    fn update_disk_health(&mut self, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
         let pace = self.backlog.pace();
-        let hangs = it.syncs.hangs(config.timers.heartbeat.into(), self.tick);
+        let hangs = it
+            .disk_health
+            .hangs(config.timers.heartbeat.into(), self.tick);
         let is_stalled = hangs || pace == DiskPace::Stalled;
-        let is_asked = !it.peers.being(|peer| peer.is_stalled).is_empty();
-        let sound = it
+        let is_asked = !it.peers.with_condition(|peer| peer.is_stalled).is_empty();
+        let healthy = it
             .peers
-            .being(|peer| peer.is_member && peer.has_synced && !peer.is_stalled);
-        let voters = sound.union(it.peers.those(Peer::is_older)).len();
+            .with_condition(|peer| peer.is_member && peer.has_synced && !peer.is_stalled);
+        let voters = healthy.union(it.peers.matching(Peer::is_older)).len();
         let is_silent = is_stalled && voters >= Quorums::new(config.replica_count).view_change;
         if is_silent && !it.condition.is_silent {
             warn!("the disk hangs or fails; the node takes no part until it has caught up");
         }
-        it.condition.has_synced = it.syncs.prove(is_asked, self.tick, out)
+        it.condition.has_synced = it.disk_health.probe(is_asked, self.tick, out)
             && (pace == DiskPace::KeepsUp || it.condition.has_synced);
         (it.condition.is_stalled, it.condition.is_silent) = (is_stalled, is_silent);
     }
 
-    fn judge_links(&mut self) {
+    fn update_links(&mut self) {
         let it = &mut self.agreement;
         // A silent node still hears its peers, or it would come back in a view change of its own.
         let given_up = it
             .peers
-            .being(|peer| peer.is_silent || peer.age == Age::Old)
-            .union(it.peers.those(|_| it.condition.age == Age::Old))
+            .with_condition(|peer| peer.is_silent || peer.age == FolderAge::Old)
+            .union(it.peers.matching(|_| it.condition.age == FolderAge::Old))
             .union(
                 it.peers
-                    .those(|peer| peer.is_stranger() && peer.is_linked()),
+                    .matching(|peer| peer.is_foreign() && peer.is_linked()),
             )
-            .union(it.verdict.other_count);
-        it.barred = given_up.union(it.shunned);
+            .union(it.comparison.other_node_count);
+        it.barred = given_up.union(it.blocked);
         let (wanted, admitted) = (it.peers.linked().minus(it.barred), it.admitted);
         let unlinked = it.peers.iter().filter(|peer| !wanted.contains(peer.id));
         it.condition.unlinked = unlinked.map(|peer| 1 << peer.id.0).sum();
         for peer in wanted.minus(admitted).union(admitted.minus(wanted)).iter() {
-            self.tell_link(peer, wanted.contains(peer));
+            self.notify_planes(peer, wanted.contains(peer));
         }
         for peer in given_up.iter() {
             self.metadata.give_up_link(peer);
         }
     }
 
-    fn judge_lead(&mut self) {
+    fn update_leadership(&mut self) {
         let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
-        let causes = Causes {
+        let causes = LeaveCauses {
             is_stopping: self.stop.is_stopping(),
             is_disk_full: self.is_disk_full,
             is_stalled: it.condition.is_stalled,
-            has_odd_key: it.verdict.is_outvoted || it.keys.must_leave(),
+            has_key_mismatch: it.comparison.is_outvoted || it.keys.must_leave(),
         };
-        let (beat, leadership) = (
+        let (interval, leadership) = (
             metadata.replica().config().timers.beat(),
             &mut it.leadership,
         );
         it.lead = leadership.update(causes, &it.peers, metadata, now);
         it.condition.is_leaving = leadership.is_leaving();
         it.condition.round = leadership.round();
-        it.condition.settled_view = leadership.settled_view(beat, now);
-        it.condition.is_fit = leadership.has_recovered(beat, now)
+        it.condition.settled_view = leadership.settled_view(interval, now);
+        it.condition.is_fit = leadership.has_recovered(interval, now)
             && metadata.unready().is_none()
             && self.monitor.has_opened();
         if let Some(lead @ Lead::Leave(successor)) = leadership.last_choice()
@@ -535,30 +541,30 @@ impl Core {
             self.queue_shard(shard::Input::BeginStop(lead));
         } else if let Lead::Leave(Some(successor)) = it.lead
             && metadata.replica().leads()
-            && leadership.begins_handover(beat, now)
+            && leadership.begins_handover(interval, now)
         {
             info!(%successor, "handing the metadata group over");
             metadata.hand_over_to(successor, &mut self.metadata_out);
         }
     }
 
-    fn judge_reliance(&mut self) {
+    fn update_heartbeats(&mut self) {
         let (config, now) = (self.metadata.replica().config(), self.tick);
         let Agreement {
-            reliance,
+            heartbeats,
             peers,
             condition,
             admitted,
             ..
         } = &mut self.agreement;
-        let beat = config.timers.beat();
-        if now.is_multiple_of(beat) {
-            reliance.count_partitions(&self.metadata, self.policy.vouches_above);
+        let interval = config.timers.beat();
+        if now.is_multiple_of(interval) {
+            heartbeats.count_partitions(&self.metadata, self.policy.vouches_above);
         }
         let is_ready = (!self.is_check_wanted).then(|| self.monitor.is_ready());
-        condition.vouches = reliance.vouches(is_ready, beat, now);
-        reliance.update_vouching(condition.vouches, peers, *admitted, config);
-        reliance.update_hosts(peers, beat, now);
+        condition.vouches = heartbeats.update_own(is_ready, interval, now);
+        heartbeats.update_coalescing(condition.vouches, peers, *admitted, config);
+        heartbeats.update_hosts(peers, interval, now);
     }
 
     /// Whether this node can take over any group.

@@ -145,7 +145,7 @@ impl Core {
             shard_out: Vec::new(),
         };
         let now = core.moment();
-        core.agreement.judge_features(&core.metadata, now, out);
+        core.agreement.update_features(&core.metadata, now, out);
         core.work
             .extend(core.agreement.new_history().map(Work::Shard));
         if core.metadata.is_topology_settled() {

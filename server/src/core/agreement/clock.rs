@@ -28,7 +28,7 @@ impl Clock {
         self.majority
     }
 
-    pub(super) fn note_stamp(&mut self, micros: u64) {
+    pub(super) fn record_stamp(&mut self, micros: u64) {
         self.stamped = self.stamped.max(self.majority.stamp(micros));
     }
 
@@ -44,7 +44,7 @@ impl Clock {
         let is_due = before.abs_diff(own) > TOLERANCE_MICROS && now >= self.next_jump_report;
         let is_first_reading = before == 0;
         if is_due && !is_first_reading {
-            self.next_jump_report = now + peers.beat();
+            self.next_jump_report = now + peers.interval();
         }
         is_due
     }

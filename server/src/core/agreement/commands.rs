@@ -15,7 +15,7 @@ const NO_PRIMARY: &str = "this node does not lead the metadata group";
 
 impl Core {
     /// Why an order of this operator has no effect now, if it has none.
-    pub(crate) fn objection(
+    pub(crate) fn check_command(
         &self,
         operator: Account,
         steering: Steering,
@@ -83,11 +83,11 @@ impl Core {
             Steering::Lead(node) => self.metadata.hand_over_to(node, &mut self.metadata_out),
             _ => self.agreement.leadership.is_drained = steering == Steering::Drain,
         }
-        self.agree(out);
+        self.update_agreement(out);
     }
 
     /// Carries out this node's order to reset root's password, or lets a peer with one lead.
-    pub(super) fn follow_root_orders(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn advance_root_reset(&mut self, out: &mut Vec<Output>) {
         if self.stop.is_stopping() {
             return;
         }
@@ -101,12 +101,14 @@ impl Core {
         );
         out.extend(removal.map(Output::Disk));
         agreement.condition.wants_lead = agreement.root_reset.wants_lead();
-        let askers = agreement.peers.being(|peer| peer.wants_lead && peer.is_fit);
-        let beat = metadata.replica().config().timers.beat();
+        let askers = agreement
+            .peers
+            .with_condition(|peer| peer.wants_lead && peer.is_fit);
+        let interval = metadata.replica().config().timers.beat();
         if let Some(successor) = askers.iter().next()
             && metadata.replica().leads()
             && !agreement.condition.wants_lead
-            && agreement.leadership.begins_handover(beat, self.tick)
+            && agreement.leadership.begins_handover(interval, self.tick)
         {
             info!(%successor, "handing the metadata group over for a reset of root's password");
             metadata.hand_over_to(successor, &mut self.metadata_out);
@@ -114,7 +116,7 @@ impl Core {
     }
 
     /// Whether an order would change nothing. The commands repeat theirs while they wait.
-    pub(crate) fn has_obeyed(&self, steering: Steering) -> bool {
+    pub(crate) fn is_in_effect(&self, steering: Steering) -> bool {
         match steering {
             Steering::Freeze => self.agreement.freezing.is_frozen(),
             Steering::Thaw => !self.agreement.freezing.is_frozen(),
@@ -129,7 +131,7 @@ impl Core {
         self.agreement.has(Feature::Freezes) || self.agreement.freezing.is_frozen()
     }
 
-    pub(super) fn judge_freeze(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn update_freeze(&mut self, out: &mut Vec<Output>) {
         let has_feature = self.agreement.has(Feature::Freezes);
         let config = self.metadata.replica().config();
         let super::Agreement {
@@ -153,7 +155,7 @@ impl Core {
             if freezing.review(planes, &self.pending, self.tick) {
                 self.queue_shard(shard::Input::Sync);
             }
-            self.agree(out);
+            self.update_agreement(out);
             self.run(out);
         }
     }

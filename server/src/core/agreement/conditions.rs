@@ -21,20 +21,20 @@ impl Agreement {
     ) -> Conditions {
         let is_admitted = |peer: &Peer| self.admitted.contains(peer.id);
         let is_absent = |peer: &Peer| !is_admitted(peer) && !mutated!(UnlinkedIsAbsent);
-        let absent = self.peers.those(is_absent);
-        let witnesses = self.peers.iter().filter(|peer| is_admitted(peer));
+        let absent = self.peers.matching(is_absent);
+        let connected = self.peers.iter().filter(|peer| is_admitted(peer));
         let coordination = Coordination::ByHost {
             clock: self.clock.majority(),
             disk_pace,
             is_cut_off: metadata.is_cut_off(),
-            linked_elsewhere: PeerRecord::reached(absent, witnesses.map(Peer::status)),
+            linked_elsewhere: PeerRecord::reached(absent, connected.map(Peer::status)),
             next_round: metadata.next_round(),
             confirmed_round: metadata.confirmed_round(),
         };
         let mut conditions = Conditions::new(own_micros, coordination);
         let is_eager =
             |peer: &Peer| Features::of_peer(peer, Feature::EagerTransfers) != Support::Lacking;
-        conditions.features.eager_peers = Some(self.peers.those(is_eager));
+        conditions.features.eager_peers = Some(self.peers.matching(is_eager));
         conditions.features.retention_markers = self.has(Feature::RetentionMarkers);
         conditions.features.fingerprints = self.has(Feature::Fingerprints);
         conditions.features.segment_sums = self.has(Feature::SegmentSums);
@@ -48,7 +48,7 @@ impl Agreement {
         conditions.past_revision = metadata.past_revision();
         conditions.is_closed = self.freezing.admission().is_closed();
         conditions.lead = Some(self.lead);
-        self.reliance.tell(&mut conditions);
+        self.heartbeats.fill_conditions(&mut conditions);
         conditions
     }
 }

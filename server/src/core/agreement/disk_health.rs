@@ -41,13 +41,13 @@ enum Probe {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Syncs {
+pub(super) struct DiskHealth {
     queues: BTreeMap<QueueId, Queue>,
     probe: Probe,
 }
 
-impl Syncs {
-    pub(super) fn note_request(&mut self, queue: QueueId, now: u64) {
+impl DiskHealth {
+    pub(super) fn on_request(&mut self, queue: QueueId, now: u64) {
         if MetadataPlane::is_urgent(queue) || GroupCommit::is_urgent(queue) || queue == PROBE_QUEUE
         {
             let queue = self.queues.entry(queue).or_default();
@@ -58,7 +58,7 @@ impl Syncs {
         }
     }
 
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
         if let Some(queue) = self.queues.get_mut(&done.queue) {
             (queue.outstanding, queue.since) = (queue.outstanding.saturating_sub(1), now);
         }
@@ -76,11 +76,11 @@ impl Syncs {
     }
 
     /// Syncs once while a peer is stalled; whether that has completed.
-    pub(super) fn prove(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
+    pub(super) fn probe(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
         match self.probe {
             Probe::Idle if is_wanted => {
                 self.probe = Probe::Running(now);
-                self.note_request(PROBE_QUEUE, now);
+                self.on_request(PROBE_QUEUE, now);
                 let op = DiskOp::Write {
                     path: DiskPath::new(PROBE_FILE).expect("a legal name"),
                     offset: 0,

@@ -7,7 +7,7 @@ use biplane_vsr::{Config, Quorums};
 use tracing::info;
 
 pub(in crate::core) use self::table::Feature;
-use self::table::Need;
+use self::table::Requirement;
 use super::peers::{Peer, Peers, Support};
 use super::report::Condition;
 use super::small_file::{FileQueue, SmallFile};
@@ -25,35 +25,35 @@ const JUMPS_FILE: &str = "roster.jumps";
 enum Obstacle {
     Unreported,
     OlderBuild(Level),
-    Held(Level),
+    Capped(Level),
 }
 
 impl Obstacle {
     fn allows(self) -> Level {
         match self {
             Self::Unreported => Level(0),
-            Self::OlderBuild(level) | Self::Held(level) => level,
+            Self::OlderBuild(level) | Self::Capped(level) => level,
         }
     }
 
-    fn words(self) -> &'static str {
+    fn describe(self) -> &'static str {
         match self {
             Self::Unreported => "has yet to report",
             Self::OlderBuild(_) => "runs an older build",
-            Self::Held(_) => "holds it with node.feature_level_max",
+            Self::Capped(_) => "holds it with node.feature_level_max",
         }
     }
 
-    fn of_hold(level_max: Option<Level>) -> Option<Self> {
+    fn of_cap(level_max: Option<Level>) -> Option<Self> {
         level_max
             .filter(|level| *level < Level::BUILD)
-            .map(Self::Held)
+            .map(Self::Capped)
     }
 }
 
 /// The nodes whose present record is known, this one included.
-fn heard(peers: &Peers) -> u8 {
-    peers.those(|peer| peer.current_report().is_some()).len() + 1
+fn count_heard(peers: &Peers) -> u8 {
+    peers.matching(|peer| peer.current_report().is_some()).len() + 1
 }
 
 #[derive(Debug)]
@@ -94,11 +94,11 @@ impl Features {
     /// Whether the process at the other end of a link has a feature.
     pub(super) fn of_peer(peer: &Peer, feature: Feature) -> Support {
         match feature.row().1 {
-            Need::Level(level) => peer.support(|report| report.build_level() >= level),
-            Need::Roster(test)
-            | Need::Majority(test)
-            | Need::Connected(test)
-            | Need::Link(test) => peer.support(test),
+            Requirement::Level(level) => peer.support(|report| report.build_level() >= level),
+            Requirement::Roster(predicate)
+            | Requirement::Majority(predicate)
+            | Requirement::Connected(predicate)
+            | Requirement::Link(predicate) => peer.support(predicate),
         }
     }
 
@@ -127,7 +127,7 @@ impl Features {
     }
 
     /// Takes what the peers know, and raises the level if all nodes allow that.
-    pub(super) fn learn(&mut self, peers: &Peers, own: Condition, config: &Config) {
+    pub(super) fn merge_and_raise(&mut self, peers: &Peers, own: Condition, config: &Config) {
         let before = self.record.level;
         self.merge(peers, own, config);
         self.record.level = self.record.level.max(self.reachable(peers, own, config));
@@ -145,7 +145,7 @@ impl Features {
         out: &mut Vec<Output>,
     ) {
         for feature in Feature::ALL {
-            self.gates[feature as usize] = self.judge(feature, peers, now);
+            self.gates[feature as usize] = self.compute_gate(feature, peers, now);
         }
         let encode = |record: &Record| Some(record.encode().into_bytes());
         let record_write = self.record_file.store(&self.record, encode, now);
@@ -161,14 +161,14 @@ impl Features {
     }
 
     #[inline]
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
-        self.record_file.note_completion(done, now);
-        self.jumps_file.note_completion(done, now);
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.record_file.on_completion(done, now);
+        self.jumps_file.on_completion(done, now);
     }
 
     fn merge(&mut self, peers: &Peers, own: Condition, config: &Config) {
         let nodes = config.replica_count;
-        let reports = peers.iter().filter_map(Peer::kin_report);
+        let reports = peers.iter().filter_map(Peer::same_history_report);
         for report in reports.filter(|report| report.settings.nodes == nodes) {
             let inherited = Record::of_older_build(report.condition.logs_jumps);
             self.record
@@ -192,14 +192,14 @@ impl Features {
     /// The level that all nodes allow now.
     fn reachable(&self, peers: &Peers, own: Condition, config: &Config) -> Level {
         // A new folder learns from a majority whether its cluster is new too.
-        let heard = heard(peers);
+        let heard = count_heard(peers);
         let has_majority = heard >= Quorums::new(config.replica_count).view_change;
         if heard < config.replica_count && !(own.is_member && has_majority) {
             return Level(0);
         }
-        let own_hold = Obstacle::of_hold(peers.settings().level_max);
+        let own_cap = Obstacle::of_cap(peers.settings().level_max);
         let obstacles = peers.iter().filter_map(|peer| self.obstacle(peer));
-        let allowed = obstacles.chain(own_hold).map(Obstacle::allows).min();
+        let allowed = obstacles.chain(own_cap).map(Obstacle::allows).min();
         let allowed = allowed.unwrap_or(Level::BUILD);
         match self.record.is_complete() {
             true => allowed.max(Level::FIRST),
@@ -218,25 +218,28 @@ impl Features {
             None if peer.is_linked() || self.record.may_have_joined(peer.id) => {
                 Some(Obstacle::Unreported)
             }
-            _ => Obstacle::of_hold(peer.report.as_ref()?.settings.level_max),
+            _ => Obstacle::of_cap(peer.report.as_ref()?.settings.level_max),
         }
     }
 
-    fn judge(&self, feature: Feature, peers: &Peers, now: u64) -> Gate {
-        let having = |wanted| peers.those(|peer| Self::of_peer(peer, feature) == wanted);
+    fn compute_gate(&self, feature: Feature, peers: &Peers, now: u64) -> Gate {
+        let having = |wanted| peers.matching(|peer| Self::of_peer(peer, feature) == wanted);
         let (lacking, is_decided) = match feature.row().1 {
-            Need::Level(level) => {
+            Requirement::Level(level) => {
                 let older = self.record.builds().find(|(_, build)| *build < level);
                 (older.map(|(node, _)| node), self.level() >= level)
             }
-            Need::Roster(test) => (None, peers.reporting(test) == peers.those(|_| true)),
-            Need::Majority(_) => (
+            Requirement::Roster(predicate) => (
+                None,
+                peers.with_report(predicate) == peers.matching(|_| true),
+            ),
+            Requirement::Majority(_) => (
                 having(Support::Lacking).iter().next(),
                 having(Support::Present).len() >= having(Support::Unknown).len(),
             ),
-            Need::Connected(_) | Need::Link(_) => (
+            Requirement::Connected(_) | Requirement::Link(_) => (
                 having(Support::Lacking).iter().last(),
-                !peers.iter().any(|peer| peer.owes_first_report(now)),
+                !peers.iter().any(|peer| peer.is_first_report_pending(now)),
             ),
         };
         match lacking {
@@ -247,15 +250,12 @@ impl Features {
     }
 
     pub(super) fn report(&self, peers: &Peers, config: &Config) -> LevelReport {
-        let own = (
-            config.replica,
-            Obstacle::of_hold(peers.settings().level_max),
-        );
+        let own = (config.replica, Obstacle::of_cap(peers.settings().level_max));
         let of_peers = peers.iter().map(|peer| (peer.id, self.obstacle(peer)));
         let mut obstacles: Vec<String> = of_peers
             .chain([own])
             .filter(|_| self.level() < Level::BUILD)
-            .filter_map(|(node, obstacle)| Some(format!("replica {node} {}", obstacle?.words())))
+            .filter_map(|(node, obstacle)| Some(format!("replica {node} {}", obstacle?.describe())))
             .collect();
         obstacles.sort();
         LevelReport {
@@ -277,7 +277,9 @@ impl Features {
             let suspended = Feature::ALL
                 .iter()
                 .filter_map(|feature| match feature.row() {
-                    (name, Need::Level(needed)) if build < needed && needed <= level => Some(name),
+                    (name, Requirement::Level(needed)) if build < needed && needed <= level => {
+                        Some(name)
+                    }
                     _ => None,
                 });
             let message = format!(
@@ -301,7 +303,7 @@ impl Features {
 
     pub(super) fn check_invariants(&self) {
         for feature in Feature::ALL {
-            if let Need::Level(level) = feature.row().1
+            if let Requirement::Level(level) = feature.row().1
                 && self.has(feature)
             {
                 assert!(

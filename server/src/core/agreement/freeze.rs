@@ -9,7 +9,7 @@ use biplane_wire::{Command, Message, ReplicaId, View};
 use tracing::{info, warn};
 
 use super::peers::{Peer, Peers, Support};
-use super::report::{Report, Rest, Stand};
+use super::report::{FreezeProgress, FreezeStatus, Report};
 use super::small_file::{FileQueue, SmallFile};
 use crate::core::clients::{Admission, Pending};
 use crate::core::freeze::{FreezeReport, Phase, Record};
@@ -28,7 +28,7 @@ pub(in crate::core) struct Freezing {
     file: SmallFile<Option<Record>>,
     /// The tick at which the record last changed.
     changed_at: u64,
-    rest: Rest,
+    progress: FreezeProgress,
     /// The tick of the next review of the planes.
     due: u64,
     /// Since its start the node has heard of any freeze that is complete.
@@ -53,7 +53,7 @@ pub(super) fn hears_majority(peers: &Peers, config: &Config) -> bool {
 }
 
 /// Of the peers that report now.
-fn stands(peers: &Peers) -> impl Iterator<Item = (ReplicaId, Stand)> {
+fn peer_statuses(peers: &Peers) -> impl Iterator<Item = (ReplicaId, FreezeStatus)> {
     peers.iter().filter_map(|peer| {
         let report = peer.current_report()?;
         let is_same_roster = report.settings.nodes == peers.settings().nodes;
@@ -68,7 +68,7 @@ impl Freezing {
             record: Record::default(),
             file: SmallFile::new(Record::path(), FileQueue::Freeze, stored),
             changed_at: 0,
-            rest: Rest::default(),
+            progress: FreezeProgress::default(),
             due: 0,
             is_informed: false,
             admission: Admission::Open,
@@ -119,8 +119,8 @@ impl Freezing {
             return;
         }
         self.changed_at = now;
-        self.rest = Rest::default();
-        self.admission = self.judge_admission();
+        self.progress = FreezeProgress::default();
+        self.admission = self.current_admission();
         let freeze = record.id();
         match record.phase {
             phase if phase == before.phase => {}
@@ -130,7 +130,7 @@ impl Freezing {
         }
     }
 
-    fn judge_admission(&self) -> Admission {
+    fn current_admission(&self) -> Admission {
         match self.record.phase {
             Phase::Open if self.is_informed => Admission::Open,
             Phase::Open => Admission::Uninformed,
@@ -139,22 +139,22 @@ impl Freezing {
         }
     }
 
-    fn stand(&self) -> Stand {
-        Stand {
+    fn status(&self) -> FreezeStatus {
+        FreezeStatus {
             record: self.record,
             is_stored: *self.file.stored() == Some(self.record),
-            rest: self.rest,
+            rest: self.progress,
         }
     }
 
     /// For the peers. A cluster that was never frozen says nothing.
-    pub(super) fn reported(&self) -> Option<Stand> {
-        (self.record != Record::default()).then(|| self.stand())
+    pub(super) fn reported(&self) -> Option<FreezeStatus> {
+        (self.record != Record::default()).then(|| self.status())
     }
 
     #[inline]
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
-        self.file.note_completion(done, now).is_some()
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
+        self.file.on_completion(done, now).is_some()
     }
 
     /// Without the `feature` no freeze can have been ordered.
@@ -167,48 +167,55 @@ impl Freezing {
         out: &mut Vec<Output>,
     ) {
         self.is_informed = self.is_informed || !has_feature || hears_majority(peers, config);
-        let told = stands(peers).map(|(_, stand)| stand.record);
-        self.adopt(told.fold(self.record, Record::merge), now);
+        let reported = peer_statuses(peers).map(|(_, status)| status.record);
+        self.adopt(reported.fold(self.record, Record::merge), now);
         if let Some(phase) = self.next_phase(peers, config, now) {
             let mut record = self.record;
             record.phase = phase;
             self.adopt(record, now);
         }
-        self.admission = self.judge_admission();
-        let is_sealed =
-            |report: &Report| report.freeze.is_some_and(|stand| stand.record.is_sealed());
-        self.unsealed = peers
-            .those(|peer| self.record.is_sealed() && peer.support(is_sealed) != Support::Present);
+        self.admission = self.current_admission();
+        let is_sealed = |report: &Report| {
+            report
+                .freeze
+                .is_some_and(|status| status.record.is_sealed())
+        };
+        self.unsealed = peers.matching(|peer| {
+            self.record.is_sealed() && peer.support(is_sealed) != Support::Present
+        });
         let encode = |record: &Option<Record>| Some(checked_json::encode(record).into_bytes());
         let write = self.file.store(&Some(self.record), encode, now);
         out.extend(write.map(Output::Disk));
     }
 
     /// This node, and the peers that report now.
-    fn all_stands(&self, peers: &Peers, config: &Config) -> Vec<(ReplicaId, Stand)> {
-        let own = (config.replica, self.stand());
-        stands(peers).chain([own]).collect()
+    fn all_statuses(&self, peers: &Peers, config: &Config) -> Vec<(ReplicaId, FreezeStatus)> {
+        let own = (config.replica, self.status());
+        peer_statuses(peers).chain([own]).collect()
     }
 
     fn next_phase(&self, peers: &Peers, config: &Config, now: u64) -> Option<Phase> {
         if matches!(self.record.phase, Phase::Complete | Phase::Open) {
             return None;
         }
-        let all = self.all_stands(peers, config);
-        let following = all.iter().map(|(_, stand)| stand);
-        let following = following.filter(|stand| stand.record == self.record);
-        let stored = following.clone().filter(|stand| stand.is_stored);
+        let all = self.all_statuses(peers, config);
+        let following = all.iter().map(|(_, status)| status);
+        let following = following.filter(|status| status.record == self.record);
+        let stored = following.clone().filter(|status| status.is_stored);
         match self.record.phase {
             Phase::Closing => {
-                let patience = CLOSING_TIMEOUTS * u64::from(config.timers.heartbeat);
-                let answered = (following.clone()).filter(|stand| stand.rest != Rest::Answering);
-                let is_over = answered.count() == all.len() || now >= self.changed_at + patience;
+                let timeout = CLOSING_TIMEOUTS * u64::from(config.timers.heartbeat);
+                let answered =
+                    (following.clone()).filter(|status| status.rest != FreezeProgress::Answering);
+                let is_over = answered.count() == all.len() || now >= self.changed_at + timeout;
                 (is_over && following.count() >= majority(config)).then_some(Phase::Sealed)
             }
             // Whatever was confirmed is in the log of one node of every majority.
             Phase::Sealed => {
-                let synced = stored.filter(|stand| matches!(stand.rest, Rest::Synced(_)));
-                let equals = |one: &Stand| synced.clone().filter(|other| **other == *one).count();
+                let synced =
+                    stored.filter(|status| matches!(status.rest, FreezeProgress::Synced(_)));
+                let equals =
+                    |one: &FreezeStatus| synced.clone().filter(|other| **other == *one).count();
                 (synced.clone().map(equals).max() >= Some(majority(config)))
                     .then_some(Phase::Complete)
             }
@@ -224,12 +231,12 @@ impl Freezing {
     /// Looks how far the planes have come; whether they have something new to sync.
     pub(super) fn review(&mut self, planes: Planes<'_>, pending: &Pending, now: u64) -> bool {
         self.due = now + 1 + planes.partitions.groups().count() as u64 / PARTITIONS_PER_TICK;
-        let before = self.rest;
-        self.rest = match pending.has_admitted() {
-            true => Rest::Answering,
+        let before = self.progress;
+        self.progress = match pending.has_admitted() {
+            true => FreezeProgress::Answering,
             false => before.review(planes),
         };
-        matches!(self.rest, Rest::Syncing(_)) && self.rest != before
+        matches!(self.progress, FreezeProgress::Syncing(_)) && self.progress != before
     }
 
     pub(super) fn report(&self, peers: &Peers, config: &Config) -> FreezeReport {
@@ -242,10 +249,10 @@ impl Freezing {
     }
 
     fn waits_for(&self, peers: &Peers, config: &Config) -> Option<String> {
-        let mut all = self.all_stands(peers, config);
+        let mut all = self.all_statuses(peers, config);
         all.sort_by_key(|(node, _)| *node);
-        let has_stored = |stand: &Stand| stand.record == self.record && stand.is_stored;
-        let stored = all.iter().filter(|(_, stand)| has_stored(stand)).count();
+        let has_stored = |status: &FreezeStatus| status.record == self.record && status.is_stored;
+        let stored = all.iter().filter(|(_, status)| has_stored(status)).count();
         if self.record == Record::default() {
             return None;
         } else if stored < majority(config) || self.record.phase == Phase::Thawing {
@@ -253,13 +260,13 @@ impl Freezing {
         } else if self.record.phase > Phase::Sealed {
             return None;
         }
-        let task = |(node, stand): &(ReplicaId, Stand)| {
-            let task = match stand.rest {
-                Rest::Answering => "answer what it has admitted",
+        let task = |(node, status): &(ReplicaId, FreezeStatus)| {
+            let task = match status.rest {
+                FreezeProgress::Answering => "answer what it has admitted",
                 _ if self.record.phase == Phase::Closing => return None,
-                Rest::Applying => "be ready and have all ops",
-                Rest::Syncing(_) => "sync its files",
-                Rest::Synced(_) => return None,
+                FreezeProgress::Applying => "be ready and have all ops",
+                FreezeProgress::Syncing(_) => "sync its files",
+                FreezeProgress::Synced(_) => return None,
             };
             Some(format!("replica {node} to {task}"))
         };
@@ -275,7 +282,7 @@ impl Freezing {
             Phase::Open => assert!(!self.admission.is_closed(), "only a freeze closes a node"),
             _ => assert_eq!(
                 self.admission,
-                self.judge_admission(),
+                self.current_admission(),
                 "admission follows the phase of a freeze"
             ),
         }

@@ -12,15 +12,15 @@ use biplane_partition_plane::{Conditions, PeerRecord};
 use biplane_vsr::{Config, ReplicaSet};
 use biplane_wire::ReplicaId;
 
-use super::peers::{FRESH_BEATS, Peer, Peers};
+use super::peers::{FRESH_INTERVALS, Peer, Peers};
 
 /// In beats: how long a peer must have been fit before spread partitions move to it.
-const FIT_BEATS: u64 = 30;
+const FIT_INTERVALS: u64 = 30;
 /// How long a node must have been ready before it vouches. Each end of that visits every group.
-const READY_BEATS: u64 = 3;
+const READY_INTERVALS: u64 = 3;
 
 #[derive(Debug, Default)]
-pub(super) struct Reliance {
+pub(super) struct CoalescedHeartbeats {
     /// Ticks at which each peer was last unfit, and this node last unready.
     unfit_at: BTreeMap<ReplicaId, u64>,
     unready_at: u64,
@@ -28,7 +28,7 @@ pub(super) struct Reliance {
     checked_at: u64,
     has_many_partitions: bool,
     hosts: ReplicaSet,
-    vouching: ReplicaSet,
+    coalescing: ReplicaSet,
     /// The nodes that have stopped vouching since the last tick, also if they do again: they may
     /// have lost their lead meanwhile.
     lapsed: ReplicaSet,
@@ -36,7 +36,7 @@ pub(super) struct Reliance {
     lapse_age: u32,
 }
 
-impl Reliance {
+impl CoalescedHeartbeats {
     pub(super) fn count_partitions(&mut self, metadata: &MetadataPlane, many: usize) {
         let streams = metadata.state().streams().by_id().values();
         let topics = streams.flat_map(|it| it.topics().values());
@@ -44,55 +44,55 @@ impl Reliance {
     }
 
     /// Whether this node vouches. `is_ready` is `None` while the check of readiness is overdue.
-    pub(super) fn vouches(&mut self, is_ready: Option<bool>, beat: u64, now: u64) -> bool {
+    pub(super) fn update_own(&mut self, is_ready: Option<bool>, interval: u64, now: u64) -> bool {
         if is_ready.is_some() {
             self.checked_at = now;
         }
-        if is_ready == Some(false) || now > self.checked_at + beat {
+        if is_ready == Some(false) || now > self.checked_at + interval {
             self.unready_at = now;
         }
-        self.has_many_partitions && now >= self.unready_at + READY_BEATS * beat
+        self.has_many_partitions && now >= self.unready_at + READY_INTERVALS * interval
     }
 
     /// Finds the peers that take spread partitions.
-    pub(super) fn update_hosts(&mut self, peers: &Peers, beat: u64, now: u64) {
+    pub(super) fn update_hosts(&mut self, peers: &Peers, interval: u64, now: u64) {
         // A node that a running peer cannot hear would lose its partitions again and again.
-        let running = peers.being(|_| true);
+        let running = peers.with_condition(|_| true);
         let is_heard = |peer: &Peer| PeerRecord::reached(running, [peer.status()]) == running;
         let is_fit = |peer: &Peer| peer.condition().is_some_and(|condition| condition.is_fit);
-        let unfit = peers.those(|peer| !is_fit(peer) || !is_heard(peer));
+        let unfit = peers.matching(|peer| !is_fit(peer) || !is_heard(peer));
         self.unfit_at.extend(unfit.iter().map(|peer| (peer, now)));
         let since = |peer| self.unfit_at.get(&peer).copied().unwrap_or(0);
-        self.hosts = peers.those(|peer| now >= since(peer.id) + FIT_BEATS * beat);
+        self.hosts = peers.matching(|peer| now >= since(peer.id) + FIT_INTERVALS * interval);
     }
 
     /// Finds the nodes that vouch. The shards hear the peers in `admitted`.
-    pub(super) fn update_vouching(
+    pub(super) fn update_coalescing(
         &mut self,
-        vouches: bool,
+        coalesces: bool,
         peers: &Peers,
         admitted: ReplicaSet,
         config: &Config,
     ) {
-        let mut nodes = peers.those(|peer| {
+        let mut nodes = peers.matching(|peer| {
             admitted.contains(peer.id) && peer.condition().is_some_and(|it| it.vouches)
         });
-        if vouches && nodes == peers.linked() {
+        if coalesces && nodes == peers.linked() {
             nodes.insert(config.replica);
         }
-        let before = std::mem::replace(&mut self.vouching, nodes);
+        let before = std::mem::replace(&mut self.coalescing, nodes);
         // A peer that is connected and has no condition fell silent a while ago.
-        let silent = peers.linked().minus(peers.being(|_| true));
+        let silent = peers.linked().minus(peers.with_condition(|_| true));
         let is_late = silent.iter().any(|it| before.contains(it));
-        let age = (u64::from(is_late) * FRESH_BEATS * config.timers.beat()) as u32;
+        let age = (u64::from(is_late) * FRESH_INTERVALS * config.timers.beat()) as u32;
         self.lapsed = self.lapsed.union(before.minus(nodes));
         self.lapse_age = self.lapse_age.max(age);
     }
 
     /// Adds its part to the conditions of a tick.
-    pub(super) fn tell(&mut self, conditions: &mut Conditions) {
+    pub(super) fn fill_conditions(&mut self, conditions: &mut Conditions) {
         conditions.spread_hosts = self.hosts;
-        conditions.vouching = self.vouching.minus(std::mem::take(&mut self.lapsed));
+        conditions.vouching = self.coalescing.minus(std::mem::take(&mut self.lapsed));
         conditions.vouching_age = std::mem::take(&mut self.lapse_age);
     }
 }

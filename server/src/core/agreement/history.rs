@@ -19,11 +19,11 @@ use biplane_partition_plane::{FolderOwner, History, Kinship, REGISTRY_FILE};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
 use tracing::info;
 
-use self::claim::{Claim, FIRST_LEVEL};
-use self::relation::{Folder, Other, Standpoint};
+use self::claim::{Claim, HISTORY_LEVEL};
+use self::relation::{FolderState, LocalContext, PeerData};
 use super::features::Features;
 use super::peers::{Peer, Peers, Relation};
-use super::report::{Confirmed, Lineage, Origin, Report};
+use super::report::{ConfirmedId, HistoryStatus, Origin, Report};
 use super::small_file::{FileQueue, SmallFile};
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::Record;
@@ -33,47 +33,47 @@ use crate::core::{Output, checked_json};
 
 const FILE: &str = "roster.history";
 /// Beats for which a node stays beside a cluster of strangers, so that they warn of it too.
-const FAREWELL_BEATS: u64 = 3;
+const EXIT_DELAY_INTERVALS: u64 = 3;
 
 #[derive(Debug)]
-pub(super) struct Descent {
+pub(super) struct ClusterHistory {
     origin: Option<Origin>,
     origin_file: SmallFile<Option<Origin>>,
     /// That file cannot be read, so the peers tell the origin again.
     is_origin_lost: bool,
-    confirmed: Option<Confirmed>,
-    id_file: SmallFile<Option<Confirmed>>,
+    confirmed: Option<ConfirmedId>,
+    id_file: SmallFile<Option<ConfirmedId>>,
     /// Neither the id nor the record with the identity can be read.
     is_id_lost: bool,
     /// The folder has had partitions, so it takes part in no first boot.
     has_run: bool,
     oldest_stream_at: Option<u64>,
     /// A restored node waits for all its peers, so any stranger keeps it from serving.
-    is_stopped: bool,
-    stay: Stay,
+    is_kept_from_serving: bool,
+    join_state: JoinState,
 }
 
 /// Whether the node has come back to a cluster of another history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stay {
-    Arriving,
+enum JoinState {
+    Joining,
     OutnumberedSince(u64),
     /// It has worked since its start, so it keeps running while its peers change their folders.
-    Settled,
+    Joined,
 }
 
-impl Descent {
+impl ClusterHistory {
     pub(super) fn read(disk: &dyn DiskView, metadata: &MetadataPlane) -> Self {
         let path = |name| DiskPath::new(name).expect("letters and a dot");
         let exists = |path: &DiskPath| disk.len(path) != Ok(None);
         let origin: Option<Origin> = checked_json::read(disk, &path(Origin::FILE));
-        let stored: Option<Confirmed> = checked_json::read(disk, &path(FILE));
+        let stored: Option<ConfirmedId> = checked_json::read(disk, &path(FILE));
         let has_run = exists(&path(REGISTRY_FILE));
         let has_no_id = stored.is_none() && Record::read(disk).is_none();
         // Peers tell a node its id again. Without any, a new id would disown its folders.
         let is_alone = metadata.replica().config().replica_count == 1;
         let confirmed = match has_no_id && has_run && is_alone {
-            true => named_by_folders(metadata, disk),
+            true => id_from_partition_folders(metadata, disk),
             false => stored,
         };
         Self {
@@ -85,16 +85,16 @@ impl Descent {
             is_id_lost: has_no_id && (exists(&path(FILE)) || exists(&Record::path())),
             has_run,
             oldest_stream_at: None,
-            is_stopped: false,
-            stay: Stay::Arriving,
+            is_kept_from_serving: false,
+            join_state: JoinState::Joining,
         }
     }
 
     /// Whether `done` has stored a part of the history.
     #[inline]
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
-        self.origin_file.note_completion(done, now).is_some()
-            || self.id_file.note_completion(done, now).is_some()
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
+        self.origin_file.on_completion(done, now).is_some()
+            || self.id_file.on_completion(done, now).is_some()
     }
 
     pub(super) fn history(&self) -> History {
@@ -113,12 +113,12 @@ impl Descent {
             && *self.id_file.stored() == self.confirmed
             && peers
                 .iter()
-                .all(|peer| peer.relation() != Relation::Offering)
+                .all(|peer| peer.relation() != Relation::Joinable)
     }
 
     /// Takes the peers' history if this node may, and hides the reports of strangers. It comes
     /// before all else that reads reports. Returns whether an empty node has left a history.
-    pub(super) fn judge_peers(
+    pub(super) fn classify_peers(
         &mut self,
         peers: &mut Peers,
         record: &Record,
@@ -128,70 +128,74 @@ impl Descent {
         let quorum = Quorums::new(replica.config().replica_count).view_change;
         let before = self.history().id;
         match metadata.is_empty() {
-            true => self.choose(peers, quorum),
-            false => self.complete(peers, record),
+            true => self.adopt_from_peers(peers, quorum),
+            false => self.fill_in_from_peers(peers, record),
         }
-        let own = Standpoint {
+        let own = LocalContext {
             folder: self.folder(peers, metadata),
             claim: self.claim(record),
             record,
             level_max: peers.settings().level_max,
         };
-        peers.relate(|peer| own.relation(Other::of(peer)));
-        let others = peers.those(|peer| !peer.is_stranger()).len();
-        self.is_stopped = others + 1 < quorum || !replica.is_member();
+        peers.set_relations(|peer| own.relation(PeerData::of(peer)));
+        let others = peers.matching(|peer| !peer.is_foreign()).len();
+        self.is_kept_from_serving = others + 1 < quorum || !replica.is_member();
         before.is_some() && before != self.history().id
     }
 
-    fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> Folder {
+    fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> FolderState {
         let replica = metadata.replica();
-        let is_opposed = |report| claim::opponents(report, peers) > 0;
+        let is_opposed = |report| claim::incompatible_peers(report, peers) > 0;
         match metadata.is_empty() {
-            false if replica.is_member() || replica.view().0 > 0 => Folder::Used,
-            false => Folder::Unused,
-            true if self.confirmed.is_some() || self.origin.is_some() => Folder::Following,
-            true if holders(peers).any(is_opposed) => Folder::Torn,
-            true => Folder::Open,
+            false if replica.is_member() || replica.view().0 > 0 => FolderState::Used,
+            false => FolderState::Unused,
+            true if self.confirmed.is_some() || self.origin.is_some() => {
+                FolderState::EmptyWithHistory
+            }
+            true if reports_with_data(peers).any(is_opposed) => FolderState::EmptyAmidConflict,
+            true => FolderState::EmptyWithoutHistory,
         }
     }
 
     fn claim(&self, record: &Record) -> Claim {
         let mut claim = Claim::new(self.history(), record);
-        claim.takes_any_id |= self.is_id_lost;
+        claim.accepts_any_id |= self.is_id_lost;
         claim
     }
 
     /// An empty node takes the history of a quorum, or that of all peers with data once it has
     /// heard every peer. With fewer it could not be refilled anyway.
-    fn choose(&mut self, peers: &Peers, quorum: u8) {
-        let with_data = peers.those(Peer::has_data).len();
+    fn adopt_from_peers(&mut self, peers: &Peers, quorum: u8) {
+        let with_data = peers.matching(Peer::has_data).len();
         let is_heard = |peer: &Peer| peer.any_report().is_some() || peer.sends_no_reports();
-        let heard = peers.those(is_heard).len();
+        let heard = peers.matching(is_heard).len();
         let prevails = |report: &&Report| {
-            let opponents = claim::opponents(report, peers);
-            with_data - opponents >= quorum || opponents == 0 && peers.iter().all(is_heard)
+            let incompatible_peers = claim::incompatible_peers(report, peers);
+            with_data - incompatible_peers >= quorum
+                || incompatible_peers == 0 && peers.iter().all(is_heard)
         };
-        let prevailing = holders(peers).filter(prevails);
+        let prevailing = reports_with_data(peers).filter(prevails);
         if let Some(report) = prevailing.max_by_key(|report| report.history().id) {
             self.origin.clone_from(&report.origin);
             if self.history().compare(report.history()) != Kinship::Same {
                 self.confirmed = report.confirmed();
             }
-        } else if holders(peers).next().is_none() && heard + 1 >= quorum && !self.has_run {
+        } else if reports_with_data(peers).next().is_none() && heard + 1 >= quorum && !self.has_run
+        {
             self.origin = None;
             self.confirmed = None;
         }
     }
 
     /// A node with data never changes its history, and only learns what it lacks of it.
-    fn complete(&mut self, peers: &Peers, record: &Record) {
-        for report in holders(peers) {
+    fn fill_in_from_peers(&mut self, peers: &Peers, record: &Record) {
+        for report in reports_with_data(peers) {
             let mut own = self.claim(record);
             let lacks_origin = self.is_origin_lost && self.origin.is_none();
             if lacks_origin {
                 own.history.origin = report.history().origin;
             }
-            if Claim::of_report(report).is_some_and(|theirs| own.fits(theirs)) {
+            if Claim::of_report(report).is_some_and(|theirs| own.is_compatible(theirs)) {
                 self.confirmed = self.confirmed.or(report.confirmed());
                 if lacks_origin {
                     self.origin.clone_from(&report.origin);
@@ -212,9 +216,9 @@ impl Descent {
     ) {
         let replica = metadata.replica();
         let streams = metadata.state().streams().by_id();
-        let mut lineage = Lineage {
+        let mut lineage = HistoryStatus {
             streams: streams.len(),
-            ..Lineage::default()
+            ..HistoryStatus::default()
         };
         if self.confirmed.is_none() {
             let oldest = || streams.values().map(|stream| stream.created_at).min();
@@ -224,12 +228,12 @@ impl Descent {
             if let Some(id) = proposal::advance(peers, features, replica) {
                 info!("the cluster's history has the id {id:016x}");
                 let began_at = self.oldest_stream_at.unwrap_or(now.micros);
-                self.confirmed = Some(Confirmed { id, began_at });
+                self.confirmed = Some(ConfirmedId { id, began_at });
             }
         }
         lineage.confirmed = self.confirmed;
         let record = features.record_mut();
-        if let Some(Confirmed { id, .. }) = self.confirmed {
+        if let Some(ConfirmedId { id, .. }) = self.confirmed {
             record.identity = Some(ClusterIdentity::prevailing(id, record.identity));
         }
         let is_empty = metadata.is_empty();
@@ -240,7 +244,7 @@ impl Descent {
                 .any(|peer| claim::is_established(peer, is_empty));
         let encode = |origin: &Option<Origin>| origin.as_ref().map(Origin::encode);
         let origin_write = self.origin_file.store(&self.origin, encode, now.tick);
-        let encode = |id: &Option<Confirmed>| id.map(|id| checked_json::encode(&id).into_bytes());
+        let encode = |id: &Option<ConfirmedId>| id.map(|id| checked_json::encode(&id).into_bytes());
         let id_write = self.id_file.store(&self.confirmed, encode, now.tick);
         out.extend(origin_write.into_iter().chain(id_write).map(Output::Disk));
         peers.set_history(&self.origin, lineage);
@@ -254,34 +258,35 @@ impl Descent {
         replica: &Replica,
         now: u64,
     ) -> Option<String> {
-        if replica.is_normal() || self.stay == Stay::Settled {
-            self.stay = Stay::Settled;
+        if replica.is_normal() || self.join_state == JoinState::Joined {
+            self.join_state = JoinState::Joined;
             return None;
         }
         let config = replica.config();
         let members = (peers.iter())
-            .filter(|peer| peer.is_stranger() && !peer.is_unidentified())
+            .filter(|peer| peer.is_foreign() && !peer.is_unidentified())
             .filter_map(Peer::any_report)
             .filter(|report| report.condition.is_member && report.origin == self.origin)
             .filter(|report| report.settings.nodes == config.replica_count)
             .map(Report::history);
         let has_quorum = |one: History| {
-            let kin = (members.clone()).filter(|other| one.compare(*other) == Kinship::Same);
-            kin.count() >= Quorums::new(config.replica_count).view_change.into()
+            let same = (members.clone()).filter(|other| one.compare(*other) == Kinship::Same);
+            same.count() >= Quorums::new(config.replica_count).view_change.into()
         };
-        let since = match self.stay {
+        let since = match self.join_state {
             _ if !members.clone().any(has_quorum) => None,
-            Stay::OutnumberedSince(since) => Some(since),
+            JoinState::OutnumberedSince(since) => Some(since),
             _ => Some(now),
         };
-        self.stay = since.map_or(Stay::Arriving, Stay::OutnumberedSince);
-        let is_due = now - since? >= FAREWELL_BEATS * config.timers.beat();
-        is_due.then(|| Some(warning::of_strangers(peers)?.message))?
+        self.join_state = since.map_or(JoinState::Joining, JoinState::OutnumberedSince);
+        let is_due = now - since? >= EXIT_DELAY_INTERVALS * config.timers.beat();
+        is_due.then(|| Some(warning::foreign_peers(peers)?.message))?
     }
 
     /// The reason of a node that strangers keep from serving.
     pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
-        self.is_stopped.then(|| warning::of_strangers(peers))?
+        self.is_kept_from_serving
+            .then(|| warning::foreign_peers(peers))?
     }
 
     pub(super) fn check_invariants(&self, record: &Record, metadata: &MetadataPlane) {
@@ -300,12 +305,12 @@ impl Descent {
 
 /// The id of the history in the folder of a stopped node.
 pub(crate) fn stored_history_id(disk: &dyn DiskView) -> Option<u64> {
-    let stored: Confirmed = checked_json::read(disk, &DiskPath::new(FILE).ok()?)?;
+    let stored: ConfirmedId = checked_json::read(disk, &DiskPath::new(FILE).ok()?)?;
     Some(stored.id)
 }
 
 /// The id that most folders of the node's partitions have.
-fn named_by_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<Confirmed> {
+fn id_from_partition_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<ConfirmedId> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for spec in metadata.state().topology() {
         if let Some(owner) = FolderOwner::read(spec.group, disk)
@@ -319,22 +324,22 @@ fn named_by_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<Con
     let streams = metadata.state().streams().by_id().values();
     let began_at = streams.map(|stream| stream.created_at).min()?;
     info!("the partitions' folders give the history its id {id:016x} again");
-    Some(Confirmed { id, began_at })
+    Some(ConfirmedId { id, began_at })
 }
 
 pub(super) fn warning(peers: &Peers) -> Option<Notice> {
-    warning::of_strangers(peers)
+    warning::foreign_peers(peers)
 }
 
 /// The peers with which only queries and reports are exchanged. Any new link may lead to a
 /// stranger, until the other end has said which data it has.
-pub(super) fn shunned(peers: &Peers) -> ReplicaSet {
-    let is_apart = |peer: &Peer| matches!(peer.relation(), Relation::Stranger | Relation::Offering);
-    peers.those(|peer| is_apart(peer) || peer.is_unidentified())
+pub(super) fn blocked(peers: &Peers) -> ReplicaSet {
+    let is_apart = |peer: &Peer| matches!(peer.relation(), Relation::Foreign | Relation::Joinable);
+    peers.matching(|peer| is_apart(peer) || peer.is_unidentified())
 }
 
 /// The reports of the peers that have data, and say of which history.
-fn holders(peers: &Peers) -> impl Iterator<Item = &Report> {
+fn reports_with_data(peers: &Peers) -> impl Iterator<Item = &Report> {
     let reports = peers.iter().filter_map(Peer::any_report);
-    reports.filter(|report| report.condition.has_data && report.build_level() >= FIRST_LEVEL)
+    reports.filter(|report| report.condition.has_data && report.build_level() >= HISTORY_LEVEL)
 }

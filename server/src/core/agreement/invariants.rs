@@ -9,15 +9,15 @@ impl Agreement {
         self.root_reset.check_invariants();
         for peer in self.peers.iter() {
             let is_barred = self.barred.contains(peer.id);
-            let is_shunned = self.shunned.contains(peer.id);
+            let is_blocked = self.blocked.contains(peer.id);
             assert_eq!(
                 self.admitted.contains(peer.id),
                 peer.is_linked() && !is_barred,
                 "the planes see the linked peers that are not barred"
             );
-            assert!(is_barred || !is_shunned, "a shunned peer is not heard");
-            if peer.is_stranger() {
-                assert!(is_shunned, "a stranger is shunned");
+            assert!(is_barred || !is_blocked, "a shunned peer is not heard");
+            if peer.is_foreign() {
+                assert!(is_blocked, "a stranger is shunned");
                 assert!(peer.report.is_none(), "a stranger's report is set aside");
             }
         }
@@ -29,11 +29,11 @@ impl Agreement {
             self.condition.view_floor <= self.view_floor.stored().0,
             "a reported view floor is durable"
         );
-        self.descent
+        self.history
             .check_invariants(self.features.record(), metadata);
         self.features.check_invariants();
         self.keys.check_invariants(self.peers.settings());
         self.freezing.check_invariants();
-        self.syncs.check_invariants();
+        self.disk_health.check_invariants();
     }
 }

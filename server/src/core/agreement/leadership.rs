@@ -18,29 +18,29 @@ use super::report::Condition;
 /// Ticks within which a successor has to answer.
 const ANSWER_TICKS: u64 = 25;
 /// In beats: how long a metadata view must have lasted before groups follow it.
-const SETTLE_BEATS: u64 = 2;
-/// How long a node stays unfit after a fault. It doubles with each relapse within `RELAPSE_BEATS`.
-const UNFIT_BEATS: u64 = 3;
-const UNFIT_BEATS_MAX: u64 = 300;
-const RELAPSE_BEATS: u64 = 600;
+const STABLE_VIEW_INTERVALS: u64 = 2;
+/// How long a node stays unfit after a fault. It doubles with each relapse within `RELAPSE_INTERVALS`.
+const UNFIT_INTERVALS: u64 = 3;
+const UNFIT_INTERVALS_MAX: u64 = 300;
+const RELAPSE_INTERVALS: u64 = 600;
 /// Between two handovers of the metadata group by a node that leaves.
-const REST_BEATS: u64 = 5;
+const HANDOVER_PAUSE_INTERVALS: u64 = 5;
 
 /// Why a node would leave.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Causes {
+pub(super) struct LeaveCauses {
     pub(super) is_stopping: bool,
     pub(super) is_disk_full: bool,
     pub(super) is_stalled: bool,
     /// It is outvoted on the key, or its peers cannot decrypt with its key.
-    pub(super) has_odd_key: bool,
+    pub(super) has_key_mismatch: bool,
 }
 
 /// The end of the last fault.
 #[derive(Clone, Copy, Debug)]
 struct Fault {
     last_tick: u64,
-    unfit_beats: u64,
+    unfit_intervals: u64,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ pub(super) struct Leadership {
     asking_since: Option<u64>,
     next_round: u64,
     successor: Option<ReplicaId>,
-    rests_until: u64,
+    next_handover_at: u64,
 }
 
 impl Leadership {
@@ -69,17 +69,17 @@ impl Leadership {
     }
 
     /// Whether the last fault is long enough ago.
-    pub(super) fn has_recovered(&self, beat: u64, now: u64) -> bool {
+    pub(super) fn has_recovered(&self, interval: u64, now: u64) -> bool {
         !self.is_leaving
             && self
                 .fault
-                .is_none_or(|it| now >= it.last_tick + it.unfit_beats * beat)
+                .is_none_or(|it| now >= it.last_tick + it.unfit_intervals * interval)
     }
 
-    pub(super) fn settled_view(&self, beat: u64, now: u64) -> Option<u32> {
+    pub(super) fn settled_view(&self, interval: u64, now: u64) -> Option<u32> {
         let settled = self
             .view
-            .filter(|(_, since)| now >= since + SETTLE_BEATS * beat);
+            .filter(|(_, since)| now >= since + STABLE_VIEW_INTERVALS * interval);
         settled.map(|(view, _)| view.0)
     }
 
@@ -88,23 +88,32 @@ impl Leadership {
         (self.is_stopping && self.asking_since.is_none()).then_some(Lead::Leave(self.successor))
     }
 
-    fn note(&mut self, causes: Causes, metadata: &MetadataPlane, beat: u64, now: u64) {
+    fn record_causes(
+        &mut self,
+        causes: LeaveCauses,
+        metadata: &MetadataPlane,
+        interval: u64,
+        now: u64,
+    ) {
         let view = metadata.replica().is_normal().then(|| metadata.view());
         if self.view.map(|it| it.0) != view {
             self.view = view.map(|view| (view, now));
         }
-        let has_fault = causes.is_disk_full || causes.is_stalled || causes.has_odd_key;
+        let has_fault = causes.is_disk_full || causes.is_stalled || causes.has_key_mismatch;
         if has_fault {
-            let unfit_beats = match self.fault.map(|it| (now - it.last_tick, it.unfit_beats)) {
-                Some((0 | 1, beats)) => beats,
-                Some((ago, beats)) if ago < RELAPSE_BEATS * beat => {
-                    (2 * beats).min(UNFIT_BEATS_MAX)
+            let unfit_intervals = match self
+                .fault
+                .map(|it| (now - it.last_tick, it.unfit_intervals))
+            {
+                Some((0 | 1, intervals)) => intervals,
+                Some((ago, intervals)) if ago < RELAPSE_INTERVALS * interval => {
+                    (2 * intervals).min(UNFIT_INTERVALS_MAX)
                 }
-                _ => UNFIT_BEATS,
+                _ => UNFIT_INTERVALS,
             };
             self.fault = Some(Fault {
                 last_tick: now,
-                unfit_beats,
+                unfit_intervals,
             });
         }
         self.is_leaving = has_fault || causes.is_stopping || self.is_drained;
@@ -113,12 +122,13 @@ impl Leadership {
             (self.asking_since, self.successor, self.next_round) = (None, None, 0);
         } else if begins_stop || !self.is_stopping && now >= self.next_round {
             self.round += 1;
-            (self.asking_since, self.next_round) = (Some(now), now + beat.max(ANSWER_TICKS + 1));
+            (self.asking_since, self.next_round) =
+                (Some(now), now + interval.max(ANSWER_TICKS + 1));
         }
     }
 
     /// Ends the round when the best candidate has answered, or the time is up.
-    fn choose(&mut self, peers: &Peers, primary: ReplicaId, now: u64) {
+    fn choose_successor(&mut self, peers: &Peers, primary: ReplicaId, now: u64) {
         let Some(since) = self.asking_since else {
             return;
         };
@@ -143,22 +153,22 @@ impl Leadership {
     /// Where the partitions belong.
     pub(super) fn update(
         &mut self,
-        causes: Causes,
+        causes: LeaveCauses,
         peers: &Peers,
         metadata: &MetadataPlane,
         now: u64,
     ) -> Lead {
         let config = metadata.replica().config();
-        let (beat, primary) = (config.timers.beat(), metadata.primary());
-        self.note(causes, metadata, beat, now);
-        self.choose(peers, primary, now);
+        let (interval, primary) = (config.timers.beat(), metadata.primary());
+        self.record_causes(causes, metadata, interval, now);
+        self.choose_successor(peers, primary, now);
         if self.is_stopping {
             return self.last_choice().unwrap_or_default();
         }
         // A node that may be unable to record a view begins no election that needs its vote.
-        let older = peers.those(Peer::is_older);
+        let older = peers.matching(Peer::is_older);
         let voters = peers
-            .being(|it| it.is_member && !it.is_stalled)
+            .with_condition(|it| it.is_member && !it.is_stalled)
             .union(older)
             .len();
         let is_needed = voters < Quorums::new(config.replica_count).view_change;
@@ -168,15 +178,18 @@ impl Leadership {
         if self.is_leaving {
             return match self.successor {
                 // An older peer cannot say whether it is fit, and may be better than a full disk.
-                None if older.is_empty() || !peers.being(|it| it.is_fit).is_empty() => Lead::Keep,
+                None if older.is_empty() || !peers.with_condition(|it| it.is_fit).is_empty() => {
+                    Lead::Keep
+                }
                 successor => Lead::Leave(successor),
             };
         }
         let settled = self
-            .settled_view(beat, now)
+            .settled_view(interval, now)
             .filter(|_| !mutated!(GroupsStayApart));
         let is_ready = |peer: Condition| peer.is_fit && peer.settled_view == settled;
-        let is_preferred = primary == config.replica || peers.being(is_ready).contains(primary);
+        let is_preferred =
+            primary == config.replica || peers.with_condition(is_ready).contains(primary);
         match settled.is_some() && is_preferred {
             true => Lead::Gather(primary),
             false => Lead::Keep,
@@ -184,10 +197,10 @@ impl Leadership {
     }
 
     /// Whether a node that leaves may hand the metadata group over now.
-    pub(super) fn begins_handover(&mut self, beat: u64, now: u64) -> bool {
-        let may = !self.is_stopping && now >= self.rests_until;
+    pub(super) fn begins_handover(&mut self, interval: u64, now: u64) -> bool {
+        let may = !self.is_stopping && now >= self.next_handover_at;
         if may {
-            self.rests_until = now + REST_BEATS * beat;
+            self.next_handover_at = now + HANDOVER_PAUSE_INTERVALS * interval;
         }
         may
     }

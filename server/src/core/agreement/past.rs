@@ -6,8 +6,8 @@ use biplane_vsr::Replica;
 
 use super::features::Feature;
 use super::freeze::hears_majority;
-use super::history::stale_folder::Consequence;
-use super::settings::keys::Standing;
+use super::history::stale_folder::StaleFolderAction;
+use super::settings::keys::KeyPreconditions;
 use super::{Agreement, history};
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::monitor::Planes;
@@ -17,12 +17,12 @@ use crate::core::{Output, shard};
 
 impl Agreement {
     pub(in crate::core) fn history(&self) -> History {
-        self.descent.history()
+        self.history.history()
     }
 
     /// For the shards, before any partition of that history.
     pub(in crate::core) fn new_history(&mut self) -> Option<shard::Input> {
-        self.folders.tell(self.descent.history())
+        self.partition_folders.announce(self.history.history())
     }
 
     /// An empty node that has yet to choose goes by a peer's, so that commands can ask it why.
@@ -34,24 +34,25 @@ impl Agreement {
         })
     }
 
-    pub(super) fn judge_histories(&mut self, metadata: &MetadataPlane) {
-        if (self.descent).judge_peers(&mut self.peers, self.features.record(), metadata) {
+    pub(super) fn classify_peers(&mut self, metadata: &MetadataPlane) {
+        if (self.history).classify_peers(&mut self.peers, self.features.record(), metadata) {
             self.features.forget(self.peers.settings().nodes);
-            self.copies.forget();
+            self.stale_folder.forget();
         }
-        self.shunned = history::shunned(&self.peers);
-        self.barred = self.barred.union(self.shunned);
+        self.blocked = history::blocked(&self.peers);
+        self.barred = self.barred.union(self.blocked);
     }
 
-    pub(in crate::core) fn judge_features(
+    pub(in crate::core) fn update_features(
         &mut self,
         metadata: &MetadataPlane,
         now: Moment,
         out: &mut Vec<Output>,
     ) {
         let config = metadata.replica().config();
-        self.features.learn(&self.peers, self.condition, config);
-        (self.descent).advance(&mut self.peers, &mut self.features, metadata, now, out);
+        self.features
+            .merge_and_raise(&self.peers, self.condition, config);
+        (self.history).advance(&mut self.peers, &mut self.features, metadata, now, out);
         self.features.update(&self.peers, config, now.tick, out);
         self.peers.set_levels(self.features.record());
         self.condition.logs_retention = self.has(Feature::RetentionMarkers);
@@ -59,17 +60,17 @@ impl Agreement {
         self.condition.logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
     }
 
-    pub(super) fn judge_keys(&mut self, metadata: &Replica, now: u64, out: &mut Vec<Output>) {
+    pub(super) fn update_keys(&mut self, metadata: &Replica, now: u64, out: &mut Vec<Output>) {
         if self.peers.settings().key.is_none() {
             return;
         }
-        let standing = Standing {
+        let preconditions = KeyPreconditions {
             is_informed: self.condition.has_data && hears_majority(&self.peers, metadata.config()),
             may_change: self.has(Feature::KeyChanges),
         };
         out.extend(
             self.keys
-                .update(&self.peers, standing, now)
+                .update(&self.peers, preconditions, now)
                 .map(Output::Disk),
         );
         self.peers.set_used_keys(self.keys.used());
@@ -100,16 +101,18 @@ impl Agreement {
         self.keys.report(self.peers.settings())
     }
 
-    pub(super) fn judge_copy(
+    pub(super) fn update_stale_folder(
         &mut self,
         metadata: &Replica,
         now: Moment,
         out: &mut Vec<Output>,
-    ) -> Option<Consequence> {
+    ) -> Option<StaleFolderAction> {
         let levels = self.features.record();
-        let consequence = self.copies.update(&self.peers, levels, metadata, now, out);
-        self.peers.set_counters(self.copies.reported());
-        self.condition.age = self.copies.age();
-        consequence
+        let action = self
+            .stale_folder
+            .update(&self.peers, levels, metadata, now, out);
+        self.peers.set_counters(self.stale_folder.reported());
+        self.condition.age = self.stale_folder.age();
+        action
     }
 }

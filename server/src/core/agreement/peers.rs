@@ -8,7 +8,7 @@ use biplane_vsr::{Config, PeerQuery, ReplicaSet};
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
-use super::report::{Condition, Lineage, Origin, Report, Settings, Stand, Version};
+use super::report::{Condition, FreezeStatus, HistoryStatus, Origin, Report, Settings, Version};
 use crate::core::Output;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
@@ -19,11 +19,11 @@ use crate::core::used_keys::UsedKeys;
 const FIRST_REPORT_TICKS: u64 = 200;
 
 /// Beats for which a report says how its peer is.
-pub(super) const FRESH_BEATS: u64 = 3;
+pub(super) const FRESH_INTERVALS: u64 = 3;
 
 /// What the present link to a peer has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Release {
+enum PeerKind {
     Unknown,
     Older { has_data: bool },
     Reporting,
@@ -40,19 +40,19 @@ pub(super) enum Support {
 /// How a peer's [history](super::history) relates to this node's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
-    Kin,
+    Same,
     /// It has no data, and has yet to take this node's history.
-    Newcomer,
+    Empty,
     /// This node is empty, and has yet to take the peer's history.
-    Offering,
-    Stranger,
+    Joinable,
+    Foreign,
 }
 
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: ReplicaId,
     is_linked: bool,
-    release: Release,
+    kind: PeerKind,
     /// The tick at which the link began, until it has brought a report.
     unreported_since: Option<u64>,
     /// The tick of the next query or report.
@@ -61,7 +61,7 @@ pub(super) struct Peer {
     pub(super) report: Option<Report>,
     relation: Relation,
     /// Holds the last report in place of `report` while the peer has another history.
-    set_aside: Option<Report>,
+    foreign_report: Option<Report>,
     pub(super) record: PeerRecord,
     /// The report is of the present link, and recent.
     is_fresh: bool,
@@ -86,7 +86,7 @@ impl Peer {
         self.is_linked
     }
 
-    pub(super) fn owes_first_report(&self, now: u64) -> bool {
+    pub(super) fn is_first_report_pending(&self, now: u64) -> bool {
         let is_recent = |since| now - since < FIRST_REPORT_TICKS;
         self.is_linked && self.unreported_since.is_some_and(is_recent)
     }
@@ -125,11 +125,11 @@ impl Peer {
 
     /// Whether it is connected, and sends no reports.
     pub(super) fn is_older(&self) -> bool {
-        self.is_linked && !self.is_stranger() && self.sends_no_reports()
+        self.is_linked && !self.is_foreign() && self.sends_no_reports()
     }
 
-    pub(super) fn is_stranger(&self) -> bool {
-        self.relation == Relation::Stranger
+    pub(super) fn is_foreign(&self) -> bool {
+        self.relation == Relation::Foreign
     }
 
     pub(super) fn relation(&self) -> Relation {
@@ -137,23 +137,23 @@ impl Peer {
     }
 
     /// Its current report, if the levels and counters in that are of this node's history.
-    pub(super) fn kin_report(&self) -> Option<&Report> {
+    pub(super) fn same_history_report(&self) -> Option<&Report> {
         self.current_report()
-            .filter(|_| self.relation == Relation::Kin)
+            .filter(|_| self.relation == Relation::Same)
     }
 
     /// Its last report, also if it is a stranger.
     pub(super) fn any_report(&self) -> Option<&Report> {
-        self.report.as_ref().or(self.set_aside.as_ref())
+        self.report.as_ref().or(self.foreign_report.as_ref())
     }
 
     pub(super) fn sends_no_reports(&self) -> bool {
-        matches!(self.release, Release::Older { .. })
+        matches!(self.kind, PeerKind::Older { .. })
     }
 
     /// Of a peer that sends no reports: whether it had committed something when its link began.
     pub(super) fn has_data(&self) -> bool {
-        self.release == Release::Older { has_data: true }
+        self.kind == PeerKind::Older { has_data: true }
             || self
                 .any_report()
                 .is_some_and(|report| report.condition.has_data)
@@ -171,7 +171,7 @@ pub(super) struct Peers {
     query: PeerQuery,
     /// This node's last report.
     own: Report,
-    beat: u64,
+    interval: u64,
 }
 
 impl Peers {
@@ -180,12 +180,12 @@ impl Peers {
         let peer = |id| Peer {
             id,
             is_linked: false,
-            release: Release::Unknown,
+            kind: PeerKind::Unknown,
             unreported_since: None,
             due: 0,
             report: None,
-            relation: Relation::Kin,
-            set_aside: None,
+            relation: Relation::Same,
+            foreign_report: None,
             record: PeerRecord::default(),
             is_fresh: false,
             round_trips: RoundTrips::default(),
@@ -204,7 +204,7 @@ impl Peers {
                 settings,
                 ..Report::default()
             },
-            beat: config.timers.beat(),
+            interval: config.timers.beat(),
         }
     }
 
@@ -220,24 +220,24 @@ impl Peers {
         self.all.iter().find(|it| it.id == id)
     }
 
-    /// The peers of which `holds` is true.
-    pub(super) fn those(&self, holds: impl Fn(&Peer) -> bool) -> ReplicaSet {
-        let chosen = self.iter().filter(|peer| holds(peer));
+    /// The peers of which `predicate` is true.
+    pub(super) fn matching(&self, predicate: impl Fn(&Peer) -> bool) -> ReplicaSet {
+        let chosen = self.iter().filter(|peer| predicate(peer));
         chosen.map(|peer| peer.id).collect()
     }
 
-    /// The peers whose last report, of whatever age, satisfies `holds`.
-    pub(super) fn reporting(&self, holds: impl Fn(&Report) -> bool) -> ReplicaSet {
-        self.those(|it| it.report.as_ref().is_some_and(&holds))
+    /// The peers whose last report, of whatever age, satisfies `predicate`.
+    pub(super) fn with_report(&self, predicate: impl Fn(&Report) -> bool) -> ReplicaSet {
+        self.matching(|it| it.report.as_ref().is_some_and(&predicate))
     }
 
-    /// The peers whose present condition is known and satisfies `holds`.
-    pub(super) fn being(&self, holds: impl Fn(Condition) -> bool) -> ReplicaSet {
-        self.those(|it| it.condition().is_some_and(&holds))
+    /// The peers whose present condition is known and satisfies `predicate`.
+    pub(super) fn with_condition(&self, predicate: impl Fn(Condition) -> bool) -> ReplicaSet {
+        self.matching(|it| it.condition().is_some_and(&predicate))
     }
 
     pub(super) fn linked(&self) -> ReplicaSet {
-        self.those(|it| it.is_linked)
+        self.matching(|it| it.is_linked)
     }
 
     /// The least pipeline depth that any peer has reported.
@@ -252,7 +252,7 @@ impl Peers {
     /// Only a new own counter is told at once.
     pub(super) fn set_counters(&mut self, counters: Counters) {
         if self.own.counters.own != counters.own {
-            self.hasten();
+            self.expedite_reports();
         }
         self.own.counters = counters;
     }
@@ -266,39 +266,39 @@ impl Peers {
         if before
             .is_none_or(|before| before.level < record.level || before.identity != record.identity)
         {
-            self.hasten();
+            self.expedite_reports();
         }
     }
 
     pub(super) fn set_used_keys(&mut self, used: &UsedKeys) {
         let is_implied = used.0.keys().eq(&self.own.settings.key);
-        let told = (!is_implied).then_some(used);
-        if self.own.used_keys.as_ref() != told {
-            self.own.used_keys = told.cloned();
-            self.hasten();
+        let reported = (!is_implied).then_some(used);
+        if self.own.used_keys.as_ref() != reported {
+            self.own.used_keys = reported.cloned();
+            self.expedite_reports();
         }
     }
 
-    pub(super) fn set_freeze(&mut self, stand: Option<Stand>) {
-        if std::mem::replace(&mut self.own.freeze, stand) != stand {
-            self.hasten();
+    pub(super) fn set_freeze(&mut self, status: Option<FreezeStatus>) {
+        if std::mem::replace(&mut self.own.freeze, status) != status {
+            self.expedite_reports();
         }
     }
 
     /// The figures for operators wait for the next beat.
-    pub(super) fn set_history(&mut self, origin: &Option<Origin>, lineage: Lineage) {
+    pub(super) fn set_history(&mut self, origin: &Option<Origin>, lineage: HistoryStatus) {
         let before = self.own.lineage.replace(lineage).unwrap_or_default();
         if self.own.origin != *origin
             || (before.confirmed, before.ballot) != (lineage.confirmed, lineage.ballot)
         {
             self.own.origin.clone_from(origin);
-            self.hasten();
+            self.expedite_reports();
         }
     }
 
     /// Ticks between two regular reports.
-    pub(super) fn beat(&self) -> u64 {
-        self.beat
+    pub(super) fn interval(&self) -> u64 {
+        self.interval
     }
 
     pub(super) fn own_report(&self) -> &Report {
@@ -306,12 +306,12 @@ impl Peers {
     }
 
     /// Hides the reports of strangers from all that reads [`Peer::report`].
-    pub(super) fn relate(&mut self, relation: impl Fn(&Peer) -> Relation) {
+    pub(super) fn set_relations(&mut self, relation: impl Fn(&Peer) -> Relation) {
         for peer in &mut self.all {
             peer.relation = relation(peer);
-            let (from, to) = match peer.is_stranger() {
-                true => (&mut peer.report, &mut peer.set_aside),
-                false => (&mut peer.set_aside, &mut peer.report),
+            let (from, to) = match peer.is_foreign() {
+                true => (&mut peer.report, &mut peer.foreign_report),
+                false => (&mut peer.foreign_report, &mut peer.report),
             };
             if from.is_some() {
                 *to = from.take();
@@ -324,35 +324,35 @@ impl Peers {
     }
 
     pub(super) fn settings_mut(&mut self) -> &mut Settings {
-        self.hasten();
+        self.expedite_reports();
         &mut self.own.settings
     }
 
     pub(super) fn set_outlets(&mut self, outlets: Outlets) {
         if self.own.outlets.as_ref() != Some(&outlets) {
             self.own.outlets = Some(outlets);
-            self.hasten();
+            self.expedite_reports();
         }
     }
 
     /// See [`Report::members`].
-    pub(super) fn name_members(&mut self, epochs: &[u64]) {
+    pub(super) fn set_members(&mut self, epochs: &[u64]) {
         epochs.clone_into(&mut self.own.members);
     }
 
-    /// The next [`Peers::tell`] sends a report to all.
-    pub(super) fn hasten(&mut self) {
+    /// The next [`Peers::send_due`] sends a report to all.
+    pub(super) fn expedite_reports(&mut self) {
         let reporting = self
             .all
             .iter_mut()
-            .filter(|it| it.release == Release::Reporting);
+            .filter(|it| it.kind == PeerKind::Reporting);
         reporting.for_each(|it| it.due = 0);
     }
 
     pub(super) fn on_link(&mut self, id: ReplicaId, is_linked: bool, now: u64) {
         if let Some(peer) = self.all.iter_mut().find(|it| it.id == id) {
             // It may be another process, of another release.
-            (peer.is_linked, peer.release, peer.due) = (is_linked, Release::Unknown, 0);
+            (peer.is_linked, peer.kind, peer.due) = (is_linked, PeerKind::Unknown, 0);
             peer.is_fresh &= is_linked;
             peer.unreported_since = Some(now);
             peer.round_trips = RoundTrips::default();
@@ -361,7 +361,7 @@ impl Peers {
     }
 
     /// Whether the frame is a barrier or a report, or answers the query of a new link.
-    pub(super) fn hear(
+    pub(super) fn on_frame(
         &mut self,
         from: ReplicaId,
         frame: &ReplicaFrame,
@@ -381,7 +381,7 @@ impl Peers {
         let Some(peer) = self.all.iter_mut().find(|it| it.id == from && is_sender) else {
             return false;
         };
-        let release = match frame {
+        let kind = match frame {
             ReplicaFrame::StateChunk(it) if Mark::Report.is_in(it.header().nonce()) => {
                 let known = peer.any_report();
                 let is_later = |new: &Report| {
@@ -401,22 +401,22 @@ impl Peers {
                 let unlinked = roster.filter(is_unlinked).collect();
                 peer.record.hear_status(report.clock, unlinked, now.tick);
                 (peer.report, peer.is_fresh) = (Some(report), true);
-                (peer.unreported_since, peer.set_aside) = (None, None);
-                Release::Reporting
+                (peer.unreported_since, peer.foreign_report) = (None, None);
+                PeerKind::Reporting
             }
             ReplicaFrame::StateTransferTarget(it) => match self.query.read(config, it.header()) {
                 None => return false,
-                Some(standing) if standing.takes_reports => Release::Reporting,
-                Some(standing) => {
-                    (peer.report, peer.set_aside, peer.is_fresh) = (None, None, false);
-                    Release::Older {
-                        has_data: standing.commit_max.0 > 0,
+                Some(answer) if answer.takes_reports => PeerKind::Reporting,
+                Some(answer) => {
+                    (peer.report, peer.foreign_report, peer.is_fresh) = (None, None, false);
+                    PeerKind::Older {
+                        has_data: answer.commit_max.0 > 0,
                     }
                 }
             },
             _ => return false,
         };
-        if std::mem::replace(&mut peer.release, release) != release {
+        if std::mem::replace(&mut peer.kind, kind) != kind {
             peer.due = 0;
         }
         true
@@ -426,13 +426,13 @@ impl Peers {
     /// the next one.
     pub(super) fn tick(&mut self, occupied: ReplicaSet, now: u64) {
         for peer in &mut self.all {
-            peer.is_fresh &= now - peer.record.heard_at() <= FRESH_BEATS * self.beat
+            peer.is_fresh &= now - peer.record.heard_at() <= FRESH_INTERVALS * self.interval
                 || occupied.contains(peer.id);
         }
     }
 
     /// Sends the queries and reports that are due.
-    pub(super) fn tell(
+    pub(super) fn send_due(
         &mut self,
         condition: Condition,
         config: &Config,
@@ -440,7 +440,7 @@ impl Peers {
         out: &mut Vec<Output>,
     ) {
         if std::mem::replace(&mut self.own.condition, condition) != condition {
-            self.hasten();
+            self.expedite_reports();
         }
         self.own.clock = now.micros;
         for peer in self
@@ -448,15 +448,15 @@ impl Peers {
             .iter_mut()
             .filter(|it| it.is_linked && it.due <= now.tick)
         {
-            peer.due = now.tick + self.beat;
-            let frame = match peer.release {
-                Release::Older { .. } => continue,
-                Release::Unknown => self.query.request(config),
-                Release::Reporting => {
+            peer.due = now.tick + self.interval;
+            let frame = match peer.kind {
+                PeerKind::Older { .. } => continue,
+                PeerKind::Unknown => self.query.request(config),
+                PeerKind::Reporting => {
                     self.own.serial += 1;
                     self.own.echo = peer.report.as_ref().map_or(0, |it| it.condition.round);
                     self.own.heard = peer.round_trips.send(self.own.serial, now);
-                    let is_suspect = peer.is_stranger() || peer.is_unidentified();
+                    let is_suspect = peer.is_foreign() || peer.is_unidentified();
                     let identity = self.own.levels.as_ref().and_then(|record| record.identity);
                     let version = match is_suspect && identity.is_some() {
                         true => Version::Guarded,

@@ -15,8 +15,8 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::freeze_status::{Rest, Stand};
-pub(super) use self::history_status::{Ballot, Confirmed, Lineage};
+pub(super) use self::freeze_status::{FreezeProgress, FreezeStatus};
+pub(super) use self::history_status::{Ballot, ConfirmedId, HistoryStatus};
 pub(crate) use self::origin::Origin;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
@@ -66,9 +66,9 @@ impl Settings {
     }
 }
 
-/// What is known of the folder that a node has started from: see [`super::copies`].
+/// What is known of the folder that a node has started from: see [`super::stale_folder`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Age {
+pub(super) enum FolderAge {
     /// No verdict has come, and the node has not worked yet.
     Unjudged,
     /// It is an old copy, and the node takes no part.
@@ -90,7 +90,7 @@ pub(super) struct Condition {
     pub(super) has_data: bool,
     /// Root's password is still the one of [`Settings`].
     pub(super) has_first_root: bool,
-    pub(super) age: Age,
+    pub(super) age: FolderAge,
     /// It should lead nothing.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_leaving: bool,
@@ -154,9 +154,9 @@ pub(super) struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Origin>,
     /// `None` from a build that knows no histories.
-    pub(super) lineage: Option<Lineage>,
+    pub(super) lineage: Option<HistoryStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) freeze: Option<Stand>,
+    pub(super) freeze: Option<FreezeStatus>,
     /// `None` if the key of its settings is the only one that it has used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) used_keys: Option<UsedKeys>,
@@ -177,7 +177,7 @@ impl Report {
         }
     }
 
-    pub(super) fn confirmed(&self) -> Option<Confirmed> {
+    pub(super) fn confirmed(&self) -> Option<ConfirmedId> {
         self.lineage?.confirmed
     }
 

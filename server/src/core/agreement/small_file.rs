@@ -74,7 +74,7 @@ impl<T: Clone + PartialEq> SmallFile<T> {
 
     /// The value that is stored by `done`. Ignores the completions of other files.
     #[inline]
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<&T> {
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<&T> {
         if done.queue != self.queue.id() {
             return None;
         }

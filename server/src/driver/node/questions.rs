@@ -123,9 +123,9 @@ impl Node {
                 self.core.audit(&actor, &deed.with_detail(detail), verdict);
             }
             Question::Steer(by, steering, answer) => {
-                let objection = self.core.objection(by.account, steering);
+                let objection = self.core.check_command(by.account, steering);
                 if objection == Ok(None) {
-                    if !self.core.has_obeyed(steering) {
+                    if !self.core.is_in_effect(steering) {
                         let actor = by.actor(metadata);
                         self.core.audit(&actor, &deed_of(steering), Verdict::Done);
                     }

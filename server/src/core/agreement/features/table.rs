@@ -26,21 +26,21 @@ pub(in crate::core) enum Feature {
 }
 
 /// Whether the sender of a report has a feature. A peer that sends no reports has none.
-pub(super) type Test = fn(&Report) -> bool;
+pub(super) type Predicate = fn(&Report) -> bool;
 
 #[derive(Clone, Copy)]
-pub(super) enum Need {
+pub(super) enum Requirement {
     /// The cluster has this level, and no node was last seen with a build below it. Every change
     /// of what is stored belongs here, since it reaches absent nodes later.
     Level(Level),
     /// Every peer has reported it since this node started.
-    Roster(Test),
+    Roster(Predicate),
     /// A majority has it, and no peer is known to lack it.
-    Majority(Test),
+    Majority(Predicate),
     /// Every connected peer has it.
-    Connected(Test),
+    Connected(Predicate),
     /// The other end of a link has it.
-    Link(Test),
+    Link(Predicate),
 }
 
 impl Feature {
@@ -65,33 +65,33 @@ impl Feature {
 
     /// Whether no build without the feature opens a folder of this level.
     pub(in crate::core) fn is_of_level(self, level: Level) -> bool {
-        matches!(self.row().1, Need::Level(needed) if needed <= level)
+        matches!(self.row().1, Requirement::Level(needed) if needed <= level)
     }
 
     /// Its name for operators, and what it needs.
     #[rustfmt::skip]
-    pub(super) fn row(self) -> (&'static str, Need) {
-        let knows_level_1: Test = |report| report.build_level() >= Level(1);
-        let sends_reports: Test = |_| true;
-        let serves_v12: Test = |report| report.serves_v12;
-        let has_barriers: Test = |report| report.has_barriers;
+    pub(super) fn row(self) -> (&'static str, Requirement) {
+        let knows_level_1: Predicate = |report| report.build_level() >= Level(1);
+        let sends_reports: Predicate = |_| true;
+        let serves_v12: Predicate = |report| report.serves_v12;
+        let has_barriers: Predicate = |report| report.has_barriers;
         match self {
-            Self::RetentionMarkers => ("retention markers",    Need::Level(Level(1))),
-            Self::Jumps            => ("offset jumps",         Need::Level(Level(1))),
-            Self::Fingerprints     => ("request fingerprints", Need::Level(Level(2))),
-            Self::SegmentSums      => ("segment sums",         Need::Level(Level(2))),
-            Self::ReservedOffsets  => ("reserved offsets",     Need::Level(Level(2))),
-            Self::Freezes          => ("freezes",              Need::Level(Level(2))),
-            Self::FixedPartitions  => ("fixed partitions",     Need::Level(Level(3))),
-            Self::KeyChanges       => ("key changes",          Need::Level(Level(3))),
-            Self::TailLog          => ("tail log",             Need::Level(Level(3))),
-            Self::FileRecords      => ("file records",         Need::Level(Level(4))),
-            Self::DeepPipelines    => ("deep pipelines",       Need::Roster(sends_reports)),
-            Self::TimedRoutes      => ("timed routes",         Need::Majority(knows_level_1)),
-            Self::ClientProtocol12 => ("client protocol 0.12", Need::Connected(serves_v12)),
-            Self::PurgeMarkers     => ("purge markers",        Need::Connected(sends_reports)),
-            Self::Barriers         => ("barriers",             Need::Link(has_barriers)),
-            Self::EagerTransfers   => ("eager transfers",      Need::Link(knows_level_1)),
+            Self::RetentionMarkers => ("retention markers",    Requirement::Level(Level(1))),
+            Self::Jumps            => ("offset jumps",         Requirement::Level(Level(1))),
+            Self::Fingerprints     => ("request fingerprints", Requirement::Level(Level(2))),
+            Self::SegmentSums      => ("segment sums",         Requirement::Level(Level(2))),
+            Self::ReservedOffsets  => ("reserved offsets",     Requirement::Level(Level(2))),
+            Self::Freezes          => ("freezes",              Requirement::Level(Level(2))),
+            Self::FixedPartitions  => ("fixed partitions",     Requirement::Level(Level(3))),
+            Self::KeyChanges       => ("key changes",          Requirement::Level(Level(3))),
+            Self::TailLog          => ("tail log",             Requirement::Level(Level(3))),
+            Self::FileRecords      => ("file records",         Requirement::Level(Level(4))),
+            Self::DeepPipelines    => ("deep pipelines",       Requirement::Roster(sends_reports)),
+            Self::TimedRoutes      => ("timed routes",         Requirement::Majority(knows_level_1)),
+            Self::ClientProtocol12 => ("client protocol 0.12", Requirement::Connected(serves_v12)),
+            Self::PurgeMarkers     => ("purge markers",        Requirement::Connected(sends_reports)),
+            Self::Barriers         => ("barriers",             Requirement::Link(has_barriers)),
+            Self::EagerTransfers   => ("eager transfers",      Requirement::Link(knows_level_1)),
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::{Level, Record};
 
 /// Builds of a lower level keep neither an origin nor an identity.
-pub(super) const FIRST_LEVEL: Level = Level(2);
+pub(super) const HISTORY_LEVEL: Level = Level(2);
 
 /// What a node knows of its data's past.
 #[derive(Clone, Copy)]
@@ -16,8 +16,8 @@ pub(super) struct Claim {
     pub(super) history: History,
     identity: Option<ClusterIdentity>,
     /// Its identity is only a proposal, or it has yet to hear of one.
-    pub(super) takes_any_id: bool,
-    /// A build below [`FIRST_LEVEL`] has taken part, whose folders can prove nothing.
+    pub(super) accepts_any_id: bool,
+    /// A build below [`HISTORY_LEVEL`] has taken part, whose folders can prove nothing.
     has_had_older: bool,
     level: Level,
 }
@@ -27,64 +27,67 @@ impl Claim {
         Self {
             history,
             identity: record.identity,
-            takes_any_id: record.is_complete() && (record.is_founding || record.identity.is_none()),
+            accepts_any_id: record.is_complete()
+                && (record.is_founding || record.identity.is_none()),
             has_had_older: !record.is_complete(),
             level: record.level,
         }
     }
 
-    /// `None` for a build below [`FIRST_LEVEL`].
+    /// `None` for a build below [`HISTORY_LEVEL`].
     pub(super) fn of_report(report: &Report) -> Option<Self> {
         Some(Self::new(report.history(), report.levels.as_ref()?))
     }
 
     /// Whether two nodes with data may work together. Both come to the same answer.
-    pub(super) fn fits(self, other: Self) -> bool {
+    pub(super) fn is_compatible(self, other: Self) -> bool {
         match self.history.compare(other.history) {
-            Kinship::Unknown => self.admits(other) && other.admits(self),
+            Kinship::Unknown => self.accepts(other) && other.accepts(self),
             kinship => kinship == Kinship::Same,
         }
     }
 
-    fn admits(self, other: Self) -> bool {
+    fn accepts(self, other: Self) -> bool {
         let proposed = History::with_id(other.identity.map(ClusterIdentity::number));
         let own = History::with_id(self.identity.map(ClusterIdentity::number));
         match (self.history.id, other.history.id) {
-            _ if self.has_had_older || other.takes_any_id => true,
+            _ if self.has_had_older || other.accepts_any_id => true,
             (Some(_), _) => self.history.compare(proposed) == Kinship::Same,
             (None, Some(_)) => true,
             // 0.3.0 reports even a confirmed id as a mere identity, and would pass it on.
-            (None, None) => self.takes_any_id || own.compare(proposed) != Kinship::Other,
+            (None, None) => self.accepts_any_id || own.compare(proposed) != Kinship::Other,
         }
     }
 
-    /// Whether a build below [`FIRST_LEVEL`] can have data of this history.
-    pub(super) fn admits_older(self) -> bool {
-        self.history.id.is_none() || self.has_had_older || self.level < FIRST_LEVEL
+    /// Whether a build below [`HISTORY_LEVEL`] can have data of this history.
+    pub(super) fn accepts_older(self) -> bool {
+        self.history.id.is_none() || self.has_had_older || self.level < HISTORY_LEVEL
     }
 
-    pub(super) fn says_more_than(self, other: Self) -> bool {
+    pub(super) fn supersedes(self, other: Self) -> bool {
         self.history.id.is_some() && other.history.id.is_none()
             || self.history.compare(other.history) == Kinship::Other
     }
 }
 
 /// How many peers have data that does not fit the sender of `report`.
-pub(super) fn opponents(report: &Report, peers: &Peers) -> u8 {
-    let fits = |claim: Claim, peer: &Peer| match peer.any_report().and_then(Claim::of_report) {
-        Some(theirs) => claim.fits(theirs),
-        None => claim.admits_older(),
-    };
+pub(super) fn incompatible_peers(report: &Report, peers: &Peers) -> u8 {
+    let is_compatible =
+        |claim: Claim, peer: &Peer| match peer.any_report().and_then(Claim::of_report) {
+            Some(theirs) => claim.is_compatible(theirs),
+            None => claim.accepts_older(),
+        };
     let claim = Claim::of_report(report);
-    let opposes = |peer: &Peer| peer.has_data() && claim.is_some_and(|claim| !fits(claim, peer));
-    peers.those(opposes).len()
+    let opposes =
+        |peer: &Peer| peer.has_data() && claim.is_some_and(|claim| !is_compatible(claim, peer));
+    peers.matching(opposes).len()
 }
 
 /// Whether a peer shows that an older build has founded this node's cluster.
 pub(super) fn is_established(peer: &Peer, is_node_empty: bool) -> bool {
     let report = peer.any_report();
     let record = report.and_then(|report| report.levels.as_ref());
-    peer.relation() == Relation::Kin
+    peer.relation() == Relation::Same
         && peer.has_data()
         && report.and_then(Report::confirmed).is_none()
         && record.map_or(is_node_empty, |record| !record.is_founding)
@@ -112,8 +115,11 @@ mod tests {
             (Record::of_older_build(true), false),
         ] {
             let data = Claim::new(History::default(), &record);
-            assert_eq!([founded.fits(data), data.fits(founded)], [joins; 2]);
-            assert!(upgraded.fits(data));
+            assert_eq!(
+                [founded.is_compatible(data), data.is_compatible(founded)],
+                [joins; 2]
+            );
+            assert!(upgraded.is_compatible(data));
         }
     }
 
@@ -127,13 +133,16 @@ mod tests {
         };
         let own = of(7, false);
         let unknown = Claim::new(History::default(), &Record::of_older_build(true));
-        for (other, fits) in [
+        for (other, is_compatible) in [
             (own, true),
             (of(8, true), true),
             (unknown, true),
             (of(8, false), false),
         ] {
-            assert_eq!([own.fits(other), other.fits(own)], [fits; 2]);
+            assert_eq!(
+                [own.is_compatible(other), other.is_compatible(own)],
+                [is_compatible; 2]
+            );
         }
     }
 }

@@ -6,15 +6,15 @@ use biplane_partition_plane::History;
 use crate::core::shard::Input;
 
 #[derive(Debug, Default)]
-pub(in crate::core::agreement) struct Folders {
-    told_id: Option<u64>,
+pub(in crate::core::agreement) struct PartitionFolders {
+    announced_id: Option<u64>,
     is_swept: bool,
 }
 
-impl Folders {
+impl PartitionFolders {
     /// The history, if the planes have yet to hear of it.
-    pub(in crate::core::agreement) fn tell(&mut self, history: History) -> Option<Input> {
-        let is_new = std::mem::replace(&mut self.told_id, history.id) != history.id;
+    pub(in crate::core::agreement) fn announce(&mut self, history: History) -> Option<Input> {
+        let is_new = std::mem::replace(&mut self.announced_id, history.id) != history.id;
         is_new.then_some(Input::History(history))
     }
 

@@ -6,7 +6,7 @@
 
 use biplane_vsr::{Quorums, Replica};
 
-use super::claim::FIRST_LEVEL;
+use super::claim::HISTORY_LEVEL;
 use crate::core::agreement::features::Features;
 use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Ballot, Report};
@@ -25,9 +25,9 @@ pub(super) fn own_ballot(replica: &Replica, features: &Features) -> Option<Ballo
 pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica) -> Option<u64> {
     let own = own_ballot(replica, features).filter(|_| replica.leads())?;
     let nodes = replica.config().replica_count;
-    let is_majority = |holds: &dyn Fn(&Report) -> bool| {
-        let reports = peers.iter().filter_map(Peer::kin_report);
-        let agreeing = reports.filter(|report| report.settings.nodes == nodes && holds(report));
+    let is_majority = |predicate: &dyn Fn(&Report) -> bool| {
+        let reports = peers.iter().filter_map(Peer::same_history_report);
+        let agreeing = reports.filter(|report| report.settings.nodes == nodes && predicate(report));
         agreeing.count() + 1 >= Quorums::new(nodes).view_change.into()
     };
     let ballot = |report: &Report| report.lineage?.ballot;
@@ -43,7 +43,7 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
     record.identity = Some(proposal);
     // A cluster that goes back to 0.2.0 loses its identity, and would confirm another one later.
     let is_lasting =
-        nodes == 1 || record.is_founding || record.is_complete() || record.level >= FIRST_LEVEL;
+        nodes == 1 || record.is_founding || record.is_complete() || record.level >= HISTORY_LEVEL;
     let is_stored =
         own.stored == Some(proposal) && is_majority(&|report| ballot(report) == Some(own));
     (is_lasting && is_stored).then_some(proposal.number())

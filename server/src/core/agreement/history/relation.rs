@@ -2,28 +2,28 @@
 
 use biplane_wire::ReplicaId;
 
-use super::claim::{Claim, FIRST_LEVEL};
+use super::claim::{Claim, HISTORY_LEVEL};
 use crate::core::agreement::peers::{Peer, Relation};
 use crate::core::level::{Level, Record};
 
 /// What this node's data folder holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Folder {
+pub(super) enum FolderState {
     /// Data with which the node has worked in its cluster.
     Used,
     /// Data with which it has yet to work, as after a restore.
     Unused,
     /// No data, but the id or the origin of a history.
-    Following,
+    EmptyWithHistory,
     /// Neither data nor a history.
-    Open,
-    /// Like `Open`, beside peers whose histories differ from each other.
-    Torn,
+    EmptyWithoutHistory,
+    /// Like `EmptyWithoutHistory`, beside peers whose histories differ from each other.
+    EmptyAmidConflict,
 }
 
 /// What the decision knows of this node.
-pub(super) struct Standpoint<'a> {
-    pub(super) folder: Folder,
+pub(super) struct LocalContext<'a> {
+    pub(super) folder: FolderState,
     pub(super) claim: Claim,
     pub(super) record: &'a Record,
     /// The setting `node.feature_level_max`.
@@ -32,16 +32,16 @@ pub(super) struct Standpoint<'a> {
 
 /// What the decision knows of a peer.
 #[derive(Clone, Copy)]
-pub(super) enum Other {
+pub(super) enum PeerData {
     /// It shows neither data nor a claim: an empty older build, or a peer that was never heard.
     Blank,
     Empty(Claim),
     Data(Claim),
-    /// It has data, and runs a build below [`FIRST_LEVEL`].
+    /// It has data, and runs a build below [`HISTORY_LEVEL`].
     OlderData(ReplicaId),
 }
 
-impl Other {
+impl PeerData {
     pub(super) fn of(peer: &Peer) -> Self {
         match peer.any_report().and_then(Claim::of_report) {
             Some(claim) if peer.has_data() => Self::Data(claim),
@@ -52,26 +52,32 @@ impl Other {
     }
 }
 
-impl Standpoint<'_> {
-    pub(super) fn relation(&self, other: Other) -> Relation {
-        use Folder::{Following, Open, Torn, Unused, Used};
+impl LocalContext<'_> {
+    pub(super) fn relation(&self, other: PeerData) -> Relation {
+        use FolderState::{EmptyAmidConflict, EmptyWithHistory, EmptyWithoutHistory, Unused, Used};
         let own = self.claim;
         match (other, self.folder) {
-            (Other::Blank, _) => Relation::Kin,
-            (Other::Empty(theirs), _) if theirs.history.id == own.history.id => Relation::Kin,
-            (Other::Empty(_), _) => Relation::Newcomer,
-            (_, Torn) => Relation::Stranger,
-            (Other::OlderData(peer), _) if own.admits_older() && self.may_share_origin(peer) => {
-                Relation::Kin
+            (PeerData::Blank, _) => Relation::Same,
+            (PeerData::Empty(theirs), _) if theirs.history.id == own.history.id => Relation::Same,
+            (PeerData::Empty(_), _) => Relation::Empty,
+            (_, EmptyAmidConflict) => Relation::Foreign,
+            (PeerData::OlderData(peer), _)
+                if own.accepts_older() && self.may_share_origin(peer) =>
+            {
+                Relation::Same
             }
-            (Other::OlderData(_), _) => Relation::Stranger,
-            (Other::Data(theirs), Used | Unused | Following) if !own.fits(theirs) => {
-                Relation::Stranger
+            (PeerData::OlderData(_), _) => Relation::Foreign,
+            (PeerData::Data(theirs), Used | Unused | EmptyWithHistory)
+                if !own.is_compatible(theirs) =>
+            {
+                Relation::Foreign
             }
-            (Other::Data(theirs), Following | Open) if theirs.says_more_than(own) => {
-                Relation::Offering
+            (PeerData::Data(theirs), EmptyWithHistory | EmptyWithoutHistory)
+                if theirs.supersedes(own) =>
+            {
+                Relation::Joinable
             }
-            (Other::Data(_), _) => Relation::Kin,
+            (PeerData::Data(_), _) => Relation::Same,
         }
     }
 
@@ -79,11 +85,11 @@ impl Standpoint<'_> {
     /// below level 2.
     fn may_share_origin(&self, peer: ReplicaId) -> bool {
         let record = self.record;
-        let is_held = self.level_max.is_some_and(|level| level < FIRST_LEVEL);
-        let is_mixed = self.folder != Folder::Unused
-            && record.level < FIRST_LEVEL
-            && (is_held || !record.is_complete());
-        let was_seen = |(node, build)| node == peer && build < FIRST_LEVEL;
+        let is_capped = self.level_max.is_some_and(|level| level < HISTORY_LEVEL);
+        let is_mixed = self.folder != FolderState::Unused
+            && record.level < HISTORY_LEVEL
+            && (is_capped || !record.is_complete());
+        let was_seen = |(node, build)| node == peer && build < HISTORY_LEVEL;
         self.claim.history.origin.is_none() || is_mixed || record.builds().any(was_seen)
     }
 }
@@ -92,8 +98,10 @@ impl Standpoint<'_> {
 mod tests {
     use biplane_partition_plane::History;
 
-    use super::Folder::{Following, Open, Torn, Unused, Used};
-    use super::Relation::{Kin, Newcomer, Offering, Stranger};
+    use super::FolderState::{
+        EmptyAmidConflict, EmptyWithHistory, EmptyWithoutHistory, Unused, Used,
+    };
+    use super::Relation::{Empty, Foreign, Joinable, Same};
     use super::*;
 
     const PEER: ReplicaId = ReplicaId(1);
@@ -113,7 +121,7 @@ mod tests {
 
     #[test]
     fn every_folder_meets_every_peer_that_makes_a_claim() {
-        let record = &modern(FIRST_LEVEL);
+        let record = &modern(HISTORY_LEVEL);
         let nameless = claim(None, None, record);
         let seven = claim(Some(7), None, record);
         let eight = claim(Some(8), None, record);
@@ -124,48 +132,52 @@ mod tests {
             (
                 &[Used, Unused][..],
                 nameless,
-                [Kin, Kin, Kin, Stranger, Stranger],
+                [Same, Same, Same, Foreign, Foreign],
             ),
             (
-                &[Used, Unused, Following],
+                &[Used, Unused, EmptyWithHistory],
                 seven,
-                [Kin, Kin, Stranger, Stranger, Stranger],
+                [Same, Same, Foreign, Foreign, Foreign],
             ),
             (
                 &[Used, Unused],
                 restored,
-                [Stranger, Stranger, Stranger, Kin, Kin],
+                [Foreign, Foreign, Foreign, Same, Same],
             ),
             (
-                &[Following],
+                &[EmptyWithHistory],
                 restored,
-                [Stranger, Stranger, Stranger, Kin, Offering],
+                [Foreign, Foreign, Foreign, Same, Joinable],
             ),
             (
-                &[Used, Unused, Following],
+                &[Used, Unused, EmptyWithHistory],
                 named,
-                [Stranger, Stranger, Stranger, Kin, Kin],
+                [Foreign, Foreign, Foreign, Same, Same],
             ),
             (
-                &[Open],
+                &[EmptyWithoutHistory],
                 nameless,
-                [Kin, Offering, Offering, Offering, Offering],
+                [Same, Joinable, Joinable, Joinable, Joinable],
             ),
-            (&[Torn], nameless, [Stranger; 5]),
+            (&[EmptyAmidConflict], nameless, [Foreign; 5]),
         ];
         for (row, (folders, claim, expected)) in rows.into_iter().enumerate() {
             for &folder in folders {
-                let own = Standpoint {
+                let own = LocalContext {
                     folder,
                     claim,
                     record,
                     level_max: None,
                 };
-                let found = peers.map(|theirs| own.relation(Other::Data(theirs)));
+                let found = peers.map(|theirs| own.relation(PeerData::Data(theirs)));
                 assert_eq!(found, expected, "row {row}, {folder:?}");
-                let empty = [Other::Blank, Other::Empty(claim), Other::Empty(eight)];
+                let empty = [
+                    PeerData::Blank,
+                    PeerData::Empty(claim),
+                    PeerData::Empty(eight),
+                ];
                 let found = empty.map(|other| own.relation(other));
-                assert_eq!(found, [Kin, Kin, Newcomer], "row {row}, {folder:?}");
+                assert_eq!(found, [Same, Same, Empty], "row {row}, {folder:?}");
             }
         }
     }
@@ -173,22 +185,26 @@ mod tests {
     #[test]
     fn without_a_restore_older_data_fits_until_an_id_and_the_level_exclude_it() {
         let mut upgraded = Record::of_older_build(true);
-        upgraded.level = FIRST_LEVEL;
-        let records = [upgraded, modern(Level::FIRST), modern(FIRST_LEVEL)];
+        upgraded.level = HISTORY_LEVEL;
+        let records = [upgraded, modern(Level::FIRST), modern(HISTORY_LEVEL)];
         for (folders, id, expected) in [
-            (&[Used, Unused, Open][..], None, [Kin; 3]),
-            (&[Used, Unused, Following], Some(7), [Kin, Kin, Stranger]),
-            (&[Torn], None, [Stranger; 3]),
+            (&[Used, Unused, EmptyWithoutHistory][..], None, [Same; 3]),
+            (
+                &[Used, Unused, EmptyWithHistory],
+                Some(7),
+                [Same, Same, Foreign],
+            ),
+            (&[EmptyAmidConflict], None, [Foreign; 3]),
         ] {
             for &folder in folders {
                 let found = records.each_ref().map(|record| {
-                    let own = Standpoint {
+                    let own = LocalContext {
                         folder,
                         claim: claim(id, None, record),
                         record,
                         level_max: None,
                     };
-                    own.relation(Other::OlderData(PEER))
+                    own.relation(PeerData::OlderData(PEER))
                 });
                 assert_eq!(found, expected, "{folder:?}, {id:?}");
             }
@@ -197,38 +213,43 @@ mod tests {
 
     #[test]
     fn after_a_restore_older_data_fits_only_if_it_may_have_joined_since() {
-        let held = Some(Level::FIRST);
+        let capped = Some(Level::FIRST);
         let seen = |node, build| {
-            let mut record = modern(FIRST_LEVEL);
+            let mut record = modern(HISTORY_LEVEL);
             record.note_build(node, build);
             record
         };
         let rows = [
-            (modern(Level::FIRST), None, None, [Stranger; 3]),
-            (modern(Level::FIRST), Some(FIRST_LEVEL), None, [Stranger; 3]),
-            (modern(Level::FIRST), held, None, [Kin, Stranger, Kin]),
-            (modern(Level::FIRST), held, Some(7), [Kin, Stranger, Kin]),
-            (modern(FIRST_LEVEL), held, None, [Stranger; 3]),
+            (modern(Level::FIRST), None, None, [Foreign; 3]),
+            (
+                modern(Level::FIRST),
+                Some(HISTORY_LEVEL),
+                None,
+                [Foreign; 3],
+            ),
+            (modern(Level::FIRST), capped, None, [Same, Foreign, Same]),
+            (modern(Level::FIRST), capped, Some(7), [Same, Foreign, Same]),
+            (modern(HISTORY_LEVEL), capped, None, [Foreign; 3]),
             (
                 Record::of_older_build(true),
                 None,
                 None,
-                [Kin, Stranger, Kin],
+                [Same, Foreign, Same],
             ),
-            (seen(PEER, Level::FIRST), None, None, [Kin; 3]),
-            (seen(PEER, Level::FIRST), None, Some(7), [Stranger; 3]),
-            (seen(PEER, FIRST_LEVEL), None, None, [Stranger; 3]),
-            (seen(ReplicaId(2), Level::FIRST), None, None, [Stranger; 3]),
+            (seen(PEER, Level::FIRST), None, None, [Same; 3]),
+            (seen(PEER, Level::FIRST), None, Some(7), [Foreign; 3]),
+            (seen(PEER, HISTORY_LEVEL), None, None, [Foreign; 3]),
+            (seen(ReplicaId(2), Level::FIRST), None, None, [Foreign; 3]),
         ];
         for (row, (record, level_max, id, expected)) in rows.into_iter().enumerate() {
-            let found = [Used, Unused, Following].map(|folder| {
-                let own = Standpoint {
+            let found = [Used, Unused, EmptyWithHistory].map(|folder| {
+                let own = LocalContext {
                     folder,
                     claim: claim(id, Some(1), &record),
                     record: &record,
                     level_max,
                 };
-                own.relation(Other::OlderData(PEER))
+                own.relation(PeerData::OlderData(PEER))
             });
             assert_eq!(found, expected, "row {row}");
         }

@@ -15,7 +15,7 @@ use tracing::warn;
 
 use crate::core::Output;
 use crate::core::agreement::peers::{Peer, Peers};
-use crate::core::agreement::report::{Age, Report};
+use crate::core::agreement::report::{FolderAge, Report};
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::checked_json;
 use crate::core::counters::Counters;
@@ -28,14 +28,14 @@ const AWAIT_TIMEOUTS: u64 = 12;
 
 /// What the rest of the node has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::core::agreement) enum Consequence {
+pub(in crate::core::agreement) enum StaleFolderAction {
     ReportLoss,
-    StartAgain,
+    Restart,
 }
 
 #[derive(Debug)]
-pub(in crate::core::agreement) struct Copies {
-    age: Age,
+pub(in crate::core::agreement) struct StaleFolderCheck {
+    age: FolderAge,
     counters: Counters,
     file: SmallFile<Counters>,
     /// The folder has changed since the own counter last rose.
@@ -47,11 +47,11 @@ pub(in crate::core::agreement) struct Copies {
     awaits_until: u64,
 }
 
-impl Copies {
+impl StaleFolderCheck {
     pub(in crate::core::agreement) fn read(disk: &dyn DiskView) -> Self {
         let counters = Counters::read(disk);
         Self {
-            age: Age::Unjudged,
+            age: FolderAge::Unjudged,
             file: SmallFile::new(Counters::path(), FileQueue::Counters, counters.clone()),
             counters,
             has_changed: true,
@@ -66,7 +66,7 @@ impl Copies {
         self.counters = Counters::default();
     }
 
-    pub(in crate::core::agreement) fn age(&self) -> Age {
+    pub(in crate::core::agreement) fn age(&self) -> FolderAge {
         self.age
     }
 
@@ -89,22 +89,24 @@ impl Copies {
     /// Whether votes of the metadata group are held back, since a verdict may be on its way.
     /// Partitions use a link only after its first report anyway.
     pub(in crate::core::agreement) fn withholds_votes(&self, peers: &Peers, now: u64) -> bool {
-        let may_judge = |peer: &Peer| peer.owes_first_report(now) && !peer.is_older();
+        let may_know_counter = |peer: &Peer| peer.is_first_report_pending(now) && !peer.is_older();
         match self.age {
-            Age::Unjudged => self.counters.own.is_some() && peers.iter().any(may_judge),
-            Age::Old => true,
-            Age::Excused | Age::Cleared => false,
+            FolderAge::Unjudged => {
+                self.counters.own.is_some() && peers.iter().any(may_know_counter)
+            }
+            FolderAge::Old => true,
+            FolderAge::Excused | FolderAge::Cleared => false,
         }
     }
 
     #[inline]
-    pub(in crate::core::agreement) fn note_request(&mut self, op: &DiskOp) {
+    pub(in crate::core::agreement) fn on_request(&mut self, op: &DiskOp) {
         self.has_changed |= matches!(op, DiskOp::Write { .. } | DiskOp::Replace { .. });
     }
 
     #[inline]
-    pub(in crate::core::agreement) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
-        self.file.note_completion(done, now);
+    pub(in crate::core::agreement) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.file.on_completion(done, now);
     }
 
     pub(in crate::core::agreement) fn update(
@@ -114,17 +116,20 @@ impl Copies {
         metadata: &Replica,
         now: Moment,
         out: &mut Vec<Output>,
-    ) -> Option<Consequence> {
+    ) -> Option<StaleFolderAction> {
         let config = metadata.config();
         if config.replica_count == 1 {
             return None;
         }
-        self.learn(peers, levels, config.replica_count);
-        let consequence = self.judge(peers, metadata, now.tick);
+        self.merge_counters(peers, levels, config.replica_count);
+        let action = self.update_age(peers, metadata, now.tick);
         if now.tick >= self.due && self.file.is_idle(now.tick) {
             // A founder may still join another history, in which its counter would mean nothing.
-            let has_past = !levels.is_founding || metadata.commit_max().0 > 0;
-            if self.age == Age::Cleared && has_past && std::mem::take(&mut self.has_changed) {
+            let has_history = !levels.is_founding || metadata.commit_max().0 > 0;
+            if self.age == FolderAge::Cleared
+                && has_history
+                && std::mem::take(&mut self.has_changed)
+            {
                 self.counters.advance(config.replica, now.micros);
             }
             let encode = |counters: &Counters| Some(checked_json::encode(counters).into_bytes());
@@ -133,15 +138,15 @@ impl Copies {
                 out.push(Output::Disk(write));
             }
         }
-        consequence
+        action
     }
 
-    fn learn(&mut self, peers: &Peers, levels: &Record, nodes: u8) {
+    fn merge_counters(&mut self, peers: &Peers, levels: &Record, nodes: u8) {
         for peer in peers.iter() {
-            if let Some(report) = peer.kin_report() {
+            if let Some(report) = peer.same_history_report() {
                 self.counters.merge(peer.id, &report.counters, nodes);
             }
-            let build = peer.kin_report().map(Report::build_level);
+            let build = peer.same_history_report().map(Report::build_level);
             if peer.is_older() || build.is_some_and(|build| build <= Level::FIRST) {
                 self.counters.note_lapse(peer.id);
             }
@@ -152,59 +157,66 @@ impl Copies {
         }
     }
 
-    fn judge(&mut self, peers: &Peers, metadata: &Replica, now: u64) -> Option<Consequence> {
-        if self.age == Age::Cleared {
+    fn update_age(
+        &mut self,
+        peers: &Peers,
+        metadata: &Replica,
+        now: u64,
+    ) -> Option<StaleFolderAction> {
+        if self.age == FolderAge::Cleared {
             return None;
         }
         let config = metadata.config();
         if metadata.is_amnesic() {
             self.counters.own = None;
         }
-        if self.age == Age::Unjudged && self.counters.has_passed(config.replica, &self.counters) {
+        if self.age == FolderAge::Unjudged
+            && self.counters.has_passed(config.replica, &self.counters)
+        {
             warn!(
                 "the data folder is an old copy; the node takes no part until its peers are here"
             );
-            self.age = Age::Old;
+            self.age = FolderAge::Old;
             self.due = now;
         }
         let quorum = Quorums::new(config.replica_count).view_change;
         let is_present = |peer: &Peer| peer.current_report().is_some() || peer.is_older();
-        let present = peers.those(is_present).len() + 1;
-        if self.age != Age::Old {
+        let present = peers.matching(is_present).len() + 1;
+        if self.age != FolderAge::Old {
             let works = metadata.is_normal() && metadata.is_member() && present >= quorum;
             if works && !self.withholds_votes(peers, now) {
-                self.age = Age::Cleared;
+                self.age = FolderAge::Cleared;
                 self.due = now;
             }
             return None;
         }
-        let sound = peers.those(|peer| self.is_sound(peer));
-        self.counters.must_rejoin |= sound.len() >= quorum;
+        let up_to_date = peers.matching(|peer| self.is_up_to_date(peer));
+        self.counters.must_rejoin |= up_to_date.len() >= quorum;
         if self.counters.must_rejoin {
-            return (self.file.stored().must_rejoin).then_some(Consequence::StartAgain);
+            return (self.file.stored().must_rejoin).then_some(StaleFolderAction::Restart);
         }
         (present == config.replica_count).then(|| {
-            self.newer = sound;
+            self.newer = up_to_date;
             self.awaits_until = now + AWAIT_TIMEOUTS * u64::from(config.timers.view_change_status);
-            self.age = Age::Excused;
-            Consequence::ReportLoss
+            self.age = FolderAge::Excused;
+            StaleFolderAction::ReportLoss
         })
     }
 
     /// Whether a peer remembers its promises, by all that is known here.
-    fn is_sound(&self, peer: &Peer) -> bool {
-        let is_sound = |report: &Report| match report.condition.age {
+    fn is_up_to_date(&self, peer: &Peer) -> bool {
+        let is_up_to_date = |report: &Report| match report.condition.age {
             _ if !report.condition.is_member => false,
-            Age::Unjudged => !self.counters.has_passed(peer.id, &report.counters),
-            Age::Old | Age::Excused => false,
-            Age::Cleared => true,
+            FolderAge::Unjudged => !self.counters.has_passed(peer.id, &report.counters),
+            FolderAge::Old | FolderAge::Excused => false,
+            FolderAge::Cleared => true,
         };
-        peer.is_older() || peer.current_report().is_some_and(is_sound)
+        peer.is_older() || peer.current_report().is_some_and(is_up_to_date)
     }
 
     pub(in crate::core::agreement) fn reason(&self) -> Option<Notice> {
         let message = "the data folder is older than what the other nodes remember of this one";
         let advice = "start the nodes that are down, on empty folders if their disks are lost";
-        (self.age == Age::Old).then(|| Notice::new("old_copy", message.to_owned(), advice))
+        (self.age == FolderAge::Old).then(|| Notice::new("old_copy", message.to_owned(), advice))
     }
 }

@@ -1,6 +1,6 @@
 //! What a node tells its operator about peers of another history.
 
-use super::claim::FIRST_LEVEL;
+use super::claim::HISTORY_LEVEL;
 use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Origin, Report};
 use crate::core::monitor::Notice;
@@ -10,20 +10,20 @@ const ADVICE: &str = "check each node's --data and volume, and put the right fol
     and restore the same generation on every node. Only to give up a history, move the data \
     folders of its nodes away";
 
-pub(super) fn of_strangers(peers: &Peers) -> Option<Notice> {
-    let strangers = (peers.iter()).filter(|peer| peer.is_stranger() && !peer.is_unidentified());
+pub(super) fn foreign_peers(peers: &Peers) -> Option<Notice> {
+    let foreign = (peers.iter()).filter(|peer| peer.is_foreign() && !peer.is_unidentified());
     let of_peer = |peer: &Peer| match peer.any_report() {
-        Some(report) if report.build_level() >= FIRST_LEVEL => {
+        Some(report) if report.build_level() >= HISTORY_LEVEL => {
             format!("replica {} {}", peer.id, describe(report))
         }
         _ => format!("replica {} has the data of an older build", peer.id),
     };
-    let strangers: Vec<String> = strangers.map(of_peer).collect();
-    (!strangers.is_empty()).then(|| {
+    let foreign: Vec<String> = foreign.map(of_peer).collect();
+    (!foreign.is_empty()).then(|| {
         let message = format!(
             "the nodes have different histories, and refuse each other: this one {}; {}",
             describe(peers.own_report()),
-            strangers.join("; ")
+            foreign.join("; ")
         );
         Notice {
             is_serious: true,

@@ -23,11 +23,11 @@ pub(in crate::core::agreement) struct Barriers {
     /// The partitions that were deleted after the revision `own`.
     ended: Option<Ended>,
     /// What the shards were told of each peer; `None` if it has no barriers.
-    told: BTreeMap<ReplicaId, Option<u64>>,
+    announced: BTreeMap<ReplicaId, Option<u64>>,
 }
 
 impl Barriers {
-    pub(in crate::core::agreement) fn note_topology(&mut self, change: &TopologyChange) {
+    pub(in crate::core::agreement) fn on_topology_change(&mut self, change: &TopologyChange) {
         match change {
             TopologyChange::Replaced => self.ended = Some(Ended::Any),
             TopologyChange::PartitionDeleted { group, .. } => {
@@ -52,37 +52,37 @@ impl Barriers {
     }
 
     /// Sends the barriers that are due, and returns what the shards have to learn. No partition is
-    /// shared with the `shunned` peers.
+    /// shared with the `blocked` peers.
     pub(in crate::core::agreement) fn advance(
         &mut self,
-        (peers, shunned): (&mut Peers, ReplicaSet),
+        (peers, blocked): (&mut Peers, ReplicaSet),
         config: &Config,
         now: u64,
         out: &mut Vec<Output>,
     ) -> Vec<Input> {
         let mut changes = Vec::new();
-        let beat = config.timers.beat();
+        let interval = config.timers.beat();
         for peer in peers.iter_mut() {
             let support = match peer.record.shared_revision() {
                 _ if mutated!(IncarnationByView) => Support::Lacking,
                 None => Features::of_peer(peer, Feature::Barriers),
                 Some(_) => Support::Present,
             };
-            let is_shunned = shunned.contains(peer.id) && peer.is_linked();
+            let is_blocked = blocked.contains(peer.id) && peer.is_linked();
             if support == Support::Present
-                && !is_shunned
+                && !is_blocked
                 && self.own > 0
-                && peer.record.take_due_barrier(self.own, beat, now)
+                && peer.record.take_due_barrier(self.own, interval, now)
             {
                 let header = Mark::Barrier.header(config.cluster, config.replica, self.own);
                 out.push(Output::SendPartition(peer.id, Message::sealed(header, &[])));
             }
             let revision = peer.record.shared_revision().unwrap_or(0);
-            let shared = match is_shunned {
+            let shared = match is_blocked {
                 true => Some(0),
                 false => (support != Support::Lacking).then_some(revision),
             };
-            if self.told.insert(peer.id, shared) != Some(shared) {
+            if self.announced.insert(peer.id, shared) != Some(shared) {
                 changes.push(Input::SharedRevision(peer.id, shared));
             }
         }

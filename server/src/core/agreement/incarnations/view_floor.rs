@@ -60,7 +60,7 @@ impl ViewFloor {
         self.file.store(&reached, |view| Some(encode(*view)), now)
     }
 
-    pub(in crate::core::agreement) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
-        self.file.note_completion(done, now);
+    pub(in crate::core::agreement) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.file.on_completion(done, now);
     }
 }

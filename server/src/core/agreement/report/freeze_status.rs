@@ -10,16 +10,16 @@ use crate::core::monitor::Planes;
 /// What a node reports of the freeze.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::core::agreement) struct Stand {
+pub(in crate::core::agreement) struct FreezeStatus {
     pub(in crate::core::agreement) record: Record,
     pub(in crate::core::agreement) is_stored: bool,
     /// As found under this record.
-    pub(in crate::core::agreement) rest: Rest,
+    pub(in crate::core::agreement) rest: FreezeProgress,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::core) enum Rest {
+pub(in crate::core) enum FreezeProgress {
     /// Requests wait for their answers, or ops of a group that it leads for their commit.
     #[default]
     Answering,
@@ -34,7 +34,7 @@ fn has_applied_log(replica: &Replica) -> bool {
     replica.commit_min() == replica.op_head().max(replica.commit_max())
 }
 
-impl Rest {
+impl FreezeProgress {
     /// `self` is the result of an earlier tick: a debt to the disk shows only once it has an age.
     pub(in crate::core::agreement) fn review(self, planes: Planes<'_>) -> Self {
         let metadata = planes.metadata;

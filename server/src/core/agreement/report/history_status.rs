@@ -6,7 +6,7 @@ use crate::core::cluster_identity::ClusterIdentity;
 
 /// An id that a majority has stored in one view, so that its history gets no other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::core::agreement) struct Confirmed {
+pub(in crate::core::agreement) struct ConfirmedId {
     pub(in crate::core::agreement) id: u64,
     /// For operators, in microseconds since the epoch.
     pub(in crate::core::agreement) began_at: u64,
@@ -15,9 +15,9 @@ pub(in crate::core::agreement) struct Confirmed {
 /// What a report says of its sender's history, beside the origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::core::agreement) struct Lineage {
+pub(in crate::core::agreement) struct HistoryStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::core::agreement) confirmed: Option<Confirmed>,
+    pub(in crate::core::agreement) confirmed: Option<ConfirmedId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core::agreement) ballot: Option<Ballot>,
     /// Tells the age of a history without an id.

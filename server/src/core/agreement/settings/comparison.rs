@@ -14,13 +14,13 @@ use crate::core::Output;
 use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Report, Settings};
 use crate::core::agreement::settings::keys::Keys;
-use crate::core::agreement::settings::root_user::Root;
+use crate::core::agreement::settings::root_user::RootCredentials;
 use crate::core::monitor::Notice;
 
 /// Which peers differ, and what this node does about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::core::agreement) struct Verdict {
-    pub(in crate::core::agreement) other_count: ReplicaSet,
+pub(in crate::core::agreement) struct SettingsComparison {
+    pub(in crate::core::agreement) other_node_count: ReplicaSet,
     other_key: ReplicaSet,
     other_root: ReplicaSet,
     /// See [`biplane_vsr::Replica::trust`].
@@ -30,43 +30,43 @@ pub(in crate::core::agreement) struct Verdict {
     /// node must neither encrypt nor decrypt.
     pub(in crate::core::agreement) is_outvoted: bool,
     /// This node is the one to mend.
-    is_odd: bool,
+    is_misconfigured: bool,
 }
 
-impl Verdict {
+impl SettingsComparison {
     pub(in crate::core::agreement) const NONE: Self = Self {
-        other_count: ReplicaSet::EMPTY,
+        other_node_count: ReplicaSet::EMPTY,
         other_key: ReplicaSet::EMPTY,
         other_root: ReplicaSet::EMPTY,
         trusted: ReplicaSet::EMPTY,
         may_conclude: true,
         is_outvoted: false,
-        is_odd: false,
+        is_misconfigured: false,
     };
 
     /// Starts the checks of passwords that it lacks, and counts those peers as undecided.
     pub(in crate::core::agreement) fn of(
         peers: &Peers,
         keys: &Keys,
-        root: &mut Root,
-        own: Own,
+        root: &mut RootCredentials,
+        own: OwnState,
         now: u64,
         out: &mut Vec<Output>,
     ) -> Self {
         let settings = peers.settings();
-        let other_count = peers.reporting(|it| it.settings.nodes != settings.nodes);
-        let same = peers.reporting(|_| true).minus(other_count);
-        let with_data = peers.reporting(|it| it.condition.has_data);
+        let other_node_count = peers.with_report(|it| it.settings.nodes != settings.nodes);
+        let same = peers.with_report(|_| true).minus(other_node_count);
+        let with_data = peers.with_report(|it| it.condition.has_data);
         let is_first_boot = own.is_empty && with_data.is_empty();
         let other_key = peers
-            .reporting(|report| match is_first_boot {
+            .with_report(|report| match is_first_boot {
                 true => report.settings.key != settings.key,
                 false => keys.differs(settings, report),
             })
-            .minus(other_count);
-        let holders = with_data.minus(other_count);
-        let mut verdict = Self {
-            other_count,
+            .minus(other_node_count);
+        let donors = with_data.minus(other_node_count);
+        let mut comparison = Self {
+            other_node_count,
             other_key,
             trusted: same,
             ..Self::NONE
@@ -75,16 +75,11 @@ impl Verdict {
             let of_set = peers.iter().filter(move |it| set.contains(it.id));
             of_set.filter_map(|it| Some((it.id, it.report.as_ref()?)))
         };
-        if own.is_empty && !holders.is_empty() {
-            verdict.is_odd = 2 * holders.minus(other_key).len() < holders.len();
-            let has_root = root.adopt(
-                settings,
-                reports(holders).map(|it| &it.1.settings),
-                now,
-                out,
-            );
-            verdict.may_conclude = has_root && !verdict.is_odd;
-            return verdict;
+        if own.is_empty && !donors.is_empty() {
+            comparison.is_misconfigured = 2 * donors.minus(other_key).len() < donors.len();
+            let has_root = root.adopt(settings, reports(donors).map(|it| &it.1.settings), now, out);
+            comparison.may_conclude = has_root && !comparison.is_misconfigured;
+            return comparison;
         }
         let mut undecided = ReplicaSet::EMPTY;
         for (id, report) in reports(same) {
@@ -93,18 +88,18 @@ impl Verdict {
             if is_first && (own.is_empty || report.condition.has_data) {
                 match root.differs(settings, &report.settings, out) {
                     Some(false) => {}
-                    Some(true) => _ = verdict.other_root.insert(id),
+                    Some(true) => _ = comparison.other_root.insert(id),
                     None => _ = undecided.insert(id),
                 }
             }
         }
         if own.is_empty {
-            let differing = other_key.union(verdict.other_root);
-            verdict.trusted = same.minus(differing).minus(undecided);
+            let differing = other_key.union(comparison.other_root);
+            comparison.trusted = same.minus(differing).minus(undecided);
             // Any peer with data prevents a first boot.
-            let is_first = with_data.is_empty() && !peers.iter().any(Peer::is_stranger);
-            verdict.may_conclude = is_first || peers.iter().any(|it| it.is_older());
-            verdict.is_odd = !differing.union(other_count).is_empty();
+            let is_first = with_data.is_empty() && !peers.iter().any(Peer::is_foreign);
+            comparison.may_conclude = is_first || peers.iter().any(|it| it.is_older());
+            comparison.is_misconfigured = !differing.union(other_node_count).is_empty();
         } else {
             let shares_key = |one: &Report| {
                 reports(other_key)
@@ -113,16 +108,17 @@ impl Verdict {
             };
             let majority = Quorums::new(settings.nodes).view_change;
             let is_majority = |report: &Report| shares_key(report) >= majority.into();
-            verdict.is_outvoted = reports(other_key)
+            comparison.is_outvoted = reports(other_key)
                 .any(|(_, report)| is_majority(report) || keys.has_missed_change(settings, report));
-            verdict.is_odd = verdict.is_outvoted || other_count.len() > same.len() + 1;
+            comparison.is_misconfigured =
+                comparison.is_outvoted || other_node_count.len() > same.len() + 1;
         }
-        verdict
+        comparison
     }
 
     /// The reason of a node that cannot be relied on for its settings.
     pub(in crate::core::agreement) fn reason(&self, peers: &Peers) -> Option<Notice> {
-        self.is_odd.then(|| {
+        self.is_misconfigured.then(|| {
             self.differences(peers, ReplicaSet::EMPTY)
                 .into_iter()
                 .next()
@@ -131,14 +127,18 @@ impl Verdict {
 
     /// What differs between this node and those that are connected.
     pub(in crate::core::agreement) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
-        let absent = peers.those(|_| true).minus(peers.linked());
+        let absent = peers.matching(|_| true).minus(peers.linked());
         let mut found = self.differences(peers, absent);
         // All nodes go by the least depth, so a difference in it does no harm.
         let limits = peers.settings().limits.iter();
         for (key, own) in limits.filter(|(key, _)| *key != Settings::PIPELINE_DEPTH) {
             let differs = |it: &Report| it.settings.limits.get(key).is_some_and(|it| it != own);
             let advice = "give all nodes the same value, and restart them one by one";
-            found.extend(notice(key, peers.reporting(differs).minus(absent), advice));
+            found.extend(notice(
+                key,
+                peers.with_report(differs).minus(absent),
+                advice,
+            ));
         }
         found
     }
@@ -151,7 +151,7 @@ impl Verdict {
         let rows = [
             (
                 count.as_str(),
-                self.other_count,
+                self.other_node_count,
                 "stop no other node; start the node that has the wrong roster with the right one \
                  and --fresh",
             ),
@@ -184,7 +184,7 @@ impl Verdict {
 
 /// What the verdict needs to know of this node.
 #[derive(Clone, Copy)]
-pub(in crate::core::agreement) struct Own {
+pub(in crate::core::agreement) struct OwnState {
     pub(in crate::core::agreement) is_empty: bool,
     pub(in crate::core::agreement) has_first_root: bool,
 }

@@ -32,7 +32,7 @@ enum Wait {
 
 /// What the keys need to know of the node.
 #[derive(Clone, Copy)]
-pub(in crate::core::agreement) struct Standing {
+pub(in crate::core::agreement) struct KeyPreconditions {
     /// It has data, and hears a majority.
     pub(in crate::core::agreement) is_informed: bool,
     /// The feature level allows a second key.
@@ -87,8 +87,8 @@ impl Keys {
     }
 
     #[inline]
-    pub(in crate::core::agreement) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
-        self.file.note_completion(done, now);
+    pub(in crate::core::agreement) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.file.on_completion(done, now);
     }
 
     /// Whether either node lacks a key that the other one uses.
@@ -125,12 +125,12 @@ impl Keys {
     pub(in crate::core::agreement) fn update(
         &mut self,
         peers: &Peers,
-        node: Standing,
+        node: KeyPreconditions,
         now: u64,
     ) -> Option<DiskRequest> {
         let own = peers.settings();
         let key = own.key.as_ref()?;
-        for report in peers.iter().filter_map(Peer::kin_report) {
+        for report in peers.iter().filter_map(Peer::same_history_report) {
             if report.condition.has_data && report.settings.nodes == own.nodes {
                 self.merge(own, report);
             }
@@ -180,7 +180,7 @@ impl Keys {
         }
     }
 
-    fn obstacle(&self, key: &str, peers: &Peers, node: Standing) -> Option<Wait> {
+    fn obstacle(&self, key: &str, peers: &Peers, node: KeyPreconditions) -> Option<Wait> {
         if self.used.is_current(key) {
             return None;
         }
@@ -188,7 +188,7 @@ impl Keys {
             return (!node.is_informed).then_some(Wait::Cluster);
         }
         let has_key = |report: &Report| report.settings.has_key(key);
-        let lacking = peers.those(|peer| !peer.kin_report().is_some_and(has_key));
+        let lacking = peers.matching(|peer| !peer.same_history_report().is_some_and(has_key));
         match lacking.is_empty() {
             true => (!node.may_change).then_some(Wait::Level),
             false => Some(Wait::Peers(lacking)),
@@ -207,7 +207,9 @@ impl Keys {
             return;
         }
         self.review_due = now.tick + REVIEW_TICKS;
-        let of_peers = peers.iter().map(|peer| Some(&peer.kin_report()?.settings));
+        let of_peers = peers
+            .iter()
+            .map(|peer| Some(&peer.same_history_report()?.settings));
         // While a node is absent or waits, its operator may yet go back to the earlier key.
         let chosen: Option<Vec<&String>> = of_peers
             .chain([Some(peers.settings())])
@@ -252,8 +254,8 @@ impl Keys {
     }
 
     pub(in crate::core::agreement) fn report(&self, own: &Settings) -> Vec<KeyReport> {
-        let held = own.key.iter().chain(&own.previous_keys);
-        let all: BTreeSet<&String> = held.chain(self.used.0.keys()).collect();
+        let configured = own.key.iter().chain(&own.previous_keys);
+        let all: BTreeSet<&String> = configured.chain(self.used.0.keys()).collect();
         let describe = |key: &String| KeyReport {
             fingerprint: key.clone(),
             role: match own.key.as_ref() == Some(key) {

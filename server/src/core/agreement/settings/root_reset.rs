@@ -10,22 +10,22 @@ use crate::core::audit::{Actor, Audit, Deed, Verdict};
 use crate::core::root_order::RootOrder;
 
 pub(in crate::core::agreement) struct RootReset {
-    order: Option<RootOrder>,
+    command: Option<RootOrder>,
     /// Whether the order's file exists.
     file: SmallFile<bool>,
 }
 
 impl RootReset {
     pub(in crate::core::agreement) fn read(disk: &dyn DiskView) -> Self {
-        let order = RootOrder::read(disk);
+        let command = RootOrder::read(disk);
         Self {
-            file: SmallFile::new(RootOrder::path(), FileQueue::RootOrder, order.is_some()),
-            order,
+            file: SmallFile::new(RootOrder::path(), FileQueue::RootOrder, command.is_some()),
+            command,
         }
     }
 
     pub(in crate::core::agreement) fn wants_lead(&self) -> bool {
-        self.order.is_some()
+        self.command.is_some()
     }
 
     /// One tick. Returns the removal of the file when that is due.
@@ -36,7 +36,7 @@ impl RootReset {
         now: u64,
         out: &mut Vec<io::Output>,
     ) -> Option<DiskRequest> {
-        let Some(order) = &self.order else {
+        let Some(command) = &self.command else {
             return self.file.store(&false, |_| None, now);
         };
         // The command has read the whole log, so the old hash may be in an op that is not applied.
@@ -44,27 +44,27 @@ impl RootReset {
             return None;
         }
         let root = metadata.state().users().by_id().get(&ROOT_USER_ID)?;
-        if root.password_hash == order.old_hash {
-            metadata.reset_root_password(&order.old_hash, &order.new_hash, out);
+        if root.password_hash == command.old_hash {
+            metadata.reset_root_password(&command.old_hash, &command.new_hash, out);
             return None;
         }
-        let verdict = match root.password_hash == order.new_hash {
+        let verdict = match root.password_hash == command.new_hash {
             true => Verdict::Done,
             false => Verdict::Failed("password_changed_since"),
         };
         let deed = Deed::new("recover_root_password", &root.username);
         audit.note(&Actor::default(), &deed, verdict, now);
-        self.order = None;
+        self.command = None;
         None
     }
 
-    pub(in crate::core::agreement) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
-        self.file.note_completion(done, now);
+    pub(in crate::core::agreement) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.file.on_completion(done, now);
     }
 
     pub(in crate::core::agreement) fn check_invariants(&self) {
         assert!(
-            self.order.is_none() || *self.file.stored(),
+            self.command.is_none() || *self.file.stored(),
             "an open order keeps its file"
         );
     }

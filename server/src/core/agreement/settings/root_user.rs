@@ -36,11 +36,11 @@ impl fmt::Debug for Password {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
     Running(u64),
-    Fits(bool),
+    Matches(bool),
 }
 
 #[derive(Debug)]
-pub(in crate::core::agreement) struct Root {
+pub(in crate::core::agreement) struct RootCredentials {
     password: Option<Password>,
     /// By hash.
     checks: BTreeMap<String, Check>,
@@ -49,7 +49,7 @@ pub(in crate::core::agreement) struct Root {
     file: SmallFile<Option<RootUser>>,
 }
 
-impl Root {
+impl RootCredentials {
     pub(in crate::core::agreement) fn new(password: Option<Password>) -> Self {
         let path = DiskPath::new(ROOT_FILE).expect("letters and dots");
         Self {
@@ -65,12 +65,12 @@ impl Root {
     }
 
     /// Whether the password fits a hash; `None` while that is being checked.
-    fn fits(&mut self, hash: &str, out: &mut Vec<Output>) -> Option<bool> {
+    fn matches_password(&mut self, hash: &str, out: &mut Vec<Output>) -> Option<bool> {
         let Some(Password(password)) = &self.password else {
             return Some(false);
         };
         match self.checks.get(hash) {
-            Some(Check::Fits(fits)) => return Some(*fits),
+            Some(Check::Matches(matches)) => return Some(*matches),
             Some(Check::Running(_)) => return None,
             None if self.checks.len() >= CHECKS_MAX => self.checks.clear(),
             None => {}
@@ -88,7 +88,7 @@ impl Root {
         self.checks.retain(|_, check| match result {
             _ if *check != Check::Running(token) => true,
             JobResult::Verified(hash) => {
-                *check = Check::Fits(hash.is_some());
+                *check = Check::Matches(hash.is_some());
                 true
             }
             _ => false,
@@ -105,36 +105,36 @@ impl Root {
         if own.root_name != other.root_name || own.root_hash == other.root_hash {
             return Some(own.root_name != other.root_name);
         }
-        let fits = [own, other].map(|it| self.fits(&it.root_hash, out));
-        Some(fits[0]? != fits[1]?)
+        let matches = [own, other].map(|it| self.matches_password(&it.root_hash, out));
+        Some(matches[0]? != matches[1]?)
     }
 
-    /// Whether the own root user is that of one of `holders`; stores theirs if not. Where they
+    /// Whether the own root user is that of one of `donors`; stores theirs if not. Where they
     /// differ, the password decides for the larger part.
     pub(in crate::core::agreement) fn adopt<'a>(
         &mut self,
         own: &Settings,
-        holders: impl Iterator<Item = &'a Settings>,
+        donors: impl Iterator<Item = &'a Settings>,
         now: u64,
         out: &mut Vec<Output>,
     ) -> bool {
         let is_own = |it: &Settings| it.root_name == own.root_name && it.root_hash == own.root_hash;
-        let holders: Vec<&Settings> = holders.collect();
+        let donors: Vec<&Settings> = donors.collect();
         let is_idle = self.file.is_idle(now);
-        if !is_idle || mutated!(RootNotAdopted) || holders.iter().all(|it| is_own(it)) {
+        if !is_idle || mutated!(RootNotAdopted) || donors.iter().all(|it| is_own(it)) {
             return is_idle;
         }
-        let fits: Vec<_> = holders
+        let matches: Vec<_> = donors
             .iter()
-            .map(|it| self.fits(&it.root_hash, out))
+            .map(|it| self.matches_password(&it.root_hash, out))
             .collect();
-        let Some(fits) = fits.into_iter().collect::<Option<Vec<bool>>>() else {
+        let Some(matches) = matches.into_iter().collect::<Option<Vec<bool>>>() else {
             return false;
         };
-        let is_right = 2 * fits.iter().filter(|it| **it).count() >= fits.len();
-        let mut larger = holders
+        let is_right = 2 * matches.iter().filter(|it| **it).count() >= matches.len();
+        let mut larger = donors
             .iter()
-            .zip(fits)
+            .zip(matches)
             .filter(|it| it.1 == is_right)
             .map(|it| *it.0);
         if larger.clone().any(is_own) {
@@ -158,11 +158,11 @@ impl Root {
     }
 
     /// The root user that is stored by `done`.
-    pub(in crate::core::agreement) fn note_completion(
+    pub(in crate::core::agreement) fn on_completion(
         &mut self,
         done: &DiskCompletion,
         now: u64,
     ) -> Option<RootUser> {
-        self.file.note_completion(done, now)?.clone()
+        self.file.on_completion(done, now)?.clone()
     }
 }
