@@ -21,10 +21,11 @@ const FOLDERS: &[(&str, &[&str])] = &[
     (
         "core::agreement",
         &[
-            "small_file report peers",
+            "LOG_TARGET small_file report peers",
+            // The subjects.
             "features history freeze settings disk_health leadership heartbeats incarnations clock",
             "Agreement",
-            "commands conditions invariants past",
+            "commands routing",
         ],
     ),
 ];

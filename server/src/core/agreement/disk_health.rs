@@ -9,7 +9,13 @@ use std::collections::BTreeMap;
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskRequest, GroupCommit, QueueId};
 use biplane_metadata_plane::MetadataPlane;
+use biplane_partition_plane::DiskPace;
+use biplane_vsr::{Config, Quorums};
+use tracing::warn;
 
+use super::LOG_TARGET;
+use super::peers::{Peer, Peers};
+use super::report::Condition;
 use super::small_file::FileQueue;
 use crate::core::Output;
 
@@ -70,13 +76,40 @@ impl DiskHealth {
         }
     }
 
-    pub(super) fn hangs(&self, timeout: u64, now: u64) -> bool {
+    pub(super) fn update(
+        &mut self,
+        peers: &Peers,
+        own: &mut Condition,
+        pace: DiskPace,
+        config: &Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) {
+        let hangs = self.hangs(config.timers.heartbeat.into(), now);
+        let is_stalled = hangs || pace == DiskPace::Stalled;
+        let is_asked = !peers.with_condition(|peer| peer.is_stalled).is_empty();
+        let healthy =
+            peers.with_condition(|peer| peer.is_member && peer.has_synced && !peer.is_stalled);
+        let voters = healthy.union(peers.matching(Peer::is_older)).len();
+        let is_silent = is_stalled && voters >= Quorums::new(config.replica_count).view_change;
+        if is_silent && !own.is_silent {
+            warn!(
+                target: LOG_TARGET,
+                "the disk hangs or fails; the node takes no part until it has caught up"
+            );
+        }
+        own.has_synced =
+            self.probe(is_asked, now, out) && (pace == DiskPace::KeepsUp || own.has_synced);
+        (own.is_stalled, own.is_silent) = (is_stalled, is_silent);
+    }
+
+    fn hangs(&self, timeout: u64, now: u64) -> bool {
         let mut queues = self.queues.values();
         queues.any(|it| it.outstanding > 0 && now - it.since >= timeout)
     }
 
     /// Syncs once while a peer is stalled; whether that has completed.
-    pub(super) fn probe(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
+    fn probe(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
         match self.probe {
             Probe::Idle if is_wanted => {
                 self.probe = Probe::Running(now);
@@ -100,7 +133,11 @@ impl DiskHealth {
         matches!(self.probe, Probe::Done(from) if now >= from)
     }
 
-    pub(super) fn check_invariants(&self) {
+    pub(super) fn check_invariants(&self, own: Condition) {
+        assert!(
+            own.is_stalled || !own.is_silent,
+            "only a stalled node falls silent"
+        );
         let probes = self.queues.get(&PROBE_QUEUE);
         assert_eq!(
             probes.map_or(0, |queue| queue.outstanding),

@@ -3,6 +3,7 @@
 mod table;
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskView};
+use biplane_partition_plane::Conditions;
 use biplane_vsr::{Config, Quorums};
 use tracing::info;
 
@@ -19,6 +20,7 @@ use crate::core::monitor::Notice;
 
 /// How 0.2.0 stores that level 1 is in use. It is kept up for a node that goes back.
 const JUMPS_FILE: &str = "roster.jumps";
+const UNREPORTED_DEPTH: u16 = 32;
 
 /// What keeps the level from rising to that of this build.
 #[derive(Clone, Copy)]
@@ -139,7 +141,8 @@ impl Features {
     /// Judges the features, and stores the record.
     pub(super) fn update(
         &mut self,
-        peers: &Peers,
+        peers: &mut Peers,
+        own: &mut Condition,
         config: &Config,
         now: u64,
         out: &mut Vec<Output>,
@@ -158,6 +161,30 @@ impl Features {
                 .chain(jumps_write)
                 .map(Output::Disk),
         );
+        peers.set_levels(&self.record);
+        own.logs_retention = self.has(Feature::RetentionMarkers);
+        own.logs_jumps = logs_jumps;
+    }
+
+    pub(super) fn fill_conditions(
+        &self,
+        peers: &Peers,
+        own: Condition,
+        conditions: &mut Conditions,
+    ) {
+        let is_eager =
+            |peer: &Peer| Self::of_peer(peer, Feature::EagerTransfers) != Support::Lacking;
+        conditions.features.eager_peers = Some(peers.matching(is_eager));
+        conditions.features.retention_markers = self.has(Feature::RetentionMarkers);
+        conditions.features.fingerprints = self.has(Feature::Fingerprints);
+        conditions.features.segment_sums = self.has(Feature::SegmentSums);
+        conditions.features.tail_log = self.has(Feature::TailLog);
+        conditions.features.file_records = self.has(Feature::FileRecords);
+        conditions.features.jumps = own.logs_jumps;
+        conditions.pipeline_depth = match self.has(Feature::DeepPipelines) {
+            true => peers.least_pipeline_depth(),
+            false => peers.least_pipeline_depth().min(UNREPORTED_DEPTH),
+        };
     }
 
     #[inline]

@@ -3,12 +3,14 @@
 //! Any node may find that a phase is over, and the others adopt its record. So the order needs
 //! neither the command nor the primary that took it.
 
+mod progress;
+
 use biplane_journal::{DiskCompletion, DiskView};
 use biplane_vsr::{Config, Quorums, ReplicaSet};
 use biplane_wire::{Command, Message, ReplicaId, View};
 use tracing::{info, warn};
 
-use super::peers::{Peer, Peers, Support};
+use super::peers::{Peers, Support};
 use super::report::{FreezeProgress, FreezeStatus, Report};
 use super::small_file::{FileQueue, SmallFile};
 use crate::core::clients::{Admission, Pending};
@@ -40,16 +42,6 @@ pub(in crate::core) struct Freezing {
 
 fn majority(config: &Config) -> usize {
     Quorums::new(config.replica_count).view_change.into()
-}
-
-/// Whether this node hears a majority that remembers its past, or else all nodes.
-pub(super) fn hears_majority(peers: &Peers, config: &Config) -> bool {
-    let is_heard = |peer: &Peer| peer.current_report().is_some() || peer.is_older();
-    let remembers = |peer: &&Peer| {
-        let report = peer.current_report();
-        peer.is_older() || report.is_some_and(|report| report.condition.is_member)
-    };
-    peers.iter().filter(remembers).count() + 1 >= majority(config) || peers.iter().all(is_heard)
 }
 
 /// Of the peers that report now.
@@ -148,7 +140,7 @@ impl Freezing {
     }
 
     /// For the peers. A cluster that was never frozen says nothing.
-    pub(super) fn reported(&self) -> Option<FreezeStatus> {
+    fn reported(&self) -> Option<FreezeStatus> {
         (self.record != Record::default()).then(|| self.status())
     }
 
@@ -160,13 +152,13 @@ impl Freezing {
     /// Without the `feature` no freeze can have been ordered.
     pub(super) fn update(
         &mut self,
-        peers: &Peers,
+        peers: &mut Peers,
         has_feature: bool,
         config: &Config,
         now: u64,
         out: &mut Vec<Output>,
     ) {
-        self.is_informed = self.is_informed || !has_feature || hears_majority(peers, config);
+        self.is_informed = self.is_informed || !has_feature || peers.hears_majority(config);
         let reported = peer_statuses(peers).map(|(_, status)| status.record);
         self.adopt(reported.fold(self.record, Record::merge), now);
         if let Some(phase) = self.next_phase(peers, config, now) {
@@ -186,6 +178,7 @@ impl Freezing {
         let encode = |record: &Option<Record>| Some(checked_json::encode(record).into_bytes());
         let write = self.file.store(&Some(self.record), encode, now);
         out.extend(write.map(Output::Disk));
+        peers.set_freeze(self.reported());
     }
 
     /// This node, and the peers that report now.
@@ -234,7 +227,7 @@ impl Freezing {
         let before = self.progress;
         self.progress = match pending.has_admitted() {
             true => FreezeProgress::Answering,
-            false => before.review(planes),
+            false => progress::review(before, planes),
         };
         matches!(self.progress, FreezeProgress::Syncing(_)) && self.progress != before
     }

@@ -5,29 +5,22 @@
 //! of every group that it leads. Idle groups make their own heartbeats rare only while all
 //! connected peers vouch too, so a peer that sends no reports gets every one.
 
-use std::collections::BTreeMap;
-
 use biplane_metadata_plane::MetadataPlane;
-use biplane_partition_plane::{Conditions, PeerRecord};
+use biplane_partition_plane::Conditions;
 use biplane_vsr::{Config, ReplicaSet};
-use biplane_wire::ReplicaId;
 
-use super::peers::{FRESH_INTERVALS, Peer, Peers};
+use super::peers::{FRESH_INTERVALS, Peers};
 
-/// In beats: how long a peer must have been fit before spread partitions move to it.
-const FIT_INTERVALS: u64 = 30;
 /// How long a node must have been ready before it vouches. Each end of that visits every group.
 const READY_INTERVALS: u64 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct CoalescedHeartbeats {
     /// Ticks at which each peer was last unfit, and this node last unready.
-    unfit_at: BTreeMap<ReplicaId, u64>,
     unready_at: u64,
     /// Readiness was current at this tick. It is not while the thread of a shard hangs.
     checked_at: u64,
     has_many_partitions: bool,
-    hosts: ReplicaSet,
     coalescing: ReplicaSet,
     /// The nodes that have stopped vouching since the last tick, also if they do again: they may
     /// have lost their lead meanwhile.
@@ -37,14 +30,33 @@ pub(super) struct CoalescedHeartbeats {
 }
 
 impl CoalescedHeartbeats {
-    pub(super) fn count_partitions(&mut self, metadata: &MetadataPlane, many: usize) {
+    pub(super) fn update(
+        &mut self,
+        peers: &Peers,
+        admitted: ReplicaSet,
+        metadata: &MetadataPlane,
+        threshold: usize,
+        is_ready: Option<bool>,
+        now: u64,
+    ) -> bool {
+        let config = metadata.replica().config();
+        let interval = config.timers.beat();
+        if now.is_multiple_of(interval) {
+            self.count_partitions(metadata, threshold);
+        }
+        let coalesces = self.update_own(is_ready, interval, now);
+        self.update_coalescing(coalesces, peers, admitted, config);
+        coalesces
+    }
+
+    fn count_partitions(&mut self, metadata: &MetadataPlane, many: usize) {
         let streams = metadata.state().streams().by_id().values();
         let topics = streams.flat_map(|it| it.topics().values());
         self.has_many_partitions = topics.flat_map(|it| &it.partitions).nth(many).is_some();
     }
 
     /// Whether this node vouches. `is_ready` is `None` while the check of readiness is overdue.
-    pub(super) fn update_own(&mut self, is_ready: Option<bool>, interval: u64, now: u64) -> bool {
+    fn update_own(&mut self, is_ready: Option<bool>, interval: u64, now: u64) -> bool {
         if is_ready.is_some() {
             self.checked_at = now;
         }
@@ -54,20 +66,8 @@ impl CoalescedHeartbeats {
         self.has_many_partitions && now >= self.unready_at + READY_INTERVALS * interval
     }
 
-    /// Finds the peers that take spread partitions.
-    pub(super) fn update_hosts(&mut self, peers: &Peers, interval: u64, now: u64) {
-        // A node that a running peer cannot hear would lose its partitions again and again.
-        let running = peers.with_condition(|_| true);
-        let is_heard = |peer: &Peer| PeerRecord::reached(running, [peer.status()]) == running;
-        let is_fit = |peer: &Peer| peer.condition().is_some_and(|condition| condition.is_fit);
-        let unfit = peers.matching(|peer| !is_fit(peer) || !is_heard(peer));
-        self.unfit_at.extend(unfit.iter().map(|peer| (peer, now)));
-        let since = |peer| self.unfit_at.get(&peer).copied().unwrap_or(0);
-        self.hosts = peers.matching(|peer| now >= since(peer.id) + FIT_INTERVALS * interval);
-    }
-
     /// Finds the nodes that vouch. The shards hear the peers in `admitted`.
-    pub(super) fn update_coalescing(
+    fn update_coalescing(
         &mut self,
         coalesces: bool,
         peers: &Peers,
@@ -91,7 +91,6 @@ impl CoalescedHeartbeats {
 
     /// Adds its part to the conditions of a tick.
     pub(super) fn fill_conditions(&mut self, conditions: &mut Conditions) {
-        conditions.spread_hosts = self.hosts;
         conditions.vouching = self.coalescing.minus(std::mem::take(&mut self.lapsed));
         conditions.vouching_age = std::mem::take(&mut self.lapse_age);
     }

@@ -5,31 +5,33 @@
 //! a stranger's report counts for nothing else. An empty node takes the history of its peers.
 
 mod claim;
-pub(super) mod partition_folders;
+mod partition_folders;
 mod proposal;
 mod relation;
-pub(super) mod stale_folder;
+mod stale_folder;
 mod warning;
 
 use std::collections::BTreeMap;
 
-use biplane_journal::{DiskCompletion, DiskPath, DiskView};
+use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskView};
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::{FolderOwner, History, Kinship, REGISTRY_FILE};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
 use tracing::info;
 
 use self::claim::{Claim, HISTORY_LEVEL};
+use self::partition_folders::PartitionFolders;
 use self::relation::{FolderState, LocalContext, PeerData};
+pub(super) use self::stale_folder::{StaleFolderAction, StaleFolderCheck};
 use super::features::Features;
 use super::peers::{Peer, Peers, Relation};
-use super::report::{ConfirmedId, HistoryStatus, Origin, Report};
+use super::report::{Condition, ConfirmedId, HistoryStatus, Origin, Report};
 use super::small_file::{FileQueue, SmallFile};
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::Record;
 use crate::core::monitor::Notice;
 use crate::core::network::Moment;
-use crate::core::{Output, checked_json};
+use crate::core::{Output, checked_json, shard};
 
 const FILE: &str = "roster.history";
 /// Beats for which a node stays beside a cluster of strangers, so that they warn of it too.
@@ -51,6 +53,8 @@ pub(super) struct ClusterHistory {
     /// A restored node waits for all its peers, so any stranger keeps it from serving.
     is_kept_from_serving: bool,
     join_state: JoinState,
+    partition_folders: PartitionFolders,
+    stale_folder: StaleFolderCheck,
 }
 
 /// Whether the node has come back to a cluster of another history.
@@ -87,12 +91,20 @@ impl ClusterHistory {
             oldest_stream_at: None,
             is_kept_from_serving: false,
             join_state: JoinState::Joining,
+            partition_folders: PartitionFolders::default(),
+            stale_folder: StaleFolderCheck::read(disk),
         }
+    }
+
+    #[inline]
+    pub(super) fn on_disk_request(&mut self, op: &DiskOp) {
+        self.stale_folder.on_request(op);
     }
 
     /// Whether `done` has stored a part of the history.
     #[inline]
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
+        self.stale_folder.on_completion(done, now);
         self.origin_file.on_completion(done, now).is_some()
             || self.id_file.on_completion(done, now).is_some()
     }
@@ -101,6 +113,18 @@ impl ClusterHistory {
         let mut history = History::with_id(self.confirmed.map(|confirmed| confirmed.id));
         history.origin = self.origin.as_ref().map(|origin| origin.digest);
         history
+    }
+
+    pub(super) fn stale_folder(&self) -> &StaleFolderCheck {
+        &self.stale_folder
+    }
+
+    pub(super) fn announce(&mut self) -> Option<shard::Input> {
+        self.partition_folders.announce(self.history())
+    }
+
+    pub(super) fn sweep(&mut self, metadata: &MetadataPlane) -> Option<shard::Input> {
+        self.partition_folders.sweep(metadata)
     }
 
     pub(super) fn is_restored(&self) -> bool {
@@ -121,10 +145,10 @@ impl ClusterHistory {
     pub(super) fn classify_peers(
         &mut self,
         peers: &mut Peers,
-        record: &Record,
+        features: &mut Features,
         metadata: &MetadataPlane,
-    ) -> bool {
-        let replica = metadata.replica();
+    ) {
+        let (replica, record) = (metadata.replica(), features.record());
         let quorum = Quorums::new(replica.config().replica_count).view_change;
         let before = self.history().id;
         match metadata.is_empty() {
@@ -140,7 +164,10 @@ impl ClusterHistory {
         peers.set_relations(|peer| own.relation(PeerData::of(peer)));
         let others = peers.matching(|peer| !peer.is_foreign()).len();
         self.is_kept_from_serving = others + 1 < quorum || !replica.is_member();
-        before.is_some() && before != self.history().id
+        if before.is_some() && before != self.history().id {
+            features.forget(peers.settings().nodes);
+            self.stale_folder.forget();
+        }
     }
 
     fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> FolderState {
@@ -248,6 +275,23 @@ impl ClusterHistory {
         let id_write = self.id_file.store(&self.confirmed, encode, now.tick);
         out.extend(origin_write.into_iter().chain(id_write).map(Output::Disk));
         peers.set_history(&self.origin, lineage);
+    }
+
+    pub(super) fn check_folder_age(
+        &mut self,
+        peers: &mut Peers,
+        own: &mut Condition,
+        features: &Features,
+        replica: &Replica,
+        now: Moment,
+        out: &mut Vec<Output>,
+    ) -> Option<StaleFolderAction> {
+        let action = self
+            .stale_folder
+            .update(peers, features.record(), replica, now, out);
+        peers.set_counters(self.stale_folder.reported());
+        own.age = self.stale_folder.age();
+        action
     }
 
     /// Why a node ends that has come back to a cluster which was founded without it. Beside the

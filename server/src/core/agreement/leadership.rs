@@ -5,13 +5,15 @@
 //! then chooses one successor for all its groups: the first fit node in ring order from the
 //! metadata primary that answers a fresh round of reports.
 
-pub(super) mod spread;
+mod spread;
 
 use biplane_metadata_plane::MetadataPlane;
-use biplane_partition_plane::Lead;
+use biplane_partition_plane::{Conditions, Lead};
 use biplane_vsr::{Quorums, mutated};
 use biplane_wire::{ReplicaId, View};
 
+use self::spread::SpreadHosts;
+pub(super) use self::spread::front_warning;
 use super::peers::{Peer, Peers};
 use super::report::Condition;
 
@@ -57,26 +59,48 @@ pub(super) struct Leadership {
     next_round: u64,
     successor: Option<ReplicaId>,
     next_handover_at: u64,
+    lead: Lead,
+    spread: SpreadHosts,
 }
 
 impl Leadership {
-    pub(super) fn is_leaving(&self) -> bool {
-        self.is_leaving
+    pub(super) fn update(
+        &mut self,
+        causes: LeaveCauses,
+        has_opened: bool,
+        peers: &Peers,
+        own: &mut Condition,
+        metadata: &MetadataPlane,
+        now: u64,
+    ) {
+        let interval = metadata.replica().config().timers.beat();
+        self.lead = self.choose_lead(causes, peers, metadata, now);
+        self.spread.update(peers, interval, now);
+        own.is_leaving = self.is_leaving;
+        own.round = self.round;
+        own.settled_view = self.settled_view(interval, now);
+        own.is_fit =
+            self.has_recovered(interval, now) && metadata.unready().is_none() && has_opened;
     }
 
-    pub(super) fn round(&self) -> u64 {
-        self.round
+    pub(super) fn lead(&self) -> Lead {
+        self.lead
+    }
+
+    pub(super) fn fill_conditions(&self, conditions: &mut Conditions) {
+        conditions.lead = Some(self.lead);
+        conditions.spread_hosts = self.spread.hosts();
     }
 
     /// Whether the last fault is long enough ago.
-    pub(super) fn has_recovered(&self, interval: u64, now: u64) -> bool {
+    fn has_recovered(&self, interval: u64, now: u64) -> bool {
         !self.is_leaving
             && self
                 .fault
                 .is_none_or(|it| now >= it.last_tick + it.unfit_intervals * interval)
     }
 
-    pub(super) fn settled_view(&self, interval: u64, now: u64) -> Option<u32> {
+    fn settled_view(&self, interval: u64, now: u64) -> Option<u32> {
         let settled = self
             .view
             .filter(|(_, since)| now >= since + STABLE_VIEW_INTERVALS * interval);
@@ -151,7 +175,7 @@ impl Leadership {
     }
 
     /// Where the partitions belong.
-    pub(super) fn update(
+    fn choose_lead(
         &mut self,
         causes: LeaveCauses,
         peers: &Peers,

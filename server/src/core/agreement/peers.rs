@@ -4,7 +4,7 @@
 //! any: at once, on every change, and once a beat.
 
 use biplane_partition_plane::PeerRecord;
-use biplane_vsr::{Config, PeerQuery, ReplicaSet};
+use biplane_vsr::{Config, PeerQuery, Quorums, ReplicaSet};
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
@@ -238,6 +238,16 @@ impl Peers {
 
     pub(super) fn linked(&self) -> ReplicaSet {
         self.matching(|it| it.is_linked)
+    }
+
+    pub(super) fn hears_majority(&self, config: &Config) -> bool {
+        let is_heard = |peer: &Peer| peer.current_report().is_some() || peer.is_older();
+        let is_member = |peer: &Peer| {
+            let report = peer.current_report();
+            peer.is_older() || report.is_some_and(|report| report.condition.is_member)
+        };
+        let majority = Quorums::new(config.replica_count).view_change;
+        self.matching(is_member).len() + 1 >= majority || self.iter().all(is_heard)
     }
 
     /// The least pipeline depth that any peer has reported.

@@ -1,6 +1,175 @@
 //! The settings that all nodes must share.
 
-pub(super) mod comparison;
-pub(super) mod keys;
-pub(super) mod root_reset;
-pub(super) mod root_user;
+mod comparison;
+mod keys;
+mod root_reset;
+mod root_user;
+
+use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
+use biplane_metadata_plane::state::users::ROOT_USER_ID;
+use biplane_metadata_plane::{MetadataPlane, io};
+use biplane_vsr::{Config, ReplicaSet};
+
+use self::comparison::{OwnState, SettingsComparison};
+use self::keys::{KeyPreconditions, Keys};
+use self::root_reset::RootReset;
+pub(in crate::core) use self::root_user::Password;
+pub use self::root_user::ROOT_FILE;
+use self::root_user::RootCredentials;
+use super::features::{Feature, Features};
+use super::history::ClusterHistory;
+use super::peers::Peers;
+use super::report::{Condition, Settings};
+use crate::core::audit::Audit;
+use crate::core::monitor::{Notice, Planes};
+use crate::core::network::Moment;
+use crate::core::used_keys::OtherKeys;
+use crate::core::{JobResult, Output};
+
+pub(super) struct Trust {
+    pub(super) peers: ReplicaSet,
+    pub(super) may_conclude: bool,
+}
+
+pub(super) struct SharedSettings {
+    comparison: SettingsComparison,
+    keys: Keys,
+    root: RootCredentials,
+    root_reset: RootReset,
+}
+
+impl SharedSettings {
+    pub(super) fn read(
+        disk: &dyn DiskView,
+        own: &Settings,
+        other_keys: OtherKeys,
+        password: Option<Password>,
+    ) -> Self {
+        Self {
+            comparison: SettingsComparison::NONE,
+            keys: Keys::read(disk, own, other_keys),
+            root: RootCredentials::new(password),
+            root_reset: RootReset::read(disk),
+        }
+    }
+
+    #[inline]
+    pub(super) fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    pub(super) fn other_node_count(&self) -> ReplicaSet {
+        self.comparison.other_node_count
+    }
+
+    pub(super) fn is_outvoted(&self) -> bool {
+        self.comparison.is_outvoted
+    }
+
+    pub(super) fn has_key_mismatch(&self) -> bool {
+        self.is_outvoted() || self.keys.must_leave()
+    }
+
+    pub(super) fn compare(
+        &mut self,
+        peers: &Peers,
+        own: &mut Condition,
+        history: &ClusterHistory,
+        metadata: &MetadataPlane,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) -> Option<Trust> {
+        let root = metadata.state().users().by_id().get(&ROOT_USER_ID);
+        let state = OwnState {
+            is_empty: metadata.is_empty(),
+            has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
+        };
+        own.has_first_root = state.has_first_root;
+        let mut comparison =
+            SettingsComparison::of(peers, &self.keys, &mut self.root, state, now, out);
+        comparison.may_conclude &= !state.is_empty || history.is_decided(peers);
+        let has_changed = std::mem::replace(&mut self.comparison, comparison) != comparison;
+        has_changed.then_some(Trust {
+            peers: comparison.trusted,
+            may_conclude: comparison.may_conclude,
+        })
+    }
+
+    pub(super) fn update_keys(
+        &mut self,
+        peers: &mut Peers,
+        features: &Features,
+        own: Condition,
+        config: &Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) {
+        if peers.settings().key.is_none() {
+            return;
+        }
+        let preconditions = KeyPreconditions {
+            is_informed: own.has_data && peers.hears_majority(config),
+            may_change: features.has(Feature::KeyChanges),
+        };
+        let write = self.keys.update(peers, preconditions, now);
+        out.extend(write.map(Output::Disk));
+        peers.set_used_keys(self.keys.used());
+    }
+
+    pub(super) fn review_keys(&mut self, peers: &Peers, planes: Planes<'_>, now: Moment) {
+        self.keys.review(peers, planes, now);
+    }
+
+    pub(super) fn advance_root_reset(
+        &mut self,
+        own: &mut Condition,
+        metadata: &mut MetadataPlane,
+        audit: &mut Audit,
+        now: u64,
+        out: &mut Vec<io::Output>,
+    ) -> Option<DiskRequest> {
+        let removal = self.root_reset.advance(metadata, audit, now, out);
+        own.wants_lead = self.root_reset.wants_lead();
+        removal
+    }
+
+    pub(super) fn on_completion(
+        &mut self,
+        done: &DiskCompletion,
+        peers: &mut Peers,
+        metadata: &mut MetadataPlane,
+        now: u64,
+    ) -> bool {
+        self.keys.on_completion(done, now);
+        self.root_reset.on_completion(done, now);
+        let Some(root) = self.root.on_completion(done, now) else {
+            return false;
+        };
+        metadata.adopt_root(root);
+        let (root, settings) = (metadata.first_root(), peers.settings_mut());
+        settings.root_name.clone_from(&root.username);
+        settings.root_hash.clone_from(&root.password_hash);
+        true
+    }
+
+    pub(super) fn owns_job(token: u64) -> bool {
+        RootCredentials::owns(token)
+    }
+
+    pub(super) fn on_job_done(&mut self, token: u64, result: &JobResult) {
+        self.root.on_job_done(token, result);
+    }
+
+    pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
+        self.comparison.reason(peers).or(self.keys.reason())
+    }
+
+    pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
+        self.comparison.warnings(peers)
+    }
+
+    pub(super) fn check_invariants(&self, own: &Settings) {
+        self.root_reset.check_invariants();
+        self.keys.check_invariants(own);
+    }
+}

@@ -48,7 +48,7 @@ pub(in crate::core::agreement) struct StaleFolderCheck {
 }
 
 impl StaleFolderCheck {
-    pub(in crate::core::agreement) fn read(disk: &dyn DiskView) -> Self {
+    pub(super) fn read(disk: &dyn DiskView) -> Self {
         let counters = Counters::read(disk);
         Self {
             age: FolderAge::Unjudged,
@@ -62,11 +62,11 @@ impl StaleFolderCheck {
     }
 
     /// An empty node leaves the history from which it has its counters.
-    pub(in crate::core::agreement) fn forget(&mut self) {
+    pub(super) fn forget(&mut self) {
         self.counters = Counters::default();
     }
 
-    pub(in crate::core::agreement) fn age(&self) -> FolderAge {
+    pub(super) fn age(&self) -> FolderAge {
         self.age
     }
 
@@ -79,7 +79,7 @@ impl StaleFolderCheck {
     }
 
     /// For the peers: the own counter only as far as it is durable.
-    pub(in crate::core::agreement) fn reported(&self) -> Counters {
+    pub(super) fn reported(&self) -> Counters {
         Counters {
             own: self.file.stored().own,
             ..self.counters.clone()
@@ -100,16 +100,16 @@ impl StaleFolderCheck {
     }
 
     #[inline]
-    pub(in crate::core::agreement) fn on_request(&mut self, op: &DiskOp) {
+    pub(super) fn on_request(&mut self, op: &DiskOp) {
         self.has_changed |= matches!(op, DiskOp::Write { .. } | DiskOp::Replace { .. });
     }
 
     #[inline]
-    pub(in crate::core::agreement) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.file.on_completion(done, now);
     }
 
-    pub(in crate::core::agreement) fn update(
+    pub(super) fn update(
         &mut self,
         peers: &Peers,
         levels: &Record,

@@ -17,7 +17,7 @@ use crate::core::network::Ended;
 use crate::core::shard::Input;
 
 #[derive(Debug, Default)]
-pub(in crate::core::agreement) struct Barriers {
+pub(super) struct Barriers {
     /// All shards have closed what was deleted by this revision.
     own: u64,
     /// The partitions that were deleted after the revision `own`.
@@ -27,7 +27,7 @@ pub(in crate::core::agreement) struct Barriers {
 }
 
 impl Barriers {
-    pub(in crate::core::agreement) fn on_topology_change(&mut self, change: &TopologyChange) {
+    pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
         match change {
             TopologyChange::Replaced => self.ended = Some(Ended::Any),
             TopologyChange::PartitionDeleted { group, .. } => {
@@ -42,18 +42,14 @@ impl Barriers {
     }
 
     /// The shards have all changes up to this revision. Returns whether the revision is new.
-    pub(in crate::core::agreement) fn set_own(
-        &mut self,
-        revision: u64,
-        out: &mut Vec<Output>,
-    ) -> bool {
+    pub(super) fn set_own(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
         out.extend(self.ended.take().map(Output::Withdraw));
         std::mem::replace(&mut self.own, revision) != revision
     }
 
     /// Sends the barriers that are due, and returns what the shards have to learn. No partition is
     /// shared with the `blocked` peers.
-    pub(in crate::core::agreement) fn advance(
+    pub(super) fn advance(
         &mut self,
         (peers, blocked): (&mut Peers, ReplicaSet),
         config: &Config,

@@ -47,11 +47,7 @@ impl ViewFloor {
     }
 
     /// The write that is due when partitions have come to `reached`.
-    pub(in crate::core::agreement) fn raise(
-        &mut self,
-        reached: View,
-        now: u64,
-    ) -> Option<DiskRequest> {
+    pub(super) fn raise(&mut self, reached: View, now: u64) -> Option<DiskRequest> {
         if biplane_vsr::mutated!(IncarnationByView)
             || reached.0.saturating_sub(self.stored().0) <= SLACK
         {
@@ -60,7 +56,7 @@ impl ViewFloor {
         self.file.store(&reached, |view| Some(encode(*view)), now)
     }
 
-    pub(in crate::core::agreement) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.file.on_completion(done, now);
     }
 }

@@ -10,31 +10,31 @@
 
 use biplane_vsr::{Quorums, ReplicaSet};
 
+use super::keys::Keys;
+use super::root_user::RootCredentials;
 use crate::core::Output;
 use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Report, Settings};
-use crate::core::agreement::settings::keys::Keys;
-use crate::core::agreement::settings::root_user::RootCredentials;
 use crate::core::monitor::Notice;
 
 /// Which peers differ, and what this node does about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::core::agreement) struct SettingsComparison {
-    pub(in crate::core::agreement) other_node_count: ReplicaSet,
+pub(super) struct SettingsComparison {
+    pub(super) other_node_count: ReplicaSet,
     other_key: ReplicaSet,
     other_root: ReplicaSet,
     /// See [`biplane_vsr::Replica::trust`].
-    pub(in crate::core::agreement) trusted: ReplicaSet,
-    pub(in crate::core::agreement) may_conclude: bool,
+    pub(super) trusted: ReplicaSet,
+    pub(super) may_conclude: bool,
     /// A majority has another key, or the key has changed to one that this node lacks. This
     /// node must neither encrypt nor decrypt.
-    pub(in crate::core::agreement) is_outvoted: bool,
+    pub(super) is_outvoted: bool,
     /// This node is the one to mend.
     is_misconfigured: bool,
 }
 
 impl SettingsComparison {
-    pub(in crate::core::agreement) const NONE: Self = Self {
+    pub(super) const NONE: Self = Self {
         other_node_count: ReplicaSet::EMPTY,
         other_key: ReplicaSet::EMPTY,
         other_root: ReplicaSet::EMPTY,
@@ -45,7 +45,7 @@ impl SettingsComparison {
     };
 
     /// Starts the checks of passwords that it lacks, and counts those peers as undecided.
-    pub(in crate::core::agreement) fn of(
+    pub(super) fn of(
         peers: &Peers,
         keys: &Keys,
         root: &mut RootCredentials,
@@ -117,7 +117,7 @@ impl SettingsComparison {
     }
 
     /// The reason of a node that cannot be relied on for its settings.
-    pub(in crate::core::agreement) fn reason(&self, peers: &Peers) -> Option<Notice> {
+    pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
         self.is_misconfigured.then(|| {
             self.differences(peers, ReplicaSet::EMPTY)
                 .into_iter()
@@ -126,7 +126,7 @@ impl SettingsComparison {
     }
 
     /// What differs between this node and those that are connected.
-    pub(in crate::core::agreement) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
+    pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
         let absent = peers.matching(|_| true).minus(peers.linked());
         let mut found = self.differences(peers, absent);
         // All nodes go by the least depth, so a difference in it does no harm.
@@ -184,9 +184,9 @@ impl SettingsComparison {
 
 /// What the verdict needs to know of this node.
 #[derive(Clone, Copy)]
-pub(in crate::core::agreement) struct OwnState {
-    pub(in crate::core::agreement) is_empty: bool,
-    pub(in crate::core::agreement) has_first_root: bool,
+pub(super) struct OwnState {
+    pub(super) is_empty: bool,
+    pub(super) has_first_root: bool,
 }
 
 fn notice(what: &str, nodes: ReplicaSet, advice: &'static str) -> Option<Notice> {

@@ -32,11 +32,11 @@ enum Wait {
 
 /// What the keys need to know of the node.
 #[derive(Clone, Copy)]
-pub(in crate::core::agreement) struct KeyPreconditions {
+pub(super) struct KeyPreconditions {
     /// It has data, and hears a majority.
-    pub(in crate::core::agreement) is_informed: bool,
+    pub(super) is_informed: bool,
     /// The feature level allows a second key.
-    pub(in crate::core::agreement) may_change: bool,
+    pub(super) may_change: bool,
 }
 
 #[derive(Debug)]
@@ -49,11 +49,7 @@ pub(in crate::core::agreement) struct Keys {
 }
 
 impl Keys {
-    pub(in crate::core::agreement) fn read(
-        disk: &dyn DiskView,
-        own: &Settings,
-        others: OtherKeys,
-    ) -> Self {
+    pub(super) fn read(disk: &dyn DiskView, own: &Settings, others: OtherKeys) -> Self {
         let stored = UsedKeys::read(disk);
         let mut used = stored.clone().with(&others.found);
         if used.is_empty() && own.previous_keys.is_empty() {
@@ -82,17 +78,17 @@ impl Keys {
         self.wait.is_none()
     }
 
-    pub(in crate::core::agreement) fn must_leave(&self) -> bool {
+    pub(super) fn must_leave(&self) -> bool {
         matches!(self.wait, Some(Wait::Peers(_) | Wait::Level))
     }
 
     #[inline]
-    pub(in crate::core::agreement) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.file.on_completion(done, now);
     }
 
     /// Whether either node lacks a key that the other one uses.
-    pub(in crate::core::agreement) fn differs(&self, own: &Settings, peer: &Report) -> bool {
+    pub(super) fn differs(&self, own: &Settings, peer: &Report) -> bool {
         let theirs = &peer.settings;
         let (Some(own_key), Some(their_key)) = (&own.key, &theirs.key) else {
             return own.key != theirs.key;
@@ -105,11 +101,7 @@ impl Keys {
     }
 
     /// Whether the peer shows that this node's cluster has used a key which the node lacks.
-    pub(in crate::core::agreement) fn has_missed_change(
-        &self,
-        own: &Settings,
-        peer: &Report,
-    ) -> bool {
+    pub(super) fn has_missed_change(&self, own: &Settings, peer: &Report) -> bool {
         (peer.used_keys.as_ref()).is_some_and(|used| used.is_related(&self.used))
             && self.lacks_required(own, peer)
     }
@@ -122,7 +114,7 @@ impl Keys {
     }
 
     /// Takes what the peers know, begins to use the node's key if it may, and stores the record.
-    pub(in crate::core::agreement) fn update(
+    pub(super) fn update(
         &mut self,
         peers: &Peers,
         node: KeyPreconditions,
@@ -197,12 +189,7 @@ impl Keys {
 
     /// Ends the periods of keys that no node has as its `encryption.key`, and finds those whose
     /// messages are gone. Only a primary that is ready knows enough of all partitions.
-    pub(in crate::core::agreement) fn review(
-        &mut self,
-        peers: &Peers,
-        planes: Planes<'_>,
-        now: Moment,
-    ) {
+    pub(super) fn review(&mut self, peers: &Peers, planes: Planes<'_>, now: Moment) {
         if self.used.is_unchanged() || now.tick < self.review_due {
             return;
         }
@@ -228,7 +215,7 @@ impl Keys {
         }
     }
 
-    pub(in crate::core::agreement) fn reason(&self) -> Option<Notice> {
+    pub(super) fn reason(&self) -> Option<Notice> {
         let (why, advice) = match self.wait? {
             Wait::Cluster | Wait::Disk => return None,
             Wait::Peers(lacking) => {
@@ -270,7 +257,7 @@ impl Keys {
         all.into_iter().map(describe).collect()
     }
 
-    pub(in crate::core::agreement) fn check_invariants(&self, own: &Settings) {
+    pub(super) fn check_invariants(&self, own: &Settings) {
         assert!(
             self.used.required().all(|key| own.has_key(key)),
             "a node can start again with the keys that it has"

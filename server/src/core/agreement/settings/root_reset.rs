@@ -9,14 +9,14 @@ use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::audit::{Actor, Audit, Deed, Verdict};
 use crate::core::root_order::RootOrder;
 
-pub(in crate::core::agreement) struct RootReset {
+pub(super) struct RootReset {
     command: Option<RootOrder>,
     /// Whether the order's file exists.
     file: SmallFile<bool>,
 }
 
 impl RootReset {
-    pub(in crate::core::agreement) fn read(disk: &dyn DiskView) -> Self {
+    pub(super) fn read(disk: &dyn DiskView) -> Self {
         let command = RootOrder::read(disk);
         Self {
             file: SmallFile::new(RootOrder::path(), FileQueue::RootOrder, command.is_some()),
@@ -24,12 +24,12 @@ impl RootReset {
         }
     }
 
-    pub(in crate::core::agreement) fn wants_lead(&self) -> bool {
+    pub(super) fn wants_lead(&self) -> bool {
         self.command.is_some()
     }
 
     /// One tick. Returns the removal of the file when that is due.
-    pub(in crate::core::agreement) fn advance(
+    pub(super) fn advance(
         &mut self,
         metadata: &mut MetadataPlane,
         audit: &mut Audit,
@@ -58,11 +58,11 @@ impl RootReset {
         None
     }
 
-    pub(in crate::core::agreement) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.file.on_completion(done, now);
     }
 
-    pub(in crate::core::agreement) fn check_invariants(&self) {
+    pub(super) fn check_invariants(&self) {
         assert!(
             self.command.is_none() || *self.file.stored(),
             "an open order keeps its file"

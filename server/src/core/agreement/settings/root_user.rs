@@ -40,7 +40,7 @@ enum Check {
 }
 
 #[derive(Debug)]
-pub(in crate::core::agreement) struct RootCredentials {
+pub(super) struct RootCredentials {
     password: Option<Password>,
     /// By hash.
     checks: BTreeMap<String, Check>,
@@ -50,7 +50,7 @@ pub(in crate::core::agreement) struct RootCredentials {
 }
 
 impl RootCredentials {
-    pub(in crate::core::agreement) fn new(password: Option<Password>) -> Self {
+    pub(super) fn new(password: Option<Password>) -> Self {
         let path = DiskPath::new(ROOT_FILE).expect("letters and dots");
         Self {
             password,
@@ -60,7 +60,7 @@ impl RootCredentials {
         }
     }
 
-    pub(in crate::core::agreement) fn owns(token: u64) -> bool {
+    pub(super) fn owns(token: u64) -> bool {
         token > TOKEN_MARK
     }
 
@@ -84,7 +84,7 @@ impl RootCredentials {
     }
 
     /// A check that could not run is started again when it is next needed.
-    pub(in crate::core::agreement) fn on_job_done(&mut self, token: u64, result: &JobResult) {
+    pub(super) fn on_job_done(&mut self, token: u64, result: &JobResult) {
         self.checks.retain(|_, check| match result {
             _ if *check != Check::Running(token) => true,
             JobResult::Verified(hash) => {
@@ -96,7 +96,7 @@ impl RootCredentials {
     }
 
     /// Whether two root users are known to differ; `None` while that is being checked.
-    pub(in crate::core::agreement) fn differs(
+    pub(super) fn differs(
         &mut self,
         own: &Settings,
         other: &Settings,
@@ -111,7 +111,7 @@ impl RootCredentials {
 
     /// Whether the own root user is that of one of `donors`; stores theirs if not. Where they
     /// differ, the password decides for the larger part.
-    pub(in crate::core::agreement) fn adopt<'a>(
+    pub(super) fn adopt<'a>(
         &mut self,
         own: &Settings,
         donors: impl Iterator<Item = &'a Settings>,
@@ -158,11 +158,7 @@ impl RootCredentials {
     }
 
     /// The root user that is stored by `done`.
-    pub(in crate::core::agreement) fn on_completion(
-        &mut self,
-        done: &DiskCompletion,
-        now: u64,
-    ) -> Option<RootUser> {
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<RootUser> {
         self.file.on_completion(done, now)?.clone()
     }
 }

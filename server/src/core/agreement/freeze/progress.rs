@@ -1,0 +1,47 @@
+//! How far a freeze has got on this node.
+
+use biplane_vsr::Replica;
+use biplane_wire::{GroupId, xxh3};
+
+use crate::core::agreement::report::FreezeProgress;
+use crate::core::monitor::Planes;
+
+fn has_applied_log(replica: &Replica) -> bool {
+    replica.commit_min() == replica.op_head().max(replica.commit_max())
+}
+
+/// `self` is the result of an earlier tick: a debt to the disk shows only once it has an age.
+pub(super) fn review(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProgress {
+    let metadata = planes.metadata;
+    let groups = metadata.state().topology().map(|spec| spec.group);
+    let partitions = groups.map(|group| (group, planes.partitions.of(group).replica(group)));
+    // Damage changes no op, and may never be repaired here while a backup has a good copy.
+    let is_only_damaged = |group| planes.partitions.of(group).is_only_damaged(group);
+    let mut is_applied = metadata.unready().is_none()
+        && metadata.is_topology_settled()
+        && (planes.partitions.unready()).all(|(group, _)| is_only_damaged(group));
+    let mut digest = 0_u64;
+    for (group, replica) in partitions.chain([(GroupId::METADATA, Some(metadata.replica()))]) {
+        match replica {
+            Some(replica) if has_applied_log(replica) => {
+                let position = u128::from(group.0) << 64 | u128::from(replica.commit_min().0);
+                digest = digest.wrapping_add(xxh3(&position.to_le_bytes()));
+            }
+            Some(replica) if replica.is_primary() => return FreezeProgress::Answering,
+            _ => is_applied = false,
+        }
+    }
+    let is_synced = || {
+        let mut all = planes.partitions.planes();
+        all.all(|plane| plane.is_flushed() && plane.arrears().unsynced_ticks == 0)
+    };
+    match previous {
+        _ if !is_applied => FreezeProgress::Applying,
+        FreezeProgress::Syncing(before) | FreezeProgress::Synced(before)
+            if before == digest && is_synced() =>
+        {
+            FreezeProgress::Synced(digest)
+        }
+        _ => FreezeProgress::Syncing(digest),
+    }
+}

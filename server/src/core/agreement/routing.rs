@@ -1,0 +1,459 @@
+//! Connects the agreement to the rest of the core.
+
+use biplane_journal::DiskCompletion;
+use biplane_metadata_plane::io as metadata;
+use biplane_partition_plane::{self as partition, Lead};
+use biplane_vsr::PeerQuery;
+use biplane_wire::{ErrorCode, ReplicaFrame, ReplicaId};
+use tracing::info;
+
+use super::features::Feature;
+use super::history::{self, StaleFolderAction};
+use super::leadership::{self, LeaveCauses};
+use super::report::FolderAge;
+use super::{Agreement, LOG_TARGET, commands};
+use crate::core::clients::Work;
+use crate::core::cluster_identity::ClusterIdentity;
+use crate::core::freeze::FreezeReport;
+use crate::core::monitor::Planes;
+use crate::core::network::Moment;
+use crate::core::{Account, Core, Halt, JobResult, Output, Steering, shard};
+
+impl Core {
+    /// Whether the frame is for the planes.
+    pub(in crate::core) fn accepts_frame(
+        &mut self,
+        from: ReplicaId,
+        frame: &ReplicaFrame,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let is_metadata = || frame.route().is_some_and(|it| it.is_metadata());
+        match frame {
+            ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
+                let config = self.metadata.replica().config();
+                let now = self.moment();
+                if self.network.hear(from, frame, config, now, out) {
+                    return false;
+                }
+                if self.agreement.peers.on_frame(from, frame, config, now) {
+                    self.update_agreement(out);
+                    return false;
+                }
+            }
+            ReplicaFrame::RequestStateTransfer(it)
+                if is_metadata() && PeerQuery::is_query(it.header()) =>
+            {
+                return true;
+            }
+            _ if self
+                .agreement
+                .withholds(frame.message().command(), self.tick)
+                && is_metadata() =>
+            {
+                return false;
+            }
+            _ => {}
+        }
+        let unsealed = self.agreement.freezing.unsealed();
+        !self.agreement.barred.union(unsealed).contains(from)
+    }
+
+    pub(in crate::core) fn moment(&self) -> Moment {
+        Moment {
+            tick: self.tick,
+            micros: self.own_micros,
+        }
+    }
+
+    pub(in crate::core) fn on_link(
+        &mut self,
+        peer: ReplicaId,
+        is_linked: bool,
+        out: &mut Vec<Output>,
+    ) {
+        self.network.on_link(peer);
+        self.agreement.peers.on_link(peer, is_linked, self.tick);
+        self.agreement.classify_peers(&self.metadata);
+        self.exchange_barriers(out);
+        // The planes hear of a link that replaces another one too.
+        self.notify_planes(peer, is_linked && !self.agreement.barred.contains(peer));
+        self.update_agreement(out);
+    }
+
+    fn notify_planes(&mut self, replica: ReplicaId, connected: bool) {
+        match connected {
+            true => _ = self.agreement.admitted.insert(replica),
+            false => self.agreement.admitted.remove(replica),
+        }
+        self.queue_metadata(metadata::Input::Peer { replica, connected });
+        self.queue_plane(partition::Input::Peer { replica, connected });
+    }
+
+    pub(in crate::core) fn on_disk_completion(
+        &mut self,
+        done: &DiskCompletion,
+        out: &mut Vec<Output>,
+    ) {
+        let (it, now) = (&mut self.agreement, self.tick);
+        it.disk_health.on_completion(done, now);
+        it.incarnations.on_completion(done, now);
+        it.features.on_completion(done, now);
+        let is_awaited = it.history.on_completion(done, now)
+            || it.freezing.on_completion(done, now)
+            || it
+                .settings
+                .on_completion(done, &mut it.peers, &mut self.metadata, now);
+        if is_awaited {
+            self.update_agreement(out);
+        }
+    }
+
+    pub(in crate::core) fn on_root_checked(
+        &mut self,
+        token: u64,
+        result: &JobResult,
+        out: &mut Vec<Output>,
+    ) {
+        self.agreement.settings.on_job_done(token, result);
+        if !matches!(result, JobResult::Failed) {
+            self.update_agreement(out);
+        }
+    }
+
+    pub(in crate::core) fn tick_agreement(&mut self, out: &mut Vec<Output>) {
+        let Agreement { peers, clock, .. } = &mut self.agreement;
+        peers.tick(self.network.occupied(self.tick), self.tick);
+        // After a suspend of all nodes each would outvote its own clock until the next report.
+        if clock.tick(self.own_micros, peers, self.tick) {
+            peers.expedite_reports();
+        }
+        self.advance_root_reset(out);
+        self.update_agreement(out);
+        let Agreement {
+            peers,
+            clock,
+            settings,
+            features,
+            ..
+        } = &self.agreement;
+        let replica = self.metadata.replica();
+        if self.tick.is_multiple_of(replica.config().timers.beat()) {
+            let mut warnings = settings.warnings(peers);
+            warnings.extend(history::warning(peers));
+            warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
+            warnings.extend(features.warnings(peers));
+            warnings.extend(self.clients.crowding.warning(self.tick));
+            warnings.extend(self.network.warnings());
+            warnings.extend(leadership::front_warning(
+                &self.metadata,
+                self.policy.front.as_ref(),
+            ));
+            self.monitor.note_warnings(warnings, self.tick);
+        }
+    }
+
+    pub(in crate::core) fn update_agreement(&mut self, out: &mut Vec<Output>) {
+        if self.stop.is_offline() {
+            return;
+        }
+        let now = self.moment();
+        self.agreement.classify_peers(&self.metadata);
+        self.update_settings(out);
+        self.agreement.update_features(&self.metadata, now, out);
+        self.update_keys(now, out);
+        self.update_history(now, out);
+        self.update_freeze(out);
+        self.update_disk_health(out);
+        self.update_links();
+        self.update_leadership();
+        self.update_heartbeats();
+        self.exchange_members();
+        self.share_view_floor(out);
+        self.route_metadata(out);
+        if !self.stop.is_stopping()
+            && let Some(sweep) = self.agreement.history.sweep(&self.metadata)
+        {
+            self.queue_shard(sweep);
+        }
+        self.send_reports(now, out);
+        self.exchange_barriers(out);
+    }
+
+    fn update_settings(&mut self, out: &mut Vec<Output>) {
+        let (metadata, it) = (&mut self.metadata, &mut self.agreement);
+        let (peers, own) = (&it.peers, &mut it.condition);
+        if let Some(trust) = it
+            .settings
+            .compare(peers, own, &it.history, metadata, self.tick, out)
+        {
+            metadata.trust(trust.peers, trust.may_conclude, &mut self.metadata_out);
+        }
+        let replica = metadata.replica();
+        it.condition.is_member = replica.is_member();
+        it.condition.has_data = replica.is_member() || replica.op_head().0 > 0;
+    }
+
+    fn update_keys(&mut self, now: Moment, out: &mut Vec<Output>) {
+        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        it.settings.update_keys(
+            &mut it.peers,
+            &it.features,
+            it.condition,
+            config,
+            now.tick,
+            out,
+        );
+        if self.monitor.is_ready()
+            && let Some(planes) = Planes::of(&self.metadata, &self.shards)
+            && planes.metadata.replica().leads()
+        {
+            let micros = it.time(now.micros);
+            it.settings
+                .review_keys(&it.peers, planes, Moment { micros, ..now });
+        }
+    }
+
+    fn update_history(&mut self, now: Moment, out: &mut Vec<Output>) {
+        let (replica, it) = (self.metadata.replica(), &mut self.agreement);
+        self.work.extend(it.history.announce().map(Work::Shard));
+        if let Some(conflict) = it.history.conflict(&it.peers, replica, self.tick)
+            && !self.stop.is_stopping()
+        {
+            self.stop.halt(Halt::Conflict(conflict), out);
+        }
+        let (peers, own) = (&mut it.peers, &mut it.condition);
+        match it
+            .history
+            .check_folder_age(peers, own, &it.features, replica, now, out)
+        {
+            Some(StaleFolderAction::ReportLoss) => self.monitor.note_old_copies(),
+            Some(StaleFolderAction::Restart) if !self.stop.is_stopping() => {
+                self.stop.halt(Halt::OldCopy, out)
+            }
+            Some(StaleFolderAction::Restart) | None => {}
+        }
+    }
+
+    fn update_freeze(&mut self, out: &mut Vec<Output>) {
+        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        let has_feature = it.has(Feature::Freezes);
+        it.freezing
+            .update(&mut it.peers, has_feature, config, self.tick, out);
+        if it.freezing.admission().is_closed() {
+            self.serve(out, |clients, step| clients.end_all_waiting_reads(step));
+        }
+    }
+
+    fn update_disk_health(&mut self, out: &mut Vec<Output>) {
+        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        let pace = self.backlog.pace();
+        it.disk_health
+            .update(&it.peers, &mut it.condition, pace, config, self.tick, out);
+    }
+
+    fn update_links(&mut self) {
+        let it = &mut self.agreement;
+        // A silent node still hears its peers, or it would come back in a view change of its own.
+        let given_up = it
+            .peers
+            .with_condition(|peer| peer.is_silent || peer.age == FolderAge::Old)
+            .union(it.peers.matching(|_| it.condition.age == FolderAge::Old))
+            .union(
+                it.peers
+                    .matching(|peer| peer.is_foreign() && peer.is_linked()),
+            )
+            .union(it.settings.other_node_count());
+        it.barred = given_up.union(it.blocked);
+        let (wanted, admitted) = (it.peers.linked().minus(it.barred), it.admitted);
+        let unlinked = it.peers.iter().filter(|peer| !wanted.contains(peer.id));
+        it.condition.unlinked = unlinked.map(|peer| 1 << peer.id.0).sum();
+        for peer in wanted.minus(admitted).union(admitted.minus(wanted)).iter() {
+            self.notify_planes(peer, wanted.contains(peer));
+        }
+        for peer in given_up.iter() {
+            self.metadata.give_up_link(peer);
+        }
+    }
+
+    fn update_leadership(&mut self) {
+        let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
+        let causes = LeaveCauses {
+            is_stopping: self.stop.is_stopping(),
+            is_disk_full: self.is_disk_full,
+            is_stalled: it.condition.is_stalled,
+            has_key_mismatch: it.settings.has_key_mismatch(),
+        };
+        let (leadership, has_opened) = (&mut it.leadership, self.monitor.has_opened());
+        leadership.update(
+            causes,
+            has_opened,
+            &it.peers,
+            &mut it.condition,
+            metadata,
+            now,
+        );
+        if let Some(lead @ Lead::Leave(successor)) = leadership.last_choice()
+            && self.stop.begin_handover()
+        {
+            metadata.retire_to(successor, &mut self.metadata_out);
+            self.queue_shard(shard::Input::BeginStop(lead));
+        } else if let Lead::Leave(Some(successor)) = leadership.lead()
+            && metadata.replica().leads()
+            && leadership.begins_handover(it.peers.interval(), now)
+        {
+            info!(target: LOG_TARGET, %successor, "handing the metadata group over");
+            metadata.hand_over_to(successor, &mut self.metadata_out);
+        }
+    }
+
+    fn update_heartbeats(&mut self) {
+        let it = &mut self.agreement;
+        let is_ready = (!self.is_check_wanted).then(|| self.monitor.is_ready());
+        let (metadata, threshold) = (&self.metadata, self.policy.vouches_above);
+        it.condition.vouches = it.heartbeats.update(
+            &it.peers,
+            it.admitted,
+            metadata,
+            threshold,
+            is_ready,
+            self.tick,
+        );
+    }
+
+    fn exchange_members(&mut self) {
+        let unplaced = self.clients.groups.unplaced();
+        let peers = &mut self.agreement.peers;
+        let interval = self.metadata.replica().config().timers.beat();
+        peers.set_members(unplaced.named(interval, self.tick));
+        for peer in peers.iter() {
+            if let Some(report) = &peer.report {
+                unplaced.hear(peer.id, &report.members, peer.record.heard_at());
+            }
+        }
+    }
+
+    fn share_view_floor(&mut self, out: &mut Vec<Output>) {
+        let (known, it) = (self.metadata.highest_partition_view(), &mut self.agreement);
+        let (peers, own) = (&it.peers, &mut it.condition);
+        if let Some(view) = it
+            .incarnations
+            .share_view_floor(known, peers, own, self.tick, out)
+        {
+            self.queue_metadata(metadata::Input::PartitionView(view));
+        }
+    }
+
+    fn send_reports(&mut self, now: Moment, out: &mut Vec<Output>) {
+        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        it.condition.waits = self.network.waits(self.tick);
+        it.peers.set_outlets(self.network.outlets(self.tick));
+        it.peers.send_due(it.condition, config, now, out);
+    }
+
+    pub(in crate::core) fn exchange_barriers(&mut self, out: &mut Vec<Output>) {
+        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        for change in
+            it.incarnations
+                .exchange_barriers((&mut it.peers, it.blocked), config, self.tick, out)
+        {
+            self.queue_shard(change);
+        }
+    }
+
+    fn advance_root_reset(&mut self, out: &mut Vec<Output>) {
+        if self.stop.is_stopping() {
+            return;
+        }
+        let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
+        let audit = &mut self.monitor.audit;
+        let removal = it.settings.advance_root_reset(
+            &mut it.condition,
+            metadata,
+            audit,
+            now,
+            &mut self.metadata_out,
+        );
+        out.extend(removal.map(Output::Disk));
+        commands::hand_over_for_root_reset(it, metadata, now, &mut self.metadata_out);
+    }
+
+    /// At the end of a batch, when no input waits for a shard that is here.
+    #[inline]
+    pub(in crate::core) fn review_freeze(&mut self, out: &mut Vec<Output>) {
+        let freezing = &mut self.agreement.freezing;
+        if freezing.is_review_due(self.tick)
+            && !self.stop.is_offline()
+            && let Some(planes) = Planes::of(&self.metadata, &self.shards)
+        {
+            if freezing.review(planes, &self.pending, self.tick) {
+                self.queue_shard(shard::Input::Sync);
+            }
+            self.update_agreement(out);
+            self.run(out);
+        }
+    }
+
+    pub(in crate::core) fn freeze_report(&self) -> FreezeReport {
+        let config = self.metadata.replica().config();
+        (self.agreement.freezing).report(&self.agreement.peers, config)
+    }
+
+    pub(crate) fn check_command(
+        &self,
+        operator: Account,
+        steering: Steering,
+    ) -> Result<Option<&'static str>, ErrorCode> {
+        commands::check(&self.agreement, &self.metadata, operator, steering)
+    }
+
+    pub(in crate::core) fn steer(&mut self, steering: Steering, out: &mut Vec<Output>) {
+        let now = Moment {
+            tick: self.tick,
+            micros: self.wall_micros,
+        };
+        let (metadata, it) = (&mut self.metadata, &mut self.agreement);
+        if commands::run(it, metadata, steering, now, &mut self.metadata_out) {
+            self.update_agreement(out);
+        }
+    }
+
+    pub(crate) fn is_in_effect(&self, steering: Steering) -> bool {
+        commands::is_in_effect(&self.agreement, self.policy.identity.replica, steering)
+    }
+
+    /// Whether the node refuses applications because of `biplane freeze`.
+    #[inline]
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.agreement.freezing.admission().is_closed()
+    }
+
+    /// The id of the freeze that this node knows to be complete.
+    #[doc(hidden)]
+    pub fn completed_freeze(&self) -> Option<String> {
+        self.agreement.freezing.completed()
+    }
+
+    /// Whether this node can take over any group.
+    #[doc(hidden)]
+    pub fn is_fit(&self) -> bool {
+        self.agreement.condition.is_fit
+    }
+
+    /// Whether enough peers have reported to outvote this node's clock.
+    #[doc(hidden)]
+    pub fn has_heard_clocks(&self) -> bool {
+        self.agreement.clock.majority().can_outvote()
+    }
+
+    /// `None` until a primary has drawn it, and this node has heard of it.
+    #[inline]
+    pub(crate) fn cluster_identity(&self) -> Option<ClusterIdentity> {
+        self.agreement.cluster_identity()
+    }
+
+    /// The time that the node goes by, in microseconds since the epoch.
+    #[inline]
+    pub(crate) fn time(&self) -> u64 {
+        self.wall_micros
+    }
+}
