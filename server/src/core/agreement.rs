@@ -66,9 +66,6 @@ pub(super) struct Agreement {
     heartbeats: CoalescedHeartbeats,
     incarnations: Incarnations,
     clock: Clock,
-    admitted: ReplicaSet,
-    barred: ReplicaSet,
-    blocked: ReplicaSet,
 }
 
 impl Agreement {
@@ -92,9 +89,6 @@ impl Agreement {
             heartbeats: CoalescedHeartbeats::default(),
             incarnations: Incarnations::new(view_floor),
             clock: Clock::default(),
-            admitted: ReplicaSet::EMPTY,
-            barred: ReplicaSet::EMPTY,
-            blocked: ReplicaSet::EMPTY,
         }
     }
 
@@ -104,10 +98,7 @@ impl Agreement {
     }
 
     pub(super) fn reported(&self) -> impl Iterator<Item = (ReplicaId, Option<Reported<'_>>)> {
-        let connected = self
-            .peers
-            .iter()
-            .filter(|peer| self.admitted.contains(peer.id));
+        let connected = self.peers.iter().filter(|peer| peer.is_connected());
         connected.map(|peer| (peer.id, peer.reported()))
     }
 
@@ -190,7 +181,7 @@ impl Agreement {
     #[inline]
     pub(super) fn blocks(&self, peer: ReplicaId, command: Command) -> bool {
         use Command::{RequestStateTransfer, StateTransferTarget};
-        self.blocked.contains(peer)
+        self.peers.is_blocked(peer)
             && !matches!(command, RequestStateTransfer | StateTransferTarget)
     }
 
@@ -223,13 +214,6 @@ impl Agreement {
         self.history.on_disk_request(&request.op);
     }
 
-    fn classify_peers(&mut self, metadata: &MetadataPlane) {
-        self.history
-            .classify_peers(&mut self.peers, &mut self.features, metadata);
-        self.blocked = history::blocked(&self.peers);
-        self.barred = self.barred.union(self.blocked);
-    }
-
     pub(super) fn update_features(
         &mut self,
         metadata: &MetadataPlane,
@@ -250,10 +234,9 @@ impl Agreement {
         disk_pace: DiskPace,
         metadata: &MetadataPlane,
     ) -> Conditions {
-        let is_connected = |peer: &Peer| self.admitted.contains(peer.id);
-        let is_absent = |peer: &Peer| !is_connected(peer) && !mutated!(UnlinkedIsAbsent);
+        let is_absent = |peer: &Peer| !peer.is_connected() && !mutated!(UnlinkedIsAbsent);
         let absent = self.peers.matching(is_absent);
-        let connected = self.peers.iter().filter(|peer| is_connected(peer));
+        let connected = self.peers.iter().filter(|peer| peer.is_connected());
         let coordination = Coordination::ByHost {
             clock: self.clock.majority(),
             disk_pace,
@@ -273,20 +256,7 @@ impl Agreement {
     }
 
     pub(super) fn check_invariants(&self, metadata: &MetadataPlane) {
-        for peer in self.peers.iter() {
-            let is_barred = self.barred.contains(peer.id);
-            let is_blocked = self.blocked.contains(peer.id);
-            assert_eq!(
-                self.admitted.contains(peer.id),
-                peer.is_linked() && !is_barred,
-                "the planes see the linked peers that are not barred"
-            );
-            assert!(is_barred || !is_blocked, "a shunned peer is not heard");
-            if peer.is_foreign() {
-                assert!(is_blocked, "a stranger is shunned");
-                assert!(peer.report.is_none(), "a stranger's report is set aside");
-            }
-        }
+        self.peers.check_invariants();
         self.history
             .check_invariants(self.features.record(), metadata);
         self.settings.check_invariants(self.peers.settings());

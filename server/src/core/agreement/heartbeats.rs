@@ -33,7 +33,6 @@ impl CoalescedHeartbeats {
     pub(super) fn update(
         &mut self,
         peers: &Peers,
-        admitted: ReplicaSet,
         metadata: &MetadataPlane,
         threshold: usize,
         is_ready: Option<bool>,
@@ -45,7 +44,7 @@ impl CoalescedHeartbeats {
             self.count_partitions(metadata, threshold);
         }
         let coalesces = self.update_own(is_ready, interval, now);
-        self.update_coalescing(coalesces, peers, admitted, config);
+        self.update_coalescing(coalesces, peers, config);
         coalesces
     }
 
@@ -67,16 +66,9 @@ impl CoalescedHeartbeats {
     }
 
     /// Finds the nodes that vouch. The shards hear the peers in `admitted`.
-    fn update_coalescing(
-        &mut self,
-        coalesces: bool,
-        peers: &Peers,
-        admitted: ReplicaSet,
-        config: &Config,
-    ) {
-        let mut nodes = peers.matching(|peer| {
-            admitted.contains(peer.id) && peer.condition().is_some_and(|it| it.vouches)
-        });
+    fn update_coalescing(&mut self, coalesces: bool, peers: &Peers, config: &Config) {
+        let mut nodes = peers
+            .matching(|peer| peer.is_connected() && peer.condition().is_some_and(|it| it.vouches));
         if coalesces && nodes == peers.linked() {
             nodes.insert(config.replica);
         }

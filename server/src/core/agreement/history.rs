@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskView};
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::{FolderOwner, History, Kinship, REGISTRY_FILE};
-use biplane_vsr::{Quorums, Replica, ReplicaSet};
+use biplane_vsr::{Quorums, Replica};
 use tracing::info;
 
 use self::claim::{Claim, HISTORY_LEVEL};
@@ -373,13 +373,6 @@ fn id_from_partition_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> O
 
 pub(super) fn warning(peers: &Peers) -> Option<Notice> {
     warning::foreign_peers(peers)
-}
-
-/// The peers with which only queries and reports are exchanged. Any new link may lead to a
-/// stranger, until the other end has said which data it has.
-pub(super) fn blocked(peers: &Peers) -> ReplicaSet {
-    let is_apart = |peer: &Peer| matches!(peer.relation(), Relation::Foreign | Relation::Joinable);
-    peers.matching(|peer| is_apart(peer) || peer.is_unidentified())
 }
 
 /// The reports of the peers that have data, and say of which history.

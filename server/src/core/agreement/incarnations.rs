@@ -5,7 +5,7 @@ mod view_floor;
 
 use biplane_journal::DiskCompletion;
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_vsr::{Config, ReplicaSet};
+use biplane_vsr::Config;
 use biplane_wire::View;
 
 use self::barriers::Barriers;
@@ -41,7 +41,7 @@ impl Incarnations {
 
     pub(super) fn exchange_barriers(
         &mut self,
-        peers: (&mut Peers, ReplicaSet),
+        peers: &mut Peers,
         config: &Config,
         now: u64,
         out: &mut Vec<Output>,

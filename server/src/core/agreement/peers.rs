@@ -3,166 +3,29 @@
 //! A new link begins with a peer query. Only a peer whose answer shows that it takes reports gets
 //! any: at once, on every change, and once a beat.
 
-use biplane_partition_plane::PeerRecord;
+mod peer;
+
 use biplane_vsr::{Config, PeerQuery, Quorums, ReplicaSet};
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
-use super::report::{Condition, FreezeStatus, HistoryStatus, Origin, Report, Settings, Version};
+pub(super) use self::peer::{Peer, Relation, Support};
+use self::peer::{PeerKind, PeerState};
+use super::report::{
+    Condition, FolderAge, FreezeStatus, HistoryStatus, Origin, Report, Settings, Version,
+};
 use crate::core::Output;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
-use crate::core::network::{Moment, Outlets, Reported, RoundTrips};
+use crate::core::network::{Moment, Outlets, RoundTrips};
 use crate::core::used_keys::UsedKeys;
-
-/// Ticks for which a 0.12 login is put off for the first report on a new link.
-const FIRST_REPORT_TICKS: u64 = 200;
 
 /// Beats for which a report says how its peer is.
 pub(super) const FRESH_INTERVALS: u64 = 3;
 
-/// What the present link to a peer has shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PeerKind {
-    Unknown,
-    Older { has_data: bool },
-    Reporting,
-}
-
-/// Whether the process at the other end of a link has a feature.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Support {
-    Unknown,
-    Lacking,
-    Present,
-}
-
-/// How a peer's [history](super::history) relates to this node's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Relation {
-    Same,
-    /// It has no data, and has yet to take this node's history.
-    Empty,
-    /// This node is empty, and has yet to take the peer's history.
-    Joinable,
-    Foreign,
-}
-
-#[derive(Debug)]
-pub(super) struct Peer {
-    pub(super) id: ReplicaId,
-    is_linked: bool,
-    kind: PeerKind,
-    /// The tick at which the link began, until it has brought a report.
-    unreported_since: Option<u64>,
-    /// The tick of the next query or report.
-    due: u64,
-    /// The peer's last report. It outlives the link, so settings and clock stay known.
-    pub(super) report: Option<Report>,
-    relation: Relation,
-    /// Holds the last report in place of `report` while the peer has another history.
-    foreign_report: Option<Report>,
-    pub(super) record: PeerRecord,
-    /// The report is of the present link, and recent.
-    is_fresh: bool,
-    /// The round trips measured on the present link.
-    pub(super) round_trips: RoundTrips,
-}
-
-impl Peer {
-    /// How the peer is now, if that is known.
-    pub(super) fn condition(&self) -> Option<Condition> {
-        let report = self.report.as_ref().filter(|_| self.is_fresh);
-        report.map(|it| it.condition)
-    }
-
-    /// Its last report, if that is recent and from the process that it runs now.
-    pub(super) fn current_report(&self) -> Option<&Report> {
-        let is_current = self.is_fresh && self.unreported_since.is_none();
-        self.report.as_ref().filter(|_| is_current)
-    }
-
-    pub(super) fn is_linked(&self) -> bool {
-        self.is_linked
-    }
-
-    pub(super) fn is_first_report_pending(&self, now: u64) -> bool {
-        let is_recent = |since| now - since < FIRST_REPORT_TICKS;
-        self.is_linked && self.unreported_since.is_some_and(is_recent)
-    }
-
-    pub(super) fn reported(&self) -> Option<Reported<'_>> {
-        let report = self
-            .report
-            .as_ref()
-            .filter(|_| self.unreported_since.is_none())?;
-        Some(Reported {
-            waits: report.condition.waits,
-            outlets: report.outlets.as_ref(),
-            round_trip_micros: self.round_trips.micros(),
-            least_round_trip_micros: self.round_trips.least_micros(),
-        })
-    }
-
-    /// The record for the peer's clock and links, which is blank while no report of it counts.
-    pub(super) fn status(&self) -> PeerRecord {
-        let record = self.report.is_some().then_some(self.record);
-        record.unwrap_or_default()
-    }
-
-    pub(super) fn support(&self, has_feature: impl Fn(&Report) -> bool) -> Support {
-        let report = self
-            .report
-            .as_ref()
-            .filter(|_| self.unreported_since.is_none());
-        match report.map(has_feature) {
-            _ if self.is_older() => Support::Lacking,
-            None => Support::Unknown,
-            Some(false) => Support::Lacking,
-            Some(true) => Support::Present,
-        }
-    }
-
-    /// Whether it is connected, and sends no reports.
-    pub(super) fn is_older(&self) -> bool {
-        self.is_linked && !self.is_foreign() && self.sends_no_reports()
-    }
-
-    pub(super) fn is_foreign(&self) -> bool {
-        self.relation == Relation::Foreign
-    }
-
-    pub(super) fn relation(&self) -> Relation {
-        self.relation
-    }
-
-    /// Its current report, if the levels and counters in that are of this node's history.
-    pub(super) fn same_history_report(&self) -> Option<&Report> {
-        self.current_report()
-            .filter(|_| self.relation == Relation::Same)
-    }
-
-    /// Its last report, also if it is a stranger.
-    pub(super) fn any_report(&self) -> Option<&Report> {
-        self.report.as_ref().or(self.foreign_report.as_ref())
-    }
-
-    pub(super) fn sends_no_reports(&self) -> bool {
-        matches!(self.kind, PeerKind::Older { .. })
-    }
-
-    /// Of a peer that sends no reports: whether it had committed something when its link began.
-    pub(super) fn has_data(&self) -> bool {
-        self.kind == PeerKind::Older { has_data: true }
-            || self
-                .any_report()
-                .is_some_and(|report| report.condition.has_data)
-    }
-
-    /// Whether the present link has yet to show which data is behind it.
-    pub(super) fn is_unidentified(&self) -> bool {
-        !self.sends_no_reports() && (self.unreported_since.is_some() || self.any_report().is_none())
-    }
+pub(super) struct StateChanges {
+    pub(super) toggled: ReplicaSet,
+    pub(super) given_up: ReplicaSet,
 }
 
 #[derive(Debug)]
@@ -177,22 +40,9 @@ pub(super) struct Peers {
 impl Peers {
     pub(super) fn new(config: &Config, settings: Settings) -> Self {
         let others = ReplicaSet::all(config.replica_count).without(config.replica);
-        let peer = |id| Peer {
-            id,
-            is_linked: false,
-            kind: PeerKind::Unknown,
-            unreported_since: None,
-            due: 0,
-            report: None,
-            relation: Relation::Same,
-            foreign_report: None,
-            record: PeerRecord::default(),
-            is_fresh: false,
-            round_trips: RoundTrips::default(),
-        };
         let boot = biplane_wire::xxh3(&config.incarnation.to_le_bytes());
         Self {
-            all: others.iter().map(peer).collect(),
+            all: others.iter().map(Peer::new).collect(),
             query: PeerQuery::new(boot),
             own: Report {
                 boot,
@@ -238,6 +88,18 @@ impl Peers {
 
     pub(super) fn linked(&self) -> ReplicaSet {
         self.matching(|it| it.is_linked)
+    }
+
+    #[inline]
+    pub(super) fn is_blocked(&self, id: ReplicaId) -> bool {
+        self.get(id)
+            .is_some_and(|peer| peer.state == PeerState::Blocked)
+    }
+
+    #[inline]
+    pub(super) fn drops_frames_from(&self, id: ReplicaId) -> bool {
+        self.get(id)
+            .is_some_and(|peer| matches!(peer.state, PeerState::Ignored | PeerState::Blocked))
     }
 
     pub(super) fn hears_majority(&self, config: &Config) -> bool {
@@ -329,6 +191,28 @@ impl Peers {
         }
     }
 
+    pub(super) fn update_states(
+        &mut self,
+        own: &mut Condition,
+        other_node_count: ReplicaSet,
+    ) -> StateChanges {
+        // A silent node still hears its peers, or it would come back in a view change of its own.
+        let given_up = self
+            .with_condition(|peer| peer.is_silent || peer.age == FolderAge::Old)
+            .union(self.matching(|_| own.age == FolderAge::Old))
+            .union(self.matching(|peer| peer.is_foreign() && peer.is_linked()))
+            .union(other_node_count);
+        let mut toggled = ReplicaSet::EMPTY;
+        for peer in &mut self.all {
+            if peer.update_state(given_up.contains(peer.id)) {
+                toggled.insert(peer.id);
+            }
+        }
+        let unlinked = self.iter().filter(|peer| !peer.is_connected());
+        own.unlinked = unlinked.map(|peer| 1 << peer.id.0).sum();
+        StateChanges { toggled, given_up }
+    }
+
     pub(super) fn settings(&self) -> &Settings {
         &self.own.settings
     }
@@ -363,6 +247,7 @@ impl Peers {
         if let Some(peer) = self.all.iter_mut().find(|it| it.id == id) {
             // It may be another process, of another release.
             (peer.is_linked, peer.kind, peer.due) = (is_linked, PeerKind::Unknown, 0);
+            peer.state = PeerState::Blocked;
             peer.is_fresh &= is_linked;
             peer.unreported_since = Some(now);
             peer.round_trips = RoundTrips::default();
@@ -477,5 +362,9 @@ impl Peers {
             };
             out.push(Output::SendMetadata(peer.id, frame));
         }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        self.iter().for_each(Peer::check_invariants);
     }
 }

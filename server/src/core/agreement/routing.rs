@@ -10,7 +10,7 @@ use tracing::info;
 use super::features::Feature;
 use super::history::{self, StaleFolderAction};
 use super::leadership::{self, LeaveCauses};
-use super::report::FolderAge;
+use super::peers::Peer;
 use super::{Agreement, LOG_TARGET, commands};
 use crate::core::clients::Work;
 use crate::core::cluster_identity::ClusterIdentity;
@@ -55,7 +55,7 @@ impl Core {
             _ => {}
         }
         let unsealed = self.agreement.freezing.unsealed();
-        !self.agreement.barred.union(unsealed).contains(from)
+        !self.agreement.peers.drops_frames_from(from) && !unsealed.contains(from)
     }
 
     pub(in crate::core) fn moment(&self) -> Moment {
@@ -73,18 +73,14 @@ impl Core {
     ) {
         self.network.on_link(peer);
         self.agreement.peers.on_link(peer, is_linked, self.tick);
-        self.agreement.classify_peers(&self.metadata);
+        self.classify_peers();
         self.exchange_barriers(out);
         // The planes hear of a link that replaces another one too.
-        self.notify_planes(peer, is_linked && !self.agreement.barred.contains(peer));
+        self.notify_planes(peer, false);
         self.update_agreement(out);
     }
 
     fn notify_planes(&mut self, replica: ReplicaId, connected: bool) {
-        match connected {
-            true => _ = self.agreement.admitted.insert(replica),
-            false => self.agreement.admitted.remove(replica),
-        }
         self.queue_metadata(metadata::Input::Peer { replica, connected });
         self.queue_plane(partition::Input::Peer { replica, connected });
     }
@@ -157,14 +153,14 @@ impl Core {
             return;
         }
         let now = self.moment();
-        self.agreement.classify_peers(&self.metadata);
+        self.classify_peers();
         self.update_settings(out);
         self.agreement.update_features(&self.metadata, now, out);
         self.update_keys(now, out);
         self.update_history(now, out);
         self.update_freeze(out);
         self.update_disk_health(out);
-        self.update_links();
+        self.update_peer_states();
         self.update_leadership();
         self.update_heartbeats();
         self.exchange_members();
@@ -177,6 +173,12 @@ impl Core {
         }
         self.send_reports(now, out);
         self.exchange_barriers(out);
+    }
+
+    fn classify_peers(&mut self) {
+        let it = &mut self.agreement;
+        it.history
+            .classify_peers(&mut it.peers, &mut it.features, &self.metadata);
     }
 
     fn update_settings(&mut self, out: &mut Vec<Output>) {
@@ -251,26 +253,15 @@ impl Core {
             .update(&it.peers, &mut it.condition, pace, config, self.tick, out);
     }
 
-    fn update_links(&mut self) {
+    fn update_peer_states(&mut self) {
         let it = &mut self.agreement;
-        // A silent node still hears its peers, or it would come back in a view change of its own.
-        let given_up = it
-            .peers
-            .with_condition(|peer| peer.is_silent || peer.age == FolderAge::Old)
-            .union(it.peers.matching(|_| it.condition.age == FolderAge::Old))
-            .union(
-                it.peers
-                    .matching(|peer| peer.is_foreign() && peer.is_linked()),
-            )
-            .union(it.settings.other_node_count());
-        it.barred = given_up.union(it.blocked);
-        let (wanted, admitted) = (it.peers.linked().minus(it.barred), it.admitted);
-        let unlinked = it.peers.iter().filter(|peer| !wanted.contains(peer.id));
-        it.condition.unlinked = unlinked.map(|peer| 1 << peer.id.0).sum();
-        for peer in wanted.minus(admitted).union(admitted.minus(wanted)).iter() {
-            self.notify_planes(peer, wanted.contains(peer));
+        let other_node_count = it.settings.other_node_count();
+        let changes = it.peers.update_states(&mut it.condition, other_node_count);
+        let connected = it.peers.matching(Peer::is_connected);
+        for peer in changes.toggled.iter() {
+            self.notify_planes(peer, connected.contains(peer));
         }
-        for peer in given_up.iter() {
+        for peer in changes.given_up.iter() {
             self.metadata.give_up_link(peer);
         }
     }
@@ -310,14 +301,9 @@ impl Core {
         let it = &mut self.agreement;
         let is_ready = (!self.is_check_wanted).then(|| self.monitor.is_ready());
         let (metadata, threshold) = (&self.metadata, self.policy.vouches_above);
-        it.condition.vouches = it.heartbeats.update(
-            &it.peers,
-            it.admitted,
-            metadata,
-            threshold,
-            is_ready,
-            self.tick,
-        );
+        it.condition.vouches = it
+            .heartbeats
+            .update(&it.peers, metadata, threshold, is_ready, self.tick);
     }
 
     fn exchange_members(&mut self) {
@@ -352,9 +338,9 @@ impl Core {
 
     pub(in crate::core) fn exchange_barriers(&mut self, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
-        for change in
-            it.incarnations
-                .exchange_barriers((&mut it.peers, it.blocked), config, self.tick, out)
+        for change in it
+            .incarnations
+            .exchange_barriers(&mut it.peers, config, self.tick, out)
         {
             self.queue_shard(change);
         }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_vsr::{Config, ReplicaSet, mutated};
+use biplane_vsr::{Config, mutated};
 use biplane_wire::marks::Mark;
 use biplane_wire::{Message, ReplicaId};
 
@@ -51,7 +51,7 @@ impl Barriers {
     /// shared with the `blocked` peers.
     pub(super) fn advance(
         &mut self,
-        (peers, blocked): (&mut Peers, ReplicaSet),
+        peers: &mut Peers,
         config: &Config,
         now: u64,
         out: &mut Vec<Output>,
@@ -64,7 +64,7 @@ impl Barriers {
                 None => Features::of_peer(peer, Feature::Barriers),
                 Some(_) => Support::Present,
             };
-            let is_blocked = blocked.contains(peer.id) && peer.is_linked();
+            let is_blocked = peer.may_have_other_history() && peer.is_linked();
             if support == Support::Present
                 && !is_blocked
                 && self.own > 0
