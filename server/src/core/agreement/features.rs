@@ -181,9 +181,10 @@ impl Features {
         conditions.features.tail_log = self.has(Feature::TailLog);
         conditions.features.file_records = self.has(Feature::FileRecords);
         conditions.features.jumps = own.logs_jumps;
-        conditions.pipeline_depth = match self.has(Feature::DeepPipelines) {
-            true => peers.least_pipeline_depth(),
-            false => peers.least_pipeline_depth().min(UNREPORTED_DEPTH),
+        conditions.pipeline_depth = if self.has(Feature::DeepPipelines) {
+            peers.least_pipeline_depth()
+        } else {
+            peers.least_pipeline_depth().min(UNREPORTED_DEPTH)
         };
     }
 
@@ -228,9 +229,10 @@ impl Features {
         let obstacles = peers.iter().filter_map(|peer| self.obstacle(peer));
         let allowed = obstacles.chain(own_cap).map(Obstacle::allows).min();
         let allowed = allowed.unwrap_or(Level::BUILD);
-        match self.record.is_complete() {
-            true => allowed.max(Level::FIRST),
-            false => allowed,
+        if self.record.is_complete() {
+            allowed.max(Level::FIRST)
+        } else {
+            allowed
         }
     }
 

@@ -225,9 +225,10 @@ impl Freezing {
     pub(super) fn review(&mut self, planes: Planes<'_>, pending: &Pending, now: u64) -> bool {
         self.due = now + 1 + planes.partitions.groups().count() as u64 / PARTITIONS_PER_TICK;
         let before = self.progress;
-        self.progress = match pending.has_admitted() {
-            true => FreezeProgress::Answering,
-            false => progress::review(before, planes),
+        self.progress = if pending.has_admitted() {
+            FreezeProgress::Answering
+        } else {
+            progress::review(before, planes)
         };
         matches!(self.progress, FreezeProgress::Syncing(_)) && self.progress != before
     }
@@ -264,9 +265,10 @@ impl Freezing {
             Some(format!("replica {node} to {task}"))
         };
         let tasks: Vec<String> = all.iter().filter_map(task).collect();
-        Some(match tasks.is_empty() {
-            true => "a majority of the nodes to have the same ops".to_owned(),
-            false => tasks.join(", "),
+        Some(if tasks.is_empty() {
+            "a majority of the nodes to have the same ops".to_owned()
+        } else {
+            tasks.join(", ")
         })
     }
 

@@ -76,9 +76,10 @@ impl ClusterHistory {
         let has_no_id = stored.is_none() && Record::read(disk).is_none();
         // Peers tell a node its id again. Without any, a new id would disown its folders.
         let is_alone = metadata.replica().config().replica_count == 1;
-        let confirmed = match has_no_id && has_run && is_alone {
-            true => id_from_partition_folders(metadata, disk),
-            false => stored,
+        let confirmed = if has_no_id && has_run && is_alone {
+            id_from_partition_folders(metadata, disk)
+        } else {
+            stored
         };
         Self {
             is_origin_lost: origin.is_none() && exists(&path(Origin::FILE)),
@@ -151,9 +152,10 @@ impl ClusterHistory {
         let (replica, record) = (metadata.replica(), features.record());
         let quorum = Quorums::new(replica.config().replica_count).view_change;
         let before = self.history().id;
-        match metadata.is_empty() {
-            true => self.adopt_from_peers(peers, quorum),
-            false => self.fill_in_from_peers(peers, record),
+        if metadata.is_empty() {
+            self.adopt_from_peers(peers, quorum);
+        } else {
+            self.fill_in_from_peers(peers, record);
         }
         let own = LocalContext {
             folder: self.folder(peers, metadata),
@@ -173,14 +175,18 @@ impl ClusterHistory {
     fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> FolderState {
         let replica = metadata.replica();
         let is_opposed = |report| claim::incompatible_peers(report, peers) > 0;
-        match metadata.is_empty() {
-            false if replica.is_member() || replica.view().0 > 0 => FolderState::Used,
-            false => FolderState::Unused,
-            true if self.confirmed.is_some() || self.origin.is_some() => {
-                FolderState::EmptyWithHistory
+        if !metadata.is_empty() {
+            if replica.is_member() || replica.view().0 > 0 {
+                FolderState::Used
+            } else {
+                FolderState::Unused
             }
-            true if reports_with_data(peers).any(is_opposed) => FolderState::EmptyAmidConflict,
-            true => FolderState::EmptyWithoutHistory,
+        } else if self.confirmed.is_some() || self.origin.is_some() {
+            FolderState::EmptyWithHistory
+        } else if reports_with_data(peers).any(is_opposed) {
+            FolderState::EmptyAmidConflict
+        } else {
+            FolderState::EmptyWithoutHistory
         }
     }
 

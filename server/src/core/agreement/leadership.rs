@@ -214,9 +214,10 @@ impl Leadership {
         let is_ready = |peer: Condition| peer.is_fit && peer.settled_view == settled;
         let is_preferred =
             primary == config.replica || peers.with_condition(is_ready).contains(primary);
-        match settled.is_some() && is_preferred {
-            true => Lead::Gather(primary),
-            false => Lead::Keep,
+        if settled.is_some() && is_preferred {
+            Lead::Gather(primary)
+        } else {
+            Lead::Keep
         }
     }
 

@@ -181,9 +181,10 @@ impl Peers {
     pub(super) fn set_relations(&mut self, relation: impl Fn(&Peer) -> Relation) {
         for peer in &mut self.all {
             peer.relation = relation(peer);
-            let (from, to) = match peer.is_foreign() {
-                true => (&mut peer.report, &mut peer.foreign_report),
-                false => (&mut peer.foreign_report, &mut peer.report),
+            let (from, to) = if peer.is_foreign() {
+                (&mut peer.report, &mut peer.foreign_report)
+            } else {
+                (&mut peer.foreign_report, &mut peer.report)
             };
             if from.is_some() {
                 *to = from.take();
@@ -353,9 +354,10 @@ impl Peers {
                     self.own.heard = peer.round_trips.send(self.own.serial, now);
                     let is_suspect = peer.is_foreign() || peer.is_unidentified();
                     let identity = self.own.levels.as_ref().and_then(|record| record.identity);
-                    let version = match is_suspect && identity.is_some() {
-                        true => Version::Guarded,
-                        false => Version::Plain,
+                    let version = if is_suspect && identity.is_some() {
+                        Version::Guarded
+                    } else {
+                        Version::Plain
                     };
                     self.own.to_frame(version, config)
                 }

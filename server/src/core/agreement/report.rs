@@ -171,9 +171,10 @@ pub(super) struct Report {
 impl Report {
     /// The highest level that the sender's build knows. 0.2.0 names its features instead.
     pub(super) fn build_level(&self) -> Level {
-        match self.knows_retention_markers && self.knows_jumps {
-            true => self.knows_level.max(Level::FIRST),
-            false => self.knows_level,
+        if self.knows_retention_markers && self.knows_jumps {
+            self.knows_level.max(Level::FIRST)
+        } else {
+            self.knows_level
         }
     }
 

@@ -72,9 +72,10 @@ impl StaleFolderCheck {
 
     /// See [`biplane_vsr::Delays::awaited`].
     pub(in crate::core::agreement) fn awaited(&self, now: u64) -> ReplicaSet {
-        match now < self.awaits_until {
-            true => self.newer,
-            false => ReplicaSet::EMPTY,
+        if now < self.awaits_until {
+            self.newer
+        } else {
+            ReplicaSet::EMPTY
         }
     }
 

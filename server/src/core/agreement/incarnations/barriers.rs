@@ -74,9 +74,10 @@ impl Barriers {
                 out.push(Output::SendPartition(peer.id, Message::sealed(header, &[])));
             }
             let revision = peer.record.shared_revision().unwrap_or(0);
-            let shared = match is_blocked {
-                true => Some(0),
-                false => (support != Support::Lacking).then_some(revision),
+            let shared = if is_blocked {
+                Some(0)
+            } else {
+                (support != Support::Lacking).then_some(revision)
             };
             if self.announced.insert(peer.id, shared) != Some(shared) {
                 changes.push(Input::SharedRevision(peer.id, shared));

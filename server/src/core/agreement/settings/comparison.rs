@@ -59,9 +59,12 @@ impl SettingsComparison {
         let with_data = peers.with_report(|it| it.condition.has_data);
         let is_first_boot = own.is_empty && with_data.is_empty();
         let other_key = peers
-            .with_report(|report| match is_first_boot {
-                true => report.settings.key != settings.key,
-                false => keys.differs(settings, report),
+            .with_report(|report| {
+                if is_first_boot {
+                    report.settings.key != settings.key
+                } else {
+                    keys.differs(settings, report)
+                }
             })
             .minus(other_node_count);
         let donors = with_data.minus(other_node_count);

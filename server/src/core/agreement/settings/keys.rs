@@ -181,9 +181,10 @@ impl Keys {
         }
         let has_key = |report: &Report| report.settings.has_key(key);
         let lacking = peers.matching(|peer| !peer.same_history_report().is_some_and(has_key));
-        match lacking.is_empty() {
-            true => (!node.may_change).then_some(Wait::Level),
-            false => Some(Wait::Peers(lacking)),
+        if lacking.is_empty() {
+            (!node.may_change).then_some(Wait::Level)
+        } else {
+            Some(Wait::Peers(lacking))
         }
     }
 
@@ -245,11 +246,16 @@ impl Keys {
         let all: BTreeSet<&String> = configured.chain(self.used.0.keys()).collect();
         let describe = |key: &String| KeyReport {
             fingerprint: key.clone(),
-            role: match own.key.as_ref() == Some(key) {
-                true if self.may_encrypt() => "encrypts",
-                true => "waits",
-                false if own.has_key(key) => "decrypts",
-                false => "retired",
+            role: if own.key.as_ref() == Some(key) {
+                if self.may_encrypt() {
+                    "encrypts"
+                } else {
+                    "waits"
+                }
+            } else if own.has_key(key) {
+                "decrypts"
+            } else {
+                "retired"
             },
             was_used: self.used.0.contains_key(key),
             may_be_needed: (self.used.0.get(key)).is_some_and(|usage| !usage.period.is_unneeded),
@@ -273,9 +279,10 @@ impl Keys {
 fn retained(planes: Planes<'_>) -> impl Iterator<Item = RangeInclusive<u64>> {
     planes.metadata.state().topology().filter_map(move |spec| {
         let plane = planes.partitions.of(spec.group);
-        match plane.has_data(spec.group) {
-            true => plane.retained_timestamps(spec.group),
-            false => Some(0..=0),
+        if plane.has_data(spec.group) {
+            plane.retained_timestamps(spec.group)
+        } else {
+            Some(0..=0)
         }
     })
 }

@@ -48,9 +48,10 @@ impl RootReset {
             metadata.reset_root_password(&command.old_hash, &command.new_hash, out);
             return None;
         }
-        let verdict = match root.password_hash == command.new_hash {
-            true => Verdict::Done,
-            false => Verdict::Failed("password_changed_since"),
+        let verdict = if root.password_hash == command.new_hash {
+            Verdict::Done
+        } else {
+            Verdict::Failed("password_changed_since")
         };
         let deed = Deed::new("recover_root_password", &root.username);
         audit.note(&Actor::default(), &deed, verdict, now);
