@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskRequest, GroupCommit, QueueId};
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::DiskPace;
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_vsr::{Config, Quorums};
 use tracing::warn;
 
@@ -22,10 +23,10 @@ use crate::core::Output;
 const PROBE_QUEUE: QueueId = FileQueue::Probe.id();
 /// It is written, because a sync with nothing to write may never reach the device.
 const PROBE_FILE: &str = "disk.probe";
-const RETRY_TICKS: u64 = 10;
+const RETRY_TICKS: u64 = ticks_from_millis(100);
 /// A probe that has waited counts so much later again, up to these ticks: when all disks come back
 /// together, the stalled node needs a moment to catch up.
-const GRACE_TICKS_MAX: u64 = 100;
+const GRACE_TICKS_MAX: u64 = ticks_from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Queue {

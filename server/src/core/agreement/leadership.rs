@@ -9,6 +9,7 @@ mod spread;
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::{Conditions, Lead};
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_vsr::{Quorums, mutated};
 use biplane_wire::{ReplicaId, View};
 
@@ -18,7 +19,7 @@ use super::peers::{Peer, Peers};
 use super::report::Condition;
 
 /// Ticks within which a successor has to answer.
-const ANSWER_TICKS: u64 = 25;
+const ANSWER_TICKS: u64 = ticks_from_millis(250);
 /// In beats: how long a metadata view must have lasted before groups follow it.
 const STABLE_VIEW_INTERVALS: u64 = 2;
 /// How long a node stays unfit after a fault. It doubles with each relapse within `RELAPSE_INTERVALS`.

@@ -4,11 +4,12 @@ mod queues;
 
 use biplane_journal::retry::{Attempts, Pause};
 use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskRequest};
+use biplane_vsr::constants::ticks_from_secs;
 
 pub(super) use self::queues::FileQueue;
 
 /// Ticks until a write that failed is repeated.
-const RETRY_TICKS: u64 = 100;
+const RETRY_TICKS: u64 = ticks_from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct SmallFile<T> {

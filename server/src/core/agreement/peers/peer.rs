@@ -1,13 +1,14 @@
 //! One peer.
 
 use biplane_partition_plane::PeerRecord;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::ReplicaId;
 
 use crate::core::agreement::report::{Condition, Report};
 use crate::core::network::{Reported, RoundTrips};
 
 /// Ticks for which a 0.12 login is put off for the first report on a new link.
-const FIRST_REPORT_TICKS: u64 = 200;
+const FIRST_REPORT_TICKS: u64 = ticks_from_secs(2);
 
 /// What the present link to a peer has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

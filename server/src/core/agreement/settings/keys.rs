@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 
 use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
 use biplane_vsr::ReplicaSet;
+use biplane_vsr::constants::ticks_from_secs;
 use tracing::info;
 
 use crate::core::agreement::peers::{Peer, Peers};
@@ -18,7 +19,7 @@ use crate::core::network::Moment;
 use crate::core::used_keys::{KeyReport, OtherKeys, Period, UsedKeys};
 
 /// Between two looks at all partitions.
-const REVIEW_TICKS: u64 = 100;
+const REVIEW_TICKS: u64 = ticks_from_secs(1);
 
 /// Why the node does not encrypt with its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
