@@ -48,10 +48,13 @@ impl CoalescedHeartbeats {
         coalesces
     }
 
-    fn count_partitions(&mut self, metadata: &MetadataPlane, many: usize) {
+    fn count_partitions(&mut self, metadata: &MetadataPlane, threshold: usize) {
         let streams = metadata.state().streams().by_id().values();
         let topics = streams.flat_map(|it| it.topics().values());
-        self.has_many_partitions = topics.flat_map(|it| &it.partitions).nth(many).is_some();
+        self.has_many_partitions = topics
+            .flat_map(|it| &it.partitions)
+            .nth(threshold)
+            .is_some();
     }
 
     /// Whether this node vouches. `is_ready` is `None` while the check of readiness is overdue.
@@ -74,8 +77,8 @@ impl CoalescedHeartbeats {
         }
         let before = std::mem::replace(&mut self.coalescing, nodes);
         // A peer that is connected and has no condition fell silent a while ago.
-        let silent = peers.linked().minus(peers.with_condition(|_| true));
-        let is_late = silent.iter().any(|it| before.contains(it));
+        let overdue = peers.linked().minus(peers.with_condition(|_| true));
+        let is_late = overdue.iter().any(|it| before.contains(it));
         let age = (u64::from(is_late) * FRESH_INTERVALS * config.timers.beat()) as u32;
         self.lapsed = self.lapsed.union(before.minus(nodes));
         self.lapse_age = self.lapse_age.max(age);

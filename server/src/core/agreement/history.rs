@@ -174,7 +174,7 @@ impl ClusterHistory {
 
     fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> FolderState {
         let replica = metadata.replica();
-        let is_opposed = |report| claim::incompatible_peers(report, peers) > 0;
+        let is_contested = |report| claim::incompatible_peers(report, peers) > 0;
         if !metadata.is_empty() {
             if replica.is_member() || replica.view().0 > 0 {
                 FolderState::Used
@@ -183,7 +183,7 @@ impl ClusterHistory {
             }
         } else if self.confirmed.is_some() || self.origin.is_some() {
             FolderState::EmptyWithHistory
-        } else if reports_with_data(peers).any(is_opposed) {
+        } else if reports_with_data(peers).any(is_contested) {
             FolderState::EmptyAmidConflict
         } else {
             FolderState::EmptyWithoutHistory
@@ -249,22 +249,22 @@ impl ClusterHistory {
     ) {
         let replica = metadata.replica();
         let streams = metadata.state().streams().by_id();
-        let mut lineage = HistoryStatus {
+        let mut status = HistoryStatus {
             streams: streams.len(),
             ..HistoryStatus::default()
         };
         if self.confirmed.is_none() {
             let oldest = || streams.values().map(|stream| stream.created_at).min();
             self.oldest_stream_at = self.oldest_stream_at.or_else(oldest);
-            lineage.oldest_stream_at = self.oldest_stream_at;
-            lineage.ballot = proposal::own_ballot(replica, features);
+            status.oldest_stream_at = self.oldest_stream_at;
+            status.ballot = proposal::own_ballot(replica, features);
             if let Some(id) = proposal::advance(peers, features, replica) {
                 info!("the cluster's history has the id {id:016x}");
                 let began_at = self.oldest_stream_at.unwrap_or(now.micros);
                 self.confirmed = Some(ConfirmedId { id, began_at });
             }
         }
-        lineage.confirmed = self.confirmed;
+        status.confirmed = self.confirmed;
         let record = features.record_mut();
         if let Some(ConfirmedId { id, .. }) = self.confirmed {
             record.identity = Some(ClusterIdentity::prevailing(id, record.identity));
@@ -280,7 +280,7 @@ impl ClusterHistory {
         let encode = |id: &Option<ConfirmedId>| id.map(|id| checked_json::encode(&id).into_bytes());
         let id_write = self.id_file.store(&self.confirmed, encode, now.tick);
         out.extend(origin_write.into_iter().chain(id_write).map(Output::Disk));
-        peers.set_history(&self.origin, lineage);
+        peers.set_history(&self.origin, status);
     }
 
     pub(super) fn check_folder_age(

@@ -158,10 +158,10 @@ impl Peers {
     }
 
     /// The figures for operators wait for the next beat.
-    pub(super) fn set_history(&mut self, origin: &Option<Origin>, lineage: HistoryStatus) {
-        let before = self.own.lineage.replace(lineage).unwrap_or_default();
+    pub(super) fn set_history(&mut self, origin: &Option<Origin>, status: HistoryStatus) {
+        let before = self.own.lineage.replace(status).unwrap_or_default();
         if self.own.origin != *origin
-            || (before.confirmed, before.ballot) != (lineage.confirmed, lineage.ballot)
+            || (before.confirmed, before.ballot) != (status.confirmed, status.ballot)
         {
             self.own.origin.clone_from(origin);
             self.expedite_reports();

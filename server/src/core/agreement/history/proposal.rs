@@ -42,9 +42,9 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
     let proposal = ClusterIdentity::propose(replica, record.identity);
     record.identity = Some(proposal);
     // A cluster that goes back to 0.2.0 loses its identity, and would confirm another one later.
-    let is_lasting =
+    let is_permanent =
         nodes == 1 || record.is_founding || record.is_complete() || record.level >= HISTORY_LEVEL;
     let is_stored =
         own.stored == Some(proposal) && is_majority(&|report| ballot(report) == Some(own));
-    (is_lasting && is_stored).then_some(proposal.number())
+    (is_permanent && is_stored).then_some(proposal.number())
 }

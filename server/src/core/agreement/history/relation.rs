@@ -113,7 +113,7 @@ mod tests {
     }
 
     /// Of a cluster in which no older build has taken part.
-    fn modern(level: Level) -> Record {
+    fn record_without_older_builds(level: Level) -> Record {
         let mut record = Record::of_new_folder(3);
         record.level = level;
         record
@@ -121,17 +121,17 @@ mod tests {
 
     #[test]
     fn every_folder_meets_every_peer_that_makes_a_claim() {
-        let record = &modern(HISTORY_LEVEL);
-        let nameless = claim(None, None, record);
+        let record = &record_without_older_builds(HISTORY_LEVEL);
+        let without_id = claim(None, None, record);
         let seven = claim(Some(7), None, record);
         let eight = claim(Some(8), None, record);
         let restored = claim(None, Some(1), record);
         let named = claim(Some(9), Some(1), record);
-        let peers = [nameless, seven, eight, restored, named];
+        let peers = [without_id, seven, eight, restored, named];
         let rows = [
             (
                 &[Used, Unused][..],
-                nameless,
+                without_id,
                 [Same, Same, Same, Foreign, Foreign],
             ),
             (
@@ -156,10 +156,10 @@ mod tests {
             ),
             (
                 &[EmptyWithoutHistory],
-                nameless,
+                without_id,
                 [Same, Joinable, Joinable, Joinable, Joinable],
             ),
-            (&[EmptyAmidConflict], nameless, [Foreign; 5]),
+            (&[EmptyAmidConflict], without_id, [Foreign; 5]),
         ];
         for (row, (folders, claim, expected)) in rows.into_iter().enumerate() {
             for &folder in folders {
@@ -186,7 +186,11 @@ mod tests {
     fn without_a_restore_older_data_fits_until_an_id_and_the_level_exclude_it() {
         let mut upgraded = Record::of_older_build(true);
         upgraded.level = HISTORY_LEVEL;
-        let records = [upgraded, modern(Level::FIRST), modern(HISTORY_LEVEL)];
+        let records = [
+            upgraded,
+            record_without_older_builds(Level::FIRST),
+            record_without_older_builds(HISTORY_LEVEL),
+        ];
         for (folders, id, expected) in [
             (&[Used, Unused, EmptyWithoutHistory][..], None, [Same; 3]),
             (
@@ -215,21 +219,41 @@ mod tests {
     fn after_a_restore_older_data_fits_only_if_it_may_have_joined_since() {
         let capped = Some(Level::FIRST);
         let seen = |node, build| {
-            let mut record = modern(HISTORY_LEVEL);
+            let mut record = record_without_older_builds(HISTORY_LEVEL);
             record.note_build(node, build);
             record
         };
         let rows = [
-            (modern(Level::FIRST), None, None, [Foreign; 3]),
             (
-                modern(Level::FIRST),
+                record_without_older_builds(Level::FIRST),
+                None,
+                None,
+                [Foreign; 3],
+            ),
+            (
+                record_without_older_builds(Level::FIRST),
                 Some(HISTORY_LEVEL),
                 None,
                 [Foreign; 3],
             ),
-            (modern(Level::FIRST), capped, None, [Same, Foreign, Same]),
-            (modern(Level::FIRST), capped, Some(7), [Same, Foreign, Same]),
-            (modern(HISTORY_LEVEL), capped, None, [Foreign; 3]),
+            (
+                record_without_older_builds(Level::FIRST),
+                capped,
+                None,
+                [Same, Foreign, Same],
+            ),
+            (
+                record_without_older_builds(Level::FIRST),
+                capped,
+                Some(7),
+                [Same, Foreign, Same],
+            ),
+            (
+                record_without_older_builds(HISTORY_LEVEL),
+                capped,
+                None,
+                [Foreign; 3],
+            ),
             (
                 Record::of_older_build(true),
                 None,

@@ -40,19 +40,19 @@ fn describe(report: &Report) -> String {
         Some(Origin { digest, source }) => format!("was restored from {source:?} ({digest:016x})"),
         None => "was not restored".to_owned(),
     };
-    let Some(lineage) = report.lineage else {
+    let Some(status) = report.lineage else {
         return format!("{origin}, and runs an older build");
     };
     let age = |time: u64| span(report.clock.saturating_sub(time) / 1_000_000);
-    let history = match (lineage.confirmed, lineage.oldest_stream_at) {
+    let history = match (status.confirmed, status.oldest_stream_at) {
         (Some(known), _) => format!("history {:016x}, {} old", known.id, age(known.began_at)),
         (None, Some(time)) => format!("a history that is at least {} old", age(time)),
         (None, None) => "a history of unknown age".to_owned(),
     };
-    let plural = if lineage.streams == 1 { "" } else { "s" };
+    let plural = if status.streams == 1 { "" } else { "s" };
     format!(
         "{origin}, and has {} stream{plural} of {history}",
-        lineage.streams
+        status.streams
     )
 }
 

@@ -131,17 +131,17 @@ impl RootCredentials {
         let Some(matches) = matches.into_iter().collect::<Option<Vec<bool>>>() else {
             return false;
         };
-        let is_right = 2 * matches.iter().filter(|it| **it).count() >= matches.len();
-        let mut larger = donors
+        let half_match = 2 * matches.iter().filter(|it| **it).count() >= matches.len();
+        let mut larger_side = donors
             .iter()
             .zip(matches)
-            .filter(|it| it.1 == is_right)
+            .filter(|it| it.1 == half_match)
             .map(|it| *it.0);
-        if larger.clone().any(is_own) {
+        if larger_side.clone().any(is_own) {
             return true;
         }
-        let chosen = larger.next().expect("half of some are one at least");
-        if self.password.is_some() && !is_right || chosen.root_name != own.root_name {
+        let chosen = larger_side.next().expect("half of some are one at least");
+        if self.password.is_some() && !half_match || chosen.root_name != own.root_name {
             warn!(
                 "the root user that this node was started with is not the cluster's first one; \
                  the node takes the cluster's"
