@@ -21,10 +21,12 @@ const FOLDERS: &[(&str, &[&str])] = &[
     (
         "core::agreement",
         &[
+            // What all subjects share.
             "LOG_TARGET small_file report peers",
             // The subjects.
             "features history freeze settings disk_health leadership heartbeats incarnations clock",
             "Agreement",
+            // Operator commands, and the calls from the core.
             "commands routing",
         ],
     ),

@@ -1,4 +1,8 @@
-//! The time that this node goes by, and the warnings about clocks that differ from it.
+//! Chooses the time that this node uses, and warns about clocks that differ from it.
+//!
+//! Timestamps never go back and retention deletes by age, so one wrong clock could do lasting harm.
+//! Each node report carries its sender's clock, and `MajorityClock` lets a majority of those
+//! overrule the own one.
 
 use biplane_partition_plane::MajorityClock;
 
@@ -10,12 +14,12 @@ const TOLERANCE_MICROS: u64 = MajorityClock::TOLERANCE_MICROS;
 
 #[derive(Debug, Default)]
 pub(super) struct Clock {
-    /// The own clock at the last tick.
+    /// The reading of the own clock at the last tick, in microseconds since the epoch.
     own: u64,
     majority: MajorityClock,
-    /// No message was stamped later than this since the start.
+    /// An upper bound on the timestamps that this process has given to messages.
     stamped: u64,
-    /// The tick from which a jump is reported at once again.
+    /// The first tick at which another jump of the own clock is reported at once.
     next_jump_report: u64,
 }
 
@@ -28,15 +32,17 @@ impl Clock {
         self.majority
     }
 
+    /// Records that a message may be stamped at this time, for the warning `log_ahead`.
     pub(super) fn record_stamp(&mut self, micros: u64) {
         self.stamped = self.stamped.max(self.majority.stamp(micros));
     }
 
-    /// Returns whether the peers are to hear of a jump of the own clock at once. They do once in a
-    /// beat at most: the reports of a clock that keeps jumping would fill a narrow link.
+    /// Compares the clocks anew. Returns whether the own clock has jumped and the peers should get
+    /// a report at once. That happens at most once per report interval, because the reports of a
+    /// clock that keeps jumping would fill a narrow link.
     pub(super) fn tick(&mut self, own: u64, peers: &Peers, now: u64) -> bool {
         let clocks = peers.iter().filter_map(|peer| peer.status().clock(now));
-        // An older peer deletes by its own clock, which is not known.
+        // An older peer deletes messages by its own clock, which this node does not know.
         let older = peers.iter().filter(|peer| peer.is_older()).count();
         self.majority =
             MajorityClock::of(peers.settings().nodes, own, clocks, older).awaiting_peers();
@@ -49,7 +55,8 @@ impl Clock {
         is_due
     }
 
-    /// `logged` is the last timestamp of the metadata log.
+    /// Returns warnings about skewed clocks, and about timestamps that lie in the future. `logged`
+    /// is the last timestamp in the metadata log.
     pub(super) fn warnings(&self, peers: &Peers, logged: u64, now: u64) -> Vec<Notice> {
         let time = self.majority.correct(self.own);
         let skew = |whose: String, clock: u64| {
@@ -62,7 +69,7 @@ impl Clock {
         };
         let present = peers.iter().filter(|it| it.condition().is_some());
         let of_peers = present.filter_map(|peer| {
-            // A slow link makes a right clock look late.
+            // A slow link makes a correct clock look late, so allow for the longest round trip.
             let earliest = peer.status().clock(now)?;
             let latest = earliest.saturating_add(peer.round_trips.longest_micros());
             skew(

@@ -1,4 +1,8 @@
-//! An operator's orders: `drain` and `lead` on who leads, and `freeze`.
+//! Checks and runs the operator commands that act on the agreement: `biplane drain`, `biplane
+//! lead`, `biplane freeze`, and the handover for `biplane recover root-password`.
+//!
+//! None of them is an op in a log: they change this node's state or start a handover. The driver
+//! first asks `check`, so that it can tell the operator why a command would have no effect.
 
 use biplane_metadata_plane::{MetadataPlane, io};
 use biplane_wire::{ErrorCode, ReplicaId};
@@ -13,6 +17,10 @@ use crate::core::{Account, Steering, user_of};
 
 const NO_PRIMARY: &str = "this node does not lead the metadata group";
 
+/// Returns why the command would have no effect now, or `None` if it would work.
+///
+/// Fails if the operator lacks the permission. A freeze or thaw also fails with
+/// `TransientNotAccepted` if a retry may help: at the primary, or once the feature level has risen.
 pub(super) fn check(
     agreement: &Agreement,
     metadata: &MetadataPlane,
@@ -37,6 +45,7 @@ pub(super) fn check(
     Ok(obstacle(agreement, metadata, steering))
 }
 
+/// Returns the text for the operator if the state of the cluster rules the command out.
 fn obstacle(
     agreement: &Agreement,
     metadata: &MetadataPlane,
@@ -48,6 +57,7 @@ fn obstacle(
             Some("a single node has no peer to lead in its place")
         }
         Steering::Drain | Steering::Undrain => None,
+        // Only the metadata primary runs the remaining commands.
         _ if !replica.leads() || metadata.is_cut_off() => Some(NO_PRIMARY),
         Steering::Freeze | Steering::Thaw if !peers.hears_majority(replica.config()) => {
             Some(NO_PRIMARY)
@@ -70,6 +80,8 @@ fn obstacle(
     }
 }
 
+/// Runs the command, and returns `false` if an obstacle prevents that. `now` has the corrected
+/// time, which becomes the id of a new freeze.
 pub(super) fn run(
     agreement: &mut Agreement,
     metadata: &mut MetadataPlane,
@@ -93,6 +105,8 @@ pub(super) fn run(
     true
 }
 
+/// Hands the metadata group to a fit peer that must be primary to reset root's password. A primary
+/// with a reset of its own finishes that first.
 pub(super) fn hand_over_for_root_reset(
     agreement: &mut Agreement,
     metadata: &mut MetadataPlane,
@@ -113,6 +127,7 @@ pub(super) fn hand_over_for_root_reset(
     }
 }
 
+/// Whether the command would change nothing on the node `own`.
 pub(super) fn is_in_effect(agreement: &Agreement, own: ReplicaId, steering: Steering) -> bool {
     match steering {
         Steering::Freeze => agreement.freezing.is_frozen(),
@@ -123,6 +138,8 @@ pub(super) fn is_in_effect(agreement: &Agreement, own: ReplicaId, steering: Stee
     }
 }
 
+/// Whether a freeze may begin or end. An older build that joins a frozen cluster suspends the
+/// feature, and the freeze must still be possible to undo.
 fn may_change_freeze(agreement: &Agreement) -> bool {
     agreement.has(Feature::Freezes) || agreement.freezing.is_frozen()
 }

@@ -1,9 +1,10 @@
-//! Noticing a queue that hangs, and proving that the own disk works.
+//! Detects that this node's disk hangs, and decides whether the node withdraws from the cluster.
 //!
-//! A node is *stalled* when a queue that replication waits for has completed nothing for a
-//! heartbeat timeout, or when its disk has been behind for as long. It may be unable to record a
-//! view, so it cannot hand over: it falls *silent*, and its peers elect without it. It does so only
-//! once a quorum of them has proved its own disks with a synced write.
+//! A node is *stalled* when a disk queue that replication waits for has completed nothing for a
+//! heartbeat timeout, or when its write backlog has been too old for as long. It may be unable to
+//! store a new view, so it cannot hand its groups over. Instead it becomes *silent*, and its peers
+//! elect without it. That only helps if their disks work, so it first waits until a quorum of them
+//! has completed a synced test write, the *probe*.
 
 use std::collections::BTreeMap;
 
@@ -21,29 +22,32 @@ use super::small_file::FileQueue;
 use crate::core::Output;
 
 const PROBE_QUEUE: QueueId = FileQueue::Probe.id();
-/// It is written, because a sync with nothing to write may never reach the device.
+/// The file that a probe writes. A sync with nothing to write might never reach the device.
 const PROBE_FILE: &str = "disk.probe";
+/// The pause before a failed probe is repeated.
 const RETRY_TICKS: u64 = ticks_from_millis(100);
-/// A probe that has waited counts so much later again, up to these ticks: when all disks come back
-/// together, the stalled node needs a moment to catch up.
+/// A slow probe counts only after its own duration has passed again, up to this limit. When all
+/// disks recover together, that gives the stalled node time to catch up.
 const GRACE_TICKS_MAX: u64 = ticks_from_secs(1);
 
+/// The progress of one monitored disk queue.
 #[derive(Clone, Copy, Debug, Default)]
 struct Queue {
     outstanding: u64,
-    /// The tick of the last completion, or of the request that ended an idle time.
+    /// The tick of the last completion, or of the request that ended an idle period.
     since: u64,
 }
 
+/// The test write by which this node shows a stalled peer that its own disk works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Probe {
     #[default]
     Idle,
-    /// Since this tick.
+    /// The write has been in flight since this tick.
     Running(u64),
-    /// It is tried again from this tick on.
+    /// The write has failed, and may be repeated from this tick on.
     Failed(u64),
-    /// It counts from this tick on.
+    /// The write has succeeded, and counts from this tick on.
     Done(u64),
 }
 
@@ -54,6 +58,7 @@ pub(super) struct DiskHealth {
 }
 
 impl DiskHealth {
+    /// Records a disk request, if replication waits for its queue or it is the probe.
     pub(super) fn on_request(&mut self, queue: QueueId, now: u64) {
         if MetadataPlane::is_urgent(queue) || GroupCommit::is_urgent(queue) || queue == PROBE_QUEUE
         {
@@ -77,6 +82,8 @@ impl DiskHealth {
         }
     }
 
+    /// Sets `is_stalled`, `is_silent` and `has_synced` in this node's condition, and starts a probe
+    /// if a peer is stalled.
     pub(super) fn update(
         &mut self,
         peers: &Peers,
@@ -91,6 +98,7 @@ impl DiskHealth {
         let is_asked = !peers.with_condition(|peer| peer.is_stalled).is_empty();
         let healthy =
             peers.with_condition(|peer| peer.is_member && peer.has_synced && !peer.is_stalled);
+        // Older peers cannot probe, so their disks are assumed to work.
         let voters = healthy.union(peers.matching(Peer::is_older)).len();
         let is_silent = is_stalled && voters >= Quorums::new(config.replica_count).view_change;
         if is_silent && !own.is_silent {
@@ -99,17 +107,19 @@ impl DiskHealth {
                 "the disk hangs or fails; the node takes no part until it has caught up"
             );
         }
+        // A probe first counts when this node's disk keeps up with its own writes too.
         own.has_synced =
             self.probe(is_asked, now, out) && (pace == DiskPace::KeepsUp || own.has_synced);
         (own.is_stalled, own.is_silent) = (is_stalled, is_silent);
     }
 
+    /// Whether a monitored queue has requests, and has completed none for `timeout` ticks.
     fn hangs(&self, timeout: u64, now: u64) -> bool {
         let mut queues = self.queues.values();
         queues.any(|it| it.outstanding > 0 && now - it.since >= timeout)
     }
 
-    /// Syncs once while a peer is stalled; whether that has completed.
+    /// Runs one probe for each period in which it is wanted. Returns whether it counts as passed.
     fn probe(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
         match self.probe {
             Probe::Idle if is_wanted => {

@@ -1,4 +1,9 @@
-//! Which [features](table) this node may use, and when the cluster's level rises.
+//! Decides which [features](table) this node may use, and when the cluster's feature level rises.
+//!
+//! During a rolling upgrade, a new build must not send or store anything that an older one would
+//! misread. Each node reports the highest level that its build knows. The cluster's level rises to
+//! the lowest of those, and never falls. Every node stores it in a record that the nodes merge from
+//! each other's reports.
 
 mod table;
 
@@ -18,15 +23,20 @@ use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::{Level, LevelReport, Record};
 use crate::core::monitor::Notice;
 
-/// How 0.2.0 stores that level 1 is in use. It is kept up for a node that goes back.
+/// An empty file by which 0.2.0 stores that level 1 is in use. This build maintains it, so that a
+/// node can be downgraded.
 const JUMPS_FILE: &str = "roster.jumps";
+/// The pipeline depth assumed for a peer that has not reported one: the default of older servers.
 const UNREPORTED_DEPTH: u16 = 32;
 
-/// What keeps the level from rising to that of this build.
+/// Why a node keeps the cluster's level below that of this build.
 #[derive(Clone, Copy)]
 enum Obstacle {
+    /// The node has no current report, so its build is unknown.
     Unreported,
+    /// The node runs an older build, and allows only this level.
     OlderBuild(Level),
+    /// The node's `node.feature_level_max` allows only this level.
     Capped(Level),
 }
 
@@ -53,17 +63,19 @@ impl Obstacle {
     }
 }
 
-/// The nodes whose present record is known, this one included.
+/// Returns the number of nodes with a current report, this node included.
 fn count_heard(peers: &Peers) -> u8 {
     peers.matching(|peer| peer.current_report().is_some()).len() + 1
 }
 
+/// The feature level, and the resulting decision for each feature.
 #[derive(Debug)]
 pub(super) struct Features {
+    /// The merged record. It may be ahead of the one in `record_file`.
     record: Record,
     record_file: SmallFile<Record>,
     jumps_file: SmallFile<bool>,
-    /// By feature, as of the last update: requests ask far more often than reports arrive.
+    /// The decision for each feature, cached because requests ask far more often than it changes.
     gates: [Gate; Feature::ALL.len()],
 }
 
@@ -93,7 +105,7 @@ impl Features {
         self.gate(feature) == Gate::Open
     }
 
-    /// Whether the process at the other end of a link has a feature.
+    /// Returns whether the process at the other end of the link to `peer` has the feature.
     pub(super) fn of_peer(peer: &Peer, feature: Feature) -> Support {
         match feature.row().1 {
             Requirement::Level(level) => peer.support(|report| report.build_level() >= level),
@@ -108,8 +120,8 @@ impl Features {
         &self.record
     }
 
-    /// A level counts once it is durable here. Level 1 does at once: a slow or full disk must not
-    /// make a partition reuse offsets.
+    /// Returns the level in use. A level counts once this node has stored it. Level 1 counts at
+    /// once, because a slow or full disk must not make a partition reuse offsets.
     fn level(&self) -> Level {
         let durable = self.record_file.stored().level;
         durable.max(self.record.level.min(Level::FIRST))
@@ -119,16 +131,17 @@ impl Features {
         &mut self.record
     }
 
+    /// Returns the cluster identity in the durable record.
     pub(super) fn stored_identity(&self) -> Option<ClusterIdentity> {
         self.record_file.stored().identity
     }
 
-    /// An empty node leaves the history from which it has its record.
+    /// Resets the record, when an empty node leaves the history from which it learned it.
     pub(super) fn forget(&mut self, nodes: u8) {
         self.record = Record::of_new_folder(nodes);
     }
 
-    /// Takes what the peers know, and raises the level if all nodes allow that.
+    /// Merges the peers' records, and raises the level as far as all nodes allow.
     pub(super) fn merge_and_raise(&mut self, peers: &Peers, own: Condition, config: &Config) {
         let before = self.record.level;
         self.merge(peers, own, config);
@@ -138,7 +151,7 @@ impl Features {
         }
     }
 
-    /// Judges the features, and stores the record.
+    /// Decides on each feature, stores the record, and puts it into this node's report.
     pub(super) fn update(
         &mut self,
         peers: &mut Peers,
@@ -152,6 +165,7 @@ impl Features {
         }
         let encode = |record: &Record| Some(record.encode().into_bytes());
         let record_write = self.record_file.store(&self.record, encode, now);
+        // A single node needs no offset jumps, because it reserves its offsets ahead.
         let logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
         let encode = |exists: &bool| exists.then(Vec::new);
         let jumps_write = self.jumps_file.store(&logs_jumps, encode, now);
@@ -166,6 +180,7 @@ impl Features {
         own.logs_jumps = logs_jumps;
     }
 
+    /// Tells the partition planes which features they may use in this tick.
     pub(super) fn fill_conditions(
         &self,
         peers: &Peers,
@@ -202,7 +217,7 @@ impl Features {
             self.record
                 .merge(report.levels.as_ref().unwrap_or(&inherited), nodes);
         }
-        // What this node sees itself comes last, so that it outranks what it was told.
+        // Direct observations come last, so that they override what peers have passed on.
         for peer in peers.iter() {
             if let Some(report) = peer.current_report() {
                 self.record.note_build(peer.id, report.build_level());
@@ -217,9 +232,10 @@ impl Features {
         }
     }
 
-    /// The level that all nodes allow now.
+    /// Returns the highest level that all nodes allow now.
     fn reachable(&self, peers: &Peers, own: Condition, config: &Config) -> Level {
-        // A new folder learns from a majority whether its cluster is new too.
+        // A new folder believes that no other node has ever joined. It must hear a majority to
+        // learn whether its cluster is new too.
         let heard = count_heard(peers);
         let has_majority = heard >= Quorums::new(config.replica_count).view_change;
         if heard < config.replica_count && !(own.is_member && has_majority) {
@@ -229,6 +245,7 @@ impl Features {
         let obstacles = peers.iter().filter_map(|peer| self.obstacle(peer));
         let allowed = obstacles.chain(own_cap).map(Obstacle::allows).min();
         let allowed = allowed.unwrap_or(Level::BUILD);
+        // Every build that keeps this record knows level 1.
         if self.record.is_complete() {
             allowed.max(Level::FIRST)
         } else {
@@ -236,6 +253,8 @@ impl Features {
         }
     }
 
+    /// Returns why `peer` keeps the level down. An absent node that has never joined does not,
+    /// unless its last report had a cap.
     fn obstacle(&self, peer: &Peer) -> Option<Obstacle> {
         match peer.current_report() {
             Some(report) if report.build_level() < Level::BUILD => {
@@ -251,6 +270,8 @@ impl Features {
         }
     }
 
+    /// Decides on one feature. It is closed if some node is known to lack it, open if its
+    /// requirement is met, and otherwise undecided.
     fn compute_gate(&self, feature: Feature, peers: &Peers, now: u64) -> Gate {
         let having = |wanted| peers.matching(|peer| Self::of_peer(peer, feature) == wanted);
         let (lacking, is_decided) = match feature.row().1 {
@@ -278,6 +299,7 @@ impl Features {
         }
     }
 
+    /// Returns the level, and what keeps it from rising, for `biplane status`.
     pub(super) fn report(&self, peers: &Peers, config: &Config) -> LevelReport {
         let own = (config.replica, Obstacle::of_cap(peers.settings().level_max));
         let of_peers = peers.iter().map(|peer| (peer.id, self.obstacle(peer)));
@@ -294,6 +316,7 @@ impl Features {
         }
     }
 
+    /// Returns warnings about nodes that suspend features, and about a cap that came too late.
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
         let level = self.level();
         let mut warnings = Vec::new();

@@ -1,7 +1,10 @@
-//! Takes a [freeze](crate::core::freeze) from phase to phase, by what the nodes report of it.
+//! Advances a [freeze](crate::core::freeze) through its phases, based on the nodes' reports.
 //!
-//! Any node may find that a phase is over, and the others adopt its record. So the order needs
-//! neither the command nor the primary that took it.
+//! A freeze makes the cluster refuse applications, so that a final backup contains every confirmed
+//! write. In `Closing`, nodes answer the requests that they have admitted. In `Sealed`, they
+//! confirm no more writes and sync their files. The freeze is `Complete` when a majority has synced
+//! the same ops. Any node may find that a phase is over, and the others adopt its record. So a
+//! freeze continues without the command-line tool, and without the primary that began it.
 
 mod progress;
 
@@ -18,25 +21,30 @@ use crate::core::freeze::{FreezeReport, Phase, Record};
 use crate::core::monitor::Planes;
 use crate::core::{Output, checked_json};
 
-/// Heartbeat timeouts after which a node that has not answered all it admitted is left behind.
+/// The heartbeat timeouts after which `Closing` ends although a node has unanswered requests.
 const CLOSING_TIMEOUTS: u64 = 2;
-/// So many partitions delay the next review by a tick.
+/// A review visits every partition, so the next one waits a tick longer for each so many of them.
 const PARTITIONS_PER_TICK: u64 = 500;
 
+/// This node's part in a freeze.
 #[derive(Debug)]
 pub(in crate::core) struct Freezing {
+    /// The latest freeze record that this node knows.
     record: Record,
-    /// `None` while it is damaged.
+    /// The stored record, or `None` while the file is damaged.
     file: SmallFile<Option<Record>>,
     /// The tick at which the record last changed.
     changed_at: u64,
+    /// How far the planes have come since the record last changed.
     progress: FreezeProgress,
     /// The tick of the next review of the planes.
     due: u64,
-    /// Since its start the node has heard of any freeze that is complete.
+    /// Whether the node has heard enough peers since its start to know of any complete freeze.
     is_informed: bool,
+    /// Which client requests the node accepts.
     admission: Admission,
-    /// Under a seal, the peers that may still confirm writes.
+    /// While this node is sealed: the peers that have not reported the same, and may confirm
+    /// writes.
     unsealed: ReplicaSet,
 }
 
@@ -44,7 +52,7 @@ fn majority(config: &Config) -> usize {
     Quorums::new(config.replica_count).view_change.into()
 }
 
-/// Of the peers that report now.
+/// Returns the freeze status of each peer that has a current report and the same number of nodes.
 fn peer_statuses(peers: &Peers) -> impl Iterator<Item = (ReplicaId, FreezeStatus)> {
     peers.iter().filter_map(|peer| {
         let report = peer.current_report()?;
@@ -75,13 +83,14 @@ impl Freezing {
         self.admission
     }
 
-    /// Whether a frame would help a peer to confirm a write behind the seal.
+    /// Whether an outgoing frame must be dropped, because it is a `PrepareOk` that would help a
+    /// peer to confirm a write after this node was sealed.
     #[inline]
     pub(in crate::core) fn denies(&self, to: ReplicaId, frame: &Message) -> bool {
         self.unsealed.contains(to) && frame.command() == Command::PrepareOk
     }
 
-    /// Their frames do not count.
+    /// Returns the peers whose frames this sealed node drops until they are sealed too.
     #[inline]
     pub(super) fn unsealed(&self) -> ReplicaSet {
         self.unsealed
@@ -91,26 +100,30 @@ impl Freezing {
         self.record.is_frozen()
     }
 
-    /// The id of the freeze, once it is complete.
+    /// Returns the id of the freeze, once it is complete.
     pub(in crate::core) fn completed(&self) -> Option<String> {
         let is_complete = self.record.phase == Phase::Complete;
         self.record.id().filter(|_| is_complete)
     }
 
+    /// Begins a freeze on the metadata primary of `view`.
     pub(super) fn freeze(&mut self, view: View, now_micros: u64, now: u64) {
         self.adopt(self.record.freeze(view, now_micros), now);
     }
 
+    /// Begins to undo a freeze on the metadata primary of `view`.
     pub(super) fn thaw(&mut self, view: View, now: u64) {
         self.adopt(self.record.thaw(view), now);
     }
 
+    /// Replaces the record, and logs a change of the phase.
     fn adopt(&mut self, record: Record, now: u64) {
         let before = std::mem::replace(&mut self.record, record);
         if before == record {
             return;
         }
         self.changed_at = now;
+        // Peers read the progress as belonging to the record beside it, so it is measured anew.
         self.progress = FreezeProgress::default();
         self.admission = self.current_admission();
         let freeze = record.id();
@@ -139,17 +152,19 @@ impl Freezing {
         }
     }
 
-    /// For the peers. A cluster that was never frozen says nothing.
+    /// Returns the status for the node report, which omits it if there never was a freeze command.
     fn reported(&self) -> Option<FreezeStatus> {
         (self.record != Record::default()).then(|| self.status())
     }
 
+    /// Returns whether `done` has stored the record.
     #[inline]
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
         self.file.on_completion(done, now).is_some()
     }
 
-    /// Without the `feature` no freeze can have been ordered.
+    /// Merges the peers' records, moves to the next phase if this one is over, and stores and
+    /// reports the result.
     pub(super) fn update(
         &mut self,
         peers: &mut Peers,
@@ -158,6 +173,7 @@ impl Freezing {
         now: u64,
         out: &mut Vec<Output>,
     ) {
+        // Without the feature no freeze can have begun, so there is nothing to learn.
         self.is_informed = self.is_informed || !has_feature || peers.hears_majority(config);
         let reported = peer_statuses(peers).map(|(_, status)| status.record);
         self.adopt(reported.fold(self.record, Record::merge), now);
@@ -181,12 +197,13 @@ impl Freezing {
         peers.set_freeze(self.reported());
     }
 
-    /// This node, and the peers that report now.
+    /// Returns the freeze status of this node and of the peers with a current report.
     fn all_statuses(&self, peers: &Peers, config: &Config) -> Vec<(ReplicaId, FreezeStatus)> {
         let own = (config.replica, self.status());
         peer_statuses(peers).chain([own]).collect()
     }
 
+    /// Returns the next phase if the current one is over. Only a command ends `Complete` or `Open`.
     fn next_phase(&self, peers: &Peers, config: &Config, now: u64) -> Option<Phase> {
         if matches!(self.record.phase, Phase::Complete | Phase::Open) {
             return None;
@@ -203,7 +220,8 @@ impl Freezing {
                 let is_over = answered.count() == all.len() || now >= self.changed_at + timeout;
                 (is_over && following.count() >= majority(config)).then_some(Phase::Sealed)
             }
-            // Whatever was confirmed is in the log of one node of every majority.
+            // Every confirmed write is in the log of at least one node of any majority. So if a
+            // majority has synced the same ops, those include all confirmed writes.
             Phase::Sealed => {
                 let synced =
                     stored.filter(|status| matches!(status.rest, FreezeProgress::Synced(_)));
@@ -216,12 +234,13 @@ impl Freezing {
         }
     }
 
+    /// Whether a freeze is under way, and it is time to measure its progress again.
     #[inline]
     pub(super) fn is_review_due(&self, now: u64) -> bool {
         self.record.phase <= Phase::Sealed && now >= self.due
     }
 
-    /// Looks how far the planes have come; whether they have something new to sync.
+    /// Measures how far the planes have come. Returns whether they have new ops to sync.
     pub(super) fn review(&mut self, planes: Planes<'_>, pending: &Pending, now: u64) -> bool {
         self.due = now + 1 + planes.partitions.groups().count() as u64 / PARTITIONS_PER_TICK;
         let before = self.progress;
@@ -233,6 +252,7 @@ impl Freezing {
         matches!(self.progress, FreezeProgress::Syncing(_)) && self.progress != before
     }
 
+    /// Returns the state of the freeze, for `biplane status` and `biplane freeze`.
     pub(super) fn report(&self, peers: &Peers, config: &Config) -> FreezeReport {
         FreezeReport {
             state: self.record.phase.into(),
@@ -242,6 +262,7 @@ impl Freezing {
         }
     }
 
+    /// Describes what the last command still waits for, or returns `None` if it has taken effect.
     fn waits_for(&self, peers: &Peers, config: &Config) -> Option<String> {
         let mut all = self.all_statuses(peers, config);
         all.sort_by_key(|(node, _)| *node);

@@ -1,9 +1,9 @@
-//! What partitions may rely on other nodes for: to lead their share of a spread topic, and to
-//! vouch for their primaries.
+//! Coalesces the heartbeats of idle partitions into the node report.
 //!
-//! A node with many partitions *vouches* while it is ready. Its report then counts as a heartbeat
-//! of every group that it leads. Idle groups make their own heartbeats rare only while all
-//! connected peers vouch too, so a peer that sends no reports gets every one.
+//! With thousands of partitions, a heartbeat for each would be most of an idle cluster's work. So a
+//! ready node with many partitions sets `vouches` in its report, which then counts as a heartbeat
+//! of every partition that it leads. Its idle partitions send their own heartbeats rarely only
+//! while all linked peers do the same, so an older peer still gets every heartbeat.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::Conditions;
@@ -11,25 +11,32 @@ use biplane_vsr::{Config, ReplicaSet};
 
 use super::peers::{FRESH_INTERVALS, Peers};
 
-/// How long a node must have been ready before it vouches. Each end of that visits every group.
+/// The report intervals for which a node must have been ready before it coalesces. Going back to a
+/// heartbeat for each partition wakes every group, so a node whose readiness flaps must not switch
+/// often.
 const READY_INTERVALS: u64 = 3;
 
+/// Tracks which nodes' reports count as heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct CoalescedHeartbeats {
-    /// Ticks at which each peer was last unfit, and this node last unready.
+    /// The last tick at which this node was not known to be ready.
     unready_at: u64,
-    /// Readiness was current at this tick. It is not while the thread of a shard hangs.
+    /// The last tick at which readiness was up to date. It is not while a shard's thread hangs.
     checked_at: u64,
     has_many_partitions: bool,
+    /// The nodes whose reports count as heartbeats now.
     coalescing: ReplicaSet,
-    /// The nodes that have stopped vouching since the last tick, also if they do again: they may
-    /// have lost their lead meanwhile.
+    /// The nodes that have stopped coalescing since the last tick, even if they have resumed. They
+    /// may have lost their primaries in between, so the partitions must see the gap.
     lapsed: ReplicaSet,
-    /// Ticks since those last vouched.
+    /// The ticks since the last report of the `lapsed` nodes that counted as a heartbeat.
     lapse_age: u32,
 }
 
 impl CoalescedHeartbeats {
+    /// Updates the set of coalescing nodes, and returns whether this node reports `vouches`. It
+    /// needs more than `threshold` partitions for that. `is_ready` is `None` while the readiness
+    /// check is overdue.
     pub(super) fn update(
         &mut self,
         peers: &Peers,
@@ -57,7 +64,7 @@ impl CoalescedHeartbeats {
             .is_some();
     }
 
-    /// Whether this node vouches. `is_ready` is `None` while the check of readiness is overdue.
+    /// Returns whether this node has many partitions and has been ready for long enough.
     fn update_own(&mut self, is_ready: Option<bool>, interval: u64, now: u64) -> bool {
         if is_ready.is_some() {
             self.checked_at = now;
@@ -68,7 +75,7 @@ impl CoalescedHeartbeats {
         self.has_many_partitions && now >= self.unready_at + READY_INTERVALS * interval
     }
 
-    /// Finds the nodes that vouch. The shards hear the peers in `admitted`.
+    /// Finds the connected peers that coalesce, and adds this node if it and all linked peers do.
     fn update_coalescing(&mut self, coalesces: bool, peers: &Peers, config: &Config) {
         let mut nodes = peers
             .matching(|peer| peer.is_connected() && peer.condition().is_some_and(|it| it.vouches));
@@ -76,7 +83,8 @@ impl CoalescedHeartbeats {
             nodes.insert(config.replica);
         }
         let before = std::mem::replace(&mut self.coalescing, nodes);
-        // A peer that is connected and has no condition fell silent a while ago.
+        // A linked peer without a fresh report sent its last one some intervals ago. That time
+        // counts toward the backups' timeout, so that the election is not delayed by it.
         let overdue = peers.linked().minus(peers.with_condition(|_| true));
         let is_late = overdue.iter().any(|it| before.contains(it));
         let age = (u64::from(is_late) * FRESH_INTERVALS * config.timers.beat()) as u32;
@@ -84,7 +92,7 @@ impl CoalescedHeartbeats {
         self.lapse_age = self.lapse_age.max(age);
     }
 
-    /// Adds its part to the conditions of a tick.
+    /// Tells the partition planes which nodes coalesce in this tick, and forgets the lapses.
     pub(super) fn fill_conditions(&mut self, conditions: &mut Conditions) {
         conditions.vouching = self.coalescing.minus(std::mem::take(&mut self.lapsed));
         conditions.vouching_age = std::mem::take(&mut self.lapse_age);

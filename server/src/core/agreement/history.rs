@@ -1,8 +1,14 @@
-//! Which [`History`] a node's data belongs to, and the peers whose data belongs to another.
+//! Determines which [`History`] this node's data belongs to, and which peers belong to another one.
 //!
-//! Nodes of two histories may have the same cluster name, roster and addresses, and their logs have
-//! the same ops with other content. So only queries and reports pass between such *strangers*, and
-//! a stranger's report counts for nothing else. An empty node takes the history of its peers.
+//! A cluster that starts again, empty or from a backup, begins a new history. Nodes of two
+//! histories may have the same cluster name, roster and addresses, while their logs have different
+//! content under the same op numbers. Replicating between them would corrupt both. So only peer
+//! queries and reports pass to and from such a *foreign* peer, and no other subject reads its
+//! reports. An empty node adopts the history of its peers.
+//!
+//! A history is named by its *origin*, the restore that it began with if any, and by an *id* that
+//! the nodes choose in `proposal`. `claim` and `relation` compare histories, `stale_folder` detects
+//! an old copy within one history, and `partition_folders` informs the shards.
 
 mod claim;
 mod partition_folders;
@@ -33,36 +39,44 @@ use crate::core::monitor::Notice;
 use crate::core::network::Moment;
 use crate::core::{Output, checked_json, shard};
 
+/// The file with the confirmed history id.
 const FILE: &str = "roster.history";
-/// Beats for which a node stays beside a cluster of strangers, so that they warn of it too.
+/// The report intervals for which a node keeps running beside a quorum of foreign peers before it
+/// exits, so that those peers warn about it too.
 const EXIT_DELAY_INTERVALS: u64 = 3;
 
+/// The history of this node's data folder.
 #[derive(Debug)]
 pub(super) struct ClusterHistory {
     origin: Option<Origin>,
     origin_file: SmallFile<Option<Origin>>,
-    /// That file cannot be read, so the peers tell the origin again.
+    /// Whether the origin's file is damaged, so that the origin must be learned from the peers.
     is_origin_lost: bool,
     confirmed: Option<ConfirmedId>,
     id_file: SmallFile<Option<ConfirmedId>>,
-    /// Neither the id nor the record with the identity can be read.
+    /// Whether damage has left neither the id nor the level record with the identity readable.
     is_id_lost: bool,
-    /// The folder has had partitions, so it takes part in no first boot.
+    /// Whether the folder has had partitions, so that it must not take part in a first boot.
     has_run: bool,
+    /// The creation time of the oldest stream, which estimates the age of a history without an id.
     oldest_stream_at: Option<u64>,
-    /// A restored node waits for all its peers, so any stranger keeps it from serving.
+    /// Whether foreign peers, if there are any, are the reason that this node cannot serve. That is
+    /// so if the other nodes are no quorum, or if this node is no member yet: a restored node waits
+    /// for all its peers.
     is_kept_from_serving: bool,
     join_state: JoinState,
     partition_folders: PartitionFolders,
     stale_folder: StaleFolderCheck,
 }
 
-/// Whether the node has come back to a cluster of another history.
+/// Tracks whether this process has started among the nodes of another history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JoinState {
+    /// The metadata replica has not reached status Normal since the start.
     Joining,
+    /// A quorum of foreign peers has shared one history since this tick.
     OutnumberedSince(u64),
-    /// It has worked since its start, so it keeps running while its peers change their folders.
+    /// The node has worked in its cluster, so it keeps running if its peers' folders are swapped.
     Joined,
 }
 
@@ -74,7 +88,8 @@ impl ClusterHistory {
         let stored: Option<ConfirmedId> = checked_json::read(disk, &path(FILE));
         let has_run = exists(&path(REGISTRY_FILE));
         let has_no_id = stored.is_none() && Record::read(disk).is_none();
-        // Peers tell a node its id again. Without any, a new id would disown its folders.
+        // A node normally learns a lost id from its peers. A single node recovers it from its
+        // partition folders, because under a new id it would treat them as foreign.
         let is_alone = metadata.replica().config().replica_count == 1;
         let confirmed = if has_no_id && has_run && is_alone {
             id_from_partition_folders(metadata, disk)
@@ -102,7 +117,7 @@ impl ClusterHistory {
         self.stale_folder.on_request(op);
     }
 
-    /// Whether `done` has stored a part of the history.
+    /// Returns whether `done` has stored the origin or the id.
     #[inline]
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
         self.stale_folder.on_completion(done, now);
@@ -120,19 +135,23 @@ impl ClusterHistory {
         &self.stale_folder
     }
 
+    /// Returns the input that gives the shards the history, if its id has changed.
     pub(super) fn announce(&mut self) -> Option<shard::Input> {
         self.partition_folders.announce(self.history())
     }
 
+    /// Returns the input that makes the shards clean up unknown partition folders, once per
+    /// process.
     pub(super) fn sweep(&mut self, metadata: &MetadataPlane) -> Option<shard::Input> {
         self.partition_folders.sweep(metadata)
     }
 
+    /// Whether the folder has a stored origin, and so descends from `biplane restore`.
     pub(super) fn is_restored(&self) -> bool {
         self.origin_file.stored().is_some()
     }
 
-    /// Whether an empty node has stored the history that it would be refilled with.
+    /// Whether an empty node has durably chosen the history from which it will be refilled.
     pub(super) fn is_decided(&self, peers: &Peers) -> bool {
         *self.origin_file.stored() == self.origin
             && *self.id_file.stored() == self.confirmed
@@ -141,8 +160,8 @@ impl ClusterHistory {
                 .all(|peer| peer.relation() != Relation::Joinable)
     }
 
-    /// Takes the peers' history if this node may, and hides the reports of strangers. It comes
-    /// before all else that reads reports. Returns whether an empty node has left a history.
+    /// Adopts the peers' history if this node may, and sets each peer's [`Relation`]. That hides
+    /// the reports of foreign peers, so it must run before anything else reads reports.
     pub(super) fn classify_peers(
         &mut self,
         peers: &mut Peers,
@@ -166,6 +185,7 @@ impl ClusterHistory {
         peers.set_relations(|peer| own.relation(PeerData::of(peer)));
         let others = peers.matching(|peer| !peer.is_foreign()).len();
         self.is_kept_from_serving = others + 1 < quorum || !replica.is_member();
+        // An empty node has left a history, so what it learned there no longer applies.
         if before.is_some() && before != self.history().id {
             features.forget(peers.settings().nodes);
             self.stale_folder.forget();
@@ -196,8 +216,8 @@ impl ClusterHistory {
         claim
     }
 
-    /// An empty node takes the history of a quorum, or that of all peers with data once it has
-    /// heard every peer. With fewer it could not be refilled anyway.
+    /// Lets an empty node adopt the history of a quorum, or that of all peers with data once it has
+    /// heard every peer. Fewer peers could not refill it anyway.
     fn adopt_from_peers(&mut self, peers: &Peers, quorum: u8) {
         let with_data = peers.matching(Peer::has_data).len();
         let is_heard = |peer: &Peer| peer.any_report().is_some() || peer.sends_no_reports();
@@ -215,12 +235,14 @@ impl ClusterHistory {
             }
         } else if reports_with_data(peers).next().is_none() && heard + 1 >= quorum && !self.has_run
         {
+            // A quorum is here and no peer reports a history, so this may be a first boot.
             self.origin = None;
             self.confirmed = None;
         }
     }
 
-    /// A node with data never changes its history, and only learns what it lacks of it.
+    /// Lets a node with data learn a missing id or origin from compatible peers. Such a node never
+    /// changes its history.
     fn fill_in_from_peers(&mut self, peers: &Peers, record: &Record) {
         for report in reports_with_data(peers) {
             let mut own = self.claim(record);
@@ -237,8 +259,8 @@ impl ClusterHistory {
         }
     }
 
-    /// Proposes or confirms the id, and stores and reports the history. The `features` have merged
-    /// the peers' records.
+    /// Proposes or confirms the id, and then stores and reports the history. `features` must
+    /// already have merged the peers' records, which carry the proposals.
     pub(super) fn advance(
         &mut self,
         peers: &mut Peers,
@@ -270,6 +292,8 @@ impl ClusterHistory {
             record.identity = Some(ClusterIdentity::prevailing(id, record.identity));
         }
         let is_empty = metadata.is_empty();
+        // The identity may yield to another one only until an id is stored, or until a peer shows
+        // that the cluster is older than this folder.
         record.is_founding = record.is_founding
             && self.confirmed.and(*self.id_file.stored()).is_none()
             && !peers
@@ -283,6 +307,8 @@ impl ClusterHistory {
         peers.set_history(&self.origin, status);
     }
 
+    /// Checks whether the folder is an old copy, reports the result, and returns what the core must
+    /// do.
     pub(super) fn check_folder_age(
         &mut self,
         peers: &mut Peers,
@@ -300,8 +326,9 @@ impl ClusterHistory {
         action
     }
 
-    /// Why a node ends that has come back to a cluster which was founded without it. Beside the
-    /// nodes of a restore it keeps running, with a [reason](Self::reason).
+    /// Returns the message with which the node must exit, if it has started beside a quorum of
+    /// another history with the same origin: a cluster that was founded again without it. Beside
+    /// nodes with another origin it keeps running, and gives a [reason](Self::reason).
     pub(super) fn conflict(
         &mut self,
         peers: &Peers,
@@ -333,7 +360,7 @@ impl ClusterHistory {
         is_due.then(|| Some(warning::foreign_peers(peers)?.message))?
     }
 
-    /// The reason of a node that strangers keep from serving.
+    /// Returns why this node is not ready, if foreign peers keep it from serving.
     pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
         self.is_kept_from_serving
             .then(|| warning::foreign_peers(peers))?
@@ -353,13 +380,13 @@ impl ClusterHistory {
     }
 }
 
-/// The id of the history in the folder of a stopped node.
+/// Reads the history id from the folder of a stopped node.
 pub(crate) fn stored_history_id(disk: &dyn DiskView) -> Option<u64> {
     let stored: ConfirmedId = checked_json::read(disk, &DiskPath::new(FILE).ok()?)?;
     Some(stored.id)
 }
 
-/// The id that most folders of the node's partitions have.
+/// Returns the history id that most of the node's partition folders name as their owner.
 fn id_from_partition_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<ConfirmedId> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for spec in metadata.state().topology() {
@@ -377,11 +404,12 @@ fn id_from_partition_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> O
     Some(ConfirmedId { id, began_at })
 }
 
+/// Returns the warning about foreign peers, if there are any.
 pub(super) fn warning(peers: &Peers) -> Option<Notice> {
     warning::foreign_peers(peers)
 }
 
-/// The reports of the peers that have data, and say of which history.
+/// Returns the last reports of the peers that have data and whose builds record its history.
 fn reports_with_data(peers: &Peers) -> impl Iterator<Item = &Report> {
     let reports = peers.iter().filter_map(Peer::any_report);
     reports.filter(|report| report.condition.has_data && report.build_level() >= HISTORY_LEVEL)

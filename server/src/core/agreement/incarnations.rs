@@ -1,4 +1,9 @@
-//! Keeps the incarnations of a partition apart.
+//! Keeps the frames of a deleted partition away from a new partition with the same id.
+//!
+//! Partition ids are reused, and a frame does not name its incarnation. Two mechanisms separate
+//! them. `barriers` lets a partition use a link only once both ends know of its creation.
+//! `view_floor` lets a new partition start at a view far above those of its predecessors, which
+//! also works with older peers that send no barriers.
 
 mod barriers;
 mod view_floor;
@@ -14,6 +19,7 @@ use super::peers::{Peer, Peers};
 use super::report::Condition;
 use crate::core::{Output, shard};
 
+/// The state of both mechanisms.
 pub(super) struct Incarnations {
     barriers: Barriers,
     view_floor: ViewFloor,
@@ -27,10 +33,12 @@ impl Incarnations {
         }
     }
 
+    /// Records deleted partitions, whose queued frames must be dropped before the next barrier.
     pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
         self.barriers.on_topology_change(change);
     }
 
+    /// Records that all shards have reached this topology revision, and returns whether it is new.
     pub(super) fn on_revision(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
         self.barriers.set_own(revision, out)
     }
@@ -39,6 +47,7 @@ impl Incarnations {
         self.view_floor.on_completion(done, now);
     }
 
+    /// Sends the barriers that are due, and returns the inputs that tell the shards of changes.
     pub(super) fn exchange_barriers(
         &mut self,
         peers: &mut Peers,
@@ -49,6 +58,8 @@ impl Incarnations {
         self.barriers.advance(peers, config, now, out)
     }
 
+    /// Stores and reports `known`, the highest view that this node knows of any partition. Returns
+    /// a higher view if a peer has reported one.
     pub(super) fn share_view_floor(
         &mut self,
         known: View,

@@ -1,9 +1,14 @@
-//! Which node should lead.
+//! Decides which node should be the primary of this node's groups.
 //!
-//! Every partition belongs with the metadata primary, and the metadata group moves only for a
-//! cause. A node *leaves* while it is stopping, drained, out of disk space, stalled or outvoted. It
-//! then chooses one successor for all its groups: the first fit node in ring order from the
-//! metadata primary that answers a fresh round of reports.
+//! Each group elects on its own, so failures would scatter the primaries over the nodes. To undo
+//! that, all partitions move to the metadata primary, and the metadata group moves only for a
+//! cause.
+//!
+//! A node is *leaving* while it is stopping, drained, out of disk space, stalled, or at odds with
+//! its peers over the encryption key. It then chooses one successor for all its groups: the first
+//! *fit* node, in ring order from the metadata primary. A fit node is ready and has had no recent
+//! fault. To be sure that the successor is alive, the leaving node starts a *round*: it raises a
+//! number in its report, which its peers echo at once.
 
 mod spread;
 
@@ -18,53 +23,64 @@ pub(super) use self::spread::front_warning;
 use super::peers::{Peer, Peers};
 use super::report::Condition;
 
-/// Ticks within which a successor has to answer.
+/// The time within which a successor must echo a round.
 const ANSWER_TICKS: u64 = ticks_from_millis(250);
-/// In beats: how long a metadata view must have lasted before groups follow it.
+/// The report intervals for which a metadata view must have lasted before partitions follow it.
 const STABLE_VIEW_INTERVALS: u64 = 2;
-/// How long a node stays unfit after a fault. It doubles with each relapse within `RELAPSE_INTERVALS`.
+/// The report intervals for which a node stays unfit after a fault. The time doubles with each new
+/// fault within `RELAPSE_INTERVALS`, so that groups do not move back and forth.
 const UNFIT_INTERVALS: u64 = 3;
 const UNFIT_INTERVALS_MAX: u64 = 300;
 const RELAPSE_INTERVALS: u64 = 600;
-/// Between two handovers of the metadata group by a node that leaves.
+/// The report intervals between two attempts to hand the metadata group over.
 const HANDOVER_PAUSE_INTERVALS: u64 = 5;
 
-/// Why a node would leave.
+/// The reasons, besides a drain, for which a node gives up its primaries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaveCauses {
     pub(super) is_stopping: bool,
     pub(super) is_disk_full: bool,
     pub(super) is_stalled: bool,
-    /// It is outvoted on the key, or its peers cannot decrypt with its key.
+    /// Whether the cluster uses another encryption key, or this node may not use its new one yet.
     pub(super) has_key_mismatch: bool,
 }
 
-/// The end of the last fault.
+/// The node's last disk or key fault.
 #[derive(Clone, Copy, Debug)]
 struct Fault {
+    /// The last tick at which the fault was present.
     last_tick: u64,
+    /// The report intervals after that tick for which the node stays unfit.
     unfit_intervals: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Leadership {
+    /// Whether an operator has told this node to lead nothing.
     pub(super) is_drained: bool,
     is_stopping: bool,
     is_leaving: bool,
     fault: Option<Fault>,
-    /// The metadata view in which the node works, and since when.
+    /// The metadata view in which the node has status Normal, and the tick at which that began.
     view: Option<(View, u64)>,
-    /// The last round, and the tick at which it began while it has no result.
+    /// The number of the last round.
     round: u64,
+    /// The tick at which the last round began, until that round has a result.
     asking_since: Option<u64>,
+    /// The tick at which a leaving node starts its next round.
     next_round: u64,
+    /// The result of the last finished round.
     successor: Option<ReplicaId>,
+    /// The first tick at which the metadata group may be handed over again.
     next_handover_at: u64,
+    /// Where the partitions belong, as of the last update.
     lead: Lead,
     spread: SpreadHosts,
 }
 
 impl Leadership {
+    /// Decides where the groups belong, and writes this node's fitness into its condition.
+    /// `has_opened` says whether its partitions have finished opening.
     pub(super) fn update(
         &mut self,
         causes: LeaveCauses,
@@ -88,12 +104,13 @@ impl Leadership {
         self.lead
     }
 
+    /// Tells the partition planes where their groups belong in this tick.
     pub(super) fn fill_conditions(&self, conditions: &mut Conditions) {
         conditions.lead = Some(self.lead);
         conditions.spread_hosts = self.spread.hosts();
     }
 
-    /// Whether the last fault is long enough ago.
+    /// Whether the node is not leaving, and its last fault is long enough ago.
     fn has_recovered(&self, interval: u64, now: u64) -> bool {
         !self.is_leaving
             && self
@@ -101,6 +118,7 @@ impl Leadership {
                 .is_none_or(|it| now >= it.last_tick + it.unfit_intervals * interval)
     }
 
+    /// Returns the metadata view, once it has lasted long enough for partitions to follow it.
     fn settled_view(&self, interval: u64, now: u64) -> Option<u32> {
         let settled = self
             .view
@@ -108,11 +126,12 @@ impl Leadership {
         settled.map(|(view, _)| view.0)
     }
 
-    /// The choice of a node that stops, once it is made.
+    /// Returns the final choice of a stopping node, once its round has ended.
     pub(super) fn last_choice(&self) -> Option<Lead> {
         (self.is_stopping && self.asking_since.is_none()).then_some(Lead::Leave(self.successor))
     }
 
+    /// Tracks the metadata view and the faults, and starts a round if one is due.
     fn record_causes(
         &mut self,
         causes: LeaveCauses,
@@ -130,6 +149,7 @@ impl Leadership {
                 .fault
                 .map(|it| (now - it.last_tick, it.unfit_intervals))
             {
+                // The same fault continues.
                 Some((0 | 1, intervals)) => intervals,
                 Some((ago, intervals)) if ago < RELAPSE_INTERVALS * interval => {
                     (2 * intervals).min(UNFIT_INTERVALS_MAX)
@@ -142,6 +162,7 @@ impl Leadership {
             });
         }
         self.is_leaving = has_fault || causes.is_stopping || self.is_drained;
+        // A stopping node asks once. Any other leaving node asks again in every report interval.
         let begins_stop = causes.is_stopping && !std::mem::replace(&mut self.is_stopping, true);
         if !self.is_leaving {
             (self.asking_since, self.successor, self.next_round) = (None, None, 0);
@@ -152,7 +173,8 @@ impl Leadership {
         }
     }
 
-    /// Ends the round when the best candidate has answered, or the time is up.
+    /// Ends the round when the best candidate has answered. After the timeout, the best one among
+    /// those that have answered wins.
     fn choose_successor(&mut self, peers: &Peers, primary: ReplicaId, now: u64) {
         let Some(since) = self.asking_since else {
             return;
@@ -160,7 +182,7 @@ impl Leadership {
         let count = peers.settings().nodes;
         let rank = |peer: &Peer| {
             let it = peer.condition()?;
-            // A node that stops has no choice but to go.
+            // A stopping node cannot keep its groups, so it also accepts a member that is not fit.
             let may_lead = it.is_fit || self.is_stopping && it.is_member && !it.is_leaving;
             may_lead.then_some((!it.is_fit, (peer.id.0 + count - primary.0) % count))
         };
@@ -175,7 +197,7 @@ impl Leadership {
         }
     }
 
-    /// Where the partitions belong.
+    /// Returns where the partitions that this node leads belong.
     fn choose_lead(
         &mut self,
         causes: LeaveCauses,
@@ -190,7 +212,8 @@ impl Leadership {
         if self.is_stopping {
             return self.last_choice().unwrap_or_default();
         }
-        // A node that may be unable to record a view begins no election that needs its vote.
+        // A node that may be unable to store a new view must not start an election that needs its
+        // `DoViewChange`.
         let older = peers.matching(Peer::is_older);
         let voters = peers
             .with_condition(|it| it.is_member && !it.is_stalled)
@@ -202,7 +225,9 @@ impl Leadership {
         }
         if self.is_leaving {
             return match self.successor {
-                // An older peer cannot say whether it is fit, and may be better than a full disk.
+                // Without a successor the node keeps its groups, unless its only hope is an older
+                // peer. That peer cannot report whether it is fit, but may be better than a full
+                // disk.
                 None if older.is_empty() || !peers.with_condition(|it| it.is_fit).is_empty() => {
                     Lead::Keep
                 }
@@ -222,7 +247,8 @@ impl Leadership {
         }
     }
 
-    /// Whether a node that leaves may hand the metadata group over now.
+    /// Returns whether the metadata group may be handed over now, and if so starts the pause before
+    /// the next attempt.
     pub(super) fn begins_handover(&mut self, interval: u64, now: u64) -> bool {
         let may = !self.is_stopping && now >= self.next_handover_at;
         if may {

@@ -1,7 +1,9 @@
-//! The exchange of reports, and the last one of each peer.
+//! Exchanges node reports with the peers, and keeps the last report and the state of each peer.
 //!
-//! A new link begins with a peer query. Only a peer whose answer shows that it takes reports gets
-//! any: at once, on every change, and once a beat.
+//! A new link begins with a peer query. Only a peer whose answer shows that it accepts reports gets
+//! any: at once, on every important change, and once per report interval. The other subjects of the
+//! agreement read the peers' reports here, and write their parts of this node's report through the
+//! `set_*` methods.
 
 mod peer;
 
@@ -20,20 +22,26 @@ use crate::core::level::{Level, Record};
 use crate::core::network::{Moment, Outlets, RoundTrips};
 use crate::core::used_keys::UsedKeys;
 
-/// Beats for which a report says how its peer is.
+/// The report intervals for which a report still describes its sender's current condition.
 pub(super) const FRESH_INTERVALS: u64 = 3;
 
+/// The result of [`Peers::update_states`].
 pub(super) struct StateChanges {
+    /// The peers that have become connected, or have ceased to be.
     pub(super) toggled: ReplicaSet,
+    /// The peers that a new link would not make usable, so that no election should wait for them.
     pub(super) given_up: ReplicaSet,
 }
 
+/// All other nodes of the roster, and this node's own report.
 #[derive(Debug)]
 pub(super) struct Peers {
     all: Vec<Peer>,
+    /// Builds the query for a new link, and recognizes its answer.
     query: PeerQuery,
-    /// This node's last report.
+    /// This node's report, as it will be sent next.
     own: Report,
+    /// The report interval, in ticks.
     interval: u64,
 }
 
@@ -70,38 +78,43 @@ impl Peers {
         self.all.iter().find(|it| it.id == id)
     }
 
-    /// The peers of which `predicate` is true.
+    /// Returns the peers that satisfy `predicate`.
     pub(super) fn matching(&self, predicate: impl Fn(&Peer) -> bool) -> ReplicaSet {
         let chosen = self.iter().filter(|peer| predicate(peer));
         chosen.map(|peer| peer.id).collect()
     }
 
-    /// The peers whose last report, of whatever age, satisfies `predicate`.
+    /// Returns the peers whose last report, however old, satisfies `predicate`.
     pub(super) fn with_report(&self, predicate: impl Fn(&Report) -> bool) -> ReplicaSet {
         self.matching(|it| it.report.as_ref().is_some_and(&predicate))
     }
 
-    /// The peers whose present condition is known and satisfies `predicate`.
+    /// Returns the peers with a fresh report whose condition satisfies `predicate`.
     pub(super) fn with_condition(&self, predicate: impl Fn(Condition) -> bool) -> ReplicaSet {
         self.matching(|it| it.condition().is_some_and(&predicate))
     }
 
+    /// Returns the peers to which a link is up, whether or not the planes may use it.
     pub(super) fn linked(&self) -> ReplicaSet {
         self.matching(|it| it.is_linked)
     }
 
+    /// Whether only peer queries and reports may be sent to this peer.
     #[inline]
     pub(super) fn is_blocked(&self, id: ReplicaId) -> bool {
         self.get(id)
             .is_some_and(|peer| peer.state == PeerState::Blocked)
     }
 
+    /// Whether only peer queries and reports are accepted from this peer.
     #[inline]
     pub(super) fn drops_frames_from(&self, id: ReplicaId) -> bool {
         self.get(id)
             .is_some_and(|peer| matches!(peer.state, PeerState::Ignored | PeerState::Blocked))
     }
 
+    /// Whether this node and the members that it hears form a majority, or it hears all nodes. It
+    /// has then heard of anything that a majority has stored. Older peers count as members.
     pub(super) fn hears_majority(&self, config: &Config) -> bool {
         let is_heard = |peer: &Peer| peer.current_report().is_some() || peer.is_older();
         let is_member = |peer: &Peer| {
@@ -112,7 +125,7 @@ impl Peers {
         self.matching(is_member).len() + 1 >= majority || self.iter().all(is_heard)
     }
 
-    /// The least pipeline depth that any peer has reported.
+    /// Returns the lowest pipeline depth that any peer has reported.
     pub(super) fn least_pipeline_depth(&self) -> u16 {
         let depth = |peer: &Peer| {
             let limits = &peer.report.as_ref()?.settings.limits;
@@ -121,7 +134,7 @@ impl Peers {
         self.iter().filter_map(depth).min().unwrap_or(u16::MAX)
     }
 
-    /// Only a new own counter is told at once.
+    /// Sets the counters that detect old copies. Only a change of the own one is reported at once.
     pub(super) fn set_counters(&mut self, counters: Counters) {
         if self.own.counters.own != counters.own {
             self.expedite_reports();
@@ -129,7 +142,8 @@ impl Peers {
         self.own.counters = counters;
     }
 
-    /// Only a new level is told at once: two nodes may disagree for a moment on a third's build.
+    /// Sets the level record. Only a new level or identity is reported at once, because two nodes
+    /// may briefly disagree about a third's build, and would keep answering each other.
     pub(super) fn set_levels(&mut self, record: &Record) {
         if self.own.levels.as_ref() == Some(record) {
             return;
@@ -142,6 +156,7 @@ impl Peers {
         }
     }
 
+    /// Sets the record of used keys. The report omits it if it has only the configured key.
     pub(super) fn set_used_keys(&mut self, used: &UsedKeys) {
         let is_implied = used.0.keys().eq(&self.own.settings.key);
         let reported = (!is_implied).then_some(used);
@@ -157,7 +172,7 @@ impl Peers {
         }
     }
 
-    /// The figures for operators wait for the next beat.
+    /// Sets the history. Its figures for operators wait for the next regular report.
     pub(super) fn set_history(&mut self, origin: &Option<Origin>, status: HistoryStatus) {
         let before = self.own.lineage.replace(status).unwrap_or_default();
         if self.own.origin != *origin
@@ -168,7 +183,7 @@ impl Peers {
         }
     }
 
-    /// Ticks between two regular reports.
+    /// Returns the report interval: the ticks between two regular reports.
     pub(super) fn interval(&self) -> u64 {
         self.interval
     }
@@ -177,7 +192,8 @@ impl Peers {
         &self.own
     }
 
-    /// Hides the reports of strangers from all that reads [`Peer::report`].
+    /// Sets each peer's relation, and hides the reports of foreign peers from all readers of
+    /// [`Peer::report`].
     pub(super) fn set_relations(&mut self, relation: impl Fn(&Peer) -> Relation) {
         for peer in &mut self.all {
             peer.relation = relation(peer);
@@ -192,12 +208,15 @@ impl Peers {
         }
     }
 
+    /// Updates each peer's [`PeerState`], and lists the unconnected peers in this node's condition.
+    /// `other_node_count` are the peers whose roster has another size.
     pub(super) fn update_states(
         &mut self,
         own: &mut Condition,
         other_node_count: ReplicaSet,
     ) -> StateChanges {
-        // A silent node still hears its peers, or it would come back in a view change of its own.
+        // An old copy ignores all its peers. A silent node does not: without their heartbeats it
+        // would start a view change of its own when its disk recovers.
         let given_up = self
             .with_condition(|peer| peer.is_silent || peer.age == FolderAge::Old)
             .union(self.matching(|_| own.age == FolderAge::Old))
@@ -214,15 +233,18 @@ impl Peers {
         StateChanges { toggled, given_up }
     }
 
+    /// Returns this node's settings.
     pub(super) fn settings(&self) -> &Settings {
         &self.own.settings
     }
 
+    /// Returns this node's settings for a change, which the peers then get at once.
     pub(super) fn settings_mut(&mut self) -> &mut Settings {
         self.expedite_reports();
         &mut self.own.settings
     }
 
+    /// Sets the state of this node's outgoing link queues.
     pub(super) fn set_outlets(&mut self, outlets: Outlets) {
         if self.own.outlets.as_ref() != Some(&outlets) {
             self.own.outlets = Some(outlets);
@@ -230,12 +252,12 @@ impl Peers {
         }
     }
 
-    /// See [`Report::members`].
+    /// Sets [`Report::members`].
     pub(super) fn set_members(&mut self, epochs: &[u64]) {
         epochs.clone_into(&mut self.own.members);
     }
 
-    /// The next [`Peers::send_due`] sends a report to all.
+    /// Makes the next [`Peers::send_due`] send a report to every peer that accepts reports.
     pub(super) fn expedite_reports(&mut self) {
         let reporting = self
             .all
@@ -244,9 +266,11 @@ impl Peers {
         reporting.for_each(|it| it.due = 0);
     }
 
+    /// Resets what was known about the previous link to a peer, and blocks the peer. The caller
+    /// must tell the planes that it is disconnected.
     pub(super) fn on_link(&mut self, id: ReplicaId, is_linked: bool, now: u64) {
         if let Some(peer) = self.all.iter_mut().find(|it| it.id == id) {
-            // It may be another process, of another release.
+            // The other end may now be another process, of another release and with other data.
             (peer.is_linked, peer.kind, peer.due) = (is_linked, PeerKind::Unknown, 0);
             peer.state = PeerState::Blocked;
             peer.is_fresh &= is_linked;
@@ -256,7 +280,8 @@ impl Peers {
         }
     }
 
-    /// Whether the frame is a barrier or a report, or answers the query of a new link.
+    /// Consumes a barrier, a report, or the answer to the query of a new link. Returns `false` for
+    /// any other frame.
     pub(super) fn on_frame(
         &mut self,
         from: ReplicaId,
@@ -287,7 +312,9 @@ impl Peers {
                     return true;
                 };
                 let asked = |it: &Report| (it.boot, it.condition.round);
-                // The peer uses the link once it has a report, and may have dropped an earlier one.
+                // Reply at once to the first report on a link: the peer uses the link only once it
+                // has a report, and may have dropped an earlier one. A new round needs its echo at
+                // once too.
                 if peer.unreported_since.is_some() || known.map(asked) != Some(asked(&report)) {
                     peer.due = 0;
                 }
@@ -318,8 +345,8 @@ impl Peers {
         true
     }
 
-    /// A report that is two beats late says nothing of the present, unless a long frame holds up
-    /// the next one.
+    /// Expires reports whose successors are two intervals late. A peer in `occupied` is exempt,
+    /// because a long frame on its link delays the next report.
     pub(super) fn tick(&mut self, occupied: ReplicaSet, now: u64) {
         for peer in &mut self.all {
             peer.is_fresh &= now - peer.record.heard_at() <= FRESH_INTERVALS * self.interval
@@ -352,6 +379,8 @@ impl Peers {
                     self.own.serial += 1;
                     self.own.echo = peer.report.as_ref().map_or(0, |it| it.condition.round);
                     self.own.heard = peer.round_trips.send(self.own.serial, now);
+                    // A build that knows no histories would misread a report of another history, so
+                    // it gets a version that it drops.
                     let is_suspect = peer.is_foreign() || peer.is_unidentified();
                     let identity = self.own.levels.as_ref().and_then(|record| record.identity);
                     let version = if is_suspect && identity.is_some() {

@@ -1,7 +1,9 @@
-//! The node report: what a node tells its peers of its settings, condition and clock.
+//! Defines the node report, in which a node tells its peers its settings, condition and clock.
 //!
-//! It is the JSON body of a [`Mark::Report`]. A field that is missing means no, so a report leaves
-//! out what is rarely true: every link carries a report for each beat.
+//! A report is the JSON body of a [`Mark::Report`] frame. Different releases read each other's
+//! reports, so field names never change, unknown fields are skipped, and a missing field has its
+//! default. Fields that are rarely set are omitted, because every link carries a report in each
+//! report interval.
 
 mod freeze_status;
 mod history_status;
@@ -23,153 +25,168 @@ use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, Outlets, Waits};
 use crate::core::used_keys::UsedKeys;
 
-/// Bytes of a body that is read.
+/// The size in bytes above which a received report is dropped.
 const BODY_MAX: usize = 16 << 10;
 
-/// The version of a report. Both versions have the same body.
+/// The version in a report's header. Both versions have the same body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Version {
+    /// The version that every build with reports reads.
     Plain = 1,
-    /// Builds that know no histories drop it. A plain report of another history would make them
-    /// take their folder for an old copy.
+    /// The version for a peer that may be foreign. Builds that know no histories drop it. The
+    /// counters in a plain report of another history would make them take their folder for an old
+    /// copy.
     Guarded = 2,
 }
 
-/// What a node was started with. All but `level_max` should be equal on all nodes.
+/// The settings that a node was started with. All but `level_max` should be equal on all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::core) struct Settings {
+    /// The number of nodes in the roster.
     pub(in crate::core) nodes: u8,
     /// The fingerprint of the key for encryption at rest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) key: Option<String>,
-    /// Those of the keys that only decrypt.
+    /// The fingerprints of the keys that the node only decrypts with.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(in crate::core) previous_keys: BTreeSet<String>,
-    /// The root user that the node begins its state with.
+    /// The name of the root user with which the node's metadata state begins.
     pub(in crate::core) root_name: String,
+    /// The hash of that user's first password.
     pub(in crate::core) root_hash: String,
-    /// By key of the configuration.
+    /// Numeric limits, by their key in the configuration.
     pub(in crate::core) limits: BTreeMap<String, u64>,
-    /// `node.feature_level_max`.
+    /// The setting `node.feature_level_max`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) level_max: Option<Level>,
 }
 
 impl Settings {
-    /// The key among the `limits` that bounds the prepares of a partition in flight.
+    /// The key in `limits` that bounds the number of a partition's prepares in flight.
     pub(in crate::core) const PIPELINE_DEPTH: &str = "partition.prepare_queue_depth";
 
-    /// Whether the node can decrypt with the key of this fingerprint.
+    /// Whether the node can decrypt with the key that has this fingerprint.
     pub(super) fn has_key(&self, key: &str) -> bool {
         self.key.as_deref() == Some(key) || self.previous_keys.contains(key)
     }
 }
 
-/// What is known of the folder that a node has started from: see [`super::stale_folder`].
+/// Whether a node has started from an old copy of its folder. `history/stale_folder.rs` has the
+/// transitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum FolderAge {
-    /// No verdict has come, and the node has not worked yet.
+    /// Unknown: no peer has shown the folder to be old, and the node has not worked yet.
     Unjudged,
-    /// It is an old copy, and the node takes no part.
+    /// The folder is an old copy, and the node takes no part in the cluster.
     Old,
-    /// It is an old copy that the quorum needs.
+    /// The folder is an old copy, but the node takes part because no quorum exists without it.
     Excused,
-    /// The node has worked with a majority, so no later verdict counts.
+    /// The node has worked with a majority since its start, which ends the check.
     #[default]
     Cleared,
 }
 
-/// How a node is.
+/// The changing state of a node. A change of any field is reported at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Condition {
-    /// It votes in the metadata group.
+    /// Whether the node takes part in the elections of the metadata group.
     pub(super) is_member: bool,
-    /// It is a member, or has a log.
+    /// Whether the node is a member, or has ops in its metadata log.
     pub(super) has_data: bool,
-    /// Root's password is still the one of [`Settings`].
+    /// Whether root's password is still the one in [`Settings`].
     pub(super) has_first_root: bool,
     pub(super) age: FolderAge,
-    /// It should lead nothing.
+    /// Whether the node is giving up its primaries, and should get none.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_leaving: bool,
-    /// It has an order that only the metadata primary can carry out.
+    /// Whether the node has a reset of root's password, which only the metadata primary can run.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) wants_lead: bool,
-    /// It can take over any group.
+    /// Whether the node can take over any group.
     pub(super) is_fit: bool,
-    /// The report counts as a heartbeat of every partition that it leads.
+    /// Whether this report counts as a heartbeat of every partition that the node leads.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) vouches: bool,
-    /// The metadata view in which it has worked for a while.
+    /// The metadata view, once the node has been in it long enough for partitions to follow.
     pub(super) settled_view: Option<u32>,
-    /// Its disk hangs or fails.
+    /// Whether the node's disk hangs or fails.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_stalled: bool,
-    /// Its disk has completed a sync since a peer stalled.
+    /// Whether the node's disk has completed a test write since a peer stalled.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) has_synced: bool,
-    /// It takes no part until its disk is back.
+    /// Whether the node has withdrawn from the cluster until its disk recovers.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_silent: bool,
-    /// A view that some partition has reached, perhaps one that is deleted.
+    /// A view that some partition has reached, possibly a deleted one.
     pub(super) view_floor: u32,
-    /// The peers to which it has no link, a bit for each.
+    /// The peers that the node's planes see as disconnected, with one bit for each replica id.
     pub(super) unlinked: u32,
-    /// It uses retention's markers. That is how 0.2.0 learns of level 1.
+    /// Whether the node uses retention markers. 0.2.0 learns of level 1 from this flag.
     pub(super) logs_retention: bool,
-    /// It logs jumps of offsets.
+    /// Whether the node logs offset jumps.
     pub(super) logs_jumps: bool,
+    /// The longest waits in any of the node's link queues, for peers that do not read `outlets`.
     pub(super) waits: Waits,
-    /// A peer answers at once when this rises.
+    /// A number that a leaving node raises to find live successors. Peers echo it at once.
     pub(super) round: u64,
 }
 
+/// Everything that a node tells a peer about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Report {
-    /// Names the process; with `serial` it orders reports.
+    /// Identifies the sender's process.
     pub(super) boot: u64,
+    /// Orders the reports of one process.
     pub(super) serial: u64,
-    /// The last round of the receiver that the sender has seen.
+    /// The last [`Condition::round`] of the receiver that the sender has seen.
     pub(super) echo: u64,
-    /// For the round trip of the link.
+    /// Refers to the receiver's last report, so that the receiver can measure the round-trip time.
     pub(super) heard: Option<Echo>,
-    /// The queue of each link. A node that reports them also answers padding.
+    /// The state of the sender's queue for each link. A node that reports this also answers padding
+    /// frames, which measure a link.
     pub(super) outlets: Option<Outlets>,
-    /// The sender's own wall clock, in microseconds since the epoch.
+    /// The sender's uncorrected wall clock, in microseconds since the epoch.
     pub(super) clock: u64,
-    /// It serves client protocol 0.12.
+    /// Whether the sender serves client protocol 0.12.
     pub(super) serves_v12: bool,
-    /// It exchanges [barriers](super::barriers).
+    /// Whether the sender exchanges [barriers](super::incarnations).
     pub(super) has_barriers: bool,
-    /// It applies retention's markers.
+    /// Whether the sender can apply retention markers.
     pub(super) knows_retention_markers: bool,
-    /// It applies jumps of offsets, and takes segments with gaps between them.
+    /// Whether the sender can apply offset jumps, and accepts segments with gaps between them.
     pub(super) knows_jumps: bool,
-    /// See [`Report::build_level`].
+    /// The feature level of the sender's build. Read it through [`Report::build_level`].
     pub(super) knows_level: Level,
+    /// The sender's record of the cluster's feature level.
     pub(super) levels: Option<Record>,
+    /// The restore that the sender's data descends from, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Origin>,
-    /// `None` from a build that knows no histories.
+    /// The id and the age of the sender's history; `None` from a build that knows no histories.
     pub(super) lineage: Option<HistoryStatus>,
+    /// The sender's part in the last freeze; `None` if it knows of none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<FreezeStatus>,
-    /// `None` if the key of its settings is the only one that it has used.
+    /// The keys that the cluster has used; `None` if that is only the key in `settings`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) used_keys: Option<UsedKeys>,
+    /// The counters that reveal an old copy of a folder.
     pub(super) counters: Counters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
-    /// Epochs of members of consumer groups that are connected to it, where the log does not tell.
+    /// The session epochs of consumer group members that are connected to the sender, where the
+    /// metadata log does not show that.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) members: Vec<u64>,
 }
 
 impl Report {
-    /// The highest level that the sender's build knows. 0.2.0 names its features instead.
+    /// Returns the highest feature level that the sender's build knows. 0.2.0 reports no level, but
+    /// flags for the two features of level 1.
     pub(super) fn build_level(&self) -> Level {
         if self.knows_retention_markers && self.knows_jumps {
             self.knows_level.max(Level::FIRST)
@@ -178,6 +195,7 @@ impl Report {
         }
     }
 
+    /// Returns the sender's history id, once that is confirmed.
     pub(super) fn confirmed(&self) -> Option<ConfirmedId> {
         self.lineage?.confirmed
     }
@@ -188,6 +206,8 @@ impl Report {
         history
     }
 
+    /// Encodes the report. The header has the version in `artifact`, and the body's checksum in
+    /// `offset`.
     pub(super) fn to_frame(&self, version: Version, config: &biplane_vsr::Config) -> Message {
         let body = serde_json::to_vec(self).expect("a report has no map with other keys than text");
         let mut header = Mark::Report.header(config.cluster, config.replica, xxh3(&body));
@@ -195,7 +215,7 @@ impl Report {
         Message::sealed(header, &body)
     }
 
-    /// `None` for a report that is damaged, or of a version that this release cannot read.
+    /// Decodes a report. Returns `None` if it is damaged, too large, or of an unknown version.
     pub(super) fn of_frame(frame: &Typed<StateChunkHeader>) -> Option<Self> {
         let (header, body) = (frame.header(), frame.body());
         let is_known =

@@ -1,4 +1,8 @@
-//! Connects the agreement to the rest of the core.
+//! Connects the subjects of the agreement to the rest of the core.
+//!
+//! The subjects own their state, but their decisions affect the planes, the clients and the stop.
+//! This file feeds them frames, link changes, disk completions and ticks, and carries out their
+//! results. `Core::update_agreement` fixes the order in which they run.
 
 use biplane_journal::DiskCompletion;
 use biplane_metadata_plane::io as metadata;
@@ -20,7 +24,8 @@ use crate::core::network::Moment;
 use crate::core::{Account, Core, Halt, JobResult, Output, Steering, shard};
 
 impl Core {
-    /// Whether the frame is for the planes.
+    /// Returns whether a peer's frame should go on to the planes. Reports, barriers and the answers
+    /// to the query of a new link are consumed here.
     pub(in crate::core) fn accepts_frame(
         &mut self,
         from: ReplicaId,
@@ -40,6 +45,8 @@ impl Core {
                     return false;
                 }
             }
+            // Even a blocked peer's query is answered, or the two nodes could never exchange
+            // reports.
             ReplicaFrame::RequestStateTransfer(it)
                 if is_metadata() && PeerQuery::is_query(it.header()) =>
             {
@@ -58,6 +65,7 @@ impl Core {
         !self.agreement.peers.drops_frames_from(from) && !unsealed.contains(from)
     }
 
+    /// Returns the current tick, with the uncorrected reading of the own clock.
     pub(in crate::core) fn moment(&self) -> Moment {
         Moment {
             tick: self.tick,
@@ -65,6 +73,7 @@ impl Core {
         }
     }
 
+    /// Handles a link to `peer` that has come up, gone down, or replaced another one.
     pub(in crate::core) fn on_link(
         &mut self,
         peer: ReplicaId,
@@ -75,16 +84,19 @@ impl Core {
         self.agreement.peers.on_link(peer, is_linked, self.tick);
         self.classify_peers();
         self.exchange_barriers(out);
-        // The planes hear of a link that replaces another one too.
+        // A new link is blocked until the peer has identified its data, so the planes see every
+        // change as a disconnect first. That also tells them of a link that replaces another one.
         self.notify_planes(peer, false);
         self.update_agreement(out);
     }
 
+    /// Tells both planes whether a peer is connected.
     fn notify_planes(&mut self, replica: ReplicaId, connected: bool) {
         self.queue_metadata(metadata::Input::Peer { replica, connected });
         self.queue_plane(partition::Input::Peer { replica, connected });
     }
 
+    /// Offers a disk completion to the subjects. Each ignores the queues that are not its own.
     pub(in crate::core) fn on_disk_completion(
         &mut self,
         done: &DiskCompletion,
@@ -94,6 +106,8 @@ impl Core {
         it.disk_health.on_completion(done, now);
         it.incarnations.on_completion(done, now);
         it.features.on_completion(done, now);
+        // Decisions wait for these writes, so they continue now and not with the next tick. A
+        // failed write of the root user is repeated with the next tick.
         let is_awaited = it.history.on_completion(done, now)
             || it.freezing.on_completion(done, now)
             || it
@@ -104,6 +118,7 @@ impl Core {
         }
     }
 
+    /// Handles the result of checking root's password against a hash.
     pub(in crate::core) fn on_root_checked(
         &mut self,
         token: u64,
@@ -111,15 +126,18 @@ impl Core {
         out: &mut Vec<Output>,
     ) {
         self.agreement.settings.on_job_done(token, result);
+        // An update would restart a failed job at once, so that is left to the next tick.
         if !matches!(result, JobResult::Failed) {
             self.update_agreement(out);
         }
     }
 
+    /// Runs the agreement for one tick, and refreshes the warnings once per report interval.
     pub(in crate::core) fn tick_agreement(&mut self, out: &mut Vec<Output>) {
         let Agreement { peers, clock, .. } = &mut self.agreement;
         peers.tick(self.network.occupied(self.tick), self.tick);
-        // After a suspend of all nodes each would outvote its own clock until the next report.
+        // After all nodes were suspended together, each would take its own clock for wrong until
+        // the next report. So a jump of the clock is reported at once.
         if clock.tick(self.own_micros, peers, self.tick) {
             peers.expedite_reports();
         }
@@ -148,11 +166,13 @@ impl Core {
         }
     }
 
+    /// Derives all decisions from the peers' reports and this node's state, and acts on them.
     pub(in crate::core) fn update_agreement(&mut self, out: &mut Vec<Output>) {
         if self.stop.is_offline() {
             return;
         }
         let now = self.moment();
+        // This comes first because it hides the reports of foreign peers from all other subjects.
         self.classify_peers();
         self.update_settings(out);
         self.agreement.update_features(&self.metadata, now, out);
@@ -160,17 +180,20 @@ impl Core {
         self.update_history(now, out);
         self.update_freeze(out);
         self.update_disk_health(out);
+        // The states depend on the histories, the settings and the folder's age, as found above.
         self.update_peer_states();
         self.update_leadership();
         self.update_heartbeats();
         self.exchange_members();
         self.share_view_floor(out);
+        // The steps above may have left outputs in the metadata plane, such as for a handover.
         self.route_metadata(out);
         if !self.stop.is_stopping()
             && let Some(sweep) = self.agreement.history.sweep(&self.metadata)
         {
             self.queue_shard(sweep);
         }
+        // Reports go out after all subjects have written their parts.
         self.send_reports(now, out);
         self.exchange_barriers(out);
     }
@@ -181,6 +204,7 @@ impl Core {
             .classify_peers(&mut it.peers, &mut it.features, &self.metadata);
     }
 
+    /// Compares the settings, and tells an empty metadata replica whose answers it may count.
     fn update_settings(&mut self, out: &mut Vec<Output>) {
         let (metadata, it) = (&mut self.metadata, &mut self.agreement);
         let (peers, own) = (&it.peers, &mut it.condition);
@@ -195,6 +219,7 @@ impl Core {
         it.condition.has_data = replica.is_member() || replica.op_head().0 > 0;
     }
 
+    /// Decides whether this node may encrypt, and which earlier keys are still needed.
     fn update_keys(&mut self, now: Moment, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
         it.settings.update_keys(
@@ -205,6 +230,7 @@ impl Core {
             now.tick,
             out,
         );
+        // Only a ready primary knows enough about all partitions to give up an earlier key.
         if self.monitor.is_ready()
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
             && planes.metadata.replica().leads()
@@ -215,6 +241,7 @@ impl Core {
         }
     }
 
+    /// Gives the shards a new history id, and halts the node if its folder is foreign or too old.
     fn update_history(&mut self, now: Moment, out: &mut Vec<Output>) {
         let (replica, it) = (self.metadata.replica(), &mut self.agreement);
         self.work.extend(it.history.announce().map(Work::Shard));
@@ -236,6 +263,7 @@ impl Core {
         }
     }
 
+    /// Advances a freeze. While the node refuses clients, no read may keep waiting for messages.
     fn update_freeze(&mut self, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
         let has_feature = it.has(Feature::Freezes);
@@ -253,6 +281,7 @@ impl Core {
             .update(&it.peers, &mut it.condition, pace, config, self.tick, out);
     }
 
+    /// Updates the state of each peer, and tells the planes of the changes.
     fn update_peer_states(&mut self) {
         let it = &mut self.agreement;
         let other_node_count = it.settings.other_node_count();
@@ -261,11 +290,14 @@ impl Core {
         for peer in changes.toggled.iter() {
             self.notify_planes(peer, connected.contains(peer));
         }
+        // Redialing would not bring these peers back, so the metadata plane need not wait for that.
         for peer in changes.given_up.iter() {
             self.metadata.give_up_link(peer);
         }
     }
 
+    /// Decides where the groups belong, and hands the metadata group over if this node is leaving.
+    /// The partitions learn the decision with their next tick, or at once when the node stops.
     fn update_leadership(&mut self) {
         let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
         let causes = LeaveCauses {
@@ -297,6 +329,7 @@ impl Core {
         }
     }
 
+    /// Decides whose reports count as heartbeats of idle partitions.
     fn update_heartbeats(&mut self) {
         let it = &mut self.agreement;
         let is_ready = (!self.is_check_wanted).then(|| self.monitor.is_ready());
@@ -306,6 +339,8 @@ impl Core {
             .update(&it.peers, metadata, threshold, is_ready, self.tick);
     }
 
+    /// Exchanges with the peers which members of consumer groups are connected where. The metadata
+    /// log does not show that for a member that has reconnected to another node.
     fn exchange_members(&mut self) {
         let unplaced = self.clients.groups.unplaced();
         let peers = &mut self.agreement.peers;
@@ -318,6 +353,7 @@ impl Core {
         }
     }
 
+    /// Stores and reports the highest view of any partition, and adopts a higher one from a peer.
     fn share_view_floor(&mut self, out: &mut Vec<Output>) {
         let (known, it) = (self.metadata.highest_partition_view(), &mut self.agreement);
         let (peers, own) = (&it.peers, &mut it.condition);
@@ -329,6 +365,7 @@ impl Core {
         }
     }
 
+    /// Completes this node's report with the state of its links, and sends it where it is due.
     fn send_reports(&mut self, now: Moment, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
         it.condition.waits = self.network.waits(self.tick);
@@ -336,6 +373,7 @@ impl Core {
         it.peers.send_due(it.condition, config, now, out);
     }
 
+    /// Sends the barriers that are due, and tells the shards which revision each link has reached.
     pub(in crate::core) fn exchange_barriers(&mut self, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
         for change in it
@@ -346,6 +384,7 @@ impl Core {
         }
     }
 
+    /// Continues this node's reset of root's password, or lets a peer with such a reset lead.
     fn advance_root_reset(&mut self, out: &mut Vec<Output>) {
         if self.stop.is_stopping() {
             return;
@@ -363,7 +402,8 @@ impl Core {
         commands::hand_over_for_root_reset(it, metadata, now, &mut self.metadata_out);
     }
 
-    /// At the end of a batch, when no input waits for a shard that is here.
+    /// Checks how far the planes have come under a freeze. The core calls it at the end of a batch
+    /// of inputs, when no input is queued for a shard that it has not lent.
     #[inline]
     pub(in crate::core) fn review_freeze(&mut self, out: &mut Vec<Output>) {
         let freezing = &mut self.agreement.freezing;
@@ -379,11 +419,14 @@ impl Core {
         }
     }
 
+    /// Returns the state of the freeze, for `biplane status` and `biplane freeze`.
     pub(in crate::core) fn freeze_report(&self) -> FreezeReport {
         let config = self.metadata.replica().config();
         (self.agreement.freezing).report(&self.agreement.peers, config)
     }
 
+    /// Returns why an operator command would have no effect now, or `None` if it would work. Fails
+    /// if the operator lacks the permission or should retry.
     pub(crate) fn check_command(
         &self,
         operator: Account,
@@ -392,6 +435,7 @@ impl Core {
         commands::check(&self.agreement, &self.metadata, operator, steering)
     }
 
+    /// Runs an operator command, unless it cannot take effect now.
     pub(in crate::core) fn steer(&mut self, steering: Steering, out: &mut Vec<Output>) {
         let now = Moment {
             tick: self.tick,
@@ -403,6 +447,8 @@ impl Core {
         }
     }
 
+    /// Whether an operator command would change nothing. The command-line tools repeat their
+    /// request while they wait.
     pub(crate) fn is_in_effect(&self, steering: Steering) -> bool {
         commands::is_in_effect(&self.agreement, self.policy.identity.replica, steering)
     }
@@ -413,7 +459,7 @@ impl Core {
         self.agreement.freezing.admission().is_closed()
     }
 
-    /// The id of the freeze that this node knows to be complete.
+    /// Returns the id of the freeze that this node knows to be complete.
     #[doc(hidden)]
     pub fn completed_freeze(&self) -> Option<String> {
         self.agreement.freezing.completed()
@@ -425,19 +471,21 @@ impl Core {
         self.agreement.condition.is_fit
     }
 
-    /// Whether enough peers have reported to outvote this node's clock.
+    /// Whether enough peers have reported their clocks to overrule this node's clock.
     #[doc(hidden)]
     pub fn has_heard_clocks(&self) -> bool {
         self.agreement.clock.majority().can_outvote()
     }
 
-    /// `None` until a primary has drawn it, and this node has heard of it.
+    /// Returns the cluster's identity, or `None` until a primary has chosen one and this node has
+    /// heard of it.
     #[inline]
     pub(crate) fn cluster_identity(&self) -> Option<ClusterIdentity> {
         self.agreement.cluster_identity()
     }
 
-    /// The time that the node goes by, in microseconds since the epoch.
+    /// Returns the time that the node uses, in microseconds since the epoch. It is the own clock
+    /// unless a majority disagrees with that.
     #[inline]
     pub(crate) fn time(&self) -> u64 {
         self.wall_micros

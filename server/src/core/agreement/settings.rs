@@ -1,4 +1,10 @@
-//! The settings that all nodes must share.
+//! Handles the settings that all nodes must share, but that each node gets from its own
+//! configuration: the number of nodes, the encryption keys and the root user.
+//!
+//! A node with another roster would count quorums differently, one with another key could not
+//! decrypt messages, and one with another root user would have different metadata. `comparison`
+//! finds such differences in the peers' reports. `keys` coordinates a change of the key,
+//! `root_user` compares and adopts root users, and `root_reset` resets root's password.
 
 mod comparison;
 mod keys;
@@ -26,12 +32,17 @@ use crate::core::network::Moment;
 use crate::core::used_keys::OtherKeys;
 use crate::core::{JobResult, Output};
 
+/// The arguments for [`biplane_vsr::Replica::trust`].
 pub(super) struct Trust {
+    /// The peers whose answers an empty metadata replica may count.
     pub(super) peers: ReplicaSet,
+    /// Whether it may act on those answers yet, by a first boot or a refill.
     pub(super) may_conclude: bool,
 }
 
+/// The state of all checks on shared settings.
 pub(super) struct SharedSettings {
+    /// The result of the last comparison.
     comparison: SettingsComparison,
     keys: Keys,
     root: RootCredentials,
@@ -58,18 +69,23 @@ impl SharedSettings {
         &self.keys
     }
 
+    /// Returns the peers whose roster has another number of nodes.
     pub(super) fn other_node_count(&self) -> ReplicaSet {
         self.comparison.other_node_count
     }
 
+    /// Whether the cluster uses another key, so that this node must neither encrypt nor decrypt.
     pub(super) fn is_outvoted(&self) -> bool {
         self.comparison.is_outvoted
     }
 
+    /// Whether this node must give up its primaries because of its encryption key.
     pub(super) fn has_key_mismatch(&self) -> bool {
         self.is_outvoted() || self.keys.must_leave()
     }
 
+    /// Compares the settings with the peers'. If the result has changed, returns what the metadata
+    /// replica must be told.
     pub(super) fn compare(
         &mut self,
         peers: &Peers,
@@ -87,6 +103,7 @@ impl SharedSettings {
         own.has_first_root = state.has_first_root;
         let mut comparison =
             SettingsComparison::of(peers, &self.keys, &mut self.root, state, now, out);
+        // An empty node must store its history before it accepts any data of that history.
         comparison.may_conclude &= !state.is_empty || history.is_decided(peers);
         let has_changed = std::mem::replace(&mut self.comparison, comparison) != comparison;
         has_changed.then_some(Trust {
@@ -95,6 +112,7 @@ impl SharedSettings {
         })
     }
 
+    /// Decides whether this node may encrypt with its key, and stores and reports the used keys.
     pub(super) fn update_keys(
         &mut self,
         peers: &mut Peers,
@@ -116,10 +134,13 @@ impl SharedSettings {
         peers.set_used_keys(self.keys.used());
     }
 
+    /// Finds the earlier keys that are no longer needed. Only a ready metadata primary may call it.
     pub(super) fn review_keys(&mut self, peers: &Peers, planes: Planes<'_>, now: Moment) {
         self.keys.review(peers, planes, now);
     }
 
+    /// Continues a reset of root's password for one tick. Returns the removal of its file, when
+    /// due.
     pub(super) fn advance_root_reset(
         &mut self,
         own: &mut Condition,
@@ -133,6 +154,8 @@ impl SharedSettings {
         removal
     }
 
+    /// Returns whether `done` has stored the cluster's root user. The metadata plane and this
+    /// node's report then get that user too.
     pub(super) fn on_completion(
         &mut self,
         done: &DiskCompletion,
@@ -152,6 +175,7 @@ impl SharedSettings {
         true
     }
 
+    /// Whether the job with this token is a check of root's password.
     pub(super) fn owns_job(token: u64) -> bool {
         RootCredentials::owns(token)
     }
@@ -160,10 +184,12 @@ impl SharedSettings {
         self.root.on_job_done(token, result);
     }
 
+    /// Returns why this node is not ready, if one of its settings is the cause.
     pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
         self.comparison.reason(peers).or(self.keys.reason())
     }
 
+    /// Returns a warning for each setting that differs between this node and a linked peer.
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
         self.comparison.warnings(peers)
     }

@@ -1,4 +1,8 @@
-//! A small file that follows a value: one write at a time, repeated until it succeeds.
+//! Keeps a small file equal to a value in memory, without blocking.
+//!
+//! Several subjects of the agreement may act on a value only once it is durable. Each calls `store`
+//! with the wanted value in every update, and reads back what the disk has confirmed. One write is
+//! in flight at a time, and a failed one is repeated until it succeeds.
 
 mod queues;
 
@@ -8,7 +12,7 @@ use biplane_vsr::constants::ticks_from_secs;
 
 pub(super) use self::queues::FileQueue;
 
-/// Ticks until a write that failed is repeated.
+/// The pause before a failed write is repeated.
 const RETRY_TICKS: u64 = ticks_from_secs(1);
 
 #[derive(Debug)]
@@ -21,6 +25,7 @@ pub(super) struct SmallFile<T> {
 }
 
 impl<T: Clone + PartialEq> SmallFile<T> {
+    /// Creates the state for a file that currently contains `stored`.
     pub(super) fn new(path: DiskPath, queue: FileQueue, stored: T) -> Self {
         Self {
             path,
@@ -31,23 +36,24 @@ impl<T: Clone + PartialEq> SmallFile<T> {
         }
     }
 
-    /// For a file that the node waits for: a write that failed is due again at once.
+    /// Removes the pause after a failed write, for a file that the node cannot continue without.
     pub(super) fn without_pause(mut self) -> Self {
         self.pause = Pause::Fixed(0);
         self
     }
 
-    /// The value that the disk has confirmed.
+    /// Returns the value that the disk has confirmed.
     pub(super) fn stored(&self) -> &T {
         &self.stored
     }
 
-    /// Whether a write could begin.
+    /// Whether a write could begin: none is in flight, and the pause after a failure is over.
     pub(super) fn is_idle(&self, now: u64) -> bool {
         self.attempts.may_begin(now)
     }
 
-    /// The request that is due for `wanted`. A value without an encoding removes the file.
+    /// Returns the request that stores `wanted`, unless it is stored already or the file is busy.
+    /// If `encode` returns `None`, the request removes the file.
     pub(super) fn store(
         &mut self,
         wanted: &T,
@@ -73,7 +79,7 @@ impl<T: Clone + PartialEq> SmallFile<T> {
         })
     }
 
-    /// The value that is stored by `done`. Ignores the completions of other files.
+    /// Returns the value that `done` has stored. Ignores the completions of other files.
     #[inline]
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<&T> {
         if done.queue != self.queue.id() {

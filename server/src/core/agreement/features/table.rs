@@ -1,45 +1,64 @@
-//! The table of features: what older peers would misread, and what each such thing waits for.
+//! Lists the features: behavior that an older peer would misread, each with the requirement that
+//! the cluster must meet before a node uses it.
 //!
-//! docs/protocol/features.md has the same table, with what happens without each feature.
+//! docs/protocol/features.md has the same table, and says what happens without each feature.
 
 use crate::core::agreement::report::Report;
 use crate::core::level::Level;
 
+/// Behavior that a node may use only if its peers understand it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::core) enum Feature {
+    /// Retention removes messages through an op, so that all replicas remove the same ones.
     RetentionMarkers,
+    /// A partition skips offsets after a possible loss, so that none is used twice.
     Jumps,
+    /// A send carries a digest by which every replica recognizes its retry.
     Fingerprints,
+    /// State transfer compares segments by the sums of their batch checksums.
     SegmentSums,
+    /// Reserved consumer offsets, such as those of groups that are managed elsewhere.
     ReservedOffsets,
+    /// `biplane freeze`.
     Freezes,
+    /// Topics whose number of partitions cannot change.
     FixedPartitions,
+    /// Changing the key for encryption at rest.
     KeyChanges,
+    /// The log that the `replicated` partitions of a node share for their deferred ops.
     TailLog,
+    /// Records of which files should exist, so that a node notices a missing one after a crash.
     FileRecords,
+    /// More than 32 prepares of a partition in flight.
     DeepPipelines,
+    /// The views in the routes for clients include a time, so that they never go back.
     TimedRoutes,
+    /// Logins with version 0.12 of the client protocol.
     ClientProtocol12,
+    /// A purge is answered only after its partitions have committed it.
     PurgeMarkers,
+    /// Frames that separate the incarnations of a partition on a link.
     Barriers,
+    /// State transfer starts right after `RangeEvicted`, and moves several segments at once.
     EagerTransfers,
 }
 
-/// Whether the sender of a report has a feature. A peer that sends no reports has none.
+/// Tests whether the sender of a report has a feature. A peer that sends no reports has none.
 pub(super) type Predicate = fn(&Report) -> bool;
 
+/// What the cluster must satisfy before a node uses a feature.
 #[derive(Clone, Copy)]
 pub(super) enum Requirement {
-    /// The cluster has this level, and no node was last seen with a build below it. Every change
-    /// of what is stored belongs here, since it reaches absent nodes later.
+    /// The cluster has reached this level, and no node was last seen with a build below it. Every
+    /// change of stored data needs a level, because absent nodes receive that data later.
     Level(Level),
-    /// Every peer has reported it since this node started.
+    /// Every configured peer has reported the feature since this node started.
     Roster(Predicate),
-    /// A majority has it, and no peer is known to lack it.
+    /// A majority has the feature, and no peer is known to lack it.
     Majority(Predicate),
-    /// Every connected peer has it.
+    /// Every connected peer has the feature.
     Connected(Predicate),
-    /// The other end of a link has it.
+    /// The other end of the link in question has the feature.
     Link(Predicate),
 }
 
@@ -63,12 +82,13 @@ impl Feature {
         Self::EagerTransfers,
     ];
 
-    /// Whether no build without the feature opens a folder of this level.
+    /// Whether a folder of this level implies the feature, so that no build without it opens the
+    /// folder.
     pub(in crate::core) fn is_of_level(self, level: Level) -> bool {
         matches!(self.row().1, Requirement::Level(needed) if needed <= level)
     }
 
-    /// Its name for operators, and what it needs.
+    /// Returns the feature's name for operators, and its requirement.
     #[rustfmt::skip]
     pub(super) fn row(self) -> (&'static str, Requirement) {
         let knows_level_1: Predicate = |report| report.build_level() >= Level(1);

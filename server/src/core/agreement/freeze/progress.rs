@@ -1,4 +1,7 @@
-//! How far a freeze has got on this node.
+//! Measures how far this node's planes have come under a freeze.
+//!
+//! A freeze is complete when a majority has applied and synced the same ops in every group. A
+//! report has no space for the last op of each group, so the nodes compare one digest of them all.
 
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, xxh3};
@@ -6,16 +9,21 @@ use biplane_wire::{GroupId, xxh3};
 use crate::core::agreement::report::FreezeProgress;
 use crate::core::monitor::Planes;
 
+/// Whether the replica has applied every op that it has or knows to be committed.
 fn has_applied_log(replica: &Replica) -> bool {
     replica.commit_min() == replica.op_head().max(replica.commit_max())
 }
 
-/// `self` is the result of an earlier tick: a debt to the disk shows only once it has an age.
+/// Returns the current progress, given that of an earlier tick.
+///
+/// Unsynced data is reported by its age in ticks, so this tick's writes are not visible yet.
+/// `Synced` therefore needs the same digest in two reviews in a row.
 pub(super) fn review(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProgress {
     let metadata = planes.metadata;
     let groups = metadata.state().topology().map(|spec| spec.group);
     let partitions = groups.map(|group| (group, planes.partitions.of(group).replica(group)));
-    // Damage changes no op, and may never be repaired here while a backup has a good copy.
+    // Damage does not delay a freeze. It changes no op, and the backup may have a good copy of
+    // messages that this node can never repair.
     let is_only_damaged = |group| planes.partitions.of(group).is_only_damaged(group);
     let mut is_applied = metadata.unready().is_none()
         && metadata.is_topology_settled()
@@ -25,6 +33,7 @@ pub(super) fn review(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProg
         match replica {
             Some(replica) if has_applied_log(replica) => {
                 let position = u128::from(group.0) << 64 | u128::from(replica.commit_min().0);
+                // A sum does not depend on the order of the groups.
                 digest = digest.wrapping_add(xxh3(&position.to_le_bytes()));
             }
             Some(replica) if replica.is_primary() => return FreezeProgress::Answering,

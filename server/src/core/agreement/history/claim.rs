@@ -1,4 +1,8 @@
-//! The evidence by which data without an id may join a history that has one.
+//! Decides whether the data of two nodes belongs to one history, also where an id is missing.
+//!
+//! Two confirmed ids are simply compared. But a folder has none during a first boot, after an
+//! upgrade from an older release, or after damage. The decision then rests on weaker evidence: the
+//! origin, the identity in the level record, and which builds have taken part.
 
 use biplane_partition_plane::{History, Kinship};
 
@@ -7,17 +11,18 @@ use crate::core::agreement::report::Report;
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::{Level, Record};
 
-/// Builds of a lower level keep neither an origin nor an identity.
+/// The first feature level whose builds store an origin and an identity.
 pub(super) const HISTORY_LEVEL: Level = Level(2);
 
-/// What a node knows of its data's past.
+/// What a node knows about the history of its data.
 #[derive(Clone, Copy)]
 pub(super) struct Claim {
     pub(super) history: History,
+    /// The cluster identity in its level record, which is a proposed or a confirmed history id.
     identity: Option<ClusterIdentity>,
-    /// Its identity is only a proposal, or it has yet to hear of one.
+    /// Whether the node may still adopt any id, because its identity is only a proposal or unknown.
     pub(super) accepts_any_id: bool,
-    /// A build below [`HISTORY_LEVEL`] has taken part, whose folders can prove nothing.
+    /// Whether a build below [`HISTORY_LEVEL`] has taken part, whose folders name no history.
     has_had_older: bool,
     level: Level,
 }
@@ -34,12 +39,12 @@ impl Claim {
         }
     }
 
-    /// `None` for a build below [`HISTORY_LEVEL`].
+    /// Returns the claim of a report's sender, or `None` for a build below [`HISTORY_LEVEL`].
     pub(super) fn of_report(report: &Report) -> Option<Self> {
         Some(Self::new(report.history(), report.levels.as_ref()?))
     }
 
-    /// Whether two nodes with data may work together. Both come to the same answer.
+    /// Whether two nodes with data may work together. The test is symmetric, so both decide alike.
     pub(super) fn is_compatible(self, other: Self) -> bool {
         match self.history.compare(other.history) {
             Kinship::Unknown => self.accepts(other) && other.accepts(self),
@@ -47,6 +52,7 @@ impl Claim {
         }
     }
 
+    /// Whether this node has no evidence against `other`, given that the ids do not decide.
     fn accepts(self, other: Self) -> bool {
         let proposed = History::with_id(other.identity.map(ClusterIdentity::number));
         let own = History::with_id(self.identity.map(ClusterIdentity::number));
@@ -54,7 +60,8 @@ impl Claim {
             _ if self.has_had_older || other.accepts_any_id => true,
             (Some(_), _) => self.history.compare(proposed) == Kinship::Same,
             (None, Some(_)) => true,
-            // 0.3.0 reports even a confirmed id as a mere identity, and would pass it on.
+            // 0.3.0 reports even a confirmed id as a mere identity, and would spread it to its
+            // peers. So two different identities count as two histories.
             (None, None) => self.accepts_any_id || own.compare(proposed) != Kinship::Other,
         }
     }
@@ -64,13 +71,14 @@ impl Claim {
         self.history.id.is_none() || self.has_had_older || self.level < HISTORY_LEVEL
     }
 
+    /// Whether an empty node with the claim `other` would have to adopt this history first.
     pub(super) fn supersedes(self, other: Self) -> bool {
         self.history.id.is_some() && other.history.id.is_none()
             || self.history.compare(other.history) == Kinship::Other
     }
 }
 
-/// How many peers have data that does not fit the sender of `report`.
+/// Returns the number of peers whose data is incompatible with that of the sender of `report`.
 pub(super) fn incompatible_peers(report: &Report, peers: &Peers) -> u8 {
     let is_compatible =
         |claim: Claim, peer: &Peer| match peer.any_report().and_then(Claim::of_report) {
@@ -83,7 +91,8 @@ pub(super) fn incompatible_peers(report: &Report, peers: &Peers) -> u8 {
     peers.matching(opposes).len()
 }
 
-/// Whether a peer shows that an older build has founded this node's cluster.
+/// Whether `peer` shows that an older build founded this node's cluster, so that this is no first
+/// boot.
 pub(super) fn is_established(peer: &Peer, is_node_empty: bool) -> bool {
     let report = peer.any_report();
     let record = report.and_then(|report| report.levels.as_ref());

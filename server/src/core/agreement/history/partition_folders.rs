@@ -1,4 +1,8 @@
-//! What the partition planes need in order to tell their own folders from others.
+//! Tells the shards what they need to distinguish their own partition folders from foreign ones.
+//!
+//! Each partition folder names the history that owns it, so the shards need this node's history id.
+//! Once after each start they also *sweep*: they remove or quarantine the folders for which the
+//! metadata has no partition.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::History;
@@ -7,19 +11,21 @@ use crate::core::shard::Input;
 
 #[derive(Debug, Default)]
 pub(super) struct PartitionFolders {
+    /// The history id that the shards were last given.
     announced_id: Option<u64>,
     is_swept: bool,
 }
 
 impl PartitionFolders {
-    /// The history, if the planes have yet to hear of it.
+    /// Returns the input that gives the shards `history`, if its id has changed.
     pub(super) fn announce(&mut self, history: History) -> Option<Input> {
         let is_new = std::mem::replace(&mut self.announced_id, history.id) != history.id;
         is_new.then_some(Input::History(history))
     }
 
-    /// The one sweep of a process. Until a quorum has brought the metadata past all that this node
-    /// applied before its start, a folder may only seem unknown.
+    /// Returns the input for this process's one sweep, when it is due. It waits until a quorum has
+    /// brought the metadata past everything that this node applied before its start. Until then, a
+    /// folder may only seem to have no partition.
     pub(super) fn sweep(&mut self, metadata: &MetadataPlane) -> Option<Input> {
         let is_due = !self.is_swept
             && metadata.past_revision().is_some()

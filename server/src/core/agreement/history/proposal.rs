@@ -1,8 +1,9 @@
-//! How a cluster's identity becomes the id of its history: single-decree Paxos, with metadata views
-//! as its ballots and node reports as its messages.
+//! Chooses the id of a history by single-decree Paxos, with metadata views as its ballots and node
+//! reports as its messages.
 //!
-//! A primary that hears a majority in its view proposes the latest identity among them, or draws
-//! one. Once a majority has stored that proposal in the same view, every later primary finds it.
+//! A primary that hears a majority in its view proposes the latest identity among them, or a random
+//! one if there is none. Once a majority has stored that proposal in the same view, every later
+//! primary finds it, so it is confirmed as the id.
 
 use biplane_vsr::{Quorums, Replica};
 
@@ -12,6 +13,8 @@ use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Ballot, Report};
 use crate::core::cluster_identity::ClusterIdentity;
 
+/// Returns this node's ballot. Its view acts as a Paxos promise, so only a member in status Normal
+/// whose view is durable has one.
 pub(super) fn own_ballot(replica: &Replica, features: &Features) -> Option<Ballot> {
     let is_durable = || replica.status().view_durable == replica.view();
     let works = replica.is_normal() && replica.is_member() && is_durable();
@@ -21,7 +24,7 @@ pub(super) fn own_ballot(replica: &Replica, features: &Features) -> Option<Ballo
     })
 }
 
-/// The primary's part. Returns the id once it is confirmed.
+/// Runs the proposer's part on the metadata primary. Returns the id once it is confirmed.
 pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica) -> Option<u64> {
     let own = own_ballot(replica, features).filter(|_| replica.leads())?;
     let nodes = replica.config().replica_count;
@@ -31,7 +34,8 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
         agreeing.count() + 1 >= Quorums::new(nodes).view_change.into()
     };
     let ballot = |report: &Report| report.lineage?.ballot;
-    // Older builds cast no ballots, and commands need an identity beside them too.
+    // Older builds send no ballots. They count for proposing, because commands need an identity in
+    // a mixed cluster too, but not for confirming.
     let is_in_view = |report: &Report| {
         report.lineage.is_none() || ballot(report).is_some_and(|theirs| theirs.view == own.view)
     };
@@ -41,7 +45,8 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
     let record = features.record_mut();
     let proposal = ClusterIdentity::propose(replica, record.identity);
     record.identity = Some(proposal);
-    // A cluster that goes back to 0.2.0 loses its identity, and would confirm another one later.
+    // A cluster that can still be downgraded to 0.2.0 would lose its identity there, and confirm
+    // another one later. So confirmation waits until that is ruled out.
     let is_permanent =
         nodes == 1 || record.is_founding || record.is_complete() || record.level >= HISTORY_LEVEL;
     let is_stored =

@@ -1,4 +1,7 @@
-//! Decides how a peer's data relates to this node's. The decision changes no state.
+//! Classifies a peer by how its data relates to this node's history.
+//!
+//! The resulting [`Relation`] decides whether the two nodes may replicate with each other. The
+//! decision is a pure function, so that the tests below can list its cases.
 
 use biplane_wire::ReplicaId;
 
@@ -6,22 +9,22 @@ use super::claim::{Claim, HISTORY_LEVEL};
 use crate::core::agreement::peers::{Peer, Relation};
 use crate::core::level::{Level, Record};
 
-/// What this node's data folder holds.
+/// What this node's data folder contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FolderState {
     /// Data with which the node has worked in its cluster.
     Used,
-    /// Data with which it has yet to work, as after a restore.
+    /// Data with which the node has not worked yet, as after a restore.
     Unused,
-    /// No data, but the id or the origin of a history.
+    /// No data, but the id or the origin of a history that the node has adopted.
     EmptyWithHistory,
     /// Neither data nor a history.
     EmptyWithoutHistory,
-    /// Like `EmptyWithoutHistory`, beside peers whose histories differ from each other.
+    /// Neither data nor a history, and the peers' histories differ from each other.
     EmptyAmidConflict,
 }
 
-/// What the decision knows of this node.
+/// The facts about this node that the decision uses.
 pub(super) struct LocalContext<'a> {
     pub(super) folder: FolderState,
     pub(super) claim: Claim,
@@ -30,14 +33,16 @@ pub(super) struct LocalContext<'a> {
     pub(super) level_max: Option<Level>,
 }
 
-/// What the decision knows of a peer.
+/// The facts about a peer that the decision uses.
 #[derive(Clone, Copy)]
 pub(super) enum PeerData {
-    /// It shows neither data nor a claim: an empty older build, or a peer that was never heard.
+    /// The peer shows neither data nor a claim: it is an empty older build, or was never heard.
     Blank,
+    /// The peer has no data.
     Empty(Claim),
+    /// The peer has data, and names its history.
     Data(Claim),
-    /// It has data, and runs a build below [`HISTORY_LEVEL`].
+    /// The peer has data, but runs a build below [`HISTORY_LEVEL`], which names no history.
     OlderData(ReplicaId),
 }
 
@@ -53,6 +58,7 @@ impl PeerData {
 }
 
 impl LocalContext<'_> {
+    /// Classifies one peer. A peer without data is never foreign.
     pub(super) fn relation(&self, other: PeerData) -> Relation {
         use FolderState::{EmptyAmidConflict, EmptyWithHistory, EmptyWithoutHistory, Unused, Used};
         let own = self.claim;
@@ -81,8 +87,9 @@ impl LocalContext<'_> {
         }
     }
 
-    /// An older build names no origin. It may have joined since a restore: on an empty folder, or
-    /// below level 2.
+    /// Whether the data of an older build, which names no origin, may have the same one as this
+    /// node. After a restore, the peer must have joined since: on an empty folder, or while the
+    /// cluster was below level 2.
     fn may_share_origin(&self, peer: ReplicaId) -> bool {
         let record = self.record;
         let is_capped = self.level_max.is_some_and(|level| level < HISTORY_LEVEL);
@@ -112,7 +119,7 @@ mod tests {
         Claim::new(history, record)
     }
 
-    /// Of a cluster in which no older build has taken part.
+    /// Returns the record of a cluster in which no older build has taken part.
     fn record_without_older_builds(level: Level) -> Record {
         let mut record = Record::of_new_folder(3);
         record.level = level;

@@ -1,12 +1,14 @@
-//! Whether this node has started from an old copy of its folder.
+//! Detects that this node has started from an old copy of its data folder, such as a disk snapshot.
 //!
-//! A working node raises a counter once a beat, and syncs it before it reports it. So no crash
-//! takes it below what a peer remembers, and only a copy does.
+//! Such a node has forgotten ops that it acknowledged, and could help to elect a primary that lacks
+//! them. To detect that, a working node raises a counter at most once per report interval, and
+//! syncs it before it reports it. No crash can take the counter below the value that a peer
+//! remembers, so a lower value proves an old copy. The diagram shows the states of [`FolderAge`].
 //!
 //! ```text
-//!   Unjudged ──────────── works with a majority ─────────────► Cleared
-//!       └─► Old ─► all are here, too few are sound ─► Excused ─┘
-//!            └───► a quorum is sound ─► the node starts again, amnesic
+//!   Unjudged ───────────────── works with a majority ──────────────────► Cleared
+//!       └─► Old ─► all nodes are here, too few are up to date ─► Excused ─┘
+//!            └───► a quorum is up to date ─► the node restarts, amnesic
 //! ```
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskView};
@@ -23,27 +25,32 @@ use crate::core::level::{Level, Record};
 use crate::core::monitor::Notice;
 use crate::core::network::Moment;
 
-/// View change timeouts for which an old copy awaits newer ones, as an election does absent nodes.
+/// The view change timeouts for which an old copy waits for peers with newer folders. An election
+/// waits as long for absent nodes.
 const AWAIT_TIMEOUTS: u64 = 12;
 
-/// What the rest of the node has to do.
+/// What the core must do about an old copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::core::agreement) enum StaleFolderAction {
+    /// The cluster goes on with this folder, so the operator must learn that data may be lost.
     ReportLoss,
+    /// The node must restart, and be refilled by its peers.
     Restart,
 }
 
 #[derive(Debug)]
 pub(in crate::core::agreement) struct StaleFolderCheck {
     age: FolderAge,
+    /// This folder's counter, and the highest one that each node is known to have reached.
     counters: Counters,
     file: SmallFile<Counters>,
-    /// The folder has changed since the own counter last rose.
+    /// Whether the folder has been written since the own counter last rose.
     has_changed: bool,
-    /// The tick from which the file may be written again.
+    /// The first tick at which the file may be written again.
     due: u64,
-    /// The peers that were sound when this node was excused, and until when its groups await them.
+    /// The peers that were up to date when this node became `Excused`.
     newer: ReplicaSet,
+    /// The tick until which this node's groups wait for the `newer` peers.
     awaits_until: u64,
 }
 
@@ -61,7 +68,7 @@ impl StaleFolderCheck {
         }
     }
 
-    /// An empty node leaves the history from which it has its counters.
+    /// Resets the counters, when an empty node leaves the history from which it learned them.
     pub(super) fn forget(&mut self) {
         self.counters = Counters::default();
     }
@@ -70,7 +77,7 @@ impl StaleFolderCheck {
         self.age
     }
 
-    /// See [`biplane_vsr::Delays::awaited`].
+    /// Returns the peers with newer folders, for [`biplane_vsr::Delays::awaited`].
     pub(in crate::core::agreement) fn awaited(&self, now: u64) -> ReplicaSet {
         if now < self.awaits_until {
             self.newer
@@ -79,7 +86,7 @@ impl StaleFolderCheck {
         }
     }
 
-    /// For the peers: the own counter only as far as it is durable.
+    /// Returns the counters for the node report, with only the durable value of the own one.
     pub(super) fn reported(&self) -> Counters {
         Counters {
             own: self.file.stored().own,
@@ -87,8 +94,9 @@ impl StaleFolderCheck {
         }
     }
 
-    /// Whether votes of the metadata group are held back, since a verdict may be on its way.
-    /// Partitions use a link only after its first report anyway.
+    /// Whether the metadata group must neither send nor accept `DoViewChange` messages: the folder
+    /// is an old copy, or a peer's first report may be about to show that. Partitions need no such
+    /// rule, because they use a link only after its first report.
     pub(in crate::core::agreement) fn withholds_votes(&self, peers: &Peers, now: u64) -> bool {
         let may_know_counter = |peer: &Peer| peer.is_first_report_pending(now) && !peer.is_older();
         match self.age {
@@ -100,6 +108,7 @@ impl StaleFolderCheck {
         }
     }
 
+    /// Records that the planes write to the folder. The counter of an idle folder does not rise.
     #[inline]
     pub(super) fn on_request(&mut self, op: &DiskOp) {
         self.has_changed |= matches!(op, DiskOp::Write { .. } | DiskOp::Replace { .. });
@@ -110,6 +119,7 @@ impl StaleFolderCheck {
         self.file.on_completion(done, now);
     }
 
+    /// Merges the peers' counters, updates the folder's age, and raises and stores the own counter.
     pub(super) fn update(
         &mut self,
         peers: &Peers,
@@ -125,7 +135,8 @@ impl StaleFolderCheck {
         self.merge_counters(peers, levels, config.replica_count);
         let action = self.update_age(peers, metadata, now.tick);
         if now.tick >= self.due && self.file.is_idle(now.tick) {
-            // A founder may still join another history, in which its counter would mean nothing.
+            // During a first boot the node may still join another history, in which its counter
+            // would mean nothing.
             let has_history = !levels.is_founding || metadata.commit_max().0 > 0;
             if self.age == FolderAge::Cleared
                 && has_history
@@ -152,12 +163,14 @@ impl StaleFolderCheck {
                 self.counters.note_lapse(peer.id);
             }
         }
-        // A build without counters may be refilled, and its folder then looks older than it is.
+        // A node may be refilled under a build without counters. Its folder would then look older
+        // than it is, so its last counter is dropped.
         for (node, _) in levels.builds().filter(|(_, build)| *build <= Level::FIRST) {
             self.counters.reached.remove(&node.0);
         }
     }
 
+    /// Makes the transitions in the diagram at the top of this file.
     fn update_age(
         &mut self,
         peers: &Peers,
@@ -169,6 +182,7 @@ impl StaleFolderCheck {
         }
         let config = metadata.config();
         if metadata.is_amnesic() {
+            // An amnesic replica already admits that it has lost data, and needs no such check.
             self.counters.own = None;
         }
         if self.age == FolderAge::Unjudged
@@ -194,6 +208,7 @@ impl StaleFolderCheck {
         let up_to_date = peers.matching(|peer| self.is_up_to_date(peer));
         self.counters.must_rejoin |= up_to_date.len() >= quorum;
         if self.counters.must_rejoin {
+            // The next start reads this flag, so the restart waits until it is durable.
             return (self.file.stored().must_rejoin).then_some(StaleFolderAction::Restart);
         }
         (present == config.replica_count).then(|| {
@@ -204,7 +219,7 @@ impl StaleFolderCheck {
         })
     }
 
-    /// Whether a peer remembers its promises, by all that is known here.
+    /// Whether `peer` is a member whose folder is no old copy, as far as this node knows.
     fn is_up_to_date(&self, peer: &Peer) -> bool {
         let is_up_to_date = |report: &Report| match report.condition.age {
             _ if !report.condition.is_member => false,
@@ -215,6 +230,7 @@ impl StaleFolderCheck {
         peer.is_older() || peer.current_report().is_some_and(is_up_to_date)
     }
 
+    /// Returns why this node is not ready, if its folder is an old copy.
     pub(in crate::core::agreement) fn reason(&self) -> Option<Notice> {
         let message = "the data folder is older than what the other nodes remember of this one";
         let advice = "start the nodes that are down, on empty folders if their disks are lost";

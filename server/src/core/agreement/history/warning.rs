@@ -1,4 +1,7 @@
-//! What a node tells its operator about peers of another history.
+//! Writes the warning about foreign peers: nodes whose data belongs to another history.
+//!
+//! Only the operator can tell which side has the right folders. So the text describes each side by
+//! its origin, its age and its number of streams.
 
 use super::claim::HISTORY_LEVEL;
 use crate::core::agreement::peers::{Peer, Peers};
@@ -10,6 +13,7 @@ const ADVICE: &str = "check each node's --data and volume, and put the right fol
     and restore the same generation on every node. Only to give up a history, move the data \
     folders of its nodes away";
 
+/// Returns the warning, if any peer has shown on its current link that it is foreign.
 pub(super) fn foreign_peers(peers: &Peers) -> Option<Notice> {
     let foreign = (peers.iter()).filter(|peer| peer.is_foreign() && !peer.is_unidentified());
     let of_peer = |peer: &Peer| match peer.any_report() {
@@ -32,6 +36,7 @@ pub(super) fn foreign_peers(peers: &Peers) -> Option<Notice> {
     })
 }
 
+/// Describes the data of a report's sender, as the predicate of a sentence.
 fn describe(report: &Report) -> String {
     if !report.condition.has_data {
         return "is empty".to_owned();
@@ -56,6 +61,7 @@ fn describe(report: &Report) -> String {
     )
 }
 
+/// Formats a duration in the largest unit of which it has at least two.
 fn span(seconds: u64) -> String {
     let units = [(86_400, "days"), (3_600, "hours"), (60, "minutes")];
     let fitting = units.into_iter().find(|(length, _)| seconds >= 2 * length);

@@ -1,7 +1,10 @@
-//! Which partitions both ends of each link know, so that no frame reaches another incarnation.
+//! Exchanges barriers, so that no frame on a link reaches another incarnation of its partition.
 //!
-//! The server's [`Mark::Barrier`] has no body, and travels in the queue of the partitions. It
-//! overtakes the backlog of the link, so waiting frames of deleted partitions are withdrawn first.
+//! A barrier names a topology revision, and promises that no frame of a partition deleted by that
+//! revision follows. A partition uses a link only once both ends have reached its creation.
+//!
+//! The server's [`Mark::Barrier`] has no body, and travels in the partitions' queue. It overtakes
+//! the link's backlog, so the queued frames of deleted partitions are dropped first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,15 +21,17 @@ use crate::core::shard::Input;
 
 #[derive(Debug, Default)]
 pub(super) struct Barriers {
-    /// All shards have closed what was deleted by this revision.
+    /// The revision for this node's barriers. All shards have closed the partitions deleted up to
+    /// it.
     own: u64,
     /// The partitions that were deleted after the revision `own`.
     ended: Option<Ended>,
-    /// What the shards were told of each peer; `None` if it has no barriers.
+    /// The shared revision that the shards last got for each peer; `None` if it sends no barriers.
     announced: BTreeMap<ReplicaId, Option<u64>>,
 }
 
 impl Barriers {
+    /// Records a deleted partition. If the whole topology was replaced, any partition may be gone.
     pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
         match change {
             TopologyChange::Replaced => self.ended = Some(Ended::Any),
@@ -41,14 +46,15 @@ impl Barriers {
         }
     }
 
-    /// The shards have all changes up to this revision. Returns whether the revision is new.
+    /// Records that the shards have all changes up to this revision, and has the driver drop the
+    /// queued frames of deleted partitions. Returns whether the revision is new.
     pub(super) fn set_own(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
         out.extend(self.ended.take().map(Output::Withdraw));
         std::mem::replace(&mut self.own, revision) != revision
     }
 
-    /// Sends the barriers that are due, and returns what the shards have to learn. No partition is
-    /// shared with the `blocked` peers.
+    /// Sends the barriers that are due, and returns the inputs that tell the shards of changed
+    /// shared revisions.
     pub(super) fn advance(
         &mut self,
         peers: &mut Peers,
@@ -74,6 +80,7 @@ impl Barriers {
                 out.push(Output::SendPartition(peer.id, Message::sealed(header, &[])));
             }
             let revision = peer.record.shared_revision().unwrap_or(0);
+            // Revision 0 precedes every partition, so none uses the link to a blocked peer.
             let shared = if is_blocked {
                 Some(0)
             } else {

@@ -1,7 +1,8 @@
-//! The highest view that any partition has reached, kept across restarts.
+//! Stores the highest view that any partition has reached, so that it survives restarts.
 //!
-//! A partition whose id is used again starts far above it, which tells its frames from those of its
-//! predecessor. Reports carry the view too, so a node that has lost the file learns it again.
+//! A partition that reuses an id starts far above this view, which distinguishes its frames from
+//! those of its predecessor. Node reports carry the view too, so a node that has lost the file
+//! learns it again.
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskRequest, DiskView, read_file};
 use biplane_wire::{View, xxh3};
@@ -9,9 +10,10 @@ use biplane_wire::{View, xxh3};
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
 
 const FILE: &str = "partitions.view";
+/// The size of the file: the view (4 bytes) and its XXH3 checksum (8 bytes), both little-endian.
 const FILE_BYTES: u64 = 12;
-/// Views by which the file may lag, so that most elections cost no write. New partitions start 64
-/// views above it.
+/// The number of views by which the file may lag, so that most elections cost no write. New
+/// partitions start 64 views above the floor.
 const SLACK: u32 = 8;
 
 #[derive(Debug)]
@@ -34,6 +36,7 @@ fn encode(view: View) -> Vec<u8> {
 }
 
 impl ViewFloor {
+    /// Reads the file. A missing or damaged one counts as view 0.
     pub(in crate::core) fn read(disk: &dyn DiskView) -> Self {
         let bytes = read_file(disk, &path(), FILE_BYTES).ok().flatten();
         let stored = bytes.and_then(|bytes| decode(bytes.as_bytes()));
@@ -46,7 +49,7 @@ impl ViewFloor {
         *self.file.stored()
     }
 
-    /// The write that is due when partitions have come to `reached`.
+    /// Returns the write that is due, if any, now that some partition has reached this view.
     pub(super) fn raise(&mut self, reached: View, now: u64) -> Option<DiskRequest> {
         if biplane_vsr::mutated!(IncarnationByView)
             || reached.0.saturating_sub(self.stored().0) <= SLACK

@@ -1,4 +1,8 @@
-//! The warning about topics that do not go with `cluster.front`.
+//! Finds the peers that may lead partitions of spread topics.
+//!
+//! A topic with `primaries=spread` gives each partition a preferred node, to share the load. A
+//! partition moves there only once that node has been healthy for a while, so that an unstable node
+//! causes no repeated elections.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +15,14 @@ use crate::config::Front;
 use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::monitor::Notice;
 
-/// In beats: how long a peer must have been fit before spread partitions move to it.
+/// The report intervals for which a peer must have been fit before spread partitions move to it.
 const FIT_INTERVALS: u64 = 30;
 
 #[derive(Debug, Default)]
 pub(super) struct SpreadHosts {
+    /// The last tick at which each peer was unfit, or lacked a link to a running node.
     unfit_at: BTreeMap<ReplicaId, u64>,
+    /// The peers that may be given their spread partitions.
     hosts: ReplicaSet,
 }
 
@@ -25,9 +31,9 @@ impl SpreadHosts {
         self.hosts
     }
 
-    /// Finds the peers that take spread partitions.
+    /// Finds the peers that have been fit, and linked to all running nodes, for long enough.
     pub(super) fn update(&mut self, peers: &Peers, interval: u64, now: u64) {
-        // A node that a running peer cannot hear would lose its partitions again and again.
+        // A node that some running peer cannot reach would lose its partitions again and again.
         let running = peers.with_condition(|_| true);
         let is_heard = |peer: &Peer| PeerRecord::reached(running, [peer.status()]) == running;
         let is_fit = |peer: &Peer| peer.condition().is_some_and(|condition| condition.is_fit);
@@ -38,7 +44,8 @@ impl SpreadHosts {
     }
 }
 
-/// Behind the front address clients reach only the leader, so spread topics gather there.
+/// Returns a warning if a spread topic exists although `cluster.front` is set. Clients behind that
+/// address reach only the metadata primary, so no partition is spread.
 pub(in crate::core::agreement) fn front_warning(
     metadata: &MetadataPlane,
     front: Option<&Front>,

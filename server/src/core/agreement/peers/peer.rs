@@ -1,4 +1,9 @@
-//! One peer.
+//! What this node knows about one peer: its link, its last report, and whether the planes may use
+//! it.
+//!
+//! A report stays useful for different times. The settings in it outlive the link, while the
+//! condition expires after a few report intervals. The accessors here differ in which reports they
+//! accept, so that each subject can choose how current its facts must be.
 
 use biplane_partition_plane::PeerRecord;
 use biplane_vsr::constants::ticks_from_secs;
@@ -7,14 +12,19 @@ use biplane_wire::ReplicaId;
 use crate::core::agreement::report::{Condition, Report};
 use crate::core::network::{Reported, RoundTrips};
 
-/// Ticks for which a 0.12 login is put off for the first report on a new link.
+/// How long decisions wait for the first report on a new link, such as on a login with client
+/// protocol 0.12.
 const FIRST_REPORT_TICKS: u64 = ticks_from_secs(2);
 
-/// What the present link to a peer has shown.
+/// Whether the process on the current link exchanges reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PeerKind {
+    /// It has neither answered the peer query nor sent a report yet.
     Unknown,
+    /// It is an older peer, which sends no reports. `has_data` says whether it had committed an op
+    /// when it answered.
     Older { has_data: bool },
+    /// It sends and accepts reports.
     Reporting,
 }
 
@@ -29,41 +39,53 @@ pub(in crate::core::agreement) enum Support {
 /// How a peer's [history](crate::core::agreement::history) relates to this node's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::core::agreement) enum Relation {
+    /// The peer has this node's history, or nothing shows otherwise.
     Same,
-    /// It has no data, and has yet to take this node's history.
+    /// The peer has no data, and has not adopted this node's history yet.
     Empty,
-    /// This node is empty, and has yet to take the peer's history.
+    /// This node is empty, and has not adopted the peer's history yet.
     Joinable,
+    /// The peer's data belongs to another history.
     Foreign,
 }
 
+/// Which frames pass between this node's planes and a peer. Queries and reports always pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PeerState {
+    /// No link is up, and nothing is filtered. A peer has this state before its first link event.
+    /// The end of a link makes it `Blocked`, since the next link may lead to other data.
     Disconnected,
+    /// The planes use the link. In every other state they see the peer as disconnected.
     Connected,
+    /// The peer's frames are dropped. It is silent or has a roster of another size, or its folder
+    /// or this node's is an old copy.
     Ignored,
+    /// Frames are dropped in both directions, because the peer may have another history.
     Blocked,
 }
 
 #[derive(Debug)]
 pub(in crate::core::agreement) struct Peer {
     pub(in crate::core::agreement) id: ReplicaId,
+    /// Whether the driver has a link to the peer, whatever `state` allows on it.
     pub(super) is_linked: bool,
     pub(super) state: PeerState,
     pub(super) kind: PeerKind,
-    /// The tick at which the link began, until it has brought a report.
+    /// The tick at which the link last came up or went down, until a report arrives.
     pub(super) unreported_since: Option<u64>,
-    /// The tick of the next query or report.
+    /// The tick of the next query or report to this peer.
     pub(super) due: u64,
-    /// The peer's last report. It outlives the link, so settings and clock stay known.
+    /// The peer's last report, unless the peer is foreign. It outlives the link, so that the peer's
+    /// settings and clock stay known.
     pub(in crate::core::agreement) report: Option<Report>,
     pub(super) relation: Relation,
-    /// Holds the last report in place of `report` while the peer has another history.
+    /// The last report while the peer is foreign. Only [`Peer::any_report`] shows it.
     pub(super) foreign_report: Option<Report>,
+    /// The peer's clock, links and barriers, in the form that the partition plane uses.
     pub(in crate::core::agreement) record: PeerRecord,
-    /// The report is of the present link, and recent.
+    /// Whether the last report is recent, and the link has not gone down since.
     pub(super) is_fresh: bool,
-    /// The round trips measured on the present link.
+    /// The round-trip times measured on the current link.
     pub(in crate::core::agreement) round_trips: RoundTrips,
 }
 
@@ -85,13 +107,13 @@ impl Peer {
         }
     }
 
-    /// How the peer is now, if that is known.
+    /// Returns the peer's condition, if its last report is fresh.
     pub(in crate::core::agreement) fn condition(&self) -> Option<Condition> {
         let report = self.report.as_ref().filter(|_| self.is_fresh);
         report.map(|it| it.condition)
     }
 
-    /// Its last report, if that is recent and from the process that it runs now.
+    /// Returns the last report, if it is fresh and arrived on the current link.
     pub(in crate::core::agreement) fn current_report(&self) -> Option<&Report> {
         let is_current = self.is_fresh && self.unreported_since.is_none();
         self.report.as_ref().filter(|_| is_current)
@@ -101,11 +123,13 @@ impl Peer {
         self.is_linked
     }
 
+    /// Whether the link is new, and its first report is still worth waiting for.
     pub(in crate::core::agreement) fn is_first_report_pending(&self, now: u64) -> bool {
         let is_recent = |since| now - since < FIRST_REPORT_TICKS;
         self.is_linked && self.unreported_since.is_some_and(is_recent)
     }
 
+    /// Returns the peer's queue delays and the round-trip times, once it has reported on this link.
     pub(in crate::core::agreement) fn reported(&self) -> Option<Reported<'_>> {
         let report = self
             .report
@@ -119,12 +143,14 @@ impl Peer {
         })
     }
 
-    /// The record for the peer's clock and links, which is blank while no report of it counts.
+    /// Returns the record of the peer's clock and links. It is blank for a peer that is foreign or
+    /// has no report.
     pub(in crate::core::agreement) fn status(&self) -> PeerRecord {
         let record = self.report.is_some().then_some(self.record);
         record.unwrap_or_default()
     }
 
+    /// Returns whether the process on the current link has a feature. An older peer has none.
     pub(in crate::core::agreement) fn support(
         &self,
         has_feature: impl Fn(&Report) -> bool,
@@ -141,7 +167,7 @@ impl Peer {
         }
     }
 
-    /// Whether it is connected, and sends no reports.
+    /// Whether the peer is linked, sends no reports, and is not foreign.
     pub(in crate::core::agreement) fn is_older(&self) -> bool {
         self.is_linked && !self.is_foreign() && self.sends_no_reports()
     }
@@ -154,13 +180,13 @@ impl Peer {
         self.relation
     }
 
-    /// Its current report, if the levels and counters in that are of this node's history.
+    /// Returns the current report, if the levels and counters in it belong to this node's history.
     pub(in crate::core::agreement) fn same_history_report(&self) -> Option<&Report> {
         self.current_report()
             .filter(|_| self.relation == Relation::Same)
     }
 
-    /// Its last report, also if it is a stranger.
+    /// Returns the last report, even if it is old or the peer is foreign.
     pub(in crate::core::agreement) fn any_report(&self) -> Option<&Report> {
         self.report.as_ref().or(self.foreign_report.as_ref())
     }
@@ -169,7 +195,8 @@ impl Peer {
         matches!(self.kind, PeerKind::Older { .. })
     }
 
-    /// Of a peer that sends no reports: whether it had committed something when its link began.
+    /// Whether the peer has data: by its last report, or for an older peer by whether it had
+    /// committed an op when its link began.
     pub(in crate::core::agreement) fn has_data(&self) -> bool {
         self.kind == PeerKind::Older { has_data: true }
             || self
@@ -177,19 +204,23 @@ impl Peer {
                 .is_some_and(|report| report.condition.has_data)
     }
 
-    /// Whether the present link has yet to show which data is behind it.
+    /// Whether the current link has not shown yet which data is behind it.
     pub(in crate::core::agreement) fn is_unidentified(&self) -> bool {
         !self.sends_no_reports() && (self.unreported_since.is_some() || self.any_report().is_none())
     }
 
+    /// Whether the planes see the peer as connected.
     pub(in crate::core::agreement) fn is_connected(&self) -> bool {
         self.state == PeerState::Connected
     }
 
+    /// Whether the peer must be blocked. Any new link may lead to a foreign peer, until the other
+    /// end has said which data it has.
     pub(in crate::core::agreement) fn may_have_other_history(&self) -> bool {
         matches!(self.relation, Relation::Foreign | Relation::Joinable) || self.is_unidentified()
     }
 
+    /// Derives the state anew, and returns whether the planes must be told of a change.
     pub(super) fn update_state(&mut self, is_given_up: bool) -> bool {
         let was_connected = self.is_connected();
         self.state = if self.may_have_other_history() {

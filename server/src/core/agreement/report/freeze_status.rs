@@ -1,28 +1,34 @@
-//! How far the planes of a node have come to rest under a freeze.
+//! The part of a node report that describes a freeze.
+//!
+//! Nodes merge each other's freeze records, and compare their progress to find when a phase is
+//! over.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::freeze::Record;
 
-/// What a node reports of the freeze.
+/// A node's freeze record, and how far the node has carried it out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::core::agreement) struct FreezeStatus {
     pub(in crate::core::agreement) record: Record,
+    /// Whether `record` is durable on the node.
     pub(in crate::core::agreement) is_stored: bool,
-    /// As found under this record.
+    /// How far the node's planes have become idle since it adopted `record`.
     pub(in crate::core::agreement) rest: FreezeProgress,
 }
 
+/// The steps by which a node becomes idle and durable under a freeze, in their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::core::agreement) enum FreezeProgress {
-    /// Requests wait for their answers, or ops of a group that it leads for their commit.
+    /// Admitted requests are unanswered, or a group that the node leads has unapplied ops.
     #[default]
     Answering,
     /// Some replica is not ready, or has not applied its whole log.
     Applying,
-    /// With the digest of every group's last op.
+    /// All ops are applied, but may be unsynced. The value is a digest of every group's last op.
     Syncing(u64),
+    /// All ops with this digest are durable.
     Synced(u64),
 }

@@ -1,32 +1,37 @@
-//! What a node stores and reports of its history's id.
+//! The part of a node report that names the sender's history.
+//!
+//! It carries the history id once that is confirmed, and until then the Paxos ballot by which the
+//! nodes choose the id. Its other figures help an operator to tell two histories apart.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::cluster_identity::ClusterIdentity;
 
-/// An id that a majority has stored in one view, so that its history gets no other.
+/// A history id that a majority has stored in one view, so that the history never gets another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::core::agreement) struct ConfirmedId {
     pub(in crate::core::agreement) id: u64,
-    /// For operators, in microseconds since the epoch.
+    /// When the history began, in microseconds since the epoch. It is only shown to operators.
     pub(in crate::core::agreement) began_at: u64,
 }
 
-/// What a report says of its sender's history, beside the origin.
+/// What a report says about its sender's history, besides the origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::core::agreement) struct HistoryStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core::agreement) confirmed: Option<ConfirmedId>,
+    /// The sender's part in choosing the id, while it knows no confirmed one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core::agreement) ballot: Option<Ballot>,
-    /// Tells the age of a history without an id.
+    /// The creation time of the oldest stream, which estimates the age of a history without an id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core::agreement) oldest_stream_at: Option<u64>,
+    /// The number of streams.
     pub(in crate::core::agreement) streams: usize,
 }
 
-/// The view in which a member works, and the identity that is on its disk.
+/// The metadata view in which a member works, and the proposed id that it has stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::core::agreement) struct Ballot {
     pub(in crate::core::agreement) view: u32,

@@ -1,15 +1,19 @@
-//! Which restore a node's data descends from: the part of its history that precedes any election.
+//! Identifies the restore that a node's data descends from.
+//!
+//! `biplane restore` writes the same origin into the folder of every node. So a restored cluster
+//! can tell its nodes from those of the old one before it has elected a primary and chosen a
+//! history id.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::checked_json;
 
-/// What `biplane restore` has made a cluster from. A cluster that began empty has none.
+/// The backup from which `biplane restore` made a cluster. A cluster that began empty has none.
 #[derive(Clone, Debug, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin {
-    /// A hash of all that was restored.
+    /// A hash of everything that was restored. Two origins are equal if their digests are.
     pub(crate) digest: u64,
-    /// For operators, such as "generation 20270131T020000Z-7".
+    /// A description for operators, such as "generation 20270131T020000Z-7".
     pub(crate) source: String,
 }
 
@@ -22,7 +26,7 @@ impl PartialEq for Origin {
 impl Origin {
     pub(crate) const FILE: &str = "restore.origin";
 
-    /// The content of its file.
+    /// Returns the content of the origin's file.
     pub(crate) fn encode(&self) -> Vec<u8> {
         checked_json::encode(self).into_bytes()
     }

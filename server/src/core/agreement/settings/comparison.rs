@@ -1,12 +1,15 @@
-//! What follows when nodes differ in their number, their key or their root user.
+//! Compares this node's settings with its peers', and decides what a difference means.
+//!
+//! An empty node can still be kept out of the cluster or corrected. A node with data is needed for
+//! quorums, so it gives up only what the difference makes unsafe.
 //!
 //! | What differs | An empty node | A node with data |
 //! |---|---|---|
 //! | number of nodes | treats that peer as down | the same |
-//! | key | waits, unless half of the peers with data agree | is outvoted by a majority |
+//! | key | waits, unless half of the peers with data agree | serves no messages if outvoted |
 //! | root user | stores that of a peer with data | warns |
 //!
-//! At a first boot an empty node counts only the peers that agree in all three.
+//! At a first boot, an empty node counts only the peers that agree in all three.
 
 use biplane_vsr::{Quorums, ReplicaSet};
 
@@ -17,23 +20,25 @@ use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Report, Settings};
 use crate::core::monitor::Notice;
 
-/// Which peers differ, and what this node does about it.
+/// Which peers differ in each setting, and what this node does about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SettingsComparison {
     pub(super) other_node_count: ReplicaSet,
     other_key: ReplicaSet,
     other_root: ReplicaSet,
-    /// See [`biplane_vsr::Replica::trust`].
+    /// The peers whose answers an empty replica counts; see [`biplane_vsr::Replica::trust`].
     pub(super) trusted: ReplicaSet,
+    /// Whether an empty replica may act on those answers yet.
     pub(super) may_conclude: bool,
-    /// A majority has another key, or the key has changed to one that this node lacks. This
-    /// node must neither encrypt nor decrypt.
+    /// Whether a majority has another key, or the key has changed to one that this node lacks. This
+    /// node must then neither encrypt nor decrypt.
     pub(super) is_outvoted: bool,
-    /// This node is the one to mend.
+    /// Whether this node, and not its peers, is the one that the operator should correct.
     is_misconfigured: bool,
 }
 
 impl SettingsComparison {
+    /// The result before any report has arrived.
     pub(super) const NONE: Self = Self {
         other_node_count: ReplicaSet::EMPTY,
         other_key: ReplicaSet::EMPTY,
@@ -44,7 +49,8 @@ impl SettingsComparison {
         is_misconfigured: false,
     };
 
-    /// Starts the checks of passwords that it lacks, and counts those peers as undecided.
+    /// Compares the settings. It starts any password checks that it needs, and does not trust the
+    /// peers concerned at a first boot until those have ended.
     pub(super) fn of(
         peers: &Peers,
         keys: &Keys,
@@ -67,6 +73,7 @@ impl SettingsComparison {
                 }
             })
             .minus(other_node_count);
+        // These are the peers from which an empty node could be refilled.
         let donors = with_data.minus(other_node_count);
         let mut comparison = Self {
             other_node_count,
@@ -86,7 +93,8 @@ impl SettingsComparison {
         }
         let mut undecided = ReplicaSet::EMPTY;
         for (id, report) in reports(same) {
-            // A changed password is replicated, and an empty peer stores this node's.
+            // Only first passwords can differ. A changed password is replicated, and an empty peer
+            // adopts the root user of this node if this node has data.
             let is_first = report.condition.has_first_root && own.has_first_root;
             if is_first && (own.is_empty || report.condition.has_data) {
                 match root.differs(settings, &report.settings, out) {
@@ -119,7 +127,7 @@ impl SettingsComparison {
         comparison
     }
 
-    /// The reason of a node that cannot be relied on for its settings.
+    /// Returns why this node is not ready, if it is the misconfigured one.
     pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
         self.is_misconfigured.then(|| {
             self.differences(peers, ReplicaSet::EMPTY)
@@ -128,11 +136,11 @@ impl SettingsComparison {
         })?
     }
 
-    /// What differs between this node and those that are connected.
+    /// Returns a warning for each setting that differs between this node and a linked peer.
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
         let absent = peers.matching(|_| true).minus(peers.linked());
         let mut found = self.differences(peers, absent);
-        // All nodes go by the least depth, so a difference in it does no harm.
+        // All nodes use the lowest pipeline depth, so a difference in it does no harm.
         let limits = peers.settings().limits.iter();
         for (key, own) in limits.filter(|(key, _)| *key != Settings::PIPELINE_DEPTH) {
             let differs = |it: &Report| it.settings.limits.get(key).is_some_and(|it| it != own);
@@ -146,6 +154,7 @@ impl SettingsComparison {
         found
     }
 
+    /// Describes the differences in roster, key and root user, ignoring the peers in `left_out`.
     fn differences(&self, peers: &Peers, left_out: ReplicaSet) -> Vec<Notice> {
         let count = format!(
             "the number of nodes in cluster.nodes ({} here)",
@@ -185,13 +194,16 @@ impl SettingsComparison {
     }
 }
 
-/// What the verdict needs to know of this node.
+/// The facts about this node that the comparison uses.
 #[derive(Clone, Copy)]
 pub(super) struct OwnState {
+    /// Whether the metadata replica has neither log nor state.
     pub(super) is_empty: bool,
+    /// Whether root's password has never been changed.
     pub(super) has_first_root: bool,
 }
 
+/// Builds the warning that `what` differs from these nodes, or returns `None` if there are none.
 fn notice(what: &str, nodes: ReplicaSet, advice: &'static str) -> Option<Notice> {
     let ids: Vec<String> = nodes.iter().map(|it| it.0.to_string()).collect();
     let message = format!(

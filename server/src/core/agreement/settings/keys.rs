@@ -1,7 +1,9 @@
-//! Which key this node may encrypt with, and how long an earlier one is needed.
+//! Decides which key this node may encrypt with, and how long an earlier key is still needed.
 //!
-//! A new key enters the [record](UsedKeys) once every peer has reported that it can decrypt with
-//! it. From then on a node that lacks it is the one to mend, and an absent peer stops nothing.
+//! Every replica must be able to decrypt every message, also during a rolling change of the key. So
+//! a new key enters the [record](UsedKeys) of used keys only once every peer has reported that it
+//! can decrypt with it. From then on, a node that lacks the key counts as misconfigured, and an
+//! absent peer no longer delays anything. Keys are named by their fingerprints.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -18,34 +20,40 @@ use crate::core::monitor::{Notice, Planes};
 use crate::core::network::Moment;
 use crate::core::used_keys::{KeyReport, OtherKeys, Period, UsedKeys};
 
-/// Between two looks at all partitions.
+/// The pause between two scans of all partitions for messages under earlier keys.
 const REVIEW_TICKS: u64 = ticks_from_secs(1);
 
-/// Why the node does not encrypt with its key.
+/// Why the node does not encrypt with its configured key yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
-    /// It has several keys, and has yet to hear which of them its cluster uses.
+    /// The node has several keys, and has not heard yet which of them its cluster uses.
     Cluster,
+    /// These peers have not reported that they have the key.
     Peers(ReplicaSet),
+    /// The feature level does not allow a change of the key.
     Level,
+    /// The record with the key is not durable yet.
     Disk,
 }
 
-/// What the keys need to know of the node.
+/// The facts about this node that decide whether it may begin to use a key.
 #[derive(Clone, Copy)]
 pub(super) struct KeyPreconditions {
-    /// It has data, and hears a majority.
+    /// Whether the node has data and hears a majority, so that it would know of any key in use.
     pub(super) is_informed: bool,
-    /// The feature level allows a second key.
+    /// Whether the feature level allows a second key.
     pub(super) may_change: bool,
 }
 
+/// The keys that the cluster has used, and whether this node may encrypt.
 #[derive(Debug)]
 pub(in crate::core::agreement) struct Keys {
     used: UsedKeys,
     file: SmallFile<UsedKeys>,
+    /// The keys that the operator has given up in `encryption.retired_keys`.
     retired: BTreeSet<String>,
     wait: Option<Wait>,
+    /// The tick of the next scan of the partitions.
     review_due: u64,
 }
 
@@ -57,7 +65,8 @@ impl Keys {
             used = used.with(&own.key);
         }
         for (key, usage) in &mut used.0 {
-            // The start was refused if the operator has not retired such a key.
+            // A used key that the node lacks must be retired, or the node would have refused to
+            // start.
             usage.is_retired = !own.has_key(key);
         }
         let is_current = own.key.as_ref().is_none_or(|key| used.is_current(key));
@@ -79,6 +88,7 @@ impl Keys {
         self.wait.is_none()
     }
 
+    /// Whether the node should give up its primaries, because its wait may need an operator to end.
     pub(super) fn must_leave(&self) -> bool {
         matches!(self.wait, Some(Wait::Peers(_) | Wait::Level))
     }
@@ -101,12 +111,13 @@ impl Keys {
             || self.lacks_required(own, peer)
     }
 
-    /// Whether the peer shows that this node's cluster has used a key which the node lacks.
+    /// Whether the peer shows that this node's own cluster has used a key which the node lacks.
     pub(super) fn has_missed_change(&self, own: &Settings, peer: &Report) -> bool {
         (peer.used_keys.as_ref()).is_some_and(|used| used.is_related(&self.used))
             && self.lacks_required(own, peer)
     }
 
+    /// Whether the peer's record requires a key that this node neither has, has retired nor knows.
     fn lacks_required(&self, own: &Settings, peer: &Report) -> bool {
         let mut required = peer.used_keys.iter().flat_map(UsedKeys::required);
         required.any(|key| {
@@ -114,7 +125,8 @@ impl Keys {
         })
     }
 
-    /// Takes what the peers know, begins to use the node's key if it may, and stores the record.
+    /// Merges the peers' records, and begins to use the configured key if that is allowed. Returns
+    /// the write of the record, if one is due.
     pub(super) fn update(
         &mut self,
         peers: &Peers,
@@ -144,16 +156,19 @@ impl Keys {
                 ..Period::default()
             };
         }
+        // A cluster that has only ever used one key needs no file.
         if self.used.is_unchanged() {
             return None;
         }
+        // The record must be durable before the first message under a new key exists.
         if !has_encrypted && !self.file.stored().is_current(key) {
             self.wait = self.wait.or(Some(Wait::Disk));
         }
         self.file.store(&self.used, UsedKeys::encode, now)
     }
 
-    /// A key that this node lacks stays out, so that no peer's wrong key can refuse its next start.
+    /// Merges a peer's record. A key that this node lacks stays out unless it is retired, so that a
+    /// peer's wrong key cannot make this node refuse its next start.
     fn merge(&mut self, own: &Settings, peer: &Report) {
         let only_key;
         let theirs = match &peer.used_keys {
@@ -173,6 +188,7 @@ impl Keys {
         }
     }
 
+    /// Returns why `key` may not enter the record yet.
     fn obstacle(&self, key: &str, peers: &Peers, node: KeyPreconditions) -> Option<Wait> {
         if self.used.is_current(key) {
             return None;
@@ -189,8 +205,9 @@ impl Keys {
         }
     }
 
-    /// Ends the periods of keys that no node has as its `encryption.key`, and finds those whose
-    /// messages are gone. Only a primary that is ready knows enough of all partitions.
+    /// Ends the period of each key that is no node's `encryption.key` any more, and marks an ended
+    /// key as unneeded once all its messages are gone. Only a ready primary knows enough about all
+    /// partitions for that.
     pub(super) fn review(&mut self, peers: &Peers, planes: Planes<'_>, now: Moment) {
         if self.used.is_unchanged() || now.tick < self.review_due {
             return;
@@ -199,7 +216,8 @@ impl Keys {
         let of_peers = peers
             .iter()
             .map(|peer| Some(&peer.same_history_report()?.settings));
-        // While a node is absent or waits, its operator may yet go back to the earlier key.
+        // While a node is absent or waits, its operator may still go back to the earlier key. This
+        // is then `None`, and no period ends.
         let chosen: Option<Vec<&String>> = of_peers
             .chain([Some(peers.settings())])
             .map(|node| node?.key.as_ref().filter(|key| self.used.is_current(key)))
@@ -210,13 +228,14 @@ impl Keys {
                 period.is_unneeded =
                     period.is_unneeded || retained(planes).all(|times| *times.start() > end);
             } else if chosen.as_ref().is_some_and(|keys| !keys.contains(&key)) {
-                // A clock that was ahead has left timestamps in the future.
+                // A clock that was ahead may have left timestamps in the future.
                 let newest = retained(planes).map(|times| *times.end());
                 period.ended_at = Some(newest.fold(now.micros, u64::max));
             }
         }
     }
 
+    /// Returns why this node is not ready, if it waits for its peers or for the feature level.
     pub(super) fn reason(&self) -> Option<Notice> {
         let (why, advice) = match self.wait? {
             Wait::Cluster | Wait::Disk => return None,
@@ -242,6 +261,7 @@ impl Keys {
         Some(Notice::new("key_not_shared", message, advice))
     }
 
+    /// Describes each configured or used key, for `biplane status`.
     pub(in crate::core::agreement) fn report(&self, own: &Settings) -> Vec<KeyReport> {
         let configured = own.key.iter().chain(&own.previous_keys);
         let all: BTreeSet<&String> = configured.chain(self.used.0.keys()).collect();
@@ -276,7 +296,8 @@ impl Keys {
     }
 }
 
-/// Bounds for the timestamps of each partition that has messages.
+/// Returns bounds on the timestamps of each partition that has messages. A partition whose data
+/// this node lacks counts as having messages of time 0, so that it keeps every key needed.
 fn retained(planes: Planes<'_>) -> impl Iterator<Item = RangeInclusive<u64>> {
     planes.metadata.state().topology().filter_map(move |spec| {
         let plane = planes.partitions.of(spec.group);

@@ -1,5 +1,8 @@
-//! Carries out the order of `recover root-password`: the node asks for the lead in its reports, and
-//! as primary proposes an ordinary change of password.
+//! Carries out `biplane recover root-password`, by which an operator replaces a lost password.
+//!
+//! That command leaves a file in the folder of a stopped node. After its start, the node asks in
+//! its reports to become the metadata primary. As primary it proposes an ordinary change of the
+//! password, and then removes the file.
 
 use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
@@ -10,8 +13,9 @@ use crate::core::audit::{Actor, Audit, Deed, Verdict};
 use crate::core::root_order::RootOrder;
 
 pub(super) struct RootReset {
+    /// The pending reset, with the hash that it replaces and the new one.
     command: Option<RootOrder>,
-    /// Whether the order's file exists.
+    /// Whether the command's file exists.
     file: SmallFile<bool>,
 }
 
@@ -24,11 +28,12 @@ impl RootReset {
         }
     }
 
+    /// Whether this node needs to become the metadata primary.
     pub(super) fn wants_lead(&self) -> bool {
         self.command.is_some()
     }
 
-    /// One tick. Returns the removal of the file when that is due.
+    /// Continues the reset for one tick. Returns the removal of the file when that is due.
     pub(super) fn advance(
         &mut self,
         metadata: &mut MetadataPlane,
@@ -39,7 +44,8 @@ impl RootReset {
         let Some(command) = &self.command else {
             return self.file.store(&false, |_| None, now);
         };
-        // The command has read the whole log, so the old hash may be in an op that is not applied.
+        // The command has read the whole log, so its old hash may come from an op that is not
+        // applied yet. Comparing earlier would mistake that for a later change.
         if metadata.unready().is_some() || metadata.commit_min() < metadata.replica().op_head() {
             return None;
         }

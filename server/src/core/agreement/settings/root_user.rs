@@ -1,7 +1,9 @@
-//! The root user, which is not replicated: every node begins its state with its own.
+//! Compares root users between nodes, and lets an empty node adopt that of its cluster.
 //!
-//! Hashes differ by their salt, so they are compared through the password that the node was started
-//! with. An empty node stores the root user of a peer with data before it applies anything.
+//! The first root user is not replicated: every node begins its metadata state with its own. Hashes
+//! of one password differ by their salt, so a node compares two hashes by checking both against the
+//! password that it was started with. An empty node stores the root user of a peer with data before
+//! it applies any op, so that its state equals its peers'.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,14 +18,14 @@ use crate::core::agreement::report::Settings;
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::{Job, JobResult, Output};
 
-/// Name and hash, a line each.
+/// The file with the first root user: its name and its password hash, on a line each.
 pub const ROOT_FILE: &str = "metadata/root.user";
-/// Tokens of jobs; those of clients count up from 1.
+/// The bit that marks the job tokens of this module. Those of clients count up from 1.
 const TOKEN_MARK: u64 = 1 << 63;
-/// Hashes whose check is remembered.
+/// The number of hashes whose results are cached.
 const CHECKS_MAX: usize = 64;
 
-/// `IGGY_ROOT_PASSWORD`.
+/// The value of `IGGY_ROOT_PASSWORD`. `Debug` does not show it.
 #[derive(Clone)]
 pub(in crate::core) struct Password(pub(in crate::core) Zeroizing<String>);
 
@@ -33,8 +35,10 @@ impl fmt::Debug for Password {
     }
 }
 
+/// The check of the password against one hash. Hashing is slow, so the driver runs it as a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
+    /// The job with this token has not finished.
     Running(u64),
     Matches(bool),
 }
@@ -42,10 +46,10 @@ enum Check {
 #[derive(Debug)]
 pub(super) struct RootCredentials {
     password: Option<Password>,
-    /// By hash.
+    /// The running and finished checks, by hash.
     checks: BTreeMap<String, Check>,
     last_token: u64,
-    /// What this process has written to [`ROOT_FILE`].
+    /// The root user that this process has written to [`ROOT_FILE`].
     file: SmallFile<Option<RootUser>>,
 }
 
@@ -60,11 +64,12 @@ impl RootCredentials {
         }
     }
 
+    /// Whether the job with this token was started here.
     pub(super) fn owns(token: u64) -> bool {
         token > TOKEN_MARK
     }
 
-    /// Whether the password fits a hash; `None` while that is being checked.
+    /// Returns whether this node's password matches `hash`, or `None` while a job checks that.
     fn matches_password(&mut self, hash: &str, out: &mut Vec<Output>) -> Option<bool> {
         let Some(Password(password)) = &self.password else {
             return Some(false);
@@ -83,7 +88,7 @@ impl RootCredentials {
         None
     }
 
-    /// A check that could not run is started again when it is next needed.
+    /// Records a job's result. A check that could not run starts again when it is next needed.
     pub(super) fn on_job_done(&mut self, token: u64, result: &JobResult) {
         self.checks.retain(|_, check| match result {
             _ if *check != Check::Running(token) => true,
@@ -95,7 +100,7 @@ impl RootCredentials {
         });
     }
 
-    /// Whether two root users are known to differ; `None` while that is being checked.
+    /// Returns whether two root users are known to differ, or `None` while a job checks that.
     pub(super) fn differs(
         &mut self,
         own: &Settings,
@@ -109,8 +114,11 @@ impl RootCredentials {
         Some(matches[0]? != matches[1]?)
     }
 
-    /// Whether the own root user is that of one of `donors`; stores theirs if not. Where they
-    /// differ, the password decides for the larger part.
+    /// Makes this node's root user one of those of the `donors`, the peers with data. Returns
+    /// `true` once it is, and `false` while a check or the write is under way.
+    ///
+    /// If the donors differ, the password divides them into those that it matches and the others.
+    /// The node follows the larger side, and in a tie the matching one.
     pub(super) fn adopt<'a>(
         &mut self,
         own: &Settings,
@@ -157,7 +165,7 @@ impl RootCredentials {
         false
     }
 
-    /// The root user that is stored by `done`.
+    /// Returns the root user that `done` has stored, if any.
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<RootUser> {
         self.file.on_completion(done, now)?.clone()
     }

@@ -1,11 +1,14 @@
-//! The disk queues of the core's small files.
+//! Assigns a disk queue to each of the core's small files.
+//!
+//! A completion names only its queue, so no two files may share one. A single enum makes a
+//! duplicate number a compile error.
 
 use biplane_journal::QueueId;
 
-/// Sets these queues apart from those of the planes and the group commit.
+/// The bit that distinguishes these queues from those of the planes and the group commit.
 const CORE_MARK: u64 = 1 << 60;
 
-/// A completion names its file only by the queue, so no two files may share one.
+/// The small files of the core, each with the number of its queue.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::core::agreement) enum FileQueue {
     Root = 0,
