@@ -91,6 +91,7 @@ impl Feature {
     /// Returns the feature's name for operators, and its requirement.
     #[rustfmt::skip]
     pub(super) fn row(self) -> (&'static str, Requirement) {
+        use Requirement::{Connected, Link, Majority, Roster};
         let knows_level_1: Predicate = |report| report.build_level() >= Level(1);
         let sends_reports: Predicate = |_| true;
         let serves_v12: Predicate = |report| report.serves_v12;
@@ -106,12 +107,12 @@ impl Feature {
             Self::KeyChanges       => ("key changes",          Requirement::Level(Level(3))),
             Self::TailLog          => ("tail log",             Requirement::Level(Level(3))),
             Self::FileRecords      => ("file records",         Requirement::Level(Level(4))),
-            Self::DeepPipelines    => ("deep pipelines",       Requirement::Roster(sends_reports)),
-            Self::TimedRoutes      => ("timed routes",         Requirement::Majority(knows_level_1)),
-            Self::ClientProtocol12 => ("client protocol 0.12", Requirement::Connected(serves_v12)),
-            Self::PurgeMarkers     => ("purge markers",        Requirement::Connected(sends_reports)),
-            Self::Barriers         => ("barriers",             Requirement::Link(has_barriers)),
-            Self::EagerTransfers   => ("eager transfers",      Requirement::Link(knows_level_1)),
+            Self::DeepPipelines    => ("deep pipelines",       Roster(sends_reports)),
+            Self::TimedRoutes      => ("timed routes",         Majority(knows_level_1)),
+            Self::ClientProtocol12 => ("client protocol 0.12", Connected(serves_v12)),
+            Self::PurgeMarkers     => ("purge markers",        Connected(sends_reports)),
+            Self::Barriers         => ("barriers",             Link(has_barriers)),
+            Self::EagerTransfers   => ("eager transfers",      Link(knows_level_1)),
         }
     }
 }
