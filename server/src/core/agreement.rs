@@ -1,105 +1,169 @@
-//! Agreement between nodes: on settings, on who leads, and on the time.
+//! Agreement between nodes on everything that the replicated logs cannot decide.
 //!
-//! The nodes exchange [reports](report). After every tick and every report the core derives anew
-//! which peers the planes see as connected, whose answers an empty node counts, where its groups
-//! belong, and what time it is. Peers that send no reports are taken as they come.
+//! # The problem
+//!
+//! Viewstamped Replication assumes that all replicas belong to one cluster, run the same software
+//! with the same settings, and keep their disks. Operators break each of these assumptions: they
+//! mount the wrong volume, restore an old copy, upgrade node by node, or change a key. The nodes
+//! must notice that before they exchange ops, so they cannot use a log for it. Thousands of groups
+//! also share questions that are best answered once for each node: who leads, who is alive, and
+//! what time it is.
+//!
+//! So the nodes run a second protocol, in the style of gossip. Each node sends every peer a *node
+//! report* with its settings and condition: on a new link, on important changes, and once in every
+//! *report interval* (1 s by default). After every tick and every report, a node derives its
+//! decisions anew from the last report of each peer. A lost report therefore only delays a
+//! decision. An *older peer*, which sends no reports, takes part in replication with few of these
+//! checks.
+//!
+//! # The parts
+//!
+//! `report` defines the report, `peers` exchanges it and keeps the state of each peer, and
+//! `small_file` stores values on disk. Each subject below has one type that owns its state, reads
+//! the peers' reports, and writes its part of this node's report. [`Agreement`] contains them and
+//! answers the core's queries. `routing` calls them in a fixed order, and `commands` runs operator
+//! commands.
+//!
+//! | Subject | Decides |
+//! |---|---|
+//! | `history` | which peers have data of this cluster, and whether this folder is an old copy |
+//! | `settings` | what happens if the number of nodes, the key or the root user differs |
+//! | `features` | which features all nodes understand, and when the feature level rises |
+//! | `freeze` | the phase of `biplane freeze`, which stops all writes for a final backup |
+//! | `disk_health` | whether a node with a hung disk withdraws, so that its peers replace it |
+//! | `leadership` | which node should be the primary of the groups |
+//! | `heartbeats` | whether reports replace most heartbeats of idle partitions |
+//! | `incarnations` | when a partition with a reused id may use a link |
+//! | `clock` | which time the node uses if its own clock is wrong |
+//!
+//! # An example
+//!
+//! Nodes 0 and 1 have data of history H, and node 1 is the primary. Node 2 starts on a new disk.
+//!
+//! 1. The link between nodes 0 and 2 comes up. Each end blocks the other, because it does not know
+//!    which data is behind the link, and sends a peer query. The answers show that both accept
+//!    reports, so each sends one.
+//! 2. Node 0 reads that node 2 is empty, which is harmless, and tells its planes that node 2 is
+//!    connected. Node 2 reads that node 0 has history H. One node is no quorum and may have the
+//!    wrong volume, so node 2 keeps it blocked.
+//! 3. Node 1 reports H too. Node 2 adopts H, connects both peers, and merges their feature level.
+//!    It writes the history id, and the cluster's root user if its own differs.
+//! 4. Only when those writes are durable may node 2's metadata replica act on its peers' answers.
+//!    It fetches the metadata, and the partitions open. Node 2 now reports that it is fit to lead.
+//! 5. An operator drains node 1. It raises the `round` in its report, and its peers echo that at
+//!    once. Node 2 is the next fit node in the ring, so node 1 hands all groups over to it.
+//!
+//! # Invariants, and the tests that guard them
+//!
+//! The simulator also calls [`Agreement::check_invariants`] between steps.
+//!
+//! - Only peer queries and reports pass between nodes of different histories.
+//!   `simulator/tests/mixups.rs`: `all_nodes_start_on_foreign_folders_and_get_their_own_back`.
+//! - A node with data never changes its history. `server/tests/operations/histories.rs`:
+//!   `nodes_that_ran_without_their_volumes_get_them_back_one_at_a_time`.
+//! - An old copy of a folder does not help to elect a primary that lacks committed ops.
+//!   `simulator/tests/coincidences.rs`:
+//!   `a_node_on_an_old_copy_elects_nobody_beside_a_lagging_one_and_refills_by_itself`.
+//! - A crash never makes a folder look like an old copy. `server/tests/operations/copies.rs`:
+//!   `kills_a_wipe_and_a_damaged_counter_make_no_old_copy`.
+//! - An empty node stores the cluster's root user before it applies an op.
+//!   `server/tests/agreement/settings.rs`: `a_refilled_node_takes_the_root_user_of_its_cluster`.
+//! - A node encrypts with a new key only after every peer has reported that it has the key.
+//!   `server/tests/backup/key_changes.rs`:
+//!   `a_node_with_a_key_that_a_peer_lacks_neither_leads_nor_encrypts`.
+//! - The feature level rises only when every node that may have data allows it, and never falls.
+//!   `server/tests/operations/levels.rs`:
+//!   `an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls`.
+//! - Once a freeze is complete, no new write is confirmed, and all confirmed ones are durable.
+//!   `simulator/tests/stage/freeze.rs`:
+//!   `a_complete_freeze_holds_through_partitions_and_power_cuts`.
+//! - A node with a hung disk withdraws only if a quorum of its peers can elect without it.
+//!   `simulator/tests/stage/disks.rs`:
+//!   `when_all_disks_hang_sends_wait_at_the_bound_and_no_view_changes`.
+//! - In a healthy cluster one node leads all groups but those of spread topics, and keeps them.
+//!   `server/tests/agreement/leader.rs`:
+//!   `nodes_that_start_one_by_one_end_with_one_leader_and_keep_it`.
+//! - Coalesced heartbeats do not keep a failed primary in place.
+//!   `server/tests/agreement/reliance.rs`:
+//!   `many_idle_partitions_send_few_heartbeats_and_still_replace_a_frozen_primary`.
+//! - No frame of a deleted partition reaches the partition that reuses its id.
+//!   `simulator/tests/network.rs`:
+//!   `the_backlog_of_a_deleted_topic_does_not_reach_the_one_that_takes_its_ids`.
+//! - One wrong clock deletes no message. `server/tests/agreement/time.rs`:
+//!   `one_clock_that_is_ahead_deletes_no_message`.
+//!
+//! `docs/protocol/agreement.md` has the rules in full.
 
-mod barriers;
 mod clock;
-mod conditions;
-mod copies;
+mod commands;
+mod disk_health;
 mod features;
-mod folders;
-mod freezing;
-mod front;
+mod freeze;
+mod heartbeats;
 mod history;
-mod invariants;
-mod keys;
-mod lead;
-mod lineage;
-mod orders;
-mod origin;
-mod past;
+mod incarnations;
+mod leadership;
 mod peers;
-mod queues;
-mod reliance;
 mod report;
-mod rest;
-mod root;
-mod root_reset;
+mod routing;
 mod settings;
 mod small_file;
-mod syncs;
-mod view_floor;
 
-use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
+use biplane_journal::{DiskRequest, DiskView};
+use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_metadata_plane::state::users::ROOT_USER_ID;
-use biplane_metadata_plane::{MetadataPlane, io as metadata};
-use biplane_partition_plane::{self as partition, DiskPace, Lead};
-use biplane_vsr::{PeerQuery, Quorums, ReplicaSet};
-use biplane_wire::{Command, ReplicaFrame, ReplicaId, View};
-use tracing::{info, warn};
+use biplane_partition_plane::{Conditions, Coordination, DiskPace, History, PeerRecord};
+use biplane_vsr::{ReplicaSet, mutated};
+use biplane_wire::{Command, ReplicaId};
 
-use self::barriers::Barriers;
 use self::clock::Clock;
-use self::copies::{Consequence, Copies};
+use self::disk_health::DiskHealth;
 pub(super) use self::features::Feature;
 use self::features::Features;
-use self::folders::Folders;
-use self::freezing::Freezing;
-use self::history::Descent;
+use self::freeze::Freezing;
+use self::heartbeats::CoalescedHeartbeats;
+use self::history::ClusterHistory;
 pub(crate) use self::history::stored_history_id;
-use self::keys::Keys;
-use self::lead::{Causes, Leadership};
-pub(crate) use self::origin::Origin;
+use self::incarnations::Incarnations;
+pub(super) use self::incarnations::ViewFloor;
+use self::leadership::Leadership;
 use self::peers::{Peer, Peers};
-use self::reliance::Reliance;
+use self::report::Condition;
+pub(crate) use self::report::Origin;
 pub(super) use self::report::Settings;
-use self::report::{Age, Condition};
-pub(super) use self::root::Password;
-pub use self::root::ROOT_FILE;
-use self::root::Root;
-use self::settings::{Own, Verdict};
-use self::syncs::Syncs;
-pub(super) use self::view_floor::ViewFloor;
-use super::clients::{Gate, Work};
+pub(super) use self::settings::Password;
+pub use self::settings::ROOT_FILE;
+use self::settings::SharedSettings;
+use super::clients::Gate;
 use super::cluster_identity::ClusterIdentity;
 use super::level::LevelReport;
-use super::monitor::{Notice, Planes};
+use super::monitor::Notice;
 use super::network::{Moment, Reported, RoundTrips};
-use super::used_keys::OtherKeys;
-use super::{Core, Halt, JobResult, Output, shard};
+use super::used_keys::{KeyReport, OtherKeys, UsedKeys};
+use super::{Output, shard};
 
-/// What this node knows of its peers, and has made of it.
+/// The log target of this module, which two of its parts log under as well.
+const LOG_TARGET: &str = module_path!();
+
+/// What this node knows about its peers, and the decisions that it has derived from that.
 pub(super) struct Agreement {
     peers: Peers,
-    descent: Descent,
-    folders: Folders,
-    barriers: Barriers,
-    root: Root,
-    root_reset: root_reset::RootReset,
-    syncs: Syncs,
-    view_floor: ViewFloor,
-    features: Features,
-    keys: Keys,
-    pub(super) freezing: Freezing,
-    copies: Copies,
-    clock: Clock,
-    leadership: Leadership,
-    reliance: Reliance,
-    verdict: Verdict,
+    /// This node's condition. Each subject updates its own fields, and the next report carries
+    /// them.
     condition: Condition,
-    lead: Lead,
-    /// The peers that the planes see as connected.
-    admitted: ReplicaSet,
-    /// The peers of which only queries and reports are heard.
-    barred: ReplicaSet,
-    /// The barred peers to which only queries and reports are sent.
-    shunned: ReplicaSet,
+    history: ClusterHistory,
+    settings: SharedSettings,
+    features: Features,
+    pub(super) freezing: Freezing,
+    disk_health: DiskHealth,
+    leadership: Leadership,
+    heartbeats: CoalescedHeartbeats,
+    incarnations: Incarnations,
+    clock: Clock,
 }
 
 impl Agreement {
+    /// Reads the subjects' files from the data folder. No peer is known yet.
     pub(super) fn new(
         metadata: &MetadataPlane,
         settings: Settings,
@@ -109,486 +173,229 @@ impl Agreement {
         disk: &dyn DiskView,
     ) -> Self {
         Self {
-            keys: Keys::read(disk, &settings, other_keys),
+            settings: SharedSettings::read(disk, &settings, other_keys, password),
             peers: Peers::new(metadata.replica().config(), settings),
-            descent: Descent::read(disk, metadata),
-            folders: Folders::default(),
-            barriers: Barriers::default(),
-            root: Root::new(password),
-            root_reset: root_reset::RootReset::read(disk),
-            syncs: Syncs::default(),
-            view_floor,
+            condition: Condition::default(),
+            history: ClusterHistory::read(disk, metadata),
             features: Features::read(disk),
             freezing: Freezing::read(disk),
-            copies: Copies::read(disk),
-            clock: Clock::default(),
+            disk_health: DiskHealth::default(),
             leadership: Leadership::default(),
-            reliance: Reliance::default(),
-            verdict: Verdict::NONE,
-            condition: Condition::default(),
-            lead: Lead::Keep,
-            admitted: ReplicaSet::EMPTY,
-            barred: ReplicaSet::EMPTY,
-            shunned: ReplicaSet::EMPTY,
+            heartbeats: CoalescedHeartbeats::default(),
+            incarnations: Incarnations::new(view_floor),
+            clock: Clock::default(),
         }
     }
 
-    /// The time to use while the own clock shows `own`.
+    /// Returns the time to use while the own clock shows `own`, in microseconds since the epoch.
     #[inline]
     pub(super) fn time(&self, own: u64) -> u64 {
         self.clock.majority().correct(own)
     }
 
-    /// What the connected peers say of their links.
+    /// Returns each connected peer, with what it has reported about its link queues.
     pub(super) fn reported(&self) -> impl Iterator<Item = (ReplicaId, Option<Reported<'_>>)> {
-        let admitted = self
-            .peers
-            .iter()
-            .filter(|peer| self.admitted.contains(peer.id));
-        admitted.map(|peer| (peer.id, peer.reported()))
+        let connected = self.peers.iter().filter(|peer| peer.is_connected());
+        connected.map(|peer| (peer.id, peer.reported()))
     }
 
+    /// Returns the round-trip times that were measured on the current link to `peer`.
     pub(super) fn round_trips(&self, peer: ReplicaId) -> Option<&RoundTrips> {
         Some(&self.peers.get(peer)?.round_trips)
     }
 
+    /// Whether this node may use the feature now.
     #[inline]
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.features.has(feature)
     }
 
+    /// Returns whether the feature is usable, undecided, or ruled out by a certain node.
     #[inline]
     pub(super) fn gate(&self, feature: Feature) -> Gate {
         self.features.gate(feature)
     }
 
+    /// Returns the feature level, and what keeps it from rising, for `biplane status`.
     pub(super) fn level_report(&self, config: &biplane_vsr::Config) -> LevelReport {
         self.features.report(&self.peers, config)
     }
 
-    /// The shards have this revision of the topology; whether the peers have yet to be told.
-    pub(super) fn note_revision(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
-        self.barriers.set_own(revision, out)
+    /// Returns the history that this node's data belongs to.
+    pub(super) fn history(&self) -> History {
+        self.history.history()
     }
 
-    pub(super) fn note_topology(&mut self, change: &TopologyChange) {
-        self.barriers.note_topology(change);
+    /// Returns the input that gives the shards a changed history id. The caller must queue it
+    /// before it opens any partition of that history.
+    pub(super) fn new_history(&mut self) -> Option<shard::Input> {
+        self.history.announce()
     }
 
-    pub(super) fn newer_copies(&self, now: u64) -> ReplicaSet {
-        self.copies.awaited(now)
+    /// Returns the cluster's identity. An empty node that has not chosen a history yet uses a
+    /// peer's, so that commands can still reach it and ask why it waits.
+    #[inline]
+    pub(super) fn cluster_identity(&self) -> Option<ClusterIdentity> {
+        self.features.record().identity.or_else(|| {
+            let mut peers = self.peers.iter();
+            peers.find_map(|peer| peer.report.as_ref()?.levels.as_ref()?.identity)
+        })
     }
 
+    /// Whether this node's data descends from `biplane restore`.
+    pub(super) fn is_restored(&self) -> bool {
+        self.history.is_restored()
+    }
+
+    /// Returns the peers with newer folders, for which the first elections of an old copy wait.
+    pub(super) fn awaited_peers(&self, now: u64) -> ReplicaSet {
+        self.history.stale_folder().awaited(now)
+    }
+
+    /// Whether an operator has told this node to lead nothing.
     pub(super) fn is_drained(&self) -> bool {
         self.leadership.is_drained
     }
 
+    /// Whether this node has withdrawn from the cluster because its disk is stalled.
     pub(super) fn is_silent(&self) -> bool {
         self.condition.is_silent
     }
 
+    /// Whether this node's disk hangs or fails.
     pub(super) fn is_stalled(&self) -> bool {
         self.condition.is_stalled
     }
 
-    /// Whether a majority has another key, so that this node must serve no messages.
+    /// Whether the cluster uses another encryption key, so that this node must serve no messages.
     pub(super) fn is_outvoted(&self) -> bool {
-        self.verdict.is_outvoted
+        self.settings.is_outvoted()
     }
 
-    pub(super) fn is_restored(&self) -> bool {
-        self.descent.is_restored()
-    }
-
-    /// The setting, or the old copy, for which this node cannot be relied on.
-    pub(super) fn odd_setting(&self) -> Option<Notice> {
-        let differing = self.verdict.reason(&self.peers).or(self.keys.reason());
-        (self.descent.reason(&self.peers).or(differing)).or(self.copies.reason())
-    }
-
-    /// Whether a frame of the metadata group must not reach a peer that may have another history.
+    /// Whether this node must refuse sends, because a peer might be unable to decrypt them.
     #[inline]
-    pub(super) fn shuns(&self, peer: ReplicaId, command: Command) -> bool {
+    pub(super) fn refuses_sends(&self) -> bool {
+        self.is_outvoted() || !self.settings.keys().may_encrypt()
+    }
+
+    /// Returns the record of the encryption keys that the cluster has used.
+    pub(super) fn used_keys(&self) -> &UsedKeys {
+        self.settings.keys().used()
+    }
+
+    /// Returns the role of each encryption key, for `biplane status`.
+    pub(super) fn key_report(&self) -> Vec<KeyReport> {
+        self.settings.keys().report(self.peers.settings())
+    }
+
+    /// Returns why this node is not ready, if the cause is a foreign peer, a setting or an old
+    /// copy.
+    pub(super) fn unready_reason(&self) -> Option<Notice> {
+        let differing = self.settings.reason(&self.peers);
+        (self.history.reason(&self.peers).or(differing)).or(self.history.stale_folder().reason())
+    }
+
+    /// Whether an outgoing frame of the metadata group must be dropped because `peer` is blocked.
+    /// The commands that carry peer queries and their answers always pass.
+    #[inline]
+    pub(super) fn blocks(&self, peer: ReplicaId, command: Command) -> bool {
         use Command::{RequestStateTransfer, StateTransferTarget};
-        self.shunned.contains(peer)
+        self.peers.is_blocked(peer)
             && !matches!(command, RequestStateTransfer | StateTransferTarget)
     }
 
-    /// Whether a frame of the metadata group is a vote that must neither leave nor count yet.
+    /// Whether a frame of the metadata group is a `DoViewChange` that must be neither sent nor
+    /// accepted, because this node's folder may be an old copy.
     pub(super) fn withholds(&self, command: Command, now: u64) -> bool {
-        command == Command::DoViewChange && self.copies.withholds_votes(&self.peers, now)
+        command == Command::DoViewChange
+            && self
+                .history
+                .stale_folder()
+                .withholds_votes(&self.peers, now)
     }
 
-    /// A message may be stamped with this time.
-    pub(super) fn note_send(&mut self, micros: u64) {
-        self.clock.note_stamp(micros);
-    }
-
-    pub(super) fn note_disk_request(&mut self, request: &DiskRequest, now: u64) {
-        self.syncs.note_request(request.queue, now);
-        self.copies.note_request(&request.op);
-    }
-
-    /// Stores and reports the highest view of partitions; a higher one, if a peer has reported it.
-    fn share_view_floor(&mut self, known: View, now: u64, out: &mut Vec<Output>) -> Option<View> {
-        out.extend(self.view_floor.raise(known, now).map(Output::Disk));
-        self.condition.view_floor = self.view_floor.stored().0;
-        let conditions = self.peers.iter().filter_map(Peer::condition);
-        let reported = conditions.map(|condition| View(condition.view_floor)).max();
-        reported.filter(|reported| *reported > known)
-    }
-
+    /// Whether the job with this token is a check of root's password that the agreement started.
     pub(super) fn owns_job(token: u64) -> bool {
-        Root::owns(token)
+        SharedSettings::owns_job(token)
     }
-}
 
-impl Core {
-    /// Whether the frame is for the planes.
-    pub(super) fn admits(
+    /// Records that all shards have reached this topology revision. Returns whether it is new, in
+    /// which case the caller must send barriers.
+    pub(super) fn on_revision(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
+        self.incarnations.on_revision(revision, out)
+    }
+
+    /// Records deleted partitions, whose queued frames must be dropped before the next barrier.
+    pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
+        self.incarnations.on_topology_change(change);
+    }
+
+    /// Records that a client's message may get this timestamp.
+    pub(super) fn on_send(&mut self, micros: u64) {
+        self.clock.record_stamp(micros);
+    }
+
+    /// Records a disk request of the planes, to notice a hung queue and a changed folder.
+    pub(super) fn on_disk_request(&mut self, request: &DiskRequest, now: u64) {
+        self.disk_health.on_request(request.queue, now);
+        self.history.on_disk_request(&request.op);
+    }
+
+    /// Updates the feature level and the history id, which share one stored record.
+    pub(super) fn update_features(
         &mut self,
-        from: ReplicaId,
-        frame: &ReplicaFrame,
-        out: &mut Vec<Output>,
-    ) -> bool {
-        let is_metadata = || frame.route().is_some_and(|it| it.is_metadata());
-        match frame {
-            ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
-                let config = self.metadata.replica().config();
-                let now = self.moment();
-                if self.network.hear(from, frame, config, now, out) {
-                    return false;
-                }
-                if self.agreement.peers.hear(from, frame, config, now) {
-                    self.agree(out);
-                    return false;
-                }
-            }
-            ReplicaFrame::RequestStateTransfer(it)
-                if is_metadata() && PeerQuery::is_query(it.header()) =>
-            {
-                return true;
-            }
-            _ if self
-                .agreement
-                .withholds(frame.message().command(), self.tick)
-                && is_metadata() =>
-            {
-                return false;
-            }
-            _ => {}
-        }
-        let unsealed = self.agreement.freezing.unsealed();
-        !self.agreement.barred.union(unsealed).contains(from)
-    }
-
-    pub(super) fn moment(&self) -> Moment {
-        Moment {
-            tick: self.tick,
-            micros: self.own_micros,
-        }
-    }
-
-    pub(super) fn on_link(&mut self, peer: ReplicaId, is_linked: bool, out: &mut Vec<Output>) {
-        self.network.on_link(peer);
-        self.agreement.peers.on_link(peer, is_linked, self.tick);
-        self.agreement.judge_histories(&self.metadata);
-        self.exchange_barriers(out);
-        // The planes hear of a link that replaces another one too.
-        self.tell_link(peer, is_linked && !self.agreement.barred.contains(peer));
-        self.agree(out);
-    }
-
-    fn tell_link(&mut self, replica: ReplicaId, connected: bool) {
-        match connected {
-            true => _ = self.agreement.admitted.insert(replica),
-            false => self.agreement.admitted.remove(replica),
-        }
-        self.queue_metadata(metadata::Input::Peer { replica, connected });
-        self.queue_plane(partition::Input::Peer { replica, connected });
-    }
-
-    /// Notes a completion. A write of the root user that failed is repeated with the next tick.
-    pub(super) fn note_disk(&mut self, done: &DiskCompletion, out: &mut Vec<Output>) {
-        self.agreement.syncs.note_completion(done, self.tick);
-        self.agreement.view_floor.note_completion(done, self.tick);
-        self.agreement.features.note_completion(done, self.tick);
-        self.agreement.keys.note_completion(done, self.tick);
-        self.agreement.copies.note_completion(done, self.tick);
-        self.agreement.root_reset.note_completion(done, self.tick);
-        if self.agreement.descent.note_completion(done, self.tick)
-            || self.agreement.freezing.note_completion(done, self.tick)
-        {
-            self.agree(out);
-        }
-        if let Some(root) = self.agreement.root.note_completion(done, self.tick) {
-            self.metadata.adopt_root(root);
-            let (root, settings) = (
-                self.metadata.first_root(),
-                self.agreement.peers.settings_mut(),
-            );
-            settings.root_name.clone_from(&root.username);
-            settings.root_hash.clone_from(&root.password_hash);
-            self.agree(out);
-        }
-    }
-
-    pub(super) fn on_root_checked(
-        &mut self,
-        token: u64,
-        result: &JobResult,
+        metadata: &MetadataPlane,
+        now: Moment,
         out: &mut Vec<Output>,
     ) {
-        self.agreement.root.on_job_done(token, result);
-        if !matches!(result, JobResult::Failed) {
-            self.agree(out);
-        }
+        let config = metadata.replica().config();
+        self.features
+            .merge_and_raise(&self.peers, self.condition, config);
+        // The order matters: a primary must propose the latest identity among the merged records,
+        // and the record must contain that proposal when it is stored and reported.
+        (self.history).advance(&mut self.peers, &mut self.features, metadata, now, out);
+        self.features
+            .update(&mut self.peers, &mut self.condition, config, now.tick, out);
     }
 
-    pub(super) fn tick_agreement(&mut self, out: &mut Vec<Output>) {
-        let Agreement { peers, clock, .. } = &mut self.agreement;
-        peers.tick(self.network.occupied(self.tick), self.tick);
-        // After a suspend of all nodes each would outvote its own clock until the next report.
-        if clock.tick(self.own_micros, peers, self.tick) {
-            peers.hasten();
-        }
-        self.follow_root_orders(out);
-        self.agree(out);
-        let Agreement {
-            peers,
-            clock,
-            verdict,
-            features,
-            ..
-        } = &self.agreement;
-        let replica = self.metadata.replica();
-        if self.tick.is_multiple_of(replica.config().timers.beat()) {
-            let mut warnings = verdict.warnings(peers);
-            warnings.extend(history::warning(peers));
-            warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
-            warnings.extend(features.warnings(peers));
-            warnings.extend(self.clients.crowding.warning(self.tick));
-            warnings.extend(self.network.warnings());
-            warnings.extend(front::warning(&self.metadata, self.policy.front.as_ref()));
-            self.monitor.note_warnings(warnings, self.tick);
-        }
-    }
-
-    /// Derives all from the reports and from how this node is, and tells whom it concerns.
-    pub(super) fn agree(&mut self, out: &mut Vec<Output>) {
-        if self.stop.is_offline() {
-            return;
-        }
-        self.agreement.judge_histories(&self.metadata);
-        self.judge_settings(out);
-        let now = self.moment();
-        self.agreement.judge_features(&self.metadata, now, out);
-        (self.agreement).judge_keys(self.metadata.replica(), self.tick, out);
-        if self.monitor.is_ready()
-            && let Some(planes) = Planes::of(&self.metadata, &self.shards)
-        {
-            self.agreement.review_keys(planes, now);
-        }
-        self.work
-            .extend(self.agreement.new_history().map(Work::Shard));
-        let Agreement { descent, peers, .. } = &mut self.agreement;
-        if let Some(conflict) = descent.conflict(peers, self.metadata.replica(), self.tick)
-            && !self.stop.is_stopping()
-        {
-            self.stop.halt(Halt::Conflict(conflict), out);
-        }
-        match self.agreement.judge_copy(self.metadata.replica(), now, out) {
-            Some(Consequence::ReportLoss) => self.monitor.note_old_copies(),
-            Some(Consequence::StartAgain) if !self.stop.is_stopping() => {
-                self.stop.halt(Halt::OldCopy, out)
-            }
-            Some(Consequence::StartAgain) | None => {}
-        }
-        self.judge_freeze(out);
-        self.judge_disk(out);
-        self.judge_links();
-        self.judge_lead();
-        self.judge_reliance();
-        self.exchange_members();
-        let known = self.metadata.highest_partition_view();
-        if let Some(view) = self.agreement.share_view_floor(known, self.tick, out) {
-            self.queue_metadata(metadata::Input::PartitionView(view));
-        }
-        self.route_metadata(out);
-        if !self.stop.is_stopping()
-            && let Some(sweep) = self.agreement.folders.sweep(&self.metadata)
-        {
-            self.queue_shard(sweep);
-        }
-        let Agreement {
-            peers, condition, ..
-        } = &mut self.agreement;
-        let config = self.metadata.replica().config();
-        condition.waits = self.network.waits(self.tick);
-        peers.set_outlets(self.network.outlets(self.tick));
-        peers.tell(*condition, config, now, out);
-        self.exchange_barriers(out);
-    }
-
-    pub(super) fn exchange_barriers(&mut self, out: &mut Vec<Output>) {
-        let agreement = &mut self.agreement;
-        let peers = (&mut agreement.peers, agreement.shunned);
-        let config = self.metadata.replica().config();
-        for change in agreement.barriers.advance(peers, config, self.tick, out) {
-            self.queue_shard(change);
-        }
-    }
-
-    fn exchange_members(&mut self) {
-        let unplaced = self.clients.groups.unplaced();
-        let peers = &mut self.agreement.peers;
-        let beat = self.metadata.replica().config().timers.beat();
-        peers.name_members(unplaced.named(beat, self.tick));
-        for peer in peers.iter() {
-            if let Some(report) = &peer.report {
-                unplaced.hear(peer.id, &report.members, peer.record.heard_at());
-            }
-        }
-    }
-
-    fn judge_settings(&mut self, out: &mut Vec<Output>) {
-        let (metadata, it) = (&mut self.metadata, &mut self.agreement);
-        let root = metadata.state().users().by_id().get(&ROOT_USER_ID);
-        let own = Own {
-            is_empty: metadata.is_empty(),
-            has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
+    /// Returns what the partition planes need to know for this tick. The caller adds the delays of
+    /// the links and the free disk space.
+    pub(super) fn conditions(
+        &mut self,
+        own_micros: u64,
+        disk_pace: DiskPace,
+        metadata: &MetadataPlane,
+    ) -> Conditions {
+        let is_absent = |peer: &Peer| !peer.is_connected() && !mutated!(UnlinkedIsAbsent);
+        let absent = self.peers.matching(is_absent);
+        let connected = self.peers.iter().filter(|peer| peer.is_connected());
+        let coordination = Coordination::ByHost {
+            clock: self.clock.majority(),
+            disk_pace,
+            is_cut_off: metadata.is_cut_off(),
+            linked_elsewhere: PeerRecord::reached(absent, connected.map(Peer::status)),
+            next_round: metadata.next_round(),
+            confirmed_round: metadata.confirmed_round(),
         };
-        let mut verdict = Verdict::of(&it.peers, &it.keys, &mut it.root, own, self.tick, out);
-        verdict.may_conclude &= !own.is_empty || it.descent.is_decided(&it.peers);
-        if std::mem::replace(&mut it.verdict, verdict) != verdict {
-            metadata.trust(
-                verdict.trusted,
-                verdict.may_conclude,
-                &mut self.metadata_out,
-            );
-        }
-        let replica = metadata.replica();
-        it.condition.has_first_root = own.has_first_root;
-        it.condition.is_member = replica.is_member();
-        it.condition.has_data = replica.is_member() || replica.op_head().0 > 0;
+        let mut conditions = Conditions::new(own_micros, coordination);
+        self.features
+            .fill_conditions(&self.peers, self.condition, &mut conditions);
+        conditions.past_revision = metadata.past_revision();
+        conditions.is_closed = self.freezing.admission().is_closed();
+        self.leadership.fill_conditions(&mut conditions);
+        self.heartbeats.fill_conditions(&mut conditions);
+        conditions
     }
 
-    fn judge_disk(&mut self, out: &mut Vec<Output>) {
-        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
-        let pace = self.backlog.pace();
-        let hangs = it.syncs.hangs(config.timers.heartbeat.into(), self.tick);
-        let is_stalled = hangs || pace == DiskPace::Stalled;
-        let is_asked = !it.peers.being(|peer| peer.is_stalled).is_empty();
-        let sound = it
-            .peers
-            .being(|peer| peer.is_member && peer.has_synced && !peer.is_stalled);
-        let voters = sound.union(it.peers.those(Peer::is_older)).len();
-        let is_silent = is_stalled && voters >= Quorums::new(config.replica_count).view_change;
-        if is_silent && !it.condition.is_silent {
-            warn!("the disk hangs or fails; the node takes no part until it has caught up");
-        }
-        it.condition.has_synced = it.syncs.prove(is_asked, self.tick, out)
-            && (pace == DiskPace::KeepsUp || it.condition.has_synced);
-        (it.condition.is_stalled, it.condition.is_silent) = (is_stalled, is_silent);
-    }
-
-    fn judge_links(&mut self) {
-        let it = &mut self.agreement;
-        // A silent node still hears its peers, or it would come back in a view change of its own.
-        let given_up = it
-            .peers
-            .being(|peer| peer.is_silent || peer.age == Age::Old)
-            .union(it.peers.those(|_| it.condition.age == Age::Old))
-            .union(
-                it.peers
-                    .those(|peer| peer.is_stranger() && peer.is_linked()),
-            )
-            .union(it.verdict.other_count);
-        it.barred = given_up.union(it.shunned);
-        let (wanted, admitted) = (it.peers.linked().minus(it.barred), it.admitted);
-        let unlinked = it.peers.iter().filter(|peer| !wanted.contains(peer.id));
-        it.condition.unlinked = unlinked.map(|peer| 1 << peer.id.0).sum();
-        for peer in wanted.minus(admitted).union(admitted.minus(wanted)).iter() {
-            self.tell_link(peer, wanted.contains(peer));
-        }
-        for peer in given_up.iter() {
-            self.metadata.give_up_link(peer);
-        }
-    }
-
-    fn judge_lead(&mut self) {
-        let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
-        let causes = Causes {
-            is_stopping: self.stop.is_stopping(),
-            is_disk_full: self.is_disk_full,
-            is_stalled: it.condition.is_stalled,
-            has_odd_key: it.verdict.is_outvoted || it.keys.must_leave(),
-        };
-        let (beat, leadership) = (
-            metadata.replica().config().timers.beat(),
-            &mut it.leadership,
-        );
-        it.lead = leadership.update(causes, &it.peers, metadata, now);
-        it.condition.is_leaving = leadership.is_leaving();
-        it.condition.round = leadership.round();
-        it.condition.settled_view = leadership.settled_view(beat, now);
-        it.condition.is_fit = leadership.has_recovered(beat, now)
-            && metadata.unready().is_none()
-            && self.monitor.has_opened();
-        if let Some(lead @ Lead::Leave(successor)) = leadership.last_choice()
-            && self.stop.begin_handover()
-        {
-            metadata.retire_to(successor, &mut self.metadata_out);
-            self.queue_shard(shard::Input::BeginStop(lead));
-        } else if let Lead::Leave(Some(successor)) = it.lead
-            && metadata.replica().leads()
-            && leadership.begins_handover(beat, now)
-        {
-            info!(%successor, "handing the metadata group over");
-            metadata.hand_over_to(successor, &mut self.metadata_out);
-        }
-    }
-
-    fn judge_reliance(&mut self) {
-        let (config, now) = (self.metadata.replica().config(), self.tick);
-        let Agreement {
-            reliance,
-            peers,
-            condition,
-            admitted,
-            ..
-        } = &mut self.agreement;
-        let beat = config.timers.beat();
-        if now.is_multiple_of(beat) {
-            reliance.count_partitions(&self.metadata, self.policy.vouches_above);
-        }
-        let is_ready = (!self.is_check_wanted).then(|| self.monitor.is_ready());
-        condition.vouches = reliance.vouches(is_ready, beat, now);
-        reliance.update_vouching(condition.vouches, peers, *admitted, config);
-        reliance.update_hosts(peers, beat, now);
-    }
-
-    /// Whether this node can take over any group.
-    #[doc(hidden)]
-    pub fn is_fit(&self) -> bool {
-        self.agreement.condition.is_fit
-    }
-
-    /// Whether enough peers have reported to outvote this node's clock.
-    #[doc(hidden)]
-    pub fn has_heard_clocks(&self) -> bool {
-        self.agreement.clock.majority().can_outvote()
-    }
-
-    /// `None` until a primary has drawn it, and this node has heard of it.
-    #[inline]
-    pub(crate) fn cluster_identity(&self) -> Option<ClusterIdentity> {
-        self.agreement.cluster_identity()
-    }
-
-    /// The time that the node goes by, in microseconds since the epoch.
-    #[inline]
-    pub(crate) fn time(&self) -> u64 {
-        self.wall_micros
+    /// Asserts what must be true between any two steps of the core.
+    pub(super) fn check_invariants(&self, metadata: &MetadataPlane) {
+        self.peers.check_invariants();
+        self.history
+            .check_invariants(self.features.record(), metadata);
+        self.settings.check_invariants(self.peers.settings());
+        self.features.check_invariants();
+        self.freezing.check_invariants();
+        self.disk_health.check_invariants(self.condition);
+        self.incarnations.check_invariants(self.condition);
     }
 }

@@ -21,11 +21,13 @@ const FOLDERS: &[(&str, &[&str])] = &[
     (
         "core::agreement",
         &[
-            "queues small_file lineage origin rest report peers",
-            "features barriers clock copies folders freezing front history keys lead reliance",
-            "root root_reset settings syncs view_floor",
+            // What all subjects share.
+            "LOG_TARGET small_file report peers",
+            // The subjects.
+            "features history freeze settings disk_health leadership heartbeats incarnations clock",
             "Agreement",
-            "conditions invariants orders past",
+            // Operator commands, and the calls from the core.
+            "commands routing",
         ],
     ),
 ];

@@ -1,68 +1,81 @@
-//! Which [features](table) this node may use, and when the cluster's level rises.
+//! Decides which [features](table) this node may use, and when the cluster's feature level rises.
+//!
+//! During a rolling upgrade, a new build must not send or store anything that an older one would
+//! misread. Each node reports the highest level that its build knows. The cluster's level rises to
+//! the lowest of those, and never falls. Every node stores it in a record that the nodes merge from
+//! each other's reports.
 
 mod table;
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskView};
+use biplane_partition_plane::Conditions;
 use biplane_vsr::{Config, Quorums};
 use tracing::info;
 
 pub(in crate::core) use self::table::Feature;
-use self::table::Need;
+use self::table::Requirement;
 use super::peers::{Peer, Peers, Support};
-use super::queues::FileQueue;
 use super::report::Condition;
-use super::small_file::SmallFile;
+use super::small_file::{FileQueue, SmallFile};
 use crate::core::Output;
 use crate::core::clients::Gate;
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::{Level, LevelReport, Record};
 use crate::core::monitor::Notice;
 
-/// How 0.2.0 stores that level 1 is in use. It is kept up for a node that goes back.
+/// An empty file by which 0.2.0 stores that level 1 is in use. This build maintains it, so that a
+/// node can be downgraded.
 const JUMPS_FILE: &str = "roster.jumps";
+/// The pipeline depth assumed for a peer that has not reported one: the default of older servers.
+const UNREPORTED_DEPTH: u16 = 32;
 
-/// What keeps the level from rising to that of this build.
+/// Why a node keeps the cluster's level below that of this build.
 #[derive(Clone, Copy)]
 enum Obstacle {
+    /// The node has no current report, so its build is unknown.
     Unreported,
+    /// The node runs an older build, and allows only this level.
     OlderBuild(Level),
-    Held(Level),
+    /// The node's `node.feature_level_max` allows only this level.
+    Capped(Level),
 }
 
 impl Obstacle {
     fn allows(self) -> Level {
         match self {
             Self::Unreported => Level(0),
-            Self::OlderBuild(level) | Self::Held(level) => level,
+            Self::OlderBuild(level) | Self::Capped(level) => level,
         }
     }
 
-    fn words(self) -> &'static str {
+    fn describe(self) -> &'static str {
         match self {
             Self::Unreported => "has yet to report",
             Self::OlderBuild(_) => "runs an older build",
-            Self::Held(_) => "holds it with node.feature_level_max",
+            Self::Capped(_) => "holds it with node.feature_level_max",
         }
     }
 
-    fn of_hold(level_max: Option<Level>) -> Option<Self> {
+    fn of_cap(level_max: Option<Level>) -> Option<Self> {
         level_max
             .filter(|level| *level < Level::BUILD)
-            .map(Self::Held)
+            .map(Self::Capped)
     }
 }
 
-/// The nodes whose present record is known, this one included.
-fn heard(peers: &Peers) -> u8 {
-    peers.those(|peer| peer.current_report().is_some()).len() + 1
+/// Returns the number of nodes with a current report, this node included.
+fn count_heard(peers: &Peers) -> u8 {
+    peers.matching(|peer| peer.current_report().is_some()).len() + 1
 }
 
+/// The feature level, and the resulting decision for each feature.
 #[derive(Debug)]
 pub(super) struct Features {
+    /// The merged record. It may be ahead of the one in `record_file`.
     record: Record,
     record_file: SmallFile<Record>,
     jumps_file: SmallFile<bool>,
-    /// By feature, as of the last update: requests ask far more often than reports arrive.
+    /// The decision for each feature, cached because requests ask far more often than it changes.
     gates: [Gate; Feature::ALL.len()],
 }
 
@@ -92,14 +105,14 @@ impl Features {
         self.gate(feature) == Gate::Open
     }
 
-    /// Whether the process at the other end of a link has a feature.
+    /// Returns whether the process at the other end of the link to `peer` has the feature.
     pub(super) fn of_peer(peer: &Peer, feature: Feature) -> Support {
         match feature.row().1 {
-            Need::Level(level) => peer.support(|report| report.build_level() >= level),
-            Need::Roster(test)
-            | Need::Majority(test)
-            | Need::Connected(test)
-            | Need::Link(test) => peer.support(test),
+            Requirement::Level(level) => peer.support(|report| report.build_level() >= level),
+            Requirement::Roster(predicate)
+            | Requirement::Majority(predicate)
+            | Requirement::Connected(predicate)
+            | Requirement::Link(predicate) => peer.support(predicate),
         }
     }
 
@@ -107,8 +120,8 @@ impl Features {
         &self.record
     }
 
-    /// A level counts once it is durable here. Level 1 does at once: a slow or full disk must not
-    /// make a partition reuse offsets.
+    /// Returns the level in use. A level counts once this node has stored it. Level 1 counts at
+    /// once, because a slow or full disk must not make a partition reuse offsets.
     fn level(&self) -> Level {
         let durable = self.record_file.stored().level;
         durable.max(self.record.level.min(Level::FIRST))
@@ -118,17 +131,18 @@ impl Features {
         &mut self.record
     }
 
+    /// Returns the cluster identity in the durable record.
     pub(super) fn stored_identity(&self) -> Option<ClusterIdentity> {
         self.record_file.stored().identity
     }
 
-    /// An empty node leaves the history from which it has its record.
+    /// Resets the record, when an empty node leaves the history from which it learned it.
     pub(super) fn forget(&mut self, nodes: u8) {
         self.record = Record::of_new_folder(nodes);
     }
 
-    /// Takes what the peers know, and raises the level if all nodes allow that.
-    pub(super) fn learn(&mut self, peers: &Peers, own: Condition, config: &Config) {
+    /// Merges the peers' records, and raises the level as far as all nodes allow.
+    pub(super) fn merge_and_raise(&mut self, peers: &Peers, own: Condition, config: &Config) {
         let before = self.record.level;
         self.merge(peers, own, config);
         self.record.level = self.record.level.max(self.reachable(peers, own, config));
@@ -137,19 +151,21 @@ impl Features {
         }
     }
 
-    /// Judges the features, and stores the record.
+    /// Decides on each feature, stores the record, and puts it into this node's report.
     pub(super) fn update(
         &mut self,
-        peers: &Peers,
+        peers: &mut Peers,
+        own: &mut Condition,
         config: &Config,
         now: u64,
         out: &mut Vec<Output>,
     ) {
         for feature in Feature::ALL {
-            self.gates[feature as usize] = self.judge(feature, peers, now);
+            self.gates[feature as usize] = self.compute_gate(feature, peers, now);
         }
         let encode = |record: &Record| Some(record.encode().into_bytes());
         let record_write = self.record_file.store(&self.record, encode, now);
+        // A single node needs no offset jumps, because it reserves its offsets ahead.
         let logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
         let encode = |exists: &bool| exists.then(Vec::new);
         let jumps_write = self.jumps_file.store(&logs_jumps, encode, now);
@@ -159,23 +175,50 @@ impl Features {
                 .chain(jumps_write)
                 .map(Output::Disk),
         );
+        peers.set_levels(&self.record);
+        own.logs_retention = self.has(Feature::RetentionMarkers);
+        own.logs_jumps = logs_jumps;
+    }
+
+    /// Tells the partition planes which features they may use in this tick.
+    pub(super) fn fill_conditions(
+        &self,
+        peers: &Peers,
+        own: Condition,
+        conditions: &mut Conditions,
+    ) {
+        let is_eager =
+            |peer: &Peer| Self::of_peer(peer, Feature::EagerTransfers) != Support::Lacking;
+        conditions.features.eager_peers = Some(peers.matching(is_eager));
+        conditions.features.retention_markers = self.has(Feature::RetentionMarkers);
+        conditions.features.fingerprints = self.has(Feature::Fingerprints);
+        conditions.features.segment_sums = self.has(Feature::SegmentSums);
+        conditions.features.tail_log = self.has(Feature::TailLog);
+        conditions.features.file_records = self.has(Feature::FileRecords);
+        conditions.rounds_confirm_purges = conditions.features.file_records;
+        conditions.features.jumps = own.logs_jumps;
+        conditions.pipeline_depth = if self.has(Feature::DeepPipelines) {
+            peers.least_pipeline_depth()
+        } else {
+            peers.least_pipeline_depth().min(UNREPORTED_DEPTH)
+        };
     }
 
     #[inline]
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) {
-        self.record_file.note_completion(done, now);
-        self.jumps_file.note_completion(done, now);
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.record_file.on_completion(done, now);
+        self.jumps_file.on_completion(done, now);
     }
 
     fn merge(&mut self, peers: &Peers, own: Condition, config: &Config) {
         let nodes = config.replica_count;
-        let reports = peers.iter().filter_map(Peer::kin_report);
+        let reports = peers.iter().filter_map(Peer::same_history_report);
         for report in reports.filter(|report| report.settings.nodes == nodes) {
             let inherited = Record::of_older_build(report.condition.logs_jumps);
             self.record
                 .merge(report.levels.as_ref().unwrap_or(&inherited), nodes);
         }
-        // What this node sees itself comes last, so that it outranks what it was told.
+        // Direct observations come last, so that they override what peers have passed on.
         for peer in peers.iter() {
             if let Some(report) = peer.current_report() {
                 self.record.note_build(peer.id, report.build_level());
@@ -190,24 +233,29 @@ impl Features {
         }
     }
 
-    /// The level that all nodes allow now.
+    /// Returns the highest level that all nodes allow now.
     fn reachable(&self, peers: &Peers, own: Condition, config: &Config) -> Level {
-        // A new folder learns from a majority whether its cluster is new too.
-        let heard = heard(peers);
+        // A new folder believes that no other node has ever joined. It must hear a majority to
+        // learn whether its cluster is new too.
+        let heard = count_heard(peers);
         let has_majority = heard >= Quorums::new(config.replica_count).view_change;
         if heard < config.replica_count && !(own.is_member && has_majority) {
             return Level(0);
         }
-        let own_hold = Obstacle::of_hold(peers.settings().level_max);
+        let own_cap = Obstacle::of_cap(peers.settings().level_max);
         let obstacles = peers.iter().filter_map(|peer| self.obstacle(peer));
-        let allowed = obstacles.chain(own_hold).map(Obstacle::allows).min();
+        let allowed = obstacles.chain(own_cap).map(Obstacle::allows).min();
         let allowed = allowed.unwrap_or(Level::BUILD);
-        match self.record.is_complete() {
-            true => allowed.max(Level::FIRST),
-            false => allowed,
+        // Every build that keeps this record knows level 1.
+        if self.record.is_complete() {
+            allowed.max(Level::FIRST)
+        } else {
+            allowed
         }
     }
 
+    /// Returns why `peer` keeps the level down. An absent node that has never joined does not,
+    /// unless its last report had a cap.
     fn obstacle(&self, peer: &Peer) -> Option<Obstacle> {
         match peer.current_report() {
             Some(report) if report.build_level() < Level::BUILD => {
@@ -219,25 +267,30 @@ impl Features {
             None if peer.is_linked() || self.record.may_have_joined(peer.id) => {
                 Some(Obstacle::Unreported)
             }
-            _ => Obstacle::of_hold(peer.report.as_ref()?.settings.level_max),
+            _ => Obstacle::of_cap(peer.report.as_ref()?.settings.level_max),
         }
     }
 
-    fn judge(&self, feature: Feature, peers: &Peers, now: u64) -> Gate {
-        let having = |wanted| peers.those(|peer| Self::of_peer(peer, feature) == wanted);
+    /// Decides on one feature. It is closed if some node is known to lack it, open if its
+    /// requirement is met, and otherwise undecided.
+    fn compute_gate(&self, feature: Feature, peers: &Peers, now: u64) -> Gate {
+        let having = |wanted| peers.matching(|peer| Self::of_peer(peer, feature) == wanted);
         let (lacking, is_decided) = match feature.row().1 {
-            Need::Level(level) => {
+            Requirement::Level(level) => {
                 let older = self.record.builds().find(|(_, build)| *build < level);
                 (older.map(|(node, _)| node), self.level() >= level)
             }
-            Need::Roster(test) => (None, peers.reporting(test) == peers.those(|_| true)),
-            Need::Majority(_) => (
+            Requirement::Roster(predicate) => (
+                None,
+                peers.with_report(predicate) == peers.matching(|_| true),
+            ),
+            Requirement::Majority(_) => (
                 having(Support::Lacking).iter().next(),
                 having(Support::Present).len() >= having(Support::Unknown).len(),
             ),
-            Need::Connected(_) | Need::Link(_) => (
+            Requirement::Connected(_) | Requirement::Link(_) => (
                 having(Support::Lacking).iter().last(),
-                !peers.iter().any(|peer| peer.owes_first_report(now)),
+                !peers.iter().any(|peer| peer.is_first_report_pending(now)),
             ),
         };
         match lacking {
@@ -247,16 +300,14 @@ impl Features {
         }
     }
 
+    /// Returns the level, and what keeps it from rising, for `biplane status`.
     pub(super) fn report(&self, peers: &Peers, config: &Config) -> LevelReport {
-        let own = (
-            config.replica,
-            Obstacle::of_hold(peers.settings().level_max),
-        );
+        let own = (config.replica, Obstacle::of_cap(peers.settings().level_max));
         let of_peers = peers.iter().map(|peer| (peer.id, self.obstacle(peer)));
         let mut obstacles: Vec<String> = of_peers
             .chain([own])
             .filter(|_| self.level() < Level::BUILD)
-            .filter_map(|(node, obstacle)| Some(format!("replica {node} {}", obstacle?.words())))
+            .filter_map(|(node, obstacle)| Some(format!("replica {node} {}", obstacle?.describe())))
             .collect();
         obstacles.sort();
         LevelReport {
@@ -266,6 +317,7 @@ impl Features {
         }
     }
 
+    /// Returns warnings about nodes that suspend features, and about a cap that came too late.
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
         let level = self.level();
         let mut warnings = Vec::new();
@@ -278,7 +330,9 @@ impl Features {
             let suspended = Feature::ALL
                 .iter()
                 .filter_map(|feature| match feature.row() {
-                    (name, Need::Level(needed)) if build < needed && needed <= level => Some(name),
+                    (name, Requirement::Level(needed)) if build < needed && needed <= level => {
+                        Some(name)
+                    }
                     _ => None,
                 });
             let message = format!(
@@ -302,7 +356,7 @@ impl Features {
 
     pub(super) fn check_invariants(&self) {
         for feature in Feature::ALL {
-            if let Need::Level(level) = feature.row().1
+            if let Requirement::Level(level) = feature.row().1
                 && self.has(feature)
             {
                 assert!(

@@ -1,81 +1,100 @@
-//! Which [`History`] a node's data belongs to, and the peers whose data belongs to another.
+//! Determines which [`History`] this node's data belongs to, and which peers belong to another one.
 //!
-//! Nodes of two histories may have the same cluster name, roster and addresses, and their logs have
-//! the same ops with other content. So only queries and reports pass between such *strangers*, and
-//! a stranger's report counts for nothing else. An empty node takes the history of its peers.
+//! A cluster that starts again, empty or from a backup, begins a new history. Nodes of two
+//! histories may have the same cluster name, roster and addresses, while their logs have different
+//! content under the same op numbers. Replicating between them would corrupt both. So only peer
+//! queries and reports pass to and from such a *foreign* peer, and no other subject reads its
+//! reports. An empty node adopts the history of its peers.
+//!
+//! A history is named by its *origin*, the restore that it began with if any, and by an *id* that
+//! the nodes choose in `proposal`. `claim` and `relation` compare histories, `stale_folder` detects
+//! an old copy within one history, and `partition_folders` informs the shards.
 
 mod claim;
-mod notice;
+mod partition_folders;
 mod proposal;
 mod relation;
+mod stale_folder;
+mod warning;
 
 use std::collections::BTreeMap;
 
-use biplane_journal::{DiskCompletion, DiskPath, DiskView};
+use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskView};
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::{FolderOwner, History, Kinship, REGISTRY_FILE};
-use biplane_vsr::{Quorums, Replica, ReplicaSet};
+use biplane_vsr::{Quorums, Replica};
 use tracing::info;
 
-use self::claim::{Claim, FIRST_LEVEL};
-use self::relation::{Folder, Other, Standpoint};
+use self::claim::{Claim, HISTORY_LEVEL};
+use self::partition_folders::PartitionFolders;
+use self::relation::{FolderState, LocalContext, PeerData};
+pub(super) use self::stale_folder::{StaleFolderAction, StaleFolderCheck};
 use super::features::Features;
-use super::lineage::{Confirmed, Lineage};
-use super::origin::Origin;
 use super::peers::{Peer, Peers, Relation};
-use super::queues::FileQueue;
-use super::report::Report;
-use super::small_file::SmallFile;
+use super::report::{Condition, ConfirmedId, HistoryStatus, Origin, Report};
+use super::small_file::{FileQueue, SmallFile};
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::Record;
 use crate::core::monitor::Notice;
 use crate::core::network::Moment;
-use crate::core::{Output, checked_json};
+use crate::core::{Output, checked_json, shard};
 
+/// The file with the confirmed history id.
 const FILE: &str = "roster.history";
-/// Beats for which a node stays beside a cluster of strangers, so that they warn of it too.
-const FAREWELL_BEATS: u64 = 3;
+/// The report intervals for which a node keeps running beside a quorum of foreign peers before it
+/// exits, so that those peers warn about it too.
+const EXIT_DELAY_INTERVALS: u64 = 3;
 
+/// The history of this node's data folder.
 #[derive(Debug)]
-pub(super) struct Descent {
+pub(super) struct ClusterHistory {
     origin: Option<Origin>,
     origin_file: SmallFile<Option<Origin>>,
-    /// That file cannot be read, so the peers tell the origin again.
+    /// Whether the origin's file is damaged, so that the origin must be learned from the peers.
     is_origin_lost: bool,
-    confirmed: Option<Confirmed>,
-    id_file: SmallFile<Option<Confirmed>>,
-    /// Neither the id nor the record with the identity can be read.
+    confirmed: Option<ConfirmedId>,
+    id_file: SmallFile<Option<ConfirmedId>>,
+    /// Whether damage has left neither the id nor the level record with the identity readable.
     is_id_lost: bool,
-    /// The folder has had partitions, so it takes part in no first boot.
+    /// Whether the folder has had partitions, so that it must not take part in a first boot.
     has_run: bool,
+    /// The creation time of the oldest stream, which estimates the age of a history without an id.
     oldest_stream_at: Option<u64>,
-    /// A restored node waits for all its peers, so any stranger keeps it from serving.
-    is_stopped: bool,
-    stay: Stay,
+    /// Whether foreign peers, if there are any, are the reason that this node cannot serve. That is
+    /// so if the other nodes are no quorum, or if this node is no member yet: a restored node waits
+    /// for all its peers.
+    is_kept_from_serving: bool,
+    join_state: JoinState,
+    partition_folders: PartitionFolders,
+    stale_folder: StaleFolderCheck,
 }
 
-/// Whether the node has come back to a cluster of another history.
+/// Tracks whether this process has started among the nodes of another history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stay {
-    Arriving,
+enum JoinState {
+    /// The metadata replica has not reached status Normal since the start.
+    Joining,
+    /// A quorum of foreign peers has shared one history since this tick.
     OutnumberedSince(u64),
-    /// It has worked since its start, so it keeps running while its peers change their folders.
-    Settled,
+    /// The node has worked in its cluster, so it keeps running if its peers' folders are swapped.
+    Joined,
 }
 
-impl Descent {
+impl ClusterHistory {
     pub(super) fn read(disk: &dyn DiskView, metadata: &MetadataPlane) -> Self {
         let path = |name| DiskPath::new(name).expect("letters and a dot");
         let exists = |path: &DiskPath| disk.len(path) != Ok(None);
         let origin: Option<Origin> = checked_json::read(disk, &path(Origin::FILE));
-        let stored: Option<Confirmed> = checked_json::read(disk, &path(FILE));
+        let stored: Option<ConfirmedId> = checked_json::read(disk, &path(FILE));
         let has_run = exists(&path(REGISTRY_FILE));
         let has_no_id = stored.is_none() && Record::read(disk).is_none();
-        // Peers tell a node its id again. Without any, a new id would disown its folders.
+        // A node normally learns a lost id from its peers. A single node recovers it from its
+        // partition folders, because under a new id it would treat them as foreign.
         let is_alone = metadata.replica().config().replica_count == 1;
-        let confirmed = match has_no_id && has_run && is_alone {
-            true => named_by_folders(metadata, disk),
-            false => stored,
+        let confirmed = if has_no_id && has_run && is_alone {
+            id_from_partition_folders(metadata, disk)
+        } else {
+            stored
         };
         Self {
             is_origin_lost: origin.is_none() && exists(&path(Origin::FILE)),
@@ -86,16 +105,24 @@ impl Descent {
             is_id_lost: has_no_id && (exists(&path(FILE)) || exists(&Record::path())),
             has_run,
             oldest_stream_at: None,
-            is_stopped: false,
-            stay: Stay::Arriving,
+            is_kept_from_serving: false,
+            join_state: JoinState::Joining,
+            partition_folders: PartitionFolders::default(),
+            stale_folder: StaleFolderCheck::read(disk),
         }
     }
 
-    /// Whether `done` has stored a part of the history.
     #[inline]
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
-        self.origin_file.note_completion(done, now).is_some()
-            || self.id_file.note_completion(done, now).is_some()
+    pub(super) fn on_disk_request(&mut self, op: &DiskOp) {
+        self.stale_folder.on_request(op);
+    }
+
+    /// Returns whether `done` has stored the origin or the id.
+    #[inline]
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
+        self.stale_folder.on_completion(done, now);
+        self.origin_file.on_completion(done, now).is_some()
+            || self.id_file.on_completion(done, now).is_some()
     }
 
     pub(super) fn history(&self) -> History {
@@ -104,95 +131,126 @@ impl Descent {
         history
     }
 
+    pub(super) fn stale_folder(&self) -> &StaleFolderCheck {
+        &self.stale_folder
+    }
+
+    /// Returns the input that gives the shards the history, if its id has changed.
+    pub(super) fn announce(&mut self) -> Option<shard::Input> {
+        self.partition_folders.announce(self.history())
+    }
+
+    /// Returns the input that makes the shards clean up unknown partition folders, once per
+    /// process.
+    pub(super) fn sweep(&mut self, metadata: &MetadataPlane) -> Option<shard::Input> {
+        self.partition_folders.sweep(metadata)
+    }
+
+    /// Whether the folder has a stored origin, and so descends from `biplane restore`.
     pub(super) fn is_restored(&self) -> bool {
         self.origin_file.stored().is_some()
     }
 
-    /// Whether an empty node has stored the history that it would be refilled with.
+    /// Whether an empty node has durably chosen the history from which it will be refilled.
     pub(super) fn is_decided(&self, peers: &Peers) -> bool {
         *self.origin_file.stored() == self.origin
             && *self.id_file.stored() == self.confirmed
             && peers
                 .iter()
-                .all(|peer| peer.relation() != Relation::Offering)
+                .all(|peer| peer.relation() != Relation::Joinable)
     }
 
-    /// Takes the peers' history if this node may, and hides the reports of strangers. It comes
-    /// before all else that reads reports. Returns whether an empty node has left a history.
-    pub(super) fn judge_peers(
+    /// Adopts the peers' history if this node may, and sets each peer's [`Relation`]. That hides
+    /// the reports of foreign peers, so it must run before anything else reads reports.
+    pub(super) fn classify_peers(
         &mut self,
         peers: &mut Peers,
-        record: &Record,
+        features: &mut Features,
         metadata: &MetadataPlane,
-    ) -> bool {
-        let replica = metadata.replica();
+    ) {
+        let (replica, record) = (metadata.replica(), features.record());
         let quorum = Quorums::new(replica.config().replica_count).view_change;
         let before = self.history().id;
-        match metadata.is_empty() {
-            true => self.choose(peers, quorum),
-            false => self.complete(peers, record),
+        if metadata.is_empty() {
+            self.adopt_from_peers(peers, quorum);
+        } else {
+            self.fill_in_from_peers(peers, record);
         }
-        let own = Standpoint {
+        let own = LocalContext {
             folder: self.folder(peers, metadata),
             claim: self.claim(record),
             record,
             level_max: peers.settings().level_max,
         };
-        peers.relate(|peer| own.relation(Other::of(peer)));
-        let others = peers.those(|peer| !peer.is_stranger()).len();
-        self.is_stopped = others + 1 < quorum || !replica.is_member();
-        before.is_some() && before != self.history().id
+        peers.set_relations(|peer| own.relation(PeerData::of(peer)));
+        let others = peers.matching(|peer| !peer.is_foreign()).len();
+        self.is_kept_from_serving = others + 1 < quorum || !replica.is_member();
+        // An empty node has left a history, so what it learned there no longer applies.
+        if before.is_some() && before != self.history().id {
+            features.forget(peers.settings().nodes);
+            self.stale_folder.forget();
+        }
     }
 
-    fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> Folder {
+    fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> FolderState {
         let replica = metadata.replica();
-        let is_opposed = |report| claim::opponents(report, peers) > 0;
-        match metadata.is_empty() {
-            false if replica.is_member() || replica.view().0 > 0 => Folder::Used,
-            false => Folder::Unused,
-            true if self.confirmed.is_some() || self.origin.is_some() => Folder::Following,
-            true if holders(peers).any(is_opposed) => Folder::Torn,
-            true => Folder::Open,
+        let is_contested = |report| claim::incompatible_peers(report, peers) > 0;
+        if !metadata.is_empty() {
+            if replica.is_member() || replica.view().0 > 0 {
+                FolderState::Used
+            } else {
+                FolderState::Unused
+            }
+        } else if self.confirmed.is_some() || self.origin.is_some() {
+            FolderState::EmptyWithHistory
+        } else if reports_with_data(peers).any(is_contested) {
+            FolderState::EmptyAmidConflict
+        } else {
+            FolderState::EmptyWithoutHistory
         }
     }
 
     fn claim(&self, record: &Record) -> Claim {
         let mut claim = Claim::new(self.history(), record);
-        claim.takes_any_id |= self.is_id_lost;
+        claim.accepts_any_id |= self.is_id_lost;
         claim
     }
 
-    /// An empty node takes the history of a quorum, or that of all peers with data once it has
-    /// heard every peer. With fewer it could not be refilled anyway.
-    fn choose(&mut self, peers: &Peers, quorum: u8) {
-        let with_data = peers.those(Peer::has_data).len();
+    /// Lets an empty node adopt the history of a quorum, or that of all peers with data once it has
+    /// heard every peer. Fewer peers could not refill it anyway.
+    fn adopt_from_peers(&mut self, peers: &Peers, quorum: u8) {
+        let with_data = peers.matching(Peer::has_data).len();
         let is_heard = |peer: &Peer| peer.any_report().is_some() || peer.sends_no_reports();
-        let heard = peers.those(is_heard).len();
+        let heard = peers.matching(is_heard).len();
         let prevails = |report: &&Report| {
-            let opponents = claim::opponents(report, peers);
-            with_data - opponents >= quorum || opponents == 0 && peers.iter().all(is_heard)
+            let incompatible_peers = claim::incompatible_peers(report, peers);
+            with_data - incompatible_peers >= quorum
+                || incompatible_peers == 0 && peers.iter().all(is_heard)
         };
-        let prevailing = holders(peers).filter(prevails);
+        let prevailing = reports_with_data(peers).filter(prevails);
         if let Some(report) = prevailing.max_by_key(|report| report.history().id) {
             self.origin.clone_from(&report.origin);
             if self.history().compare(report.history()) != Kinship::Same {
                 self.confirmed = report.confirmed();
             }
-        } else if holders(peers).next().is_none() && heard + 1 >= quorum && !self.has_run {
+        } else if reports_with_data(peers).next().is_none() && heard + 1 >= quorum && !self.has_run
+        {
+            // A quorum is here and no peer reports a history, so this may be a first boot.
             self.origin = None;
             self.confirmed = None;
         }
     }
 
-    /// A node with data never changes its history, and only learns what it lacks of it.
-    fn complete(&mut self, peers: &Peers, record: &Record) {
-        for report in holders(peers) {
+    /// Lets a node with data learn a missing id or origin from compatible peers. Such a node never
+    /// changes its history.
+    fn fill_in_from_peers(&mut self, peers: &Peers, record: &Record) {
+        for report in reports_with_data(peers) {
             let mut own = self.claim(record);
             let lacks_origin = self.is_origin_lost && self.origin.is_none();
             if lacks_origin {
                 own.history.origin = report.history().origin;
             }
-            if Claim::of_report(report).is_some_and(|theirs| own.fits(theirs)) {
+            if Claim::of_report(report).is_some_and(|theirs| own.is_compatible(theirs)) {
                 self.confirmed = self.confirmed.or(report.confirmed());
                 if lacks_origin {
                     self.origin.clone_from(&report.origin);
@@ -201,8 +259,8 @@ impl Descent {
         }
     }
 
-    /// Proposes or confirms the id, and stores and reports the history. The `features` have merged
-    /// the peers' records.
+    /// Proposes or confirms the id, and then stores and reports the history. `features` must
+    /// already have merged the peers' records, which carry the proposals.
     pub(super) fn advance(
         &mut self,
         peers: &mut Peers,
@@ -213,27 +271,29 @@ impl Descent {
     ) {
         let replica = metadata.replica();
         let streams = metadata.state().streams().by_id();
-        let mut lineage = Lineage {
+        let mut status = HistoryStatus {
             streams: streams.len(),
-            ..Lineage::default()
+            ..HistoryStatus::default()
         };
         if self.confirmed.is_none() {
             let oldest = || streams.values().map(|stream| stream.created_at).min();
             self.oldest_stream_at = self.oldest_stream_at.or_else(oldest);
-            lineage.oldest_stream_at = self.oldest_stream_at;
-            lineage.ballot = proposal::own_ballot(replica, features);
+            status.oldest_stream_at = self.oldest_stream_at;
+            status.ballot = proposal::own_ballot(replica, features);
             if let Some(id) = proposal::advance(peers, features, replica) {
                 info!("the cluster's history has the id {id:016x}");
                 let began_at = self.oldest_stream_at.unwrap_or(now.micros);
-                self.confirmed = Some(Confirmed { id, began_at });
+                self.confirmed = Some(ConfirmedId { id, began_at });
             }
         }
-        lineage.confirmed = self.confirmed;
+        status.confirmed = self.confirmed;
         let record = features.record_mut();
-        if let Some(Confirmed { id, .. }) = self.confirmed {
+        if let Some(ConfirmedId { id, .. }) = self.confirmed {
             record.identity = Some(ClusterIdentity::prevailing(id, record.identity));
         }
         let is_empty = metadata.is_empty();
+        // The identity may yield to another one only until an id is stored, or until a peer shows
+        // that the cluster is older than this folder.
         record.is_founding = record.is_founding
             && self.confirmed.and(*self.id_file.stored()).is_none()
             && !peers
@@ -241,48 +301,69 @@ impl Descent {
                 .any(|peer| claim::is_established(peer, is_empty));
         let encode = |origin: &Option<Origin>| origin.as_ref().map(Origin::encode);
         let origin_write = self.origin_file.store(&self.origin, encode, now.tick);
-        let encode = |id: &Option<Confirmed>| id.map(|id| checked_json::encode(&id).into_bytes());
+        let encode = |id: &Option<ConfirmedId>| id.map(|id| checked_json::encode(&id).into_bytes());
         let id_write = self.id_file.store(&self.confirmed, encode, now.tick);
         out.extend(origin_write.into_iter().chain(id_write).map(Output::Disk));
-        peers.set_history(&self.origin, lineage);
+        peers.set_history(&self.origin, status);
     }
 
-    /// Why a node ends that has come back to a cluster which was founded without it. Beside the
-    /// nodes of a restore it keeps running, with a [reason](Self::reason).
+    /// Checks whether the folder is an old copy, reports the result, and returns what the core must
+    /// do.
+    pub(super) fn check_folder_age(
+        &mut self,
+        peers: &mut Peers,
+        own: &mut Condition,
+        features: &Features,
+        replica: &Replica,
+        now: Moment,
+        out: &mut Vec<Output>,
+    ) -> Option<StaleFolderAction> {
+        let action = self
+            .stale_folder
+            .update(peers, features.record(), replica, now, out);
+        peers.set_counters(self.stale_folder.reported());
+        own.age = self.stale_folder.age();
+        action
+    }
+
+    /// Returns the message with which the node must exit, if it has started beside a quorum of
+    /// another history with the same origin: a cluster that was founded again without it. Beside
+    /// nodes with another origin it keeps running, and gives a [reason](Self::reason).
     pub(super) fn conflict(
         &mut self,
         peers: &Peers,
         replica: &Replica,
         now: u64,
     ) -> Option<String> {
-        if replica.is_normal() || self.stay == Stay::Settled {
-            self.stay = Stay::Settled;
+        if replica.is_normal() || self.join_state == JoinState::Joined {
+            self.join_state = JoinState::Joined;
             return None;
         }
         let config = replica.config();
         let members = (peers.iter())
-            .filter(|peer| peer.is_stranger() && !peer.is_unidentified())
+            .filter(|peer| peer.is_foreign() && !peer.is_unidentified())
             .filter_map(Peer::any_report)
             .filter(|report| report.condition.is_member && report.origin == self.origin)
             .filter(|report| report.settings.nodes == config.replica_count)
             .map(Report::history);
         let has_quorum = |one: History| {
-            let kin = (members.clone()).filter(|other| one.compare(*other) == Kinship::Same);
-            kin.count() >= Quorums::new(config.replica_count).view_change.into()
+            let same = (members.clone()).filter(|other| one.compare(*other) == Kinship::Same);
+            same.count() >= Quorums::new(config.replica_count).view_change.into()
         };
-        let since = match self.stay {
+        let since = match self.join_state {
             _ if !members.clone().any(has_quorum) => None,
-            Stay::OutnumberedSince(since) => Some(since),
+            JoinState::OutnumberedSince(since) => Some(since),
             _ => Some(now),
         };
-        self.stay = since.map_or(Stay::Arriving, Stay::OutnumberedSince);
-        let is_due = now - since? >= FAREWELL_BEATS * config.timers.beat();
-        is_due.then(|| Some(notice::of_strangers(peers)?.message))?
+        self.join_state = since.map_or(JoinState::Joining, JoinState::OutnumberedSince);
+        let is_due = now - since? >= EXIT_DELAY_INTERVALS * config.timers.beat();
+        is_due.then(|| Some(warning::foreign_peers(peers)?.message))?
     }
 
-    /// The reason of a node that strangers keep from serving.
+    /// Returns why this node is not ready, if foreign peers keep it from serving.
     pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
-        self.is_stopped.then(|| notice::of_strangers(peers))?
+        self.is_kept_from_serving
+            .then(|| warning::foreign_peers(peers))?
     }
 
     pub(super) fn check_invariants(&self, record: &Record, metadata: &MetadataPlane) {
@@ -299,14 +380,14 @@ impl Descent {
     }
 }
 
-/// The id of the history in the folder of a stopped node.
+/// Reads the history id from the folder of a stopped node.
 pub(crate) fn stored_history_id(disk: &dyn DiskView) -> Option<u64> {
-    let stored: Confirmed = checked_json::read(disk, &DiskPath::new(FILE).ok()?)?;
+    let stored: ConfirmedId = checked_json::read(disk, &DiskPath::new(FILE).ok()?)?;
     Some(stored.id)
 }
 
-/// The id that most folders of the node's partitions have.
-fn named_by_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<Confirmed> {
+/// Returns the history id that most of the node's partition folders name as their owner.
+fn id_from_partition_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<ConfirmedId> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for spec in metadata.state().topology() {
         if let Some(owner) = FolderOwner::read(spec.group, disk)
@@ -320,22 +401,16 @@ fn named_by_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<Con
     let streams = metadata.state().streams().by_id().values();
     let began_at = streams.map(|stream| stream.created_at).min()?;
     info!("the partitions' folders give the history its id {id:016x} again");
-    Some(Confirmed { id, began_at })
+    Some(ConfirmedId { id, began_at })
 }
 
+/// Returns the warning about foreign peers, if there are any.
 pub(super) fn warning(peers: &Peers) -> Option<Notice> {
-    notice::of_strangers(peers)
+    warning::foreign_peers(peers)
 }
 
-/// The peers with which only queries and reports are exchanged. Any new link may lead to a
-/// stranger, until the other end has said which data it has.
-pub(super) fn shunned(peers: &Peers) -> ReplicaSet {
-    let is_apart = |peer: &Peer| matches!(peer.relation(), Relation::Stranger | Relation::Offering);
-    peers.those(|peer| is_apart(peer) || peer.is_unidentified())
-}
-
-/// The reports of the peers that have data, and say of which history.
-fn holders(peers: &Peers) -> impl Iterator<Item = &Report> {
+/// Returns the last reports of the peers that have data and whose builds record its history.
+fn reports_with_data(peers: &Peers) -> impl Iterator<Item = &Report> {
     let reports = peers.iter().filter_map(Peer::any_report);
-    reports.filter(|report| report.condition.has_data && report.build_level() >= FIRST_LEVEL)
+    reports.filter(|report| report.condition.has_data && report.build_level() >= HISTORY_LEVEL)
 }

@@ -1,201 +1,56 @@
-//! The exchange of reports, and the last one of each peer.
+//! Exchanges node reports with the peers, and keeps the last report and the state of each peer.
 //!
-//! A new link begins with a peer query. Only a peer whose answer shows that it takes reports gets
-//! any: at once, on every change, and once a beat.
+//! A new link begins with a peer query. Only a peer whose answer shows that it accepts reports gets
+//! any: at once, on every important change, and once per report interval. The other subjects of the
+//! agreement read the peers' reports here, and write their parts of this node's report through the
+//! `set_*` methods.
 
-use biplane_partition_plane::PeerRecord;
-use biplane_vsr::{Config, PeerQuery, ReplicaSet};
+mod peer;
+
+use biplane_vsr::{Config, PeerQuery, Quorums, ReplicaSet};
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
-use super::lineage::Lineage;
-use super::origin::Origin;
-use super::report::{Condition, Report, Settings, Version};
-use super::rest::Stand;
+pub(super) use self::peer::{Peer, Relation, Support};
+use self::peer::{PeerKind, PeerState};
+use super::report::{
+    Condition, FolderAge, FreezeStatus, HistoryStatus, Origin, Report, Settings, Version,
+};
 use crate::core::Output;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
-use crate::core::network::{Moment, Outlets, Reported, RoundTrips};
+use crate::core::network::{Moment, Outlets, RoundTrips};
 use crate::core::used_keys::UsedKeys;
 
-/// Ticks for which a 0.12 login is put off for the first report on a new link.
-const FIRST_REPORT_TICKS: u64 = 200;
+/// The report intervals for which a report still describes its sender's current condition.
+pub(super) const FRESH_INTERVALS: u64 = 3;
 
-/// Beats for which a report says how its peer is.
-pub(super) const FRESH_BEATS: u64 = 3;
-
-/// What the present link to a peer has shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Release {
-    Unknown,
-    Older { has_data: bool },
-    Reporting,
+/// The result of [`Peers::update_states`].
+pub(super) struct StateChanges {
+    /// The peers that have become connected, or have ceased to be.
+    pub(super) toggled: ReplicaSet,
+    /// The peers that a new link would not make usable, so that no election should wait for them.
+    pub(super) given_up: ReplicaSet,
 }
 
-/// Whether the process at the other end of a link has a feature.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Support {
-    Unknown,
-    Lacking,
-    Present,
-}
-
-/// How a peer's [history](super::history) relates to this node's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Relation {
-    Kin,
-    /// It has no data, and has yet to take this node's history.
-    Newcomer,
-    /// This node is empty, and has yet to take the peer's history.
-    Offering,
-    Stranger,
-}
-
-#[derive(Debug)]
-pub(super) struct Peer {
-    pub(super) id: ReplicaId,
-    is_linked: bool,
-    release: Release,
-    /// The tick at which the link began, until it has brought a report.
-    unreported_since: Option<u64>,
-    /// The tick of the next query or report.
-    due: u64,
-    /// The peer's last report. It outlives the link, so settings and clock stay known.
-    pub(super) report: Option<Report>,
-    relation: Relation,
-    /// Holds the last report in place of `report` while the peer has another history.
-    set_aside: Option<Report>,
-    pub(super) record: PeerRecord,
-    /// The report is of the present link, and recent.
-    is_fresh: bool,
-    /// The round trips measured on the present link.
-    pub(super) round_trips: RoundTrips,
-}
-
-impl Peer {
-    /// How the peer is now, if that is known.
-    pub(super) fn condition(&self) -> Option<Condition> {
-        let report = self.report.as_ref().filter(|_| self.is_fresh);
-        report.map(|it| it.condition)
-    }
-
-    /// Its last report, if that is recent and from the process that it runs now.
-    pub(super) fn current_report(&self) -> Option<&Report> {
-        let is_current = self.is_fresh && self.unreported_since.is_none();
-        self.report.as_ref().filter(|_| is_current)
-    }
-
-    pub(super) fn is_linked(&self) -> bool {
-        self.is_linked
-    }
-
-    pub(super) fn owes_first_report(&self, now: u64) -> bool {
-        let is_recent = |since| now - since < FIRST_REPORT_TICKS;
-        self.is_linked && self.unreported_since.is_some_and(is_recent)
-    }
-
-    pub(super) fn reported(&self) -> Option<Reported<'_>> {
-        let report = self
-            .report
-            .as_ref()
-            .filter(|_| self.unreported_since.is_none())?;
-        Some(Reported {
-            waits: report.condition.waits,
-            outlets: report.outlets.as_ref(),
-            round_trip_micros: self.round_trips.micros(),
-            least_round_trip_micros: self.round_trips.least_micros(),
-        })
-    }
-
-    /// The record for the peer's clock and links, which is blank while no report of it counts.
-    pub(super) fn status(&self) -> PeerRecord {
-        let record = self.report.is_some().then_some(self.record);
-        record.unwrap_or_default()
-    }
-
-    pub(super) fn support(&self, has_feature: impl Fn(&Report) -> bool) -> Support {
-        let report = self
-            .report
-            .as_ref()
-            .filter(|_| self.unreported_since.is_none());
-        match report.map(has_feature) {
-            _ if self.is_older() => Support::Lacking,
-            None => Support::Unknown,
-            Some(false) => Support::Lacking,
-            Some(true) => Support::Present,
-        }
-    }
-
-    /// Whether it is connected, and sends no reports.
-    pub(super) fn is_older(&self) -> bool {
-        self.is_linked && !self.is_stranger() && self.sends_no_reports()
-    }
-
-    pub(super) fn is_stranger(&self) -> bool {
-        self.relation == Relation::Stranger
-    }
-
-    pub(super) fn relation(&self) -> Relation {
-        self.relation
-    }
-
-    /// Its current report, if the levels and counters in that are of this node's history.
-    pub(super) fn kin_report(&self) -> Option<&Report> {
-        self.current_report()
-            .filter(|_| self.relation == Relation::Kin)
-    }
-
-    /// Its last report, also if it is a stranger.
-    pub(super) fn any_report(&self) -> Option<&Report> {
-        self.report.as_ref().or(self.set_aside.as_ref())
-    }
-
-    pub(super) fn sends_no_reports(&self) -> bool {
-        matches!(self.release, Release::Older { .. })
-    }
-
-    /// Of a peer that sends no reports: whether it had committed something when its link began.
-    pub(super) fn has_data(&self) -> bool {
-        self.release == Release::Older { has_data: true }
-            || self
-                .any_report()
-                .is_some_and(|report| report.condition.has_data)
-    }
-
-    /// Whether the present link has yet to show which data is behind it.
-    pub(super) fn is_unidentified(&self) -> bool {
-        !self.sends_no_reports() && (self.unreported_since.is_some() || self.any_report().is_none())
-    }
-}
-
+/// All other nodes of the roster, and this node's own report.
 #[derive(Debug)]
 pub(super) struct Peers {
     all: Vec<Peer>,
+    /// Builds the query for a new link, and recognizes its answer.
     query: PeerQuery,
-    /// This node's last report.
+    /// This node's report, as it will be sent next.
     own: Report,
-    beat: u64,
+    /// The report interval, in ticks.
+    interval: u64,
 }
 
 impl Peers {
     pub(super) fn new(config: &Config, settings: Settings) -> Self {
         let others = ReplicaSet::all(config.replica_count).without(config.replica);
-        let peer = |id| Peer {
-            id,
-            is_linked: false,
-            release: Release::Unknown,
-            unreported_since: None,
-            due: 0,
-            report: None,
-            relation: Relation::Kin,
-            set_aside: None,
-            record: PeerRecord::default(),
-            is_fresh: false,
-            round_trips: RoundTrips::default(),
-        };
         let boot = biplane_wire::xxh3(&config.incarnation.to_le_bytes());
         Self {
-            all: others.iter().map(peer).collect(),
+            all: others.iter().map(Peer::new).collect(),
             query: PeerQuery::new(boot),
             own: Report {
                 boot,
@@ -207,7 +62,7 @@ impl Peers {
                 settings,
                 ..Report::default()
             },
-            beat: config.timers.beat(),
+            interval: config.timers.beat(),
         }
     }
 
@@ -223,27 +78,54 @@ impl Peers {
         self.all.iter().find(|it| it.id == id)
     }
 
-    /// The peers of which `holds` is true.
-    pub(super) fn those(&self, holds: impl Fn(&Peer) -> bool) -> ReplicaSet {
-        let chosen = self.iter().filter(|peer| holds(peer));
+    /// Returns the peers that satisfy `predicate`.
+    pub(super) fn matching(&self, predicate: impl Fn(&Peer) -> bool) -> ReplicaSet {
+        let chosen = self.iter().filter(|peer| predicate(peer));
         chosen.map(|peer| peer.id).collect()
     }
 
-    /// The peers whose last report, of whatever age, satisfies `holds`.
-    pub(super) fn reporting(&self, holds: impl Fn(&Report) -> bool) -> ReplicaSet {
-        self.those(|it| it.report.as_ref().is_some_and(&holds))
+    /// Returns the peers whose last report, however old, satisfies `predicate`.
+    pub(super) fn with_report(&self, predicate: impl Fn(&Report) -> bool) -> ReplicaSet {
+        self.matching(|it| it.report.as_ref().is_some_and(&predicate))
     }
 
-    /// The peers whose present condition is known and satisfies `holds`.
-    pub(super) fn being(&self, holds: impl Fn(Condition) -> bool) -> ReplicaSet {
-        self.those(|it| it.condition().is_some_and(&holds))
+    /// Returns the peers with a fresh report whose condition satisfies `predicate`.
+    pub(super) fn with_condition(&self, predicate: impl Fn(Condition) -> bool) -> ReplicaSet {
+        self.matching(|it| it.condition().is_some_and(&predicate))
     }
 
+    /// Returns the peers to which a link is up, whether or not the planes may use it.
     pub(super) fn linked(&self) -> ReplicaSet {
-        self.those(|it| it.is_linked)
+        self.matching(|it| it.is_linked)
     }
 
-    /// The least pipeline depth that any peer has reported.
+    /// Whether only peer queries and reports may be sent to this peer.
+    #[inline]
+    pub(super) fn is_blocked(&self, id: ReplicaId) -> bool {
+        self.get(id)
+            .is_some_and(|peer| peer.state == PeerState::Blocked)
+    }
+
+    /// Whether only peer queries and reports are accepted from this peer.
+    #[inline]
+    pub(super) fn drops_frames_from(&self, id: ReplicaId) -> bool {
+        self.get(id)
+            .is_some_and(|peer| matches!(peer.state, PeerState::Ignored | PeerState::Blocked))
+    }
+
+    /// Whether this node and the members that it hears form a majority, or it hears all nodes. It
+    /// has then heard of anything that a majority has stored. Older peers count as members.
+    pub(super) fn hears_majority(&self, config: &Config) -> bool {
+        let is_heard = |peer: &Peer| peer.current_report().is_some() || peer.is_older();
+        let is_member = |peer: &Peer| {
+            let report = peer.current_report();
+            peer.is_older() || report.is_some_and(|report| report.condition.is_member)
+        };
+        let majority = Quorums::new(config.replica_count).view_change;
+        self.matching(is_member).len() + 1 >= majority || self.iter().all(is_heard)
+    }
+
+    /// Returns the lowest pipeline depth that any peer has reported.
     pub(super) fn least_pipeline_depth(&self) -> u16 {
         let depth = |peer: &Peer| {
             let limits = &peer.report.as_ref()?.settings.limits;
@@ -252,15 +134,16 @@ impl Peers {
         self.iter().filter_map(depth).min().unwrap_or(u16::MAX)
     }
 
-    /// Only a new own counter is told at once.
+    /// Sets the counters that detect old copies. Only a change of the own one is reported at once.
     pub(super) fn set_counters(&mut self, counters: Counters) {
         if self.own.counters.own != counters.own {
-            self.hasten();
+            self.expedite_reports();
         }
         self.own.counters = counters;
     }
 
-    /// Only a new level is told at once: two nodes may disagree for a moment on a third's build.
+    /// Sets the level record. Only a new level or identity is reported at once, because two nodes
+    /// may briefly disagree about a third's build, and would keep answering each other.
     pub(super) fn set_levels(&mut self, record: &Record) {
         if self.own.levels.as_ref() == Some(record) {
             return;
@@ -269,52 +152,55 @@ impl Peers {
         if before
             .is_none_or(|before| before.level < record.level || before.identity != record.identity)
         {
-            self.hasten();
+            self.expedite_reports();
         }
     }
 
+    /// Sets the record of used keys. The report omits it if it has only the configured key.
     pub(super) fn set_used_keys(&mut self, used: &UsedKeys) {
         let is_implied = used.0.keys().eq(&self.own.settings.key);
-        let told = (!is_implied).then_some(used);
-        if self.own.used_keys.as_ref() != told {
-            self.own.used_keys = told.cloned();
-            self.hasten();
+        let reported = (!is_implied).then_some(used);
+        if self.own.used_keys.as_ref() != reported {
+            self.own.used_keys = reported.cloned();
+            self.expedite_reports();
         }
     }
 
-    pub(super) fn set_freeze(&mut self, stand: Option<Stand>) {
-        if std::mem::replace(&mut self.own.freeze, stand) != stand {
-            self.hasten();
+    pub(super) fn set_freeze(&mut self, status: Option<FreezeStatus>) {
+        if std::mem::replace(&mut self.own.freeze, status) != status {
+            self.expedite_reports();
         }
     }
 
-    /// The figures for operators wait for the next beat.
-    pub(super) fn set_history(&mut self, origin: &Option<Origin>, lineage: Lineage) {
-        let before = self.own.lineage.replace(lineage).unwrap_or_default();
+    /// Sets the history. Its figures for operators wait for the next regular report.
+    pub(super) fn set_history(&mut self, origin: &Option<Origin>, status: HistoryStatus) {
+        let before = self.own.lineage.replace(status).unwrap_or_default();
         if self.own.origin != *origin
-            || (before.confirmed, before.ballot) != (lineage.confirmed, lineage.ballot)
+            || (before.confirmed, before.ballot) != (status.confirmed, status.ballot)
         {
             self.own.origin.clone_from(origin);
-            self.hasten();
+            self.expedite_reports();
         }
     }
 
-    /// Ticks between two regular reports.
-    pub(super) fn beat(&self) -> u64 {
-        self.beat
+    /// Returns the report interval: the ticks between two regular reports.
+    pub(super) fn interval(&self) -> u64 {
+        self.interval
     }
 
     pub(super) fn own_report(&self) -> &Report {
         &self.own
     }
 
-    /// Hides the reports of strangers from all that reads [`Peer::report`].
-    pub(super) fn relate(&mut self, relation: impl Fn(&Peer) -> Relation) {
+    /// Sets each peer's relation, and hides the reports of foreign peers from all readers of
+    /// [`Peer::report`].
+    pub(super) fn set_relations(&mut self, relation: impl Fn(&Peer) -> Relation) {
         for peer in &mut self.all {
             peer.relation = relation(peer);
-            let (from, to) = match peer.is_stranger() {
-                true => (&mut peer.report, &mut peer.set_aside),
-                false => (&mut peer.set_aside, &mut peer.report),
+            let (from, to) = if peer.is_foreign() {
+                (&mut peer.report, &mut peer.foreign_report)
+            } else {
+                (&mut peer.foreign_report, &mut peer.report)
             };
             if from.is_some() {
                 *to = from.take();
@@ -322,40 +208,71 @@ impl Peers {
         }
     }
 
+    /// Updates each peer's [`PeerState`], and lists the unconnected peers in this node's condition.
+    /// `other_node_count` are the peers whose roster has another size.
+    pub(super) fn update_states(
+        &mut self,
+        own: &mut Condition,
+        other_node_count: ReplicaSet,
+    ) -> StateChanges {
+        // An old copy ignores all its peers. A silent node does not: without their heartbeats it
+        // would start a view change of its own when its disk recovers.
+        let given_up = self
+            .with_condition(|peer| peer.is_silent || peer.age == FolderAge::Old)
+            .union(self.matching(|_| own.age == FolderAge::Old))
+            .union(self.matching(|peer| peer.is_foreign() && peer.is_linked()))
+            .union(other_node_count);
+        let mut toggled = ReplicaSet::EMPTY;
+        for peer in &mut self.all {
+            if peer.update_state(given_up.contains(peer.id)) {
+                toggled.insert(peer.id);
+            }
+        }
+        let unlinked = self.iter().filter(|peer| !peer.is_connected());
+        own.unlinked = unlinked.map(|peer| 1 << peer.id.0).sum();
+        StateChanges { toggled, given_up }
+    }
+
+    /// Returns this node's settings.
     pub(super) fn settings(&self) -> &Settings {
         &self.own.settings
     }
 
+    /// Returns this node's settings for a change, which the peers then get at once.
     pub(super) fn settings_mut(&mut self) -> &mut Settings {
-        self.hasten();
+        self.expedite_reports();
         &mut self.own.settings
     }
 
+    /// Sets the state of this node's outgoing link queues.
     pub(super) fn set_outlets(&mut self, outlets: Outlets) {
         if self.own.outlets.as_ref() != Some(&outlets) {
             self.own.outlets = Some(outlets);
-            self.hasten();
+            self.expedite_reports();
         }
     }
 
-    /// See [`Report::members`].
-    pub(super) fn name_members(&mut self, epochs: &[u64]) {
+    /// Sets [`Report::members`].
+    pub(super) fn set_members(&mut self, epochs: &[u64]) {
         epochs.clone_into(&mut self.own.members);
     }
 
-    /// The next [`Peers::tell`] sends a report to all.
-    pub(super) fn hasten(&mut self) {
+    /// Makes the next [`Peers::send_due`] send a report to every peer that accepts reports.
+    pub(super) fn expedite_reports(&mut self) {
         let reporting = self
             .all
             .iter_mut()
-            .filter(|it| it.release == Release::Reporting);
+            .filter(|it| it.kind == PeerKind::Reporting);
         reporting.for_each(|it| it.due = 0);
     }
 
+    /// Resets what was known about the previous link to a peer, and blocks the peer. The caller
+    /// must tell the planes that it is disconnected.
     pub(super) fn on_link(&mut self, id: ReplicaId, is_linked: bool, now: u64) {
         if let Some(peer) = self.all.iter_mut().find(|it| it.id == id) {
-            // It may be another process, of another release.
-            (peer.is_linked, peer.release, peer.due) = (is_linked, Release::Unknown, 0);
+            // The other end may now be another process, of another release and with other data.
+            (peer.is_linked, peer.kind, peer.due) = (is_linked, PeerKind::Unknown, 0);
+            peer.state = PeerState::Blocked;
             peer.is_fresh &= is_linked;
             peer.unreported_since = Some(now);
             peer.round_trips = RoundTrips::default();
@@ -363,8 +280,9 @@ impl Peers {
         }
     }
 
-    /// Whether the frame is a barrier or a report, or answers the query of a new link.
-    pub(super) fn hear(
+    /// Consumes a barrier, a report, or the answer to the query of a new link. Returns `false` for
+    /// any other frame.
+    pub(super) fn on_frame(
         &mut self,
         from: ReplicaId,
         frame: &ReplicaFrame,
@@ -384,7 +302,7 @@ impl Peers {
         let Some(peer) = self.all.iter_mut().find(|it| it.id == from && is_sender) else {
             return false;
         };
-        let release = match frame {
+        let kind = match frame {
             ReplicaFrame::StateChunk(it) if Mark::Report.is_in(it.header().nonce()) => {
                 let known = peer.any_report();
                 let is_later = |new: &Report| {
@@ -394,7 +312,9 @@ impl Peers {
                     return true;
                 };
                 let asked = |it: &Report| (it.boot, it.condition.round);
-                // The peer uses the link once it has a report, and may have dropped an earlier one.
+                // Reply at once to the first report on a link: the peer uses the link only once it
+                // has a report, and may have dropped an earlier one. A new round needs its echo at
+                // once too.
                 if peer.unreported_since.is_some() || known.map(asked) != Some(asked(&report)) {
                     peer.due = 0;
                 }
@@ -404,38 +324,38 @@ impl Peers {
                 let unlinked = roster.filter(is_unlinked).collect();
                 peer.record.hear_status(report.clock, unlinked, now.tick);
                 (peer.report, peer.is_fresh) = (Some(report), true);
-                (peer.unreported_since, peer.set_aside) = (None, None);
-                Release::Reporting
+                (peer.unreported_since, peer.foreign_report) = (None, None);
+                PeerKind::Reporting
             }
             ReplicaFrame::StateTransferTarget(it) => match self.query.read(config, it.header()) {
                 None => return false,
-                Some(standing) if standing.takes_reports => Release::Reporting,
-                Some(standing) => {
-                    (peer.report, peer.set_aside, peer.is_fresh) = (None, None, false);
-                    Release::Older {
-                        has_data: standing.commit_max.0 > 0,
+                Some(answer) if answer.takes_reports => PeerKind::Reporting,
+                Some(answer) => {
+                    (peer.report, peer.foreign_report, peer.is_fresh) = (None, None, false);
+                    PeerKind::Older {
+                        has_data: answer.commit_max.0 > 0,
                     }
                 }
             },
             _ => return false,
         };
-        if std::mem::replace(&mut peer.release, release) != release {
+        if std::mem::replace(&mut peer.kind, kind) != kind {
             peer.due = 0;
         }
         true
     }
 
-    /// A report that is two beats late says nothing of the present, unless a long frame holds up
-    /// the next one.
+    /// Expires reports whose successors are two intervals late. A peer in `occupied` is exempt,
+    /// because a long frame on its link delays the next report.
     pub(super) fn tick(&mut self, occupied: ReplicaSet, now: u64) {
         for peer in &mut self.all {
-            peer.is_fresh &= now - peer.record.heard_at() <= FRESH_BEATS * self.beat
+            peer.is_fresh &= now - peer.record.heard_at() <= FRESH_INTERVALS * self.interval
                 || occupied.contains(peer.id);
         }
     }
 
     /// Sends the queries and reports that are due.
-    pub(super) fn tell(
+    pub(super) fn send_due(
         &mut self,
         condition: Condition,
         config: &Config,
@@ -443,7 +363,7 @@ impl Peers {
         out: &mut Vec<Output>,
     ) {
         if std::mem::replace(&mut self.own.condition, condition) != condition {
-            self.hasten();
+            self.expedite_reports();
         }
         self.own.clock = now.micros;
         for peer in self
@@ -451,24 +371,31 @@ impl Peers {
             .iter_mut()
             .filter(|it| it.is_linked && it.due <= now.tick)
         {
-            peer.due = now.tick + self.beat;
-            let frame = match peer.release {
-                Release::Older { .. } => continue,
-                Release::Unknown => self.query.request(config),
-                Release::Reporting => {
+            peer.due = now.tick + self.interval;
+            let frame = match peer.kind {
+                PeerKind::Older { .. } => continue,
+                PeerKind::Unknown => self.query.request(config),
+                PeerKind::Reporting => {
                     self.own.serial += 1;
                     self.own.echo = peer.report.as_ref().map_or(0, |it| it.condition.round);
                     self.own.heard = peer.round_trips.send(self.own.serial, now);
-                    let is_suspect = peer.is_stranger() || peer.is_unidentified();
+                    // A build that knows no histories would misread a report of another history, so
+                    // it gets a version that it drops.
+                    let is_suspect = peer.is_foreign() || peer.is_unidentified();
                     let identity = self.own.levels.as_ref().and_then(|record| record.identity);
-                    let version = match is_suspect && identity.is_some() {
-                        true => Version::Guarded,
-                        false => Version::Plain,
+                    let version = if is_suspect && identity.is_some() {
+                        Version::Guarded
+                    } else {
+                        Version::Plain
                     };
                     self.own.to_frame(version, config)
                 }
             };
             out.push(Output::SendMetadata(peer.id, frame));
         }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        self.iter().for_each(Peer::check_invariants);
     }
 }

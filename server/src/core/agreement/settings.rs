@@ -1,199 +1,201 @@
-//! What follows when nodes differ in their number, their key or their root user.
+//! Handles the settings that all nodes must share, but that each node gets from its own
+//! configuration: the number of nodes, the encryption keys and the root user.
 //!
-//! | What differs | An empty node | A node with data |
-//! |---|---|---|
-//! | number of nodes | treats that peer as down | the same |
-//! | key | waits, unless half of the peers with data agree | is outvoted by a majority |
-//! | root user | stores that of a peer with data | warns |
-//!
-//! At a first boot an empty node counts only the peers that agree in all three.
+//! A node with another roster would count quorums differently, one with another key could not
+//! decrypt messages, and one with another root user would have different metadata. `comparison`
+//! finds such differences in the peers' reports. `keys` coordinates a change of the key,
+//! `root_user` compares and adopts root users, and `root_reset` resets root's password.
 
-use biplane_vsr::{Quorums, ReplicaSet};
+mod comparison;
+mod keys;
+mod root_reset;
+mod root_user;
 
-use super::keys::Keys;
-use super::peers::{Peer, Peers};
-use super::report::{Report, Settings};
-use super::root::Root;
-use crate::core::Output;
-use crate::core::monitor::Notice;
+use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
+use biplane_metadata_plane::state::users::ROOT_USER_ID;
+use biplane_metadata_plane::{MetadataPlane, io};
+use biplane_vsr::{Config, ReplicaSet};
 
-/// Which peers differ, and what this node does about it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Verdict {
-    pub(super) other_count: ReplicaSet,
-    other_key: ReplicaSet,
-    other_root: ReplicaSet,
-    /// See [`biplane_vsr::Replica::trust`].
-    pub(super) trusted: ReplicaSet,
+use self::comparison::{OwnState, SettingsComparison};
+use self::keys::{KeyPreconditions, Keys};
+use self::root_reset::RootReset;
+pub(in crate::core) use self::root_user::Password;
+pub use self::root_user::ROOT_FILE;
+use self::root_user::RootCredentials;
+use super::features::{Feature, Features};
+use super::history::ClusterHistory;
+use super::peers::Peers;
+use super::report::{Condition, Settings};
+use crate::core::audit::Audit;
+use crate::core::monitor::{Notice, Planes};
+use crate::core::network::Moment;
+use crate::core::used_keys::OtherKeys;
+use crate::core::{JobResult, Output};
+
+/// The arguments for [`biplane_vsr::Replica::trust`].
+pub(super) struct Trust {
+    /// The peers whose answers an empty metadata replica may count.
+    pub(super) peers: ReplicaSet,
+    /// Whether it may act on those answers yet, by a first boot or a refill.
     pub(super) may_conclude: bool,
-    /// A majority has another key, or the key has changed to one that this node lacks. This
-    /// node must neither encrypt nor decrypt.
-    pub(super) is_outvoted: bool,
-    /// This node is the one to mend.
-    is_odd: bool,
 }
 
-impl Verdict {
-    pub(super) const NONE: Self = Self {
-        other_count: ReplicaSet::EMPTY,
-        other_key: ReplicaSet::EMPTY,
-        other_root: ReplicaSet::EMPTY,
-        trusted: ReplicaSet::EMPTY,
-        may_conclude: true,
-        is_outvoted: false,
-        is_odd: false,
-    };
+/// The state of all checks on shared settings.
+pub(super) struct SharedSettings {
+    /// The result of the last comparison.
+    comparison: SettingsComparison,
+    keys: Keys,
+    root: RootCredentials,
+    root_reset: RootReset,
+}
 
-    /// Starts the checks of passwords that it lacks, and counts those peers as undecided.
-    pub(super) fn of(
+impl SharedSettings {
+    pub(super) fn read(
+        disk: &dyn DiskView,
+        own: &Settings,
+        other_keys: OtherKeys,
+        password: Option<Password>,
+    ) -> Self {
+        Self {
+            comparison: SettingsComparison::NONE,
+            keys: Keys::read(disk, own, other_keys),
+            root: RootCredentials::new(password),
+            root_reset: RootReset::read(disk),
+        }
+    }
+
+    #[inline]
+    pub(super) fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    /// Returns the peers whose roster has another number of nodes.
+    pub(super) fn other_node_count(&self) -> ReplicaSet {
+        self.comparison.other_node_count
+    }
+
+    /// Whether the cluster uses another key, so that this node must neither encrypt nor decrypt.
+    pub(super) fn is_outvoted(&self) -> bool {
+        self.comparison.is_outvoted
+    }
+
+    /// Whether this node must give up its primaries because of its encryption key.
+    pub(super) fn has_key_mismatch(&self) -> bool {
+        self.is_outvoted() || self.keys.must_leave()
+    }
+
+    /// Compares the settings with the peers'. If the result has changed, returns what the metadata
+    /// replica must be told.
+    pub(super) fn compare(
+        &mut self,
         peers: &Peers,
-        keys: &Keys,
-        root: &mut Root,
-        own: Own,
+        own: &mut Condition,
+        history: &ClusterHistory,
+        metadata: &MetadataPlane,
         now: u64,
         out: &mut Vec<Output>,
-    ) -> Self {
-        let settings = peers.settings();
-        let other_count = peers.reporting(|it| it.settings.nodes != settings.nodes);
-        let same = peers.reporting(|_| true).minus(other_count);
-        let with_data = peers.reporting(|it| it.condition.has_data);
-        let is_first_boot = own.is_empty && with_data.is_empty();
-        let other_key = peers
-            .reporting(|report| match is_first_boot {
-                true => report.settings.key != settings.key,
-                false => keys.differs(settings, report),
-            })
-            .minus(other_count);
-        let holders = with_data.minus(other_count);
-        let mut verdict = Self {
-            other_count,
-            other_key,
-            trusted: same,
-            ..Self::NONE
+    ) -> Option<Trust> {
+        let root = metadata.state().users().by_id().get(&ROOT_USER_ID);
+        let state = OwnState {
+            is_empty: metadata.is_empty(),
+            has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
         };
-        let reports = |set: ReplicaSet| {
-            let of_set = peers.iter().filter(move |it| set.contains(it.id));
-            of_set.filter_map(|it| Some((it.id, it.report.as_ref()?)))
-        };
-        if own.is_empty && !holders.is_empty() {
-            verdict.is_odd = 2 * holders.minus(other_key).len() < holders.len();
-            let has_root = root.adopt(
-                settings,
-                reports(holders).map(|it| &it.1.settings),
-                now,
-                out,
-            );
-            verdict.may_conclude = has_root && !verdict.is_odd;
-            return verdict;
-        }
-        let mut undecided = ReplicaSet::EMPTY;
-        for (id, report) in reports(same) {
-            // A changed password is replicated, and an empty peer stores this node's.
-            let is_first = report.condition.has_first_root && own.has_first_root;
-            if is_first && (own.is_empty || report.condition.has_data) {
-                match root.differs(settings, &report.settings, out) {
-                    Some(false) => {}
-                    Some(true) => _ = verdict.other_root.insert(id),
-                    None => _ = undecided.insert(id),
-                }
-            }
-        }
-        if own.is_empty {
-            let differing = other_key.union(verdict.other_root);
-            verdict.trusted = same.minus(differing).minus(undecided);
-            // Any peer with data prevents a first boot.
-            let is_first = with_data.is_empty() && !peers.iter().any(Peer::is_stranger);
-            verdict.may_conclude = is_first || peers.iter().any(|it| it.is_older());
-            verdict.is_odd = !differing.union(other_count).is_empty();
-        } else {
-            let shares_key = |one: &Report| {
-                reports(other_key)
-                    .filter(|(_, other)| other.settings.key == one.settings.key)
-                    .count()
-            };
-            let majority = Quorums::new(settings.nodes).view_change;
-            let is_majority = |report: &Report| shares_key(report) >= majority.into();
-            verdict.is_outvoted = reports(other_key)
-                .any(|(_, report)| is_majority(report) || keys.has_missed_change(settings, report));
-            verdict.is_odd = verdict.is_outvoted || other_count.len() > same.len() + 1;
-        }
-        verdict
+        own.has_first_root = state.has_first_root;
+        let mut comparison =
+            SettingsComparison::of(peers, &self.keys, &mut self.root, state, now, out);
+        // An empty node must store its history before it accepts any data of that history.
+        comparison.may_conclude &= !state.is_empty || history.is_decided(peers);
+        let has_changed = std::mem::replace(&mut self.comparison, comparison) != comparison;
+        has_changed.then_some(Trust {
+            peers: comparison.trusted,
+            may_conclude: comparison.may_conclude,
+        })
     }
 
-    /// The reason of a node that cannot be relied on for its settings.
+    /// Decides whether this node may encrypt with its key, and stores and reports the used keys.
+    pub(super) fn update_keys(
+        &mut self,
+        peers: &mut Peers,
+        features: &Features,
+        own: Condition,
+        config: &Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) {
+        if peers.settings().key.is_none() {
+            return;
+        }
+        let preconditions = KeyPreconditions {
+            is_informed: own.has_data && peers.hears_majority(config),
+            may_change: features.has(Feature::KeyChanges),
+        };
+        let write = self.keys.update(peers, preconditions, now);
+        out.extend(write.map(Output::Disk));
+        peers.set_used_keys(self.keys.used());
+    }
+
+    /// Finds the earlier keys that are no longer needed. Only a ready metadata primary may call it.
+    pub(super) fn review_keys(&mut self, peers: &Peers, planes: Planes<'_>, now: Moment) {
+        self.keys.review(peers, planes, now);
+    }
+
+    /// Continues a reset of root's password for one tick. Returns the removal of its file, when
+    /// due.
+    pub(super) fn advance_root_reset(
+        &mut self,
+        own: &mut Condition,
+        metadata: &mut MetadataPlane,
+        audit: &mut Audit,
+        now: u64,
+        out: &mut Vec<io::Output>,
+    ) -> Option<DiskRequest> {
+        let removal = self.root_reset.advance(metadata, audit, now, out);
+        own.wants_lead = self.root_reset.wants_lead();
+        removal
+    }
+
+    /// Returns whether `done` has stored the cluster's root user. The metadata plane and this
+    /// node's report then get that user too.
+    pub(super) fn on_completion(
+        &mut self,
+        done: &DiskCompletion,
+        peers: &mut Peers,
+        metadata: &mut MetadataPlane,
+        now: u64,
+    ) -> bool {
+        self.keys.on_completion(done, now);
+        self.root_reset.on_completion(done, now);
+        let Some(root) = self.root.on_completion(done, now) else {
+            return false;
+        };
+        metadata.adopt_root(root);
+        let (root, settings) = (metadata.first_root(), peers.settings_mut());
+        settings.root_name.clone_from(&root.username);
+        settings.root_hash.clone_from(&root.password_hash);
+        true
+    }
+
+    /// Whether the job with this token is a check of root's password.
+    pub(super) fn owns_job(token: u64) -> bool {
+        RootCredentials::owns(token)
+    }
+
+    pub(super) fn on_job_done(&mut self, token: u64, result: &JobResult) {
+        self.root.on_job_done(token, result);
+    }
+
+    /// Returns why this node is not ready, if one of its settings is the cause.
     pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
-        self.is_odd.then(|| {
-            self.differences(peers, ReplicaSet::EMPTY)
-                .into_iter()
-                .next()
-        })?
+        self.comparison.reason(peers).or(self.keys.reason())
     }
 
-    /// What differs between this node and those that are connected.
+    /// Returns a warning for each setting that differs between this node and a linked peer.
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
-        let absent = peers.those(|_| true).minus(peers.linked());
-        let mut found = self.differences(peers, absent);
-        // All nodes go by the least depth, so a difference in it does no harm.
-        let limits = peers.settings().limits.iter();
-        for (key, own) in limits.filter(|(key, _)| *key != Settings::PIPELINE_DEPTH) {
-            let differs = |it: &Report| it.settings.limits.get(key).is_some_and(|it| it != own);
-            let advice = "give all nodes the same value, and restart them one by one";
-            found.extend(notice(key, peers.reporting(differs).minus(absent), advice));
-        }
-        found
+        self.comparison.warnings(peers)
     }
 
-    fn differences(&self, peers: &Peers, left_out: ReplicaSet) -> Vec<Notice> {
-        let count = format!(
-            "the number of nodes in cluster.nodes ({} here)",
-            peers.settings().nodes
-        );
-        let rows = [
-            (
-                count.as_str(),
-                self.other_count,
-                "stop no other node; start the node that has the wrong roster with the right one \
-                 and --fresh",
-            ),
-            (
-                "encryption.enabled, encryption.key or encryption.previous_keys",
-                self.other_key,
-                "restart the node that lacks a key of its cluster with the keys of the others; if \
-                 it refuses, with --fresh too",
-            ),
-        ];
-        let serious = rows.into_iter().filter_map(|(what, nodes, advice)| {
-            let notice = notice(what, nodes.minus(left_out), advice)?;
-            Some(Notice {
-                is_serious: true,
-                ..notice
-            })
-        });
-        let advice = "in a running cluster change root's password once, which replicates it; for \
-                      another name, or before the first boot, start the node that is wrong with \
-                      the right IGGY_ROOT_USERNAME and IGGY_ROOT_PASSWORD and --fresh";
-        serious
-            .chain(notice(
-                "the root user",
-                self.other_root.minus(left_out),
-                advice,
-            ))
-            .collect()
+    pub(super) fn check_invariants(&self, own: &Settings) {
+        self.root_reset.check_invariants();
+        self.keys.check_invariants(own);
     }
-}
-
-/// What the verdict needs to know of this node.
-#[derive(Clone, Copy)]
-pub(super) struct Own {
-    pub(super) is_empty: bool,
-    pub(super) has_first_root: bool,
-}
-
-fn notice(what: &str, nodes: ReplicaSet, advice: &'static str) -> Option<Notice> {
-    let ids: Vec<String> = nodes.iter().map(|it| it.0.to_string()).collect();
-    let message = format!(
-        "{what} differs between this node and replica {}",
-        ids.join(", ")
-    );
-    (!ids.is_empty()).then(|| Notice::new("settings_differ", message, advice))
 }

@@ -1,47 +1,52 @@
-//! Decides how a peer's data relates to this node's. The decision changes no state.
+//! Classifies a peer by how its data relates to this node's history.
+//!
+//! The resulting [`Relation`] decides whether the two nodes may replicate with each other. The
+//! decision is a pure function, so that the tests below can list its cases.
 
 use biplane_wire::ReplicaId;
 
-use super::claim::{Claim, FIRST_LEVEL};
+use super::claim::{Claim, HISTORY_LEVEL};
 use crate::core::agreement::peers::{Peer, Relation};
 use crate::core::level::{Level, Record};
 
-/// What this node's data folder holds.
+/// What this node's data folder contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Folder {
+pub(super) enum FolderState {
     /// Data with which the node has worked in its cluster.
     Used,
-    /// Data with which it has yet to work, as after a restore.
+    /// Data with which the node has not worked yet, as after a restore.
     Unused,
-    /// No data, but the id or the origin of a history.
-    Following,
+    /// No data, but the id or the origin of a history that the node has adopted.
+    EmptyWithHistory,
     /// Neither data nor a history.
-    Open,
-    /// Like `Open`, beside peers whose histories differ from each other.
-    Torn,
+    EmptyWithoutHistory,
+    /// Neither data nor a history, and the peers' histories differ from each other.
+    EmptyAmidConflict,
 }
 
-/// What the decision knows of this node.
-pub(super) struct Standpoint<'a> {
-    pub(super) folder: Folder,
+/// The facts about this node that the decision uses.
+pub(super) struct LocalContext<'a> {
+    pub(super) folder: FolderState,
     pub(super) claim: Claim,
     pub(super) record: &'a Record,
     /// The setting `node.feature_level_max`.
     pub(super) level_max: Option<Level>,
 }
 
-/// What the decision knows of a peer.
+/// The facts about a peer that the decision uses.
 #[derive(Clone, Copy)]
-pub(super) enum Other {
-    /// It shows neither data nor a claim: an empty older build, or a peer that was never heard.
+pub(super) enum PeerData {
+    /// The peer shows neither data nor a claim: it is an empty older build, or was never heard.
     Blank,
+    /// The peer has no data.
     Empty(Claim),
+    /// The peer has data, and names its history.
     Data(Claim),
-    /// It has data, and runs a build below [`FIRST_LEVEL`].
+    /// The peer has data, but runs a build below [`HISTORY_LEVEL`], which names no history.
     OlderData(ReplicaId),
 }
 
-impl Other {
+impl PeerData {
     pub(super) fn of(peer: &Peer) -> Self {
         match peer.any_report().and_then(Claim::of_report) {
             Some(claim) if peer.has_data() => Self::Data(claim),
@@ -52,38 +57,46 @@ impl Other {
     }
 }
 
-impl Standpoint<'_> {
-    pub(super) fn relation(&self, other: Other) -> Relation {
-        use Folder::{Following, Open, Torn, Unused, Used};
+impl LocalContext<'_> {
+    /// Classifies one peer. A peer without data is never foreign.
+    pub(super) fn relation(&self, other: PeerData) -> Relation {
+        use FolderState::{EmptyAmidConflict, EmptyWithHistory, EmptyWithoutHistory, Unused, Used};
         let own = self.claim;
         match (other, self.folder) {
-            (Other::Blank, _) => Relation::Kin,
-            (Other::Empty(theirs), _) if theirs.history.id == own.history.id => Relation::Kin,
-            (Other::Empty(_), _) => Relation::Newcomer,
-            (_, Torn) => Relation::Stranger,
-            (Other::OlderData(peer), _) if own.admits_older() && self.may_share_origin(peer) => {
-                Relation::Kin
+            (PeerData::Blank, _) => Relation::Same,
+            (PeerData::Empty(theirs), _) if theirs.history.id == own.history.id => Relation::Same,
+            (PeerData::Empty(_), _) => Relation::Empty,
+            (_, EmptyAmidConflict) => Relation::Foreign,
+            (PeerData::OlderData(peer), _)
+                if own.accepts_older() && self.may_share_origin(peer) =>
+            {
+                Relation::Same
             }
-            (Other::OlderData(_), _) => Relation::Stranger,
-            (Other::Data(theirs), Used | Unused | Following) if !own.fits(theirs) => {
-                Relation::Stranger
+            (PeerData::OlderData(_), _) => Relation::Foreign,
+            (PeerData::Data(theirs), Used | Unused | EmptyWithHistory)
+                if !own.is_compatible(theirs) =>
+            {
+                Relation::Foreign
             }
-            (Other::Data(theirs), Following | Open) if theirs.says_more_than(own) => {
-                Relation::Offering
+            (PeerData::Data(theirs), EmptyWithHistory | EmptyWithoutHistory)
+                if theirs.supersedes(own) =>
+            {
+                Relation::Joinable
             }
-            (Other::Data(_), _) => Relation::Kin,
+            (PeerData::Data(_), _) => Relation::Same,
         }
     }
 
-    /// An older build names no origin. It may have joined since a restore: on an empty folder, or
-    /// below level 2.
+    /// Whether the data of an older build, which names no origin, may have the same one as this
+    /// node. After a restore, the peer must have joined since: on an empty folder, or while the
+    /// cluster was below level 2.
     fn may_share_origin(&self, peer: ReplicaId) -> bool {
         let record = self.record;
-        let is_held = self.level_max.is_some_and(|level| level < FIRST_LEVEL);
-        let is_mixed = self.folder != Folder::Unused
-            && record.level < FIRST_LEVEL
-            && (is_held || !record.is_complete());
-        let was_seen = |(node, build)| node == peer && build < FIRST_LEVEL;
+        let is_capped = self.level_max.is_some_and(|level| level < HISTORY_LEVEL);
+        let is_mixed = self.folder != FolderState::Unused
+            && record.level < HISTORY_LEVEL
+            && (is_capped || !record.is_complete());
+        let was_seen = |(node, build)| node == peer && build < HISTORY_LEVEL;
         self.claim.history.origin.is_none() || is_mixed || record.builds().any(was_seen)
     }
 }
@@ -92,8 +105,10 @@ impl Standpoint<'_> {
 mod tests {
     use biplane_partition_plane::History;
 
-    use super::Folder::{Following, Open, Torn, Unused, Used};
-    use super::Relation::{Kin, Newcomer, Offering, Stranger};
+    use super::FolderState::{
+        EmptyAmidConflict, EmptyWithHistory, EmptyWithoutHistory, Unused, Used,
+    };
+    use super::Relation::{Empty, Foreign, Joinable, Same};
     use super::*;
 
     const PEER: ReplicaId = ReplicaId(1);
@@ -104,8 +119,8 @@ mod tests {
         Claim::new(history, record)
     }
 
-    /// Of a cluster in which no older build has taken part.
-    fn modern(level: Level) -> Record {
+    /// Returns the record of a cluster in which no older build has taken part.
+    fn record_without_older_builds(level: Level) -> Record {
         let mut record = Record::of_new_folder(3);
         record.level = level;
         record
@@ -113,59 +128,63 @@ mod tests {
 
     #[test]
     fn every_folder_meets_every_peer_that_makes_a_claim() {
-        let record = &modern(FIRST_LEVEL);
-        let nameless = claim(None, None, record);
+        let record = &record_without_older_builds(HISTORY_LEVEL);
+        let without_id = claim(None, None, record);
         let seven = claim(Some(7), None, record);
         let eight = claim(Some(8), None, record);
         let restored = claim(None, Some(1), record);
         let named = claim(Some(9), Some(1), record);
-        let peers = [nameless, seven, eight, restored, named];
+        let peers = [without_id, seven, eight, restored, named];
         let rows = [
             (
                 &[Used, Unused][..],
-                nameless,
-                [Kin, Kin, Kin, Stranger, Stranger],
+                without_id,
+                [Same, Same, Same, Foreign, Foreign],
             ),
             (
-                &[Used, Unused, Following],
+                &[Used, Unused, EmptyWithHistory],
                 seven,
-                [Kin, Kin, Stranger, Stranger, Stranger],
+                [Same, Same, Foreign, Foreign, Foreign],
             ),
             (
                 &[Used, Unused],
                 restored,
-                [Stranger, Stranger, Stranger, Kin, Kin],
+                [Foreign, Foreign, Foreign, Same, Same],
             ),
             (
-                &[Following],
+                &[EmptyWithHistory],
                 restored,
-                [Stranger, Stranger, Stranger, Kin, Offering],
+                [Foreign, Foreign, Foreign, Same, Joinable],
             ),
             (
-                &[Used, Unused, Following],
+                &[Used, Unused, EmptyWithHistory],
                 named,
-                [Stranger, Stranger, Stranger, Kin, Kin],
+                [Foreign, Foreign, Foreign, Same, Same],
             ),
             (
-                &[Open],
-                nameless,
-                [Kin, Offering, Offering, Offering, Offering],
+                &[EmptyWithoutHistory],
+                without_id,
+                [Same, Joinable, Joinable, Joinable, Joinable],
             ),
-            (&[Torn], nameless, [Stranger; 5]),
+            (&[EmptyAmidConflict], without_id, [Foreign; 5]),
         ];
         for (row, (folders, claim, expected)) in rows.into_iter().enumerate() {
             for &folder in folders {
-                let own = Standpoint {
+                let own = LocalContext {
                     folder,
                     claim,
                     record,
                     level_max: None,
                 };
-                let found = peers.map(|theirs| own.relation(Other::Data(theirs)));
+                let found = peers.map(|theirs| own.relation(PeerData::Data(theirs)));
                 assert_eq!(found, expected, "row {row}, {folder:?}");
-                let empty = [Other::Blank, Other::Empty(claim), Other::Empty(eight)];
+                let empty = [
+                    PeerData::Blank,
+                    PeerData::Empty(claim),
+                    PeerData::Empty(eight),
+                ];
                 let found = empty.map(|other| own.relation(other));
-                assert_eq!(found, [Kin, Kin, Newcomer], "row {row}, {folder:?}");
+                assert_eq!(found, [Same, Same, Empty], "row {row}, {folder:?}");
             }
         }
     }
@@ -173,22 +192,30 @@ mod tests {
     #[test]
     fn without_a_restore_older_data_fits_until_an_id_and_the_level_exclude_it() {
         let mut upgraded = Record::of_older_build(true);
-        upgraded.level = FIRST_LEVEL;
-        let records = [upgraded, modern(Level::FIRST), modern(FIRST_LEVEL)];
+        upgraded.level = HISTORY_LEVEL;
+        let records = [
+            upgraded,
+            record_without_older_builds(Level::FIRST),
+            record_without_older_builds(HISTORY_LEVEL),
+        ];
         for (folders, id, expected) in [
-            (&[Used, Unused, Open][..], None, [Kin; 3]),
-            (&[Used, Unused, Following], Some(7), [Kin, Kin, Stranger]),
-            (&[Torn], None, [Stranger; 3]),
+            (&[Used, Unused, EmptyWithoutHistory][..], None, [Same; 3]),
+            (
+                &[Used, Unused, EmptyWithHistory],
+                Some(7),
+                [Same, Same, Foreign],
+            ),
+            (&[EmptyAmidConflict], None, [Foreign; 3]),
         ] {
             for &folder in folders {
                 let found = records.each_ref().map(|record| {
-                    let own = Standpoint {
+                    let own = LocalContext {
                         folder,
                         claim: claim(id, None, record),
                         record,
                         level_max: None,
                     };
-                    own.relation(Other::OlderData(PEER))
+                    own.relation(PeerData::OlderData(PEER))
                 });
                 assert_eq!(found, expected, "{folder:?}, {id:?}");
             }
@@ -197,38 +224,63 @@ mod tests {
 
     #[test]
     fn after_a_restore_older_data_fits_only_if_it_may_have_joined_since() {
-        let held = Some(Level::FIRST);
+        let capped = Some(Level::FIRST);
         let seen = |node, build| {
-            let mut record = modern(FIRST_LEVEL);
+            let mut record = record_without_older_builds(HISTORY_LEVEL);
             record.note_build(node, build);
             record
         };
         let rows = [
-            (modern(Level::FIRST), None, None, [Stranger; 3]),
-            (modern(Level::FIRST), Some(FIRST_LEVEL), None, [Stranger; 3]),
-            (modern(Level::FIRST), held, None, [Kin, Stranger, Kin]),
-            (modern(Level::FIRST), held, Some(7), [Kin, Stranger, Kin]),
-            (modern(FIRST_LEVEL), held, None, [Stranger; 3]),
+            (
+                record_without_older_builds(Level::FIRST),
+                None,
+                None,
+                [Foreign; 3],
+            ),
+            (
+                record_without_older_builds(Level::FIRST),
+                Some(HISTORY_LEVEL),
+                None,
+                [Foreign; 3],
+            ),
+            (
+                record_without_older_builds(Level::FIRST),
+                capped,
+                None,
+                [Same, Foreign, Same],
+            ),
+            (
+                record_without_older_builds(Level::FIRST),
+                capped,
+                Some(7),
+                [Same, Foreign, Same],
+            ),
+            (
+                record_without_older_builds(HISTORY_LEVEL),
+                capped,
+                None,
+                [Foreign; 3],
+            ),
             (
                 Record::of_older_build(true),
                 None,
                 None,
-                [Kin, Stranger, Kin],
+                [Same, Foreign, Same],
             ),
-            (seen(PEER, Level::FIRST), None, None, [Kin; 3]),
-            (seen(PEER, Level::FIRST), None, Some(7), [Stranger; 3]),
-            (seen(PEER, FIRST_LEVEL), None, None, [Stranger; 3]),
-            (seen(ReplicaId(2), Level::FIRST), None, None, [Stranger; 3]),
+            (seen(PEER, Level::FIRST), None, None, [Same; 3]),
+            (seen(PEER, Level::FIRST), None, Some(7), [Foreign; 3]),
+            (seen(PEER, HISTORY_LEVEL), None, None, [Foreign; 3]),
+            (seen(ReplicaId(2), Level::FIRST), None, None, [Foreign; 3]),
         ];
         for (row, (record, level_max, id, expected)) in rows.into_iter().enumerate() {
-            let found = [Used, Unused, Following].map(|folder| {
-                let own = Standpoint {
+            let found = [Used, Unused, EmptyWithHistory].map(|folder| {
+                let own = LocalContext {
                     folder,
                     claim: claim(id, Some(1), &record),
                     record: &record,
                     level_max,
                 };
-                own.relation(Other::OlderData(PEER))
+                own.relation(PeerData::OlderData(PEER))
             });
             assert_eq!(found, expected, "row {row}");
         }

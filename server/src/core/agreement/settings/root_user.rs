@@ -1,7 +1,9 @@
-//! The root user, which is not replicated: every node begins its state with its own.
+//! Compares root users between nodes, and lets an empty node adopt that of its cluster.
 //!
-//! Hashes differ by their salt, so they are compared through the password that the node was started
-//! with. An empty node stores the root user of a peer with data before it applies anything.
+//! The first root user is not replicated: every node begins its metadata state with its own. Hashes
+//! of one password differ by their salt, so a node compares two hashes by checking both against the
+//! password that it was started with. An empty node stores the root user of a peer with data before
+//! it applies any op, so that its state equals its peers'.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,19 +14,18 @@ use biplane_vsr::mutated;
 use tracing::warn;
 use zeroize::Zeroizing;
 
-use super::queues::FileQueue;
-use super::report::Settings;
-use super::small_file::SmallFile;
+use crate::core::agreement::report::Settings;
+use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::{Job, JobResult, Output};
 
-/// Name and hash, a line each.
+/// The file with the first root user: its name and its password hash, on a line each.
 pub const ROOT_FILE: &str = "metadata/root.user";
-/// Tokens of jobs; those of clients count up from 1.
+/// The bit that marks the job tokens of this module. Those of clients count up from 1.
 const TOKEN_MARK: u64 = 1 << 63;
-/// Hashes whose check is remembered.
+/// The number of hashes whose results are cached.
 const CHECKS_MAX: usize = 64;
 
-/// `IGGY_ROOT_PASSWORD`.
+/// The value of `IGGY_ROOT_PASSWORD`. `Debug` does not show it.
 #[derive(Clone)]
 pub(in crate::core) struct Password(pub(in crate::core) Zeroizing<String>);
 
@@ -34,23 +35,25 @@ impl fmt::Debug for Password {
     }
 }
 
+/// The check of the password against one hash. Hashing is slow, so the driver runs it as a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
+    /// The job with this token has not finished.
     Running(u64),
-    Fits(bool),
+    Matches(bool),
 }
 
 #[derive(Debug)]
-pub(super) struct Root {
+pub(super) struct RootCredentials {
     password: Option<Password>,
-    /// By hash.
+    /// The running and finished checks, by hash.
     checks: BTreeMap<String, Check>,
     last_token: u64,
-    /// What this process has written to [`ROOT_FILE`].
+    /// The root user that this process has written to [`ROOT_FILE`].
     file: SmallFile<Option<RootUser>>,
 }
 
-impl Root {
+impl RootCredentials {
     pub(super) fn new(password: Option<Password>) -> Self {
         let path = DiskPath::new(ROOT_FILE).expect("letters and dots");
         Self {
@@ -61,17 +64,18 @@ impl Root {
         }
     }
 
+    /// Whether the job with this token was started here.
     pub(super) fn owns(token: u64) -> bool {
         token > TOKEN_MARK
     }
 
-    /// Whether the password fits a hash; `None` while that is being checked.
-    fn fits(&mut self, hash: &str, out: &mut Vec<Output>) -> Option<bool> {
+    /// Returns whether this node's password matches `hash`, or `None` while a job checks that.
+    fn matches_password(&mut self, hash: &str, out: &mut Vec<Output>) -> Option<bool> {
         let Some(Password(password)) = &self.password else {
             return Some(false);
         };
         match self.checks.get(hash) {
-            Some(Check::Fits(fits)) => return Some(*fits),
+            Some(Check::Matches(matches)) => return Some(*matches),
             Some(Check::Running(_)) => return None,
             None if self.checks.len() >= CHECKS_MAX => self.checks.clear(),
             None => {}
@@ -84,19 +88,19 @@ impl Root {
         None
     }
 
-    /// A check that could not run is started again when it is next needed.
+    /// Records a job's result. A check that could not run starts again when it is next needed.
     pub(super) fn on_job_done(&mut self, token: u64, result: &JobResult) {
         self.checks.retain(|_, check| match result {
             _ if *check != Check::Running(token) => true,
             JobResult::Verified(hash) => {
-                *check = Check::Fits(hash.is_some());
+                *check = Check::Matches(hash.is_some());
                 true
             }
             _ => false,
         });
     }
 
-    /// Whether two root users are known to differ; `None` while that is being checked.
+    /// Returns whether two root users are known to differ, or `None` while a job checks that.
     pub(super) fn differs(
         &mut self,
         own: &Settings,
@@ -106,43 +110,46 @@ impl Root {
         if own.root_name != other.root_name || own.root_hash == other.root_hash {
             return Some(own.root_name != other.root_name);
         }
-        let fits = [own, other].map(|it| self.fits(&it.root_hash, out));
-        Some(fits[0]? != fits[1]?)
+        let matches = [own, other].map(|it| self.matches_password(&it.root_hash, out));
+        Some(matches[0]? != matches[1]?)
     }
 
-    /// Whether the own root user is that of one of `holders`; stores theirs if not. Where they
-    /// differ, the password decides for the larger part.
+    /// Makes this node's root user one of those of the `donors`, the peers with data. Returns
+    /// `true` once it is, and `false` while a check or the write is under way.
+    ///
+    /// If the donors differ, the password divides them into those that it matches and the others.
+    /// The node follows the larger side, and in a tie the matching one.
     pub(super) fn adopt<'a>(
         &mut self,
         own: &Settings,
-        holders: impl Iterator<Item = &'a Settings>,
+        donors: impl Iterator<Item = &'a Settings>,
         now: u64,
         out: &mut Vec<Output>,
     ) -> bool {
         let is_own = |it: &Settings| it.root_name == own.root_name && it.root_hash == own.root_hash;
-        let holders: Vec<&Settings> = holders.collect();
+        let donors: Vec<&Settings> = donors.collect();
         let is_idle = self.file.is_idle(now);
-        if !is_idle || mutated!(RootNotAdopted) || holders.iter().all(|it| is_own(it)) {
+        if !is_idle || mutated!(RootNotAdopted) || donors.iter().all(|it| is_own(it)) {
             return is_idle;
         }
-        let fits: Vec<_> = holders
+        let matches: Vec<_> = donors
             .iter()
-            .map(|it| self.fits(&it.root_hash, out))
+            .map(|it| self.matches_password(&it.root_hash, out))
             .collect();
-        let Some(fits) = fits.into_iter().collect::<Option<Vec<bool>>>() else {
+        let Some(matches) = matches.into_iter().collect::<Option<Vec<bool>>>() else {
             return false;
         };
-        let is_right = 2 * fits.iter().filter(|it| **it).count() >= fits.len();
-        let mut larger = holders
+        let half_match = 2 * matches.iter().filter(|it| **it).count() >= matches.len();
+        let mut larger_side = donors
             .iter()
-            .zip(fits)
-            .filter(|it| it.1 == is_right)
+            .zip(matches)
+            .filter(|it| it.1 == half_match)
             .map(|it| *it.0);
-        if larger.clone().any(is_own) {
+        if larger_side.clone().any(is_own) {
             return true;
         }
-        let chosen = larger.next().expect("half of some are one at least");
-        if self.password.is_some() && !is_right || chosen.root_name != own.root_name {
+        let chosen = larger_side.next().expect("half of some are one at least");
+        if self.password.is_some() && !half_match || chosen.root_name != own.root_name {
             warn!(
                 "the root user that this node was started with is not the cluster's first one; \
                  the node takes the cluster's"
@@ -158,8 +165,8 @@ impl Root {
         false
     }
 
-    /// The root user that is stored by `done`.
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<RootUser> {
-        self.file.note_completion(done, now)?.clone()
+    /// Returns the root user that `done` has stored, if any.
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<RootUser> {
+        self.file.on_completion(done, now)?.clone()
     }
 }

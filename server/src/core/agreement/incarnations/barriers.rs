@@ -1,33 +1,38 @@
-//! Which partitions both ends of each link know, so that no frame reaches another incarnation.
+//! Exchanges barriers, so that no frame on a link reaches another incarnation of its partition.
 //!
-//! The server's [`Mark::Barrier`] has no body, and travels in the queue of the partitions. It
-//! overtakes the backlog of the link, so waiting frames of deleted partitions are withdrawn first.
+//! A barrier names a topology revision, and promises that no frame of a partition deleted by that
+//! revision follows. A partition uses a link only once both ends have reached its creation.
+//!
+//! The server's [`Mark::Barrier`] has no body, and travels in the partitions' queue. It overtakes
+//! the link's backlog, so the queued frames of deleted partitions are dropped first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_vsr::{Config, ReplicaSet, mutated};
+use biplane_vsr::{Config, mutated};
 use biplane_wire::marks::Mark;
 use biplane_wire::{Message, ReplicaId};
 
-use super::features::{Feature, Features};
-use super::peers::{Peers, Support};
 use crate::core::Output;
+use crate::core::agreement::features::{Feature, Features};
+use crate::core::agreement::peers::{Peers, Support};
 use crate::core::network::Ended;
 use crate::core::shard::Input;
 
 #[derive(Debug, Default)]
 pub(super) struct Barriers {
-    /// All shards have closed what was deleted by this revision.
+    /// The revision for this node's barriers. All shards have closed the partitions deleted up to
+    /// it.
     own: u64,
     /// The partitions that were deleted after the revision `own`.
     ended: Option<Ended>,
-    /// What the shards were told of each peer; `None` if it has no barriers.
-    told: BTreeMap<ReplicaId, Option<u64>>,
+    /// The shared revision that the shards last got for each peer; `None` if it sends no barriers.
+    announced: BTreeMap<ReplicaId, Option<u64>>,
 }
 
 impl Barriers {
-    pub(super) fn note_topology(&mut self, change: &TopologyChange) {
+    /// Records a deleted partition. If the whole topology was replaced, any partition may be gone.
+    pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
         match change {
             TopologyChange::Replaced => self.ended = Some(Ended::Any),
             TopologyChange::PartitionDeleted { group, .. } => {
@@ -41,44 +46,47 @@ impl Barriers {
         }
     }
 
-    /// The shards have all changes up to this revision. Returns whether the revision is new.
+    /// Records that the shards have all changes up to this revision, and has the driver drop the
+    /// queued frames of deleted partitions. Returns whether the revision is new.
     pub(super) fn set_own(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
         out.extend(self.ended.take().map(Output::Withdraw));
         std::mem::replace(&mut self.own, revision) != revision
     }
 
-    /// Sends the barriers that are due, and returns what the shards have to learn. No partition is
-    /// shared with the `shunned` peers.
+    /// Sends the barriers that are due, and returns the inputs that tell the shards of changed
+    /// shared revisions.
     pub(super) fn advance(
         &mut self,
-        (peers, shunned): (&mut Peers, ReplicaSet),
+        peers: &mut Peers,
         config: &Config,
         now: u64,
         out: &mut Vec<Output>,
     ) -> Vec<Input> {
         let mut changes = Vec::new();
-        let beat = config.timers.beat();
+        let interval = config.timers.beat();
         for peer in peers.iter_mut() {
             let support = match peer.record.shared_revision() {
                 _ if mutated!(IncarnationByView) => Support::Lacking,
                 None => Features::of_peer(peer, Feature::Barriers),
                 Some(_) => Support::Present,
             };
-            let is_shunned = shunned.contains(peer.id) && peer.is_linked();
+            let is_blocked = peer.may_have_other_history() && peer.is_linked();
             if support == Support::Present
-                && !is_shunned
+                && !is_blocked
                 && self.own > 0
-                && peer.record.take_due_barrier(self.own, beat, now)
+                && peer.record.take_due_barrier(self.own, interval, now)
             {
                 let header = Mark::Barrier.header(config.cluster, config.replica, self.own);
                 out.push(Output::SendPartition(peer.id, Message::sealed(header, &[])));
             }
             let revision = peer.record.shared_revision().unwrap_or(0);
-            let shared = match is_shunned {
-                true => Some(0),
-                false => (support != Support::Lacking).then_some(revision),
+            // Revision 0 precedes every partition, so none uses the link to a blocked peer.
+            let shared = if is_blocked {
+                Some(0)
+            } else {
+                (support != Support::Lacking).then_some(revision)
             };
-            if self.told.insert(peer.id, shared) != Some(shared) {
+            if self.announced.insert(peer.id, shared) != Some(shared) {
                 changes.push(Input::SharedRevision(peer.id, shared));
             }
         }

@@ -1,0 +1,159 @@
+//! Detects that this node's disk hangs, and decides whether the node withdraws from the cluster.
+//!
+//! A node is *stalled* when a disk queue that replication waits for has completed nothing for a
+//! heartbeat timeout, or when its write backlog has been too old for as long. It may be unable to
+//! store a new view, so it cannot hand its groups over. Instead it becomes *silent*, and its peers
+//! elect without it. That only helps if their disks work, so it first waits until a quorum of them
+//! has completed a synced test write, the *probe*.
+
+use std::collections::BTreeMap;
+
+use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskRequest, GroupCommit, QueueId};
+use biplane_metadata_plane::MetadataPlane;
+use biplane_partition_plane::DiskPace;
+use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
+use biplane_vsr::{Config, Quorums};
+use tracing::warn;
+
+use super::LOG_TARGET;
+use super::peers::{Peer, Peers};
+use super::report::Condition;
+use super::small_file::FileQueue;
+use crate::core::Output;
+
+const PROBE_QUEUE: QueueId = FileQueue::Probe.id();
+/// The file that a probe writes. A sync with nothing to write might never reach the device.
+const PROBE_FILE: &str = "disk.probe";
+/// The pause before a failed probe is repeated.
+const RETRY_TICKS: u64 = ticks_from_millis(100);
+/// A slow probe counts only after its own duration has passed again, up to this limit. When all
+/// disks recover together, that gives the stalled node time to catch up.
+const GRACE_TICKS_MAX: u64 = ticks_from_secs(1);
+
+/// The progress of one monitored disk queue.
+#[derive(Clone, Copy, Debug, Default)]
+struct Queue {
+    outstanding: u64,
+    /// The tick of the last completion, or of the request that ended an idle period.
+    since: u64,
+}
+
+/// The test write by which this node shows a stalled peer that its own disk works.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Probe {
+    #[default]
+    Idle,
+    /// The write has been in flight since this tick.
+    Running(u64),
+    /// The write has failed, and may be repeated from this tick on.
+    Failed(u64),
+    /// The write has succeeded, and counts from this tick on.
+    Done(u64),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct DiskHealth {
+    queues: BTreeMap<QueueId, Queue>,
+    probe: Probe,
+}
+
+impl DiskHealth {
+    /// Records a disk request, if replication waits for its queue or it is the probe.
+    pub(super) fn on_request(&mut self, queue: QueueId, now: u64) {
+        if MetadataPlane::is_urgent(queue) || GroupCommit::is_urgent(queue) || queue == PROBE_QUEUE
+        {
+            let queue = self.queues.entry(queue).or_default();
+            if queue.outstanding == 0 {
+                queue.since = now;
+            }
+            queue.outstanding += 1;
+        }
+    }
+
+    pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+        if let Some(queue) = self.queues.get_mut(&done.queue) {
+            (queue.outstanding, queue.since) = (queue.outstanding.saturating_sub(1), now);
+        }
+        if let (PROBE_QUEUE, Probe::Running(since)) = (done.queue, self.probe) {
+            self.probe = match done.result {
+                Ok(_) => Probe::Done(now + (now - since).min(GRACE_TICKS_MAX)),
+                Err(_) => Probe::Failed(now + RETRY_TICKS),
+            };
+        }
+    }
+
+    /// Sets `is_stalled`, `is_silent` and `has_synced` in this node's condition, and starts a probe
+    /// if a peer is stalled.
+    pub(super) fn update(
+        &mut self,
+        peers: &Peers,
+        own: &mut Condition,
+        pace: DiskPace,
+        config: &Config,
+        now: u64,
+        out: &mut Vec<Output>,
+    ) {
+        let hangs = self.hangs(config.timers.heartbeat.into(), now);
+        let is_stalled = hangs || pace == DiskPace::Stalled;
+        let is_asked = !peers.with_condition(|peer| peer.is_stalled).is_empty();
+        let healthy =
+            peers.with_condition(|peer| peer.is_member && peer.has_synced && !peer.is_stalled);
+        // Older peers cannot probe, so their disks are assumed to work.
+        let voters = healthy.union(peers.matching(Peer::is_older)).len();
+        let is_silent = is_stalled && voters >= Quorums::new(config.replica_count).view_change;
+        if is_silent && !own.is_silent {
+            warn!(
+                target: LOG_TARGET,
+                "the disk hangs or fails; the node takes no part until it has caught up"
+            );
+        }
+        // A probe first counts when this node's disk keeps up with its own writes too.
+        own.has_synced =
+            self.probe(is_asked, now, out) && (pace == DiskPace::KeepsUp || own.has_synced);
+        (own.is_stalled, own.is_silent) = (is_stalled, is_silent);
+    }
+
+    /// Whether a monitored queue has requests, and has completed none for `timeout` ticks.
+    fn hangs(&self, timeout: u64, now: u64) -> bool {
+        let mut queues = self.queues.values();
+        queues.any(|it| it.outstanding > 0 && now - it.since >= timeout)
+    }
+
+    /// Runs one probe for each period in which it is wanted. Returns whether it counts as passed.
+    fn probe(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
+        match self.probe {
+            Probe::Idle if is_wanted => {
+                self.probe = Probe::Running(now);
+                self.on_request(PROBE_QUEUE, now);
+                let op = DiskOp::Write {
+                    path: DiskPath::new(PROBE_FILE).expect("a legal name"),
+                    offset: 0,
+                    data: vec![Chunk::from(now.to_le_bytes().to_vec())],
+                    sync: true,
+                };
+                out.push(Output::Disk(DiskRequest {
+                    queue: PROBE_QUEUE,
+                    token: 0,
+                    op,
+                }));
+            }
+            Probe::Failed(retry_at) if now >= retry_at => self.probe = Probe::Idle,
+            Probe::Done(_) if !is_wanted => self.probe = Probe::Idle,
+            _ => {}
+        }
+        matches!(self.probe, Probe::Done(from) if now >= from)
+    }
+
+    pub(super) fn check_invariants(&self, own: Condition) {
+        assert!(
+            own.is_stalled || !own.is_silent,
+            "only a stalled node falls silent"
+        );
+        let probes = self.queues.get(&PROBE_QUEUE);
+        assert_eq!(
+            probes.map_or(0, |queue| queue.outstanding),
+            u64::from(matches!(self.probe, Probe::Running(_))),
+            "a running probe is one write"
+        );
+    }
+}
