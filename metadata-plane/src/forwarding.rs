@@ -15,7 +15,7 @@ use biplane_wire::{
 
 /// The kind of a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Errand {
+pub(crate) enum ForwardKind {
     /// A login.
     Register,
     /// A logout.
@@ -24,8 +24,8 @@ pub(crate) enum Errand {
 
 /// A forwarded login or logout that has not been answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Parked {
-    pub(crate) errand: Errand,
+pub(crate) struct PendingForward {
+    pub(crate) kind: ForwardKind,
     pub(crate) client: ClientId,
     /// The host's token, or `None` if the plane made the request itself.
     pub(crate) token: Option<u64>,
@@ -42,7 +42,7 @@ pub(crate) struct Forwarding {
     replica: ReplicaId,
     counter: u64,
     /// The unanswered requests, by nonce.
-    parked: BTreeMap<u128, Parked>,
+    pending: BTreeMap<u128, PendingForward>,
     /// Replicas that cannot be reached now.
     unreachable: Vec<ReplicaId>,
 }
@@ -56,14 +56,14 @@ impl Forwarding {
             cluster,
             replica,
             counter,
-            parked: BTreeMap::new(),
+            pending: BTreeMap::new(),
             unreachable: Vec::new(),
         }
     }
 
     /// The number of unanswered requests.
     pub(crate) fn len(&self) -> usize {
-        self.parked.len()
+        self.pending.len()
     }
 
     pub(crate) fn set_connected(&mut self, replica: ReplicaId, connected: bool) {
@@ -78,9 +78,9 @@ impl Forwarding {
     }
 
     /// Records a request as unanswered, and returns its nonce.
-    fn park(
+    fn add_pending(
         &mut self,
-        errand: Errand,
+        kind: ForwardKind,
         client: ClientId,
         token: Option<u64>,
         to: ReplicaId,
@@ -89,10 +89,10 @@ impl Forwarding {
         // Skip zero: on replica 0 the whole nonce would be zero, which is not a valid nonce.
         self.counter = self.counter.wrapping_add(1).max(1);
         let nonce = u128::from(self.replica.0) << 64 | u128::from(self.counter);
-        self.parked.insert(
+        self.pending.insert(
             nonce,
-            Parked {
-                errand,
+            PendingForward {
+                kind,
                 client,
                 token,
                 to,
@@ -112,7 +112,7 @@ impl Forwarding {
         view: View,
         deadline: u64,
     ) -> Message {
-        let nonce = self.park(Errand::Register, client, Some(token), to, deadline);
+        let nonce = self.add_pending(ForwardKind::Register, client, Some(token), to, deadline);
         let mut header = ForwardRegisterHeader::new(Command::ForwardRegister);
         header.frame.set_cluster(self.cluster);
         header.frame.set_view(view);
@@ -133,7 +133,7 @@ impl Forwarding {
         view: View,
         deadline: u64,
     ) -> Message {
-        let nonce = self.park(Errand::Logout, client, token, to, deadline);
+        let nonce = self.add_pending(ForwardKind::Logout, client, token, to, deadline);
         let mut header = ForwardLogoutHeader::new(Command::ForwardLogout);
         header.frame.set_cluster(self.cluster);
         header.frame.set_view(view);
@@ -146,32 +146,32 @@ impl Forwarding {
     }
 
     /// Removes and returns the request that an answer belongs to.
-    pub(crate) fn answered(
+    pub(crate) fn take_answered(
         &mut self,
-        errand: Errand,
+        kind: ForwardKind,
         nonce: u128,
         client: ClientId,
-    ) -> Option<Parked> {
-        let parked = self.parked.get(&nonce)?;
-        if parked.client != client || parked.errand != errand {
+    ) -> Option<PendingForward> {
+        let pending = self.pending.get(&nonce)?;
+        if pending.client != client || pending.kind != kind {
             return None;
         }
-        self.parked.remove(&nonce)
+        self.pending.remove(&nonce)
     }
 
     /// Removes and returns the requests that have timed out by `now`.
-    pub(crate) fn expired(&mut self, now: u64) -> Vec<Parked> {
-        self.take_where(|parked| parked.deadline <= now)
+    pub(crate) fn take_expired(&mut self, now: u64) -> Vec<PendingForward> {
+        self.take_where(|pending| pending.deadline <= now)
     }
 
     /// Removes and returns the requests that were sent to a replica whose link has closed.
-    pub(crate) fn lost_with(&mut self, replica: ReplicaId) -> Vec<Parked> {
-        self.take_where(|parked| parked.to == replica)
+    pub(crate) fn take_sent_to(&mut self, replica: ReplicaId) -> Vec<PendingForward> {
+        self.take_where(|pending| pending.to == replica)
     }
 
-    fn take_where(&mut self, condition: impl Fn(&Parked) -> bool) -> Vec<Parked> {
-        let taken = self.parked.values().copied().filter(&condition).collect();
-        self.parked.retain(|_, parked| !condition(parked));
+    fn take_where(&mut self, condition: impl Fn(&PendingForward) -> bool) -> Vec<PendingForward> {
+        let taken = self.pending.values().copied().filter(&condition).collect();
+        self.pending.retain(|_, pending| !condition(pending));
         taken
     }
 

@@ -59,15 +59,15 @@ pub use subject::Expected;
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Input, Output};
 use crate::state::topology::TopologyChange;
-use ages::Ages;
-use births::Births;
-use cleanups::Cleanups;
+use ages::CredentialAges;
+use births::NewOpBound;
+use cleanups::PendingLogouts;
 use confirmation::Confirmation;
-use contact::Contact;
-use founding::Founding;
-use freshness::Rounds;
+use contact::PeerLiveness;
+use founding::FirstBootMembers;
+use freshness::ReadIndexRounds;
 use grants::StaleGrants;
-use machine::Machine;
+use machine::StateMachine;
 use storage::{Storage, StorageEvent};
 use transfer::Install;
 use waiters::Waiters;
@@ -77,7 +77,7 @@ pub struct MetadataPlane {
     config: Config,
     /// The consensus core (Viewstamped Replication).
     replica: Replica,
-    machine: Machine,
+    machine: StateMachine,
     storage: Storage,
     /// Fetches missing prepares from peers (journal repair).
     requester: Requester,
@@ -85,7 +85,7 @@ pub struct MetadataPlane {
     /// Fetches a snapshot from a peer (state transfer).
     puller: Puller,
     /// Why the last repair or state transfer failed, if it did.
-    trouble: Option<String>,
+    last_catch_up_error: Option<String>,
     pull_budget: PullBudget,
     /// The chunks that the running state transfer has downloaded.
     spool: MemorySpool,
@@ -96,20 +96,20 @@ pub struct MetadataPlane {
     forwarding: Forwarding,
     waiters: Waiters,
     /// Client requests that wait for conflicting ops to be applied before they are admitted.
-    held: barrier::Held,
-    stale: StaleGrants,
-    ages: Ages,
+    queued_requests: barrier::RequestQueue,
+    stale_grants: StaleGrants,
+    ages: CredentialAges,
     removed_tokens: credentials::RemovedTokens,
     /// See [`MetadataPlane::user_updates`].
     user_updates: u64,
     /// See [`Tick::is_silent`].
     is_silent: bool,
-    cleanups: Cleanups,
+    pending_logouts: PendingLogouts,
     confirmation: Confirmation,
-    births: Births,
-    contact: Contact,
-    founding: Founding,
-    rounds: Rounds,
+    new_op_bound: NewOpBound,
+    liveness: PeerLiveness,
+    first_boot_members: FirstBootMembers,
+    rounds: ReadIndexRounds,
     /// Tracks whether the replica stays behind the commit point, for readiness.
     lag: vsr::Lag,
     /// The highest op that was applied when the plane was opened.
@@ -120,11 +120,11 @@ pub struct MetadataPlane {
     conflict: Option<String>,
     /// The op that must be applied or truncated before partitions may open. See
     /// [`MetadataPlane::is_topology_settled`].
-    unsettled: Option<Op>,
+    pending_removal_op: Option<Op>,
     /// Owner and name of the expired access tokens that wait for deletion. The next one is last.
-    expired: Vec<(u32, String)>,
+    expired_tokens: Vec<(u32, String)>,
     /// The highest op that a checkpoint or a state transfer has removed from the log.
-    watermark: Op,
+    evicted_through: Op,
     delays: vsr::Delays,
     wall_micros: u64,
     ticks: u64,
@@ -141,7 +141,7 @@ impl MetadataPlane {
         if self.halted {
             return;
         }
-        self.look();
+        self.refresh_machine_status();
         match input {
             Input::Tick { wall_micros } => self.on_tick(wall_micros, out),
             Input::Frame(frame) => self.on_frame(frame, out),
@@ -206,7 +206,7 @@ impl MetadataPlane {
         if self.halted {
             return;
         }
-        self.look();
+        self.refresh_machine_status();
         self.on_submit(token, request, expected, out);
         if self.conflict.is_none() {
             self.settle(out);
@@ -239,17 +239,20 @@ impl MetadataPlane {
     fn on_frame(&mut self, frame: ReplicaFrame, out: &mut Vec<Output>) {
         // Check for a conflict first: the core could otherwise truncate the log for this frame.
         let conflict = conflict::in_frame(&self.replica, self.applied_at_boot, &frame);
-        if self.stop_at(conflict, out) || self.contact.hear(&self.replica, &frame, self.ticks) {
+        if self.halt_on_conflict(conflict, out)
+            || self.liveness.on_frame(&self.replica, &frame, self.ticks)
+        {
             return;
         }
         match frame {
             // The answer to a peer query is a `StateTransferTarget` too. Its nonce shows whether it
             // belongs to the core's query, to a read index round, or to a real transfer.
             ReplicaFrame::StateTransferTarget(frame) if self.replica.is_answer(frame.header()) => {
-                let (machine, said) = (&mut self.machine, &mut self.core_outputs);
-                self.replica.take_answer(frame.header(), machine, said);
+                let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
+                self.replica
+                    .take_answer(frame.header(), machine, core_outputs);
             }
-            ReplicaFrame::StateTransferTarget(frame) if self.take_round_answer(frame.header()) => {}
+            ReplicaFrame::StateTransferTarget(frame) if self.on_round_answer(frame.header()) => {}
             ReplicaFrame::RepairPrepare(frame) => self.on_repair_prepare(frame, out),
             ReplicaFrame::RequestPrepares(frame) => self.on_request_prepares(&frame, out),
             ReplicaFrame::RepairDone(frame) => self.on_repair_done(frame.header(), out),
@@ -273,7 +276,7 @@ impl MetadataPlane {
                 if self.replica.heartbeat() != before {
                     let pause = u64::from(self.replica.config().timers.commit / 2);
                     self.confirmation.heard(commit, self.ticks, pause);
-                    self.births.heard(commit);
+                    self.new_op_bound.on_primary_commit(commit);
                 }
             }
             ReplicaFrame::Prepare(frame) => {
@@ -282,7 +285,7 @@ impl MetadataPlane {
                 // The core appended the prepare, so it came from the primary of this view. If this
                 // op or a later one had been committed, the prepare would not be in flight.
                 if before < op && self.replica.op_head() == op {
-                    self.births.heard(Op(op.0 - 1));
+                    self.new_op_bound.on_primary_commit(Op(op.0 - 1));
                 }
             }
             frame => self.step_core(vsr::Input::Frame(frame)),
@@ -292,7 +295,7 @@ impl MetadataPlane {
     fn on_peer(&mut self, replica: ReplicaId, connected: bool, out: &mut Vec<Output>) {
         self.step_core(vsr::Input::Peer { replica, connected });
         self.forwarding.set_connected(replica, connected);
-        self.contact.set_connected(replica, connected, self.ticks);
+        self.liveness.set_connected(replica, connected, self.ticks);
         if !connected {
             self.requester.on_peer_lost(replica);
             self.fail_forwards_to(replica, out);
@@ -314,27 +317,28 @@ impl MetadataPlane {
     fn step_core(&mut self, input: vsr::Input) {
         self.replica
             .step(input, &mut self.machine, &mut self.core_outputs);
-        self.births.look(&self.replica);
+        self.new_op_bound.on_replica_step(&self.replica);
     }
 
     /// Copies the replica's status and the log's capacity into the state machine. The core consults
     /// the state machine about requests and prepares, and it cannot see these itself.
-    fn look(&mut self) {
+    fn refresh_machine_status(&mut self) {
         let limit = self.storage.op_limit();
         let pipeline = u64::from(self.config.limits.prepare_queue_depth);
-        self.machine.caught_up =
-            self.replica.is_caught_up_primary() && self.founding.allows_ops(&self.replica);
+        self.machine.caught_up = self.replica.is_caught_up_primary()
+            && self.first_boot_members.allows_ops(&self.replica);
         self.machine.op_limit = limit;
         self.machine.is_log_open = self.storage.is_log_open();
-        self.machine.has_room = self.replica.op_head().0.saturating_add(pipeline) <= limit.0
-            && self.storage.no_room().is_none();
+        self.machine.has_log_capacity = self.replica.op_head().0.saturating_add(pipeline)
+            <= limit.0
+            && self.storage.disk_full_error().is_none();
         self.machine.registers = self.registers_in_flight();
     }
 
     /// Runs all parts, and passes their outputs to each other, until none can make progress.
     fn settle(&mut self, out: &mut Vec<Output>) {
         loop {
-            self.carry(out);
+            self.process_outputs(out);
             if self.halted {
                 return;
             }
@@ -344,11 +348,11 @@ impl MetadataPlane {
             }
             // Applying ops frees pipeline slots and may make a new primary caught up, so queued
             // requests may now become prepares.
-            self.look();
+            self.refresh_machine_status();
             let promoted = self
                 .replica
                 .promote(&mut self.machine, &mut self.core_outputs);
-            self.advance_barrier(out);
+            self.advance_request_queue(out);
             self.advance_install(out);
             self.advance_repair(out);
             self.checkpoint_if_due(out);
@@ -358,7 +362,7 @@ impl MetadataPlane {
                 break;
             }
         }
-        self.settle_topology(out);
+        self.announce_settled_topology(out);
         self.advance_rounds(out);
         self.lag.observe(&self.replica, self.ticks);
         if self.confirmation.is_due(self.replica.commit_min()) {
@@ -367,7 +371,7 @@ impl MetadataPlane {
     }
 
     /// Processes the core's outputs, and reports to the core what has become durable.
-    fn carry(&mut self, out: &mut Vec<Output>) {
+    fn process_outputs(&mut self, out: &mut Vec<Output>) {
         while !self.core_outputs.is_empty() || self.storage.has_events() {
             for output in std::mem::take(&mut self.core_outputs) {
                 self.on_core_output(output, out);
@@ -431,7 +435,7 @@ impl MetadataPlane {
         while let Some(prepare) = self.next_to_apply() {
             let header = *prepare.header::<PrepareHeader>();
             // These two need the state from before the op.
-            self.stale
+            self.stale_grants
                 .before_apply(header.operation(), &self.machine.state);
             self.removed_tokens.before_apply(
                 &header,
@@ -454,8 +458,8 @@ impl MetadataPlane {
             };
             if committed.code == 0 {
                 let (body, state) = (prepare.body(), &self.machine.state);
-                self.stale.after_apply(&header, body, state);
-                self.ages.note(&header, body, state, self.ticks);
+                self.stale_grants.after_apply(&header, body, state);
+                self.ages.record_creation(&header, body, state, self.ticks);
                 self.user_updates += u64::from(matches!(
                     header.operation(),
                     Operation::UpdateUser | Operation::DeletePersonalAccessToken
@@ -464,11 +468,11 @@ impl MetadataPlane {
             // The client table has cached the reply by now, so a retry gets the same bytes.
             let number = self.replica.applied(header.op());
             if self.replica.is_primary() {
-                self.confirmation.followed(header.op(), self.ticks);
+                self.confirmation.on_quorum_ack(header.op(), self.ticks);
             }
-            let is_new = self.births.is_new(header.op());
+            let is_new = self.new_op_bound.is_new(header.op());
             for change in &committed.topology {
-                self.tell_topology(change.clone().dated(is_new), out);
+                self.emit_topology_change(change.clone().learnt_unless_new(is_new), out);
             }
             out.extend(committed.session.map(Output::Session));
             if let Some(waiter) = number.and_then(|number| self.waiters.take(number)) {
@@ -478,7 +482,8 @@ impl MetadataPlane {
         }
         if self.install.is_none() && !self.is_recovering() {
             let revision = self.machine.state.streams().revision();
-            self.births.note_state(self.replica.commit_min(), revision);
+            self.new_op_bound
+                .record_revision(self.replica.commit_min(), revision);
         }
         if any {
             // Do not wait for the next heartbeat: the client's next request may go to a backup, or
@@ -491,7 +496,7 @@ impl MetadataPlane {
     /// Emits a topology change, unless the replica is recovering or replaying the log found at
     /// boot. Such a replica replays partitions that may be long deleted, and whose folders may now
     /// belong to newer partitions with the same ids. It emits one `Replaced` when it has finished.
-    fn tell_topology(&self, change: TopologyChange, out: &mut Vec<Output>) {
+    fn emit_topology_change(&self, change: TopologyChange, out: &mut Vec<Output>) {
         if !self.is_recovering() && self.is_topology_settled() {
             out.push(Output::Topology(change));
         }

@@ -10,15 +10,15 @@ const INCONSISTENT: SnapshotError = SnapshotError::Inconsistent("a session does 
 
 /// Returns the table in snapshot form: each session with its slot and its newest reply.
 pub(crate) fn image(table: &ClientTable) -> TableImage {
-    let slots = table.snapshot().map(|held| {
-        let slot = u32::try_from(held.slot).expect("a table has at most 65536 slots");
+    let slots = table.snapshot().map(|entry| {
+        let slot = u32::try_from(entry.slot).expect("a table has at most 65536 slots");
         let image = SessionImage {
-            client: held.client.0,
-            epoch: held.epoch,
-            user_id: held.user_id,
-            watermark: held.watermark.0,
-            watermark_checksum: held.watermark_checksum.0,
-            reply: held.reply.to_vec(),
+            client: entry.client.0,
+            epoch: entry.epoch,
+            user_id: entry.user_id,
+            watermark: entry.watermark.0,
+            watermark_checksum: entry.watermark_checksum.0,
+            reply: entry.reply.to_vec(),
         };
         (slot, image)
     });

@@ -160,7 +160,7 @@ impl MetadataState {
     /// changed, and the replica must stop: other replicas cannot apply this prepare either.
     pub fn apply(&mut self, prepared: &Prepared<'_>) -> Result<Applied, DecodeError> {
         let body = decode_prepared(prepared.operation, prepared.body)?;
-        if let Some(code) = self.gate(prepared.user_id, &body) {
+        if let Some(code) = self.check_permission(prepared.user_id, &body) {
             return Ok(Applied::rejected(code));
         }
         let result = self.dispatch(prepared, &body);

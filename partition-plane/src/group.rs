@@ -65,7 +65,7 @@ pub use self::memory::{Kept, MemoryUse, PollSource};
 use self::recency::Contact;
 use self::waking::Clock;
 pub use self::writes::QueueUse;
-use crate::clients::lines::Lines;
+use crate::clients::lines::WriteQueues;
 use crate::clients::polls::{Polled, Polls};
 use crate::clients::requests::Clients;
 use crate::config::spec::GroupSpec;
@@ -74,8 +74,8 @@ use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, OWN_TOKEN};
 use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
-use crate::healing::Healing;
-use crate::log::commit::Next;
+use crate::healing::SegmentRepair;
+use crate::log::commit::NextStep;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::io::{Output, PollQuery, RoleChange};
@@ -83,9 +83,9 @@ use crate::node::reasons::Halt;
 use crate::node::terms::Terms;
 use crate::purge::Purge;
 use crate::repair::{self, Repair, RepairStep};
-use crate::restart::divergence::{self, Inheritance};
+use crate::restart::divergence::{self, ForkDetector};
 use crate::restart::membership::Membership;
-use crate::restart::older::Older;
+use crate::restart::older::OlderPrimaryProbe;
 use crate::storage::torn::TornFolders;
 use crate::storage::{Storage, flush};
 use crate::transfer::offers::Offers;
@@ -98,7 +98,7 @@ pub(crate) struct Group {
     /// Client writes from their admission to their reply.
     clients: Clients,
     /// Client writes that wait for admission.
-    lines: Lines,
+    write_queues: WriteQueues,
     polls: Polls,
     purge: Purge,
     /// The receiving side of state transfer.
@@ -106,17 +106,17 @@ pub(crate) struct Group {
     /// The serving side of state transfer.
     offers: Offers,
     /// The checks for following a primary that runs an older release or Apache Iggy.
-    older: Older,
+    older: OlderPrimaryProbe,
     /// The committed ops that the next view must contain, to detect divergence.
-    inheritance: Inheritance,
+    inheritance: ForkDetector,
     /// Whether this replica is a member or amnesic, as the registry records it.
     membership: Membership,
     /// Journal repair.
     repair: Repair,
     /// Segment repair and the scrub. It exists only while it has work.
-    healing: Option<Box<Healing>>,
+    segment_repair: Option<Box<SegmentRepair>>,
     /// A peer's state transfer offer that waits until the local segments have their digests.
-    held_target: Option<Box<(ReplicaId, Typed<StateTransferTargetHeader>)>>,
+    pending_offer: Option<Box<(ReplicaId, Typed<StateTransferTargetHeader>)>>,
     /// Segments that were quarantined after a torn write, until they can be removed.
     torn_folders: TornFolders,
     clock: Clock,
@@ -139,10 +139,10 @@ impl Group {
 
     /// Starts a poll. It is answered at once unless it needs the disk.
     pub(crate) fn poll(&mut self, token: u64, query: PollQuery, terms: &Terms, cx: &mut Context) {
-        self.note_overreach(&query, terms, cx);
+        self.record_out_of_range_poll(&query, terms, cx);
         let is_elsewhere = query.primary_only && !self.part.replica.is_primary();
         let lacks_offset = query.strategy == Strategy::Next && !self.knows_offset(query.key);
-        if let Err(status) = self.meets(terms, cx) {
+        if let Err(status) = self.check_preconditions(terms, cx) {
             let reply = PollReply::refused(status);
             cx.out.push(Output::PollReply { token, reply });
         } else if is_elsewhere || lacks_offset || self.is_unreliable() {
@@ -158,13 +158,13 @@ impl Group {
     }
 
     fn answer_poll(&mut self, mut polled: Polled, cx: &mut Context) {
-        if let Some(rebuilt) = polled.take_rebuilt() {
+        if let Some(rebuilt) = polled.take_possible_duplicate() {
             let stored = self.polls.finish(polled, self.part.key, cx);
             return self
                 .clients
-                .answer_rebuilt(&rebuilt, &stored, &self.part, cx);
+                .answer_possible_duplicate(&rebuilt, &stored, &self.part, cx);
         }
-        let Some(polled) = polled.unless_overtaken(&self.part, cx) else {
+        let Some(polled) = polled.unless_stale(&self.part, cx) else {
             return;
         };
         let (may_propose, part) = (self.purge.allows_offsets(&self.part), &mut self.part);
@@ -213,9 +213,9 @@ impl Group {
     pub(crate) fn frame(&mut self, from: ReplicaId, frame: ReplicaFrame, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &self.storage);
         match frame {
-            _ if Healing::owns(&frame) => self.heal_frame(from, &frame, cx),
+            _ if SegmentRepair::owns(&frame) => self.on_segment_repair_frame(from, &frame, cx),
             ReplicaFrame::Commit(ref heartbeat) => {
-                self.contact.hear(heartbeat.header().commit());
+                self.contact.on_heartbeat(heartbeat.header().commit());
                 let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
                 // Most heartbeats change nothing, and an idle group must not pay for `settle`.
                 if stays_idle || cx.scratch.vsr.is_empty() && self.is_quiet(cx) {
@@ -228,7 +228,7 @@ impl Group {
                 if !part.replica.is_primary() && storage.flusher.is_overfull(cx) => {}
             ReplicaFrame::Prepare(ref it) if !storage.log.fits(it.header(), part, cx) => {}
             ReplicaFrame::Prepare(ref it) => {
-                self.give_up(divergence::in_prepare(it.header(), &self.part), cx);
+                self.on_divergence(divergence::in_prepare(it.header(), &self.part), cx);
                 self.part.step(vsr::Input::Frame(frame), cx);
             }
             ReplicaFrame::PrepareOk(_) | ReplicaFrame::RequestStartView(_) => {
@@ -240,7 +240,7 @@ impl Group {
             }
             ReplicaFrame::StartView(_) => self.on_start_view(frame, cx),
             ReplicaFrame::RequestPrepares(it) => {
-                self.offers.note_peer_behind(cx);
+                self.offers.on_peer_behind(cx);
                 repair::serve(from, it.header(), part, &self.purge, cx);
             }
             ReplicaFrame::RepairPrepare(it) => {
@@ -250,7 +250,7 @@ impl Group {
                     (&self.purge, &self.transfer),
                 );
                 let found = self.repair.on_prepare(prepare, part, beside, cx);
-                self.give_up(found, cx);
+                self.on_divergence(found, cx);
             }
             ReplicaFrame::RepairDone(it) => {
                 self.apply_committed(cx);
@@ -286,27 +286,27 @@ impl Group {
         self.reshape_segments(cx);
         self.write_files(cx);
         self.free_memory_and_space(cx);
-        self.report_standing(cx);
+        self.report_status(cx);
     }
 
     /// Applies committed ops and advances repair. This comes first because all other phases act on
     /// applied ops, and because applying frees pipeline slots for queued writes.
     fn advance_replica(&mut self, cx: &mut Context) {
         self.advance_log(cx);
-        if !self.lines.is_empty() {
-            self.advance_lines(cx);
+        if !self.write_queues.is_empty() {
+            self.advance_write_queues(cx);
         }
         if self.repair.requester().has_session() {
             self.step_repair(RepairStep::Advance, cx);
         }
-        self.heal(cx);
+        self.advance_segment_repair(cx);
     }
 
     /// Deletes and splits segments. This comes before the next flush starts: under load there is no
     /// other moment at which no segment is being written.
     fn reshape_segments(&mut self, cx: &mut Context) {
         // Deferred flushes start first, so that the retention pass waits for them.
-        self.advance_held(cx);
+        self.advance_deferred(cx);
         let head = self.part.replica.op_head();
         self.remove_segments(cx);
         // Retention has proposed a drop marker. Without peers it commits at once, so apply it now.
@@ -314,7 +314,7 @@ impl Group {
             self.advance_log(cx);
             self.remove_segments(cx);
         }
-        self.shed_gap_batches(cx);
+        self.split_at_gap_batches(cx);
     }
 
     /// Starts the writes that are due, and then the syncs, which cover only what is written.
@@ -341,17 +341,17 @@ impl Group {
 
     /// Reports to the registry, peers, clients and the node's write backlog. This comes last, so
     /// that they all see the final state.
-    fn report_standing(&mut self, cx: &mut Context) {
+    fn report_status(&mut self, cx: &mut Context) {
         let is_refilled = self.membership.is_amnesic() && self.is_refilled();
         self.membership
             .maintain((is_refilled, self.purge.is_due()), &self.part, cx);
         // If a superblock write has become unnecessary, the replica has produced more outputs.
-        self.translate(cx);
+        self.handle_outputs(cx);
         self.clients.follow_disk(&self.part, cx);
         if cx.disk.is_full && self.storage.flusher.failures() > 0 {
             self.clients.on_flush_without_space(&self.part, cx);
         }
-        self.report_debt(cx);
+        self.report_backlog(cx);
     }
 
     /// Applies committed ops and prepares queued requests, until neither enables more of the other.
@@ -366,10 +366,10 @@ impl Group {
     }
 
     /// Carries out the replica's outputs: frames, disk writes, replies and role changes.
-    fn translate(&mut self, cx: &mut Context) {
+    fn handle_outputs(&mut self, cx: &mut Context) {
         while !cx.scratch.vsr.is_empty() {
             let mut outputs = std::mem::take(&mut cx.scratch.vsr);
-            outputs.drain(..).for_each(|it| self.translate_one(it, cx));
+            outputs.drain(..).for_each(|it| self.handle_output(it, cx));
             // An append to the prepare log may have produced more outputs. If not, reuse the
             // vector.
             if cx.scratch.vsr.is_empty() {
@@ -378,7 +378,7 @@ impl Group {
         }
     }
 
-    fn translate_one(&mut self, output: vsr::Output, cx: &mut Context) {
+    fn handle_output(&mut self, output: vsr::Output, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &mut self.storage);
         match output {
             vsr::Output::Send { to, message } => cx.send(&part.spec, to, message),
@@ -413,7 +413,7 @@ impl Group {
 
     /// Carries out the replica's outputs, then applies the committed ops that it has in its log.
     fn apply_committed(&mut self, cx: &mut Context) {
-        self.translate(cx);
+        self.handle_outputs(cx);
         // During an install, files and memory are a mix of the old state and the new one.
         if self.transfer.is_installing() {
             return;
@@ -432,19 +432,22 @@ impl Group {
                 return;
             }
             match part.check_committed(&prepare, cx) {
-                Next::Apply => {}
-                Next::Wait => return,
-                Next::Purge(generation) => return self.purge.reach_marker(header.op(), generation),
-                Next::OffsetsRestart => return self.purge.reach_batch(header.op()),
-                Next::Diverged(reason) => return self.give_up(Some(reason), cx),
+                NextStep::Apply => {}
+                NextStep::Wait => return,
+                NextStep::Purge(generation) => {
+                    return self.purge.reach_marker(header.op(), generation);
+                }
+                NextStep::OffsetsRestart => return self.purge.reach_batch(header.op()),
+                NextStep::Diverged(reason) => return self.on_divergence(Some(reason), cx),
             }
-            let is_held = self.hold(&prepare, cx);
+            let is_deferred = self.defer_flush(&prepare, cx);
             let part = &mut self.part;
             let applied = part.apply(&header, prepare, cx);
-            if is_held {
-                self.storage.flusher.note_held(applied.new_bytes);
+            if is_deferred {
+                self.storage.flusher.on_deferred(applied.new_bytes);
             } else {
-                self.storage.note_unheld(applied.new_bytes, part, cx.now);
+                self.storage
+                    .on_undeferred_op(applied.new_bytes, part, cx.now);
             }
             self.clients.on_applied(&header, &applied, part, cx);
             if header.client().0 == AUTO_COMMIT_CLIENT
@@ -495,14 +498,14 @@ impl Group {
     /// Handles a connection to a peer that came up or went down.
     pub(crate) fn peer(&mut self, replica: ReplicaId, connected: bool, cx: &mut Context) {
         if connected {
-            self.storage.retention.note_peer_connected();
+            self.storage.retention.on_peer_connected();
         } else {
             self.repair.on_peer_lost(replica);
         }
         self.step(vsr::Input::Peer { replica, connected }, cx);
     }
 
-    pub(crate) fn note_gone(&mut self, peer: ReplicaId) {
+    pub(crate) fn on_peer_gone(&mut self, peer: ReplicaId) {
         self.part.replica.note_gone(peer);
     }
 
@@ -557,13 +560,13 @@ impl Group {
     pub(crate) fn close(&mut self, cx: &mut Context) {
         cx.provider.forget(self.part.id());
         self.part.evict_all(cx);
-        self.storage.cancel_debt(cx);
-        self.storage.held.end(&self.part, cx);
-        self.storage.recorder.close(&self.part, cx);
+        self.storage.clear_backlog(cx);
+        self.storage.deferred.end(&self.part, cx);
+        self.storage.tail_records.close(&self.part, cx);
         cx.loaded.remove(&self.part.id());
         self.withdraw(|_| true, cx);
-        let held = self.offers.held().map(std::mem::take).unwrap_or_default();
-        self.clients.close(held.requests, &self.part, cx);
+        let queued = self.offers.queued().map(std::mem::take).unwrap_or_default();
+        self.clients.close(queued.requests, &self.part, cx);
         self.polls.abandon(&self.part, cx);
     }
 }

@@ -25,9 +25,9 @@ use biplane_vsr::Unready;
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 
-use self::inspect::Inspector;
-pub(crate) use self::inspect::{Scrubbed, Turn};
-use self::mend::Mender;
+use self::inspect::Verifier;
+pub(crate) use self::inspect::{ScrubMode, ScrubStep};
+use self::mend::Repairer;
 use self::serve::Server;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
@@ -35,25 +35,25 @@ use crate::storage::Storage;
 
 /// The state of the group's other state machines, as far as it restricts segment repair.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Standing {
+pub(crate) struct RepairConditions {
     /// Identifies the partition's incarnation and purge generation. A peer's request must match it.
-    pub(crate) lineage: u16,
+    pub(crate) generation_tag: u16,
     /// Whether a purge, an install or a restart is changing the files.
     pub(crate) is_locked: bool,
     /// Whether the local messages are not the group's, or are about to be purged.
-    pub(crate) is_foreign: bool,
+    pub(crate) is_superseded: bool,
     /// Whether a state transfer is being pulled. A repair request to an older peer would end it.
     pub(crate) is_pulling: bool,
     /// Whether the replica is in status Normal, and has compared its messages with the group's.
-    pub(crate) is_in_step: bool,
+    pub(crate) is_up_to_date: bool,
 }
 
 /// The segment repair state machines of one partition. They exist only while it has damage, serves
 /// a damaged peer, or is being scrubbed.
 #[derive(Default)]
-pub(crate) struct Healing {
-    inspector: Inspector,
-    mender: Mender,
+pub(crate) struct SegmentRepair {
+    verifier: Verifier,
+    repairer: Repairer,
     server: Server,
     /// The last request of each peer, which waits while deferred messages are being flushed. If it
     /// were told that they are not here, the peer might treat them as lost.
@@ -62,7 +62,7 @@ pub(crate) struct Healing {
     is_accepting: bool,
 }
 
-impl Healing {
+impl SegmentRepair {
     /// Starts a repair that verifies all segments, and replaces with gap batches what no replica
     /// can supply.
     pub(crate) fn accepting(part: &mut Partition) -> Self {
@@ -82,8 +82,8 @@ impl Healing {
     /// Whether the state machines have no work, and can be dropped.
     pub(crate) fn is_idle(&self, part: &Partition) -> bool {
         !Self::is_needed(part)
-            && self.inspector.is_idle()
-            && self.mender.is_idle()
+            && self.verifier.is_idle()
+            && self.repairer.is_idle()
             && self.server.is_idle()
             && self.postponed.is_empty()
     }
@@ -91,8 +91,8 @@ impl Healing {
     /// Returns the next tick at which these state machines must run.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
         match part.faults.suspects.is_empty() && part.faults.unchecked.is_empty() {
-            true if self.inspector.has_result() => 0,
-            true if part.faults.is_damaged() => self.mender.wake(),
+            true if self.verifier.has_result() => 0,
+            true if part.faults.is_damaged() => self.repairer.wake(),
             true => NEVER,
             false => 0,
         }
@@ -100,8 +100,8 @@ impl Healing {
 
     /// Returns why damage makes the replica not ready, if it does.
     pub(crate) fn unready(&self, part: &Partition) -> Option<Unready> {
-        let is_hopeless = self.mender.is_hopeless() && !part.faults.holes.is_empty();
-        match is_hopeless && !self.is_accepting {
+        let is_exhausted = self.repairer.is_exhausted() && !part.faults.holes.is_empty();
+        match is_exhausted && !self.is_accepting {
             true => Some(Unready::DamageUnrepaired),
             false => part.faults.is_damaged().then_some(Unready::Damaged),
         }
@@ -110,50 +110,56 @@ impl Healing {
     /// Does the work that is due. The group calls this after every step.
     pub(crate) fn advance(
         &mut self,
-        standing: Standing,
+        conditions: RepairConditions,
         part: &mut Partition,
         storage: &mut Storage,
         cx: &mut Context,
     ) {
         for (from, request) in std::mem::take(&mut self.postponed) {
-            self.on_frame((from, &request), standing, part, storage, cx);
+            self.on_frame((from, &request), conditions, part, storage, cx);
         }
-        if standing.is_locked {
-            self.inspector.abandon();
-            return self.mender.abandon();
+        if conditions.is_locked {
+            self.verifier.abandon();
+            return self.repairer.abandon();
         }
-        if self.inspector.advance(part, storage, cx) {
-            self.mender.start_over();
+        if self.verifier.advance(part, storage, cx) {
+            self.repairer.start_over();
         }
-        self.mender.advance(standing, self.is_accepting, part, cx);
+        self.repairer
+            .advance(conditions, self.is_accepting, part, cx);
         self.is_accepting &= Self::is_needed(part);
     }
 
     /// Starts the scrub's next read of this partition.
-    pub(crate) fn scrub(&mut self, turn: Turn, part: &mut Partition, cx: &mut Context) -> Scrubbed {
-        self.inspector.scrub(turn, part, cx)
+    pub(crate) fn scrub(
+        &mut self,
+        mode: ScrubMode,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> ScrubStep {
+        self.verifier.scrub(mode, part, cx)
     }
 
     /// Handles a disk completion. Returns `false` if it belongs to another state machine.
     pub(crate) fn on_disk(
         &mut self,
         done: &DiskCompletion,
-        standing: Standing,
+        conditions: RepairConditions,
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
-        if standing.is_locked {
-            self.mender.abandon();
+        if conditions.is_locked {
+            self.repairer.abandon();
         }
-        self.inspector.on_written(done, part);
-        let written = self.mender.on_disk(done, part, cx);
+        self.verifier.on_written(done, part);
+        let written = self.repairer.on_disk(done, part, cx);
         if let Some(Some(segment)) = written {
             // A verification in progress may have read the bytes from before the repair.
-            self.inspector.forget(segment);
+            self.verifier.forget(segment);
         }
         written.is_some()
-            || self.inspector.on_read(done, cx)
-            || self.server.on_read(done, standing, part, cx)
+            || self.verifier.on_read(done, cx)
+            || self.server.on_read(done, conditions, part, cx)
     }
 
     /// Whether a frame is for [`Self::on_frame`].
@@ -165,25 +171,25 @@ impl Healing {
     pub(crate) fn on_frame(
         &mut self,
         (from, frame): (ReplicaId, &ReplicaFrame),
-        standing: Standing,
+        conditions: RepairConditions,
         part: &mut Partition,
         storage: &Storage,
         cx: &mut Context,
     ) {
         match frame {
             ReplicaFrame::RequestStateTransfer(_) | ReplicaFrame::RequestStateChunk(_)
-                if storage.held.awaits_flush(part) && !storage.is_failing(part, cx) =>
+                if storage.deferred.awaits_flush(part) && !storage.is_failing(part, cx) =>
             {
                 self.postponed.insert(from, frame.clone());
             }
             ReplicaFrame::RequestStateTransfer(it) => {
-                serve::describe((from, it.header().nonce()), standing, part, cx);
+                serve::describe((from, it.header().nonce()), conditions, part, cx);
             }
             ReplicaFrame::RequestStateChunk(it) => {
-                self.server.serve(from, it.header(), standing, part, cx);
+                self.server.serve(from, it.header(), conditions, part, cx);
             }
-            _ if standing.is_locked => {}
-            _ => self.mender.on_answer(from, frame, part, cx),
+            _ if conditions.is_locked => {}
+            _ => self.repairer.on_answer(from, frame, part, cx),
         }
     }
 }

@@ -49,10 +49,10 @@ use self::handovers::Handovers;
 use self::load::Load;
 use self::parking::{Kind, Parked, Parking, Request};
 use self::read_barriers::ReadBarriers;
-use self::recovery_job::Deferred;
+use self::recovery_job::PendingCommand;
 use self::refusals::Rereads;
 use self::scrub::Scrub;
-use self::serving::Ahead;
+use self::serving::HashScan;
 use self::shared_files::Amnesia;
 use self::slots::Slot;
 use self::sweep::Sweep;
@@ -67,7 +67,7 @@ use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 use crate::node::io::{Input, OffsetReply, Output, Outputs};
 use crate::node::queues::Queues;
-use crate::node::script::Script;
+use crate::node::script::IoSequence;
 use crate::node::tail::Tail;
 use crate::node::terms::Terms;
 
@@ -105,9 +105,9 @@ pub struct PartitionPlane {
     /// A search for orphaned folders, which the next recovery job runs.
     sweep: Option<Sweep>,
     /// Removes the folders of deleted partitions that a sweep has found.
-    resumed_removal: Option<Script>,
+    resumed_removal: Option<IoSequence>,
     /// Groups that are opening or closing. `closing` has only the latter.
-    unsettled: BTreeSet<GroupId>,
+    opening_or_closing: BTreeSet<GroupId>,
     closing: BTreeSet<GroupId>,
     /// Groups whose files cannot be used.
     refused: BTreeSet<GroupId>,
@@ -120,10 +120,10 @@ pub struct PartitionPlane {
     retired: BTreeSet<GroupId>,
     parking: Parking,
     /// Commands for groups that wait for a recovery job.
-    deferred: BTreeMap<GroupId, Vec<Deferred>>,
+    pending_commands: BTreeMap<GroupId, Vec<PendingCommand>>,
     amnesia: Amnesia,
     handovers: Handovers,
-    ahead: Ahead,
+    hash_scan: HashScan,
     load: Load,
     scrub: Scrub,
     watches: Watches,
@@ -148,17 +148,17 @@ impl PartitionPlane {
             unread: VecDeque::new(),
             sweep: None,
             resumed_removal: None,
-            unsettled: BTreeSet::new(),
+            opening_or_closing: BTreeSet::new(),
             closing: BTreeSet::new(),
             refused: BTreeSet::new(),
             rereading: BTreeSet::new(),
             rereads: Rereads::Never,
             retired: BTreeSet::new(),
             parking: Parking::default(),
-            deferred: BTreeMap::new(),
+            pending_commands: BTreeMap::new(),
             amnesia: Amnesia::default(),
             handovers: Handovers::default(),
-            ahead: Ahead::default(),
+            hash_scan: HashScan::default(),
             load: Load::default(),
             scrub: Scrub::default(),
             watches: Watches::default(),
@@ -192,12 +192,12 @@ impl PartitionPlane {
     /// Like [`Self::step`], with preconditions and timeouts for a client's request.
     pub fn serve(&mut self, input: Input, terms: Terms, out: &mut Outputs) {
         let of = |token, kind| Request { token, kind, terms };
-        self.load.note(&input);
+        self.load.record(&input);
         self.act(out, |plane| match input {
             Input::Tick { wall_micros } => plane.tick_without_conditions(wall_micros),
             Input::Frame { from, frame } => {
                 if let Some(coordinator) = &mut plane.coordinator {
-                    coordinator.hear(from, &frame, &mut plane.cx);
+                    coordinator.on_frame(from, &frame, &mut plane.cx);
                 }
                 plane.frame(from, frame);
             }
@@ -219,7 +219,9 @@ impl PartitionPlane {
             Input::GetOffset { token, group, key } => {
                 plane.request(group, of(token, Kind::GetOffset(key)))
             }
-            Input::ForgetOffset { group, key } => plane.command(group, Deferred::ForgetOffset(key)),
+            Input::ForgetOffset { group, key } => {
+                plane.command(group, PendingCommand::ForgetOffset(key))
+            }
             Input::TopologyConfirmed => plane.cx.incarnations.confirm(),
             Input::FlushAll => {
                 for group in plane.slots.keys().copied().collect::<Vec<_>>() {
@@ -230,7 +232,7 @@ impl PartitionPlane {
                         }
                         plane.cx.is_closed = true;
                     }
-                    plane.command(group, Deferred::Flush);
+                    plane.command(group, PendingCommand::Flush);
                 }
             }
         });
@@ -266,9 +268,9 @@ impl PartitionPlane {
                     token,
                     status: status::NOT_ACCEPTED,
                     ..
-                } => cx.refused.note(*token),
+                } => cx.refused.record(*token),
                 Output::Role(role) if role.primary == cx.identity.replica => {
-                    self.handovers.note_elected(role.group, role.primary);
+                    self.handovers.on_elected(role.group, role.primary);
                 }
                 _ => {}
             }
@@ -288,7 +290,7 @@ impl PartitionPlane {
             return None;
         };
         group.make_up_ticks(&mut self.cx);
-        group.heed_node(&self.cx);
+        group.apply_node_conditions(&self.cx);
         let result = action(group, &mut self.cx);
         let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
         self.reschedule(id, wake, is_idle);
@@ -317,7 +319,7 @@ impl PartitionPlane {
         let opened_by = cx.now + terms.open_ticks;
         let deadline = match (self.slots.get(&id), &request.kind) {
             (Some(Slot::Running(group)), Kind::GetOffset(key)) => {
-                let read = group.meets(&terms, cx);
+                let read = group.check_preconditions(&terms, cx);
                 let read =
                     read.and_then(|()| group.get_offset(*key, cx).ok_or(status::NOT_ACCEPTED));
                 let (status, body) = (read.err().unwrap_or(0), read.ok().flatten());
@@ -341,7 +343,7 @@ impl PartitionPlane {
             }
             _ if terms.open_ticks > 0 => opened_by,
             // The folder may have messages, so the poll waits for the group to open.
-            (Some(slot), Kind::Poll(_)) if slot.holds_polls() => NEVER,
+            (Some(slot), Kind::Poll(_)) if slot.parks_polls() => NEVER,
             (None, Kind::Poll(query)) if !query.primary_only => {
                 let reply = PollReply::empty(id.unpack().map_or(u32::MAX, |it| it.partition), 0);
                 return cx.out.push(Output::PollReply { token, reply });
@@ -391,7 +393,7 @@ impl PartitionPlane {
             return barriers.on_answer(answer.header(), &mut self.slots, &mut self.cx);
         }
         let parks = match self.slots.get(&group) {
-            Some(Slot::Running(running)) if running.may_hold_purged(&mut self.cx) => false,
+            Some(Slot::Running(running)) if running.may_have_purged_messages(&mut self.cx) => false,
             Some(Slot::Running(running)) => {
                 let Partition { spec, replica, .. } = running.part();
                 let (guard, own) = (&mut self.cx.incarnations, replica.view());
@@ -399,7 +401,7 @@ impl PartitionPlane {
                     // The replica takes its view from this answer, so that view is checked like the
                     // view of a `DoViewChange`.
                     ReplicaFrame::StateTransferTarget(it) if replica.is_answer(it.header()) => {
-                        guard.admits_vote(group, own, it.header().frame.view())
+                        guard.admits_view_change(group, own, it.header().frame.view())
                     }
                     _ => guard.admits(group, (spec.created_view, own), &frame),
                 };
@@ -426,7 +428,7 @@ impl PartitionPlane {
     /// again.
     fn release_parked(&mut self, group: GroupId) {
         for parked in self.parking.take(group) {
-            self.cx.note_loaded(group, parked.footprint());
+            self.cx.record_loaded(group, parked.footprint());
             match parked {
                 Parked::Request(request, _) => self.request(group, *request),
                 Parked::Frame { from, frame } => self.frame(from, frame),
@@ -439,7 +441,7 @@ impl PartitionPlane {
             return;
         };
         if let Some(coordinator) = &mut self.coordinator {
-            coordinator.note_disk_moved(self.cx.now);
+            coordinator.on_disk_progress(self.cx.now);
         }
         if let Some(count) = self.outstanding.get_mut(&queues) {
             *count -= 1;
@@ -448,7 +450,7 @@ impl PartitionPlane {
             }
         }
         if Tail::owns(done.queue) {
-            return self.step_tail(|tail, around, debts| tail.complete(&done, around, debts));
+            return self.step_tail(|tail, context, backlog| tail.complete(&done, context, backlog));
         }
         if queues == Queues::SHARED {
             return self.on_shared_file(&done);
@@ -483,7 +485,7 @@ impl PartitionPlane {
         self.tick_handovers();
         self.cx.findings.bound_losses(self.slots.len());
         self.tick_scrub();
-        for group in &self.unsettled {
+        for group in &self.opening_or_closing {
             if let Some(slot) = self.slots.get_mut(group) {
                 slot.tick(&mut self.cx);
             }
@@ -513,15 +515,15 @@ impl PartitionPlane {
 
     fn peer(&mut self, replica: ReplicaId, connected: bool) {
         if connected {
-            self.cx.read_index.note_link();
+            self.cx.read_index.on_peer_connected();
         } else {
             self.cx.barriers.forget_peer(replica);
         }
         if let Some(coordinator) = &mut self.coordinator {
             coordinator.on_link(replica, &mut self.cx);
         }
-        self.cx.peers.note_link(replica, connected);
-        self.ahead.note_peer(connected, self.cx.now);
+        self.cx.peers.on_link_change(replica, connected);
+        self.hash_scan.on_peer(connected, self.cx.now);
         for group in self.groups().collect::<Vec<_>>() {
             self.visit(group, |group, cx| group.peer(replica, connected, cx));
         }
@@ -532,7 +534,7 @@ impl PartitionPlane {
     pub fn note_gone(&mut self, peer: ReplicaId, out: &mut Outputs) {
         self.act(out, |plane| {
             for group in plane.groups().collect::<Vec<_>>() {
-                plane.visit(group, |group, _| group.note_gone(peer));
+                plane.visit(group, |group, _| group.on_peer_gone(peer));
             }
         });
     }

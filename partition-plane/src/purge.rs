@@ -21,12 +21,12 @@ use crate::format::own_request::OWN_TOKEN;
 use crate::format::paths;
 use crate::format::removal::{self, Reason};
 use crate::format::segments::Segments;
-use crate::log::acks::Obstacle;
+use crate::log::acks::WithholdReason;
 use crate::log::history::Replay;
 use crate::log::partition::Partition;
 use crate::log::stats::PartitionStats;
 use crate::node::context::{Context, while_busy};
-use crate::node::script::{Progress, Script};
+use crate::node::script::{IoSequence, Progress};
 use crate::storage::Storage;
 
 /// The purge state machine of one partition.
@@ -40,7 +40,7 @@ pub(crate) struct Purge {
     /// Whether only `purge.gen`, which has no checksum, says that `applied` is above `wanted`.
     /// Either this node's metadata is behind, or that file is damaged and would hide the next
     /// purges.
-    is_in_doubt: bool,
+    is_unverified: bool,
     /// While `applied` is above `wanted`: the round of the read index that shows whether the
     /// metadata here is merely behind.
     confirming_round: Option<u64>,
@@ -67,9 +67,9 @@ enum Stage {
     /// Waiting until the prepare log has dropped a replaced record at the purge's op.
     Log(Target),
     /// The old files are being removed, and the empty segment created.
-    Files(Target, Script),
+    Files(Target, IoSequence),
     /// No purge runs: the files are given the generation of the metadata, which is lower.
-    Lowering(Script),
+    Lowering(IoSequence),
 }
 
 /// What the group has to do for its purge.
@@ -89,10 +89,10 @@ pub(crate) enum PurgeEvent {
 
 impl Purge {
     /// Creates the state machine for files of the purge generation `applied`.
-    pub(crate) fn new(applied: u64, is_in_doubt: bool, part: &mut Partition, now: u64) -> Self {
+    pub(crate) fn new(applied: u64, is_unverified: bool, part: &mut Partition, now: u64) -> Self {
         let mut purge = Self {
             applied,
-            is_in_doubt,
+            is_unverified,
             ..Self::default()
         };
         purge.want(part.spec.purge_generation, part, now);
@@ -154,7 +154,7 @@ impl Purge {
     pub(crate) fn want(&mut self, generation: u64, part: &mut Partition, now: u64) {
         if generation > self.wanted {
             (self.wanted, self.since) = (generation, now);
-            self.is_in_doubt &= self.applied > generation;
+            self.is_unverified &= self.applied > generation;
             self.publish(part);
         }
     }
@@ -166,7 +166,7 @@ impl Purge {
             Stage::Files(target, _) => target.generation,
             _ => self.applied,
         };
-        part.state.owes_purge = self.wanted > generation;
+        part.state.has_pending_purge = self.wanted > generation;
     }
 
     /// Records that the next op to apply is a purge marker.
@@ -188,7 +188,7 @@ impl Purge {
     /// Records that a state transfer has installed a state of this generation.
     pub(crate) fn on_installed(&mut self, generation: u64, part: &mut Partition) {
         self.applied = generation;
-        (self.is_in_doubt, self.confirming_round) = (false, None);
+        (self.is_unverified, self.confirming_round) = (false, None);
         self.reached.take_if(|_| !vsr::mutated!(PurgeAfterInstall));
         self.publish(part);
     }
@@ -224,7 +224,7 @@ impl Purge {
     /// `purge.gen` may be damaged, or `recover force-lead` has discarded the purge from metadata.
     fn check_generation(&mut self, cx: &mut Context) -> Option<PurgeEvent> {
         // A mistake would purge twice, so a proven purge yields only if the host allows that.
-        if !self.is_in_doubt && !cx.read_index.confirms_purges {
+        if !self.is_unverified && !cx.read_index.confirms_purges {
             return None;
         }
         let round = *(self.confirming_round).get_or_insert(cx.read_index.next_round());
@@ -240,27 +240,28 @@ impl Purge {
     ) {
         let (group, found) = (part.id(), self.applied);
         tracing::warn!(%group, found, "purge.gen names a purge that the metadata does not have");
-        (self.applied, self.is_in_doubt, self.confirming_round) = (self.wanted, false, None);
+        (self.applied, self.is_unverified, self.confirming_round) = (self.wanted, false, None);
         storage.checkpoints.set_generation(self.applied, part, cx);
-        storage.syncer.hasten(cx);
-        let (op, revision) = (part.ledger.purged_at, part.spec.created_revision);
+        storage.syncer.schedule_now(cx);
+        let (op, revision) = (part.manifest.purged_at, part.spec.created_revision);
         let steps = part.paths.record_purge(self.applied, op, revision);
-        self.stage = Stage::Lowering(Script::new(part.queues, Vec::from(steps)));
+        self.stage = Stage::Lowering(IoSequence::new(part.queues, Vec::from(steps)));
         self.retry(cx);
     }
 
     /// Submits the disk work that is waiting.
     pub(crate) fn retry(&mut self, cx: &mut Context) {
-        if let Stage::Files(_, script) | Stage::Lowering(script) = &mut self.stage {
-            script.tick(cx);
+        if let Stage::Files(_, sequence) | Stage::Lowering(sequence) = &mut self.stage {
+            sequence.tick(cx);
         }
     }
 
     /// Proposes the purge marker on the primary, unless an inherited or queued op may already be
     /// one.
     fn propose_marker(&self, part: &mut Partition, cx: &mut Context) {
-        let is_open = !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
-        if !is_open && !part.state.unapplied.has_purge() {
+        let may_have_marker =
+            !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
+        if !may_have_marker && !part.state.unapplied.has_purge() {
             let generation = self.wanted;
             let marker = Marker::Purge { generation }.frame(part.id());
             // If the marker is rejected, a later tick proposes it again.
@@ -278,7 +279,7 @@ impl Purge {
         cx: &mut Context,
     ) -> Option<PurgeEvent> {
         self.stage = Stage::Frontier(target);
-        part.state.acks.hold(Obstacle::Purge);
+        part.state.acks.withhold(WithholdReason::Purge);
         storage.superblock.write(0, part, cx);
         let is_durable = storage.superblock.is_idle();
         is_durable.then(|| self.on_frontier(0, part, storage))?
@@ -308,18 +309,18 @@ impl Purge {
             self.stage = Stage::Log(target);
             return None;
         }
-        if !std::mem::take(&mut self.is_in_doubt) {
+        if !std::mem::take(&mut self.is_unverified) {
             target.generation = target.generation.max(self.applied);
         }
         let Target { op, generation } = target;
         // `segments.end` is emptied first. If startup finds it empty beside this `purge.floor`, it
         // knows that nothing was written after the purge.
-        let mut steps = Vec::from(part.reset_ledger(|_| false));
+        let mut steps = Vec::from(part.reset_manifest(|_| false));
         steps.push(
             part.paths
                 .begin_purge(generation, op, part.spec.created_revision),
         );
-        part.ledger.purged_at = op;
+        part.manifest.purged_at = op;
         let keys = part.take_offset_files();
         let Partition {
             paths,
@@ -356,7 +357,7 @@ impl Purge {
                     .restart_at(op, marker.as_ref(), generation, part),
             );
         }
-        self.stage = Stage::Files(target, Script::new(part.queues, steps));
+        self.stage = Stage::Files(target, IoSequence::new(part.queues, steps));
         self.reached = None;
         self.publish(part);
         Some(PurgeEvent::Emptied)
@@ -369,15 +370,15 @@ impl Purge {
         part: &mut Partition,
         cx: &mut Context,
     ) {
-        if let Stage::Files(target, script) = &mut self.stage
-            && script.complete(done, "purge step", cx) == Progress::Done
+        if let Stage::Files(target, sequence) = &mut self.stage
+            && sequence.complete(done, "purge step", cx) == Progress::Done
         {
             tracing::info!(group = %part.id(), floor = %target.op, "purged");
             (self.applied, self.stage) = (target.generation, Stage::Idle);
             self.confirming_round = None;
-            part.state.acks.release(Obstacle::Purge);
-        } else if let Stage::Lowering(script) = &mut self.stage
-            && script.complete(done, "purge record", cx) == Progress::Done
+            part.state.acks.resume(WithholdReason::Purge);
+        } else if let Stage::Lowering(sequence) = &mut self.stage
+            && sequence.complete(done, "purge record", cx) == Progress::Done
         {
             self.stage = Stage::Idle;
         }
@@ -390,13 +391,13 @@ mod tests {
 
     use super::*;
     use crate::log::testing::{commit_batch, complete, partition};
-    use crate::recovery::{Recovered, Verdict};
+    use crate::recovery::{Recovered, RecoveryOutcome};
     use crate::storage::superblock::Superblock;
     use crate::storage::wal::PrepareLog;
 
     #[test]
     fn memory_is_emptied_at_once_and_the_generation_counts_when_the_files_are() {
-        let ((mut part, mut cx), found) = (partition(1), Recovered::empty(Verdict::Absent));
+        let ((mut part, mut cx), found) = (partition(1), Recovered::empty(RecoveryOutcome::Absent));
         let file = SuperblockFile::open(part.paths.dir(), part.queues.files(), &found.superblock);
         let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
         let mut storage = Storage::new(

@@ -36,7 +36,7 @@ use biplane_wire::{Checksum, Op, PartitionKey, View};
 
 use self::damage::Unreadable;
 pub use self::found::Recovered;
-pub(crate) use self::found::{Verdict, Views};
+pub(crate) use self::found::{RecoveryOutcome, Views};
 pub use self::kept_writes::{KeptWrites, kept_writes};
 use self::prepare_log::{LogError, RecoveredLog};
 use self::purge::Data;
@@ -49,7 +49,7 @@ pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
 use crate::format::marker::Marker;
 use crate::format::owner::Owner;
-use crate::format::paths::{self, INSTALL_MARK, Paths, sync_dir};
+use crate::format::paths::{self, INSTALL_MARKER, Paths, sync_dir};
 use crate::format::removal::{self, Reason};
 
 const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
@@ -84,7 +84,7 @@ pub(crate) fn recover_with(
 ) -> Recovered {
     let Some(key) = spec.group.unpack() else {
         let reason = format!("{} is not a partition", spec.group);
-        return Recovered::empty(Verdict::Refused { reason });
+        return Recovered::empty(RecoveryOutcome::Refused { reason });
     };
     let folder = Folder {
         node,
@@ -98,7 +98,7 @@ pub(crate) fn recover_with(
         key,
     };
     let mut found = folder.recover();
-    found.fate_if_foreign = folder.fate_if_unnamed(&found);
+    found.disposal_if_foreign = folder.disposal_if_unnamed(&found);
     found
 }
 
@@ -133,9 +133,9 @@ impl Folder<'_> {
             return self.finish_quarantine(successor);
         }
         if entries.is_empty() {
-            return Recovered::empty(Verdict::Absent);
+            return Recovered::empty(RecoveryOutcome::Absent);
         }
-        let mut found = Recovered::empty(Verdict::Usable);
+        let mut found = Recovered::empty(RecoveryOutcome::Usable);
         let loaded = load_superblock(self.view, self.paths.dir(), &self.node.journal());
         let is_damaged = loaded.is_err();
         found.superblock = match loaded.or_else(|error| self.salvage(error, &mut found)) {
@@ -151,7 +151,7 @@ impl Folder<'_> {
             return stale;
         }
         // A damaged copy may have had a later view, so a replica with peers becomes amnesic.
-        found.has_forgotten = is_damaged && self.node.replica_count > 1;
+        found.is_amnesic = is_damaged && self.node.replica_count > 1;
         let read = self.read_all(&mut found);
         match read.and_then(|()| self.replace_superblock(is_damaged, &mut found)) {
             Ok(()) => found,
@@ -185,7 +185,7 @@ impl Folder<'_> {
                 Err(_) => found.damaged_files.push(name.to_owned()),
             }
         }
-        found.note("the superblock is damaged".to_owned());
+        found.add_quarantine_reason("the superblock is damaged".to_owned());
         let newer = copies.into_iter().max_by_key(|copy| copy.0);
         Ok(LoadedSuperblock {
             record: newer.map(|copy| copy.1),
@@ -201,11 +201,11 @@ impl Folder<'_> {
         is_damaged: bool,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
-        if !is_damaged && !found.has_forgotten {
+        if !is_damaged && !found.is_amnesic {
             return Ok(());
         }
         let record = found.superblock.record.unwrap_or(SuperblockRecord {
-            checkpoint_checksum: incarnation_mark(self.spec.created_revision),
+            checkpoint_checksum: encode_incarnation(self.spec.created_revision),
             ..SuperblockRecord::fresh(self.node.journal())
         });
         let record = without_data(record);
@@ -233,14 +233,14 @@ impl Folder<'_> {
             Err(SuperblockError::Disk(error)) => return self.unavailable(error.to_string()),
             Err(error) => return self.refused(error.to_string()),
         };
-        let mut found = Recovered::empty(Verdict::Usable);
+        let mut found = Recovered::empty(RecoveryOutcome::Usable);
         found
             .repairs
             .push(removal::put_in_place(successor, self.paths.dir().clone()));
         found.repairs.push(sync_dir(self.paths.parent()));
-        let marked = strays::marked_revision(superblock.record);
+        let marked = strays::superblock_revision(superblock.record);
         if marked.is_some_and(|revision| revision != self.spec.created_revision) {
-            found.verdict = Verdict::Stale;
+            found.outcome = RecoveryOutcome::Stale;
         } else {
             found.superblock = superblock;
         }
@@ -260,9 +260,9 @@ impl Folder<'_> {
         )?;
         found.refills = refills.try_into().map_or(0, u64::from_le_bytes);
         found.receipts = scan::read(self.view, &self.paths.file(paths::RECEIPTS), 0, u64::MAX)?;
-        found.is_partial = self.view.len(&self.paths.file(INSTALL_MARK))?.is_some();
+        found.is_partial = self.view.len(&self.paths.file(INSTALL_MARKER))?.is_some();
         self.read_floor(found)?;
-        if self.has_log() && !found.has_forgotten {
+        if self.has_log() && !found.is_amnesic {
             self.read_log(found)?;
         }
         let is_in_memory = self.node.replica_count > 1 && !self.has_log();
@@ -299,7 +299,7 @@ impl Folder<'_> {
             Ok(_) if is_missing && has_run => "it is missing".to_owned(),
             Ok(log) => {
                 found.log = log;
-                found.log.heed_commit(committed);
+                found.log.set_commit_point(committed);
                 return Ok(());
             }
             Err(LogError::Open(OpenError::Disk(error))) if !scan::is_medium_error(&error) => {
@@ -307,9 +307,9 @@ impl Folder<'_> {
             }
             Err(error) => error.to_string(),
         };
-        found.note(format!("prepare log {}: {reason}", config.path));
+        found.add_quarantine_reason(format!("prepare log {}: {reason}", config.path));
         found.damaged_files.push(name);
-        found.has_forgotten = true;
+        found.is_amnesic = true;
         Ok(())
     }
 
@@ -332,22 +332,22 @@ impl Folder<'_> {
         if self.node.replica_count == 1 {
             return self.refused(reason);
         }
-        let verdict = Verdict::Quarantine {
+        let outcome = RecoveryOutcome::Quarantine {
             number: self.fence_number(),
             reason,
         };
         Recovered {
             superblock,
-            ..Recovered::empty(verdict)
+            ..Recovered::empty(outcome)
         }
     }
 
     fn unavailable(&self, reason: String) -> Recovered {
-        Recovered::empty(Verdict::Unavailable { reason })
+        Recovered::empty(RecoveryOutcome::Unavailable { reason })
     }
 
     fn refused(&self, reason: String) -> Recovered {
-        Recovered::empty(Verdict::Refused { reason })
+        Recovered::empty(RecoveryOutcome::Refused { reason })
     }
 }
 
@@ -369,7 +369,7 @@ pub(crate) fn without_data(record: SuperblockRecord) -> SuperblockRecord {
 
 /// Encodes the partition's incarnation for the superblock's `checkpoint_checksum` field. The result
 /// is never zero.
-pub(crate) fn incarnation_mark(created_revision: u64) -> Checksum {
+pub(crate) fn encode_incarnation(created_revision: u64) -> Checksum {
     Checksum(u128::from(created_revision) | 1 << 127)
 }
 

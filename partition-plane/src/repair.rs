@@ -43,7 +43,7 @@ pub(crate) struct Repair {
     /// The tick since which the replica has been rejecting the primary's batches for their offsets.
     refusing_since: Option<u64>,
     /// Why the last attempt to catch up failed, if it did.
-    trouble: Option<String>,
+    last_failure: Option<String>,
 }
 
 /// An input of the requester.
@@ -60,7 +60,7 @@ pub(crate) enum RepairStep<'a> {
 
 /// What the group has to do when journal repair is not enough.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Remedy {
+pub(crate) enum Escalation {
     /// Fetch the whole state of this peer.
     Transfer(ReplicaId),
     /// Treat the replica as diverged from its group.
@@ -87,7 +87,7 @@ impl Repair {
             stepped_at: cx.now,
             normal_since: part.replica.is_normal().then_some(cx.now),
             refusing_since: None,
-            trouble: None,
+            last_failure: None,
         }
     }
 
@@ -100,16 +100,16 @@ impl Repair {
             Some(since) => now <= since + OBSERVED_TICKS,
             None => !is_dormant && !replica.is_amnesic(),
         };
-        let is_short = part.needs_state() || part.state.refused_stamp.is_some();
-        while_busy(is_observed || is_short || self.requester.has_session())
+        let lacks_state = part.needs_state() || part.state.refused_stamp.is_some();
+        while_busy(is_observed || lacks_state || self.requester.has_session())
     }
 
     pub(crate) fn requester(&self) -> &Requester {
         &self.requester
     }
 
-    pub(crate) fn trouble(&self) -> Option<&str> {
-        self.trouble.as_deref()
+    pub(crate) fn last_failure(&self) -> Option<&str> {
+        self.last_failure.as_deref()
     }
 
     pub(crate) fn set_normal_since(&mut self, tick: Option<u64>) {
@@ -125,7 +125,7 @@ impl Repair {
     }
 
     pub(crate) fn on_transfer_ended(&mut self, outcome: Ended, repair_from: Option<ReplicaId>) {
-        self.trouble = biplane_state_transfer::trouble(outcome).map(str::to_owned);
+        self.last_failure = biplane_state_transfer::trouble(outcome).map(str::to_owned);
         self.requester.prompt(repair_from);
     }
 
@@ -165,11 +165,11 @@ impl Repair {
         output: RepairOutput,
         part: &Partition,
         cx: &mut Context,
-    ) -> Option<Remedy> {
+    ) -> Option<Escalation> {
         let group = part.id();
         match output {
             RepairOutput::Send { to, message } => cx.send(&part.spec, to, message),
-            RepairOutput::ArmTransfer { from } => return Some(Remedy::Transfer(from)),
+            RepairOutput::ArmTransfer { from } => return Some(Escalation::Transfer(from)),
             #[allow(deprecated)]
             RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
             RepairOutput::Opened {
@@ -179,7 +179,7 @@ impl Repair {
                 kind,
             } => tracing::debug!(%group, %peer, %from, %to, ?kind, "repair"),
             RepairOutput::Closed { peer, outcome } => {
-                self.trouble = repair::trouble(peer, outcome);
+                self.last_failure = repair::trouble(peer, outcome);
                 tracing::debug!(%group, %peer, ?outcome, "repair closed");
             }
         }
@@ -195,27 +195,28 @@ impl Repair {
         part: &mut Partition,
         transfer: &Transfer,
         cx: &Context,
-    ) -> Option<Remedy> {
+    ) -> Option<Escalation> {
         let state = &part.state;
         let is_current =
             |it: &StampRefusal| [state.next_offset, state.committed_next].contains(&it.expected);
         let is_stuck = part.replica.is_normal() && !transfer.is_busy();
         let refused = state.refused_stamp.filter(|it| is_stuck && is_current(it));
         // Allow time for a repair that may be fetching the ops below the batch.
-        let patience = REFUSING_TICKS + u64::from(cx.peers.delays.catch_up);
-        if refused.is_some() && cx.now - *self.refusing_since.get_or_insert(cx.now) < patience {
+        let timeout = REFUSING_TICKS + u64::from(cx.peers.delays.catch_up);
+        if refused.is_some() && cx.now - *self.refusing_since.get_or_insert(cx.now) < timeout {
             return None;
         }
         self.forget_refusal(part);
         let (refused, from) = (refused?, refused?.base_offset);
         if from > refused.expected && !(part.state.is_in_memory() && part.replica.leads()) {
-            return Some(Remedy::Transfer(part.transfer_source(cx)));
+            return Some(Escalation::Transfer(part.transfer_source(cx)));
         }
         // A purge that metadata has just committed explains a batch at offset 0.
-        let is_explained = from == 0 && part.state.owes_purge;
+        let is_explained = from == 0 && part.state.has_pending_purge;
         // A missing op below the batch may be a purge marker.
         let is_next = refused.op == part.replica.commit_min().next();
-        (!is_explained && is_next).then_some(Remedy::GiveUp(Divergence::UnknownMessages { from }))
+        (!is_explained && is_next)
+            .then_some(Escalation::GiveUp(Divergence::UnknownMessages { from }))
     }
 
     /// Handles a `RepairPrepare`, which still has that command in its header. The replica ingests
@@ -238,7 +239,7 @@ impl Repair {
         let outcome = match fits.then(|| part.ingest(prepare.clone(), cx)) {
             Some(vsr::Ingest::Journaled) => Ingested::Stored,
             Some(vsr::Ingest::Duplicate) => Ingested::Duplicate,
-            _ if !is_sound(&prepare) => return None,
+            _ if !is_intact(&prepare) => return None,
             // The log accepts nothing when it is full, or when the op is far above the applied one.
             None | Some(vsr::Ingest::Ignored(vsr::IngestRefusal::OutOfScope)) => {
                 Ingested::OutOfReach
@@ -267,9 +268,9 @@ pub(crate) fn serve(
     let (status, log) = (part.replica.status(), part.replica.log());
     // A log that an older release began may start from existing messages, or from a purge that has
     // no marker. So op 1 is not served, and a peer without any op uses state transfer.
-    let useful = Op(1 + u64::from(part.state.history.has_base() || purge.applied() > 0));
+    let useful = Op(1 + u64::from(part.state.message_status.has_base() || purge.applied() > 0));
     let retained_from = useful.max(log.first().unwrap_or(status.commit_min.next()));
-    let (frames_max, mut room) = if request.from_op() >= retained_from {
+    let (frames_max, mut bytes_left) = if request.from_op() >= retained_from {
         (cx.limits.repair_chunk_max, ANSWER_BYTES_MAX)
     } else if cx.peers.eager.contains(from) {
         // Such a peer starts a state transfer at `RangeEvicted`, and would drop any prepares.
@@ -298,8 +299,8 @@ pub(crate) fn serve(
     };
     repair::serve(request, &facts, &LogSource(log), |message| {
         match message.command() {
-            Command::RepairPrepare if room == 0 => return false,
-            _ => room = room.saturating_sub(message.size()),
+            Command::RepairPrepare if bytes_left == 0 => return false,
+            _ => bytes_left = bytes_left.saturating_sub(message.size()),
         }
         cx.send(&part.spec, from, message);
         true
@@ -340,7 +341,7 @@ impl PrepareSource for LogSource<'_> {
 }
 
 /// Whether a repaired prepare that was not journaled matches its checksums.
-fn is_sound(prepare: &Message) -> bool {
+fn is_intact(prepare: &Message) -> bool {
     let header = prepare.header::<PrepareHeader>();
     let is_batch = header.operation() == Operation::SendMessages;
     prepare::verify_ingest(header, prepare.body()).is_ok()

@@ -28,19 +28,19 @@ use biplane_wire::{Message, Op, Operation, PrepareHeader};
 
 use self::checkpoints::Checkpoints;
 use self::flush::Flusher;
-use self::held::Held;
+use self::held::DeferredOps;
 use self::offsets::OffsetWriter;
 use self::receipts::ReceiptWriter;
-use self::recorder::{Recorder, Traffic};
+use self::recorder::{TailRecords, Traffic};
 use self::reservation::Reservation;
 use self::retention::Retention;
-use self::shed::{Files, Shedder};
+use self::shed::{FileActivity, SegmentSplitter};
 use self::superblock::Superblock;
 use self::sync::{Syncer, Unsynced};
 use self::wal::PrepareLog;
 use crate::format::tail::Record;
 use crate::log::partition::Partition;
-use crate::node::arrears::{Debt, DiskPace, earlier};
+use crate::node::arrears::{DiskPace, GroupBacklog, earlier};
 use crate::node::context::{Context, NEVER};
 
 /// The number of consecutive failures after which a write or sync is not expected to succeed soon.
@@ -52,18 +52,18 @@ pub(crate) struct Storage {
     pub(crate) superblock: Superblock,
     pub(crate) log: PrepareLog,
     pub(crate) flusher: Flusher,
-    pub(crate) held: Held,
+    pub(crate) deferred: DeferredOps,
     pub(crate) traffic: Traffic,
-    pub(crate) recorder: Recorder,
+    pub(crate) tail_records: TailRecords,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) offsets: OffsetWriter,
     pub(crate) syncer: Syncer,
     pub(crate) retention: Retention,
-    pub(crate) shedder: Shedder,
+    pub(crate) splitter: SegmentSplitter,
     pub(crate) receipts: ReceiptWriter,
     pub(crate) reservation: Reservation,
     /// The write backlog that this partition last reported to the plane.
-    debt: Debt,
+    reported_backlog: GroupBacklog,
 }
 
 impl Storage {
@@ -77,17 +77,17 @@ impl Storage {
             superblock,
             log,
             flusher: Flusher::default(),
-            held: Held::default(),
+            deferred: DeferredOps::default(),
             traffic: Traffic::default(),
-            recorder: Recorder::default(),
+            tail_records: TailRecords::default(),
             checkpoints,
             offsets: OffsetWriter::default(),
             syncer: Syncer::default(),
             retention: Retention::new(cx),
-            shedder: Shedder::default(),
+            splitter: SegmentSplitter::default(),
             receipts: ReceiptWriter::default(),
             reservation: Reservation::default(),
-            debt: Debt::default(),
+            reported_backlog: GroupBacklog::default(),
         }
     }
 
@@ -98,18 +98,18 @@ impl Storage {
             superblock,
             log,
             flusher,
-            held,
+            deferred: held,
             checkpoints,
             syncer,
             retention,
-            shedder,
+            splitter: shedder,
             // These have no deadline of their own.
             traffic: _,
-            recorder: _,
+            tail_records: _,
             offsets: _,
             receipts: _,
             reservation: _,
-            debt: _,
+            reported_backlog: _,
         } = self;
         let small_files = if held.is_waiting() {
             NEVER
@@ -148,11 +148,11 @@ impl Storage {
     /// Whether everything is written and, if the node is about to stop, also synced.
     pub(crate) fn is_flushed(&self, part: &Partition) -> bool {
         self.is_written(part)
-            && self.recorder.is_empty()
-            && !self.checkpoints.owes_stop()
+            && self.tail_records.is_empty()
+            && !self.checkpoints.needs_stop_entry()
             && !self.is_removing()
             && self.receipts == ReceiptWriter::Idle
-            && !self.syncer.holds_stop(&self.superblock)
+            && !self.syncer.blocks_stop(&self.superblock)
     }
 
     /// Returns whether the applied `op` and the messages below offset `end` would survive a power
@@ -165,11 +165,11 @@ impl Storage {
         cx: &mut Context,
     ) -> bool {
         let written = self.checkpoints.written_op(part);
-        if self.held.is_waiting() && op > written {
+        if self.deferred.is_waiting() && op > written {
             // A restart replays a tail log record only on top of all earlier ops, so the files must
             // be durable up to the first deferred op too.
             let has_base = self.sync_through(written, part.segments.next_offset(), part, cx);
-            return self.recorder.sync_through(op, cx) && has_base;
+            return self.tail_records.sync_through(op, cx) && has_base;
         }
         if part.segments.next_offset() < end {
             self.flusher.force();
@@ -179,10 +179,10 @@ impl Storage {
         if written < op || !self.superblock.has_files() {
             return false;
         }
-        let is_synced = part.ledger.synced.next >= end
-            && (part.witnesses_flushes(cx) || self.syncer.has_synced(op, part));
+        let is_synced = part.manifest.synced.next >= end
+            && (part.syncs_end_file_on_flush(cx) || self.syncer.has_synced(op, part));
         if !is_synced {
-            self.syncer.hasten_for(op, part, cx);
+            self.syncer.schedule_now_for(op, part, cx);
         }
         is_synced
     }
@@ -191,7 +191,7 @@ impl Storage {
     /// or syncs.
     pub(crate) fn is_failing(&self, part: &Partition, cx: &Context) -> bool {
         cx.disk.pace == DiskPace::Stalled
-            || !self.held.is_waiting() && self.spares_reserve(part, cx)
+            || !self.deferred.is_waiting() && self.spares_reserve(part, cx)
             || self.flusher.failures().max(self.syncer.failures()) >= FAILURES_MAX
     }
 
@@ -203,7 +203,7 @@ impl Storage {
     }
 
     /// Whether the state of the files and of memory allows the group to defer a flush.
-    pub(crate) fn may_hold(&self, cx: &Context) -> bool {
+    pub(crate) fn may_defer(&self, cx: &Context) -> bool {
         !self.log.awaits_files(cx)
             && !self.syncer.is_forced()
             && !self.checkpoints.is_broken()
@@ -212,37 +212,42 @@ impl Storage {
 
     /// Tries to defer the flush of the op that is applied next, and returns whether it did. A
     /// partition without a prepare log appends the op to the tail log.
-    pub(crate) fn hold(&mut self, prepare: &Message, part: &Partition, cx: &mut Context) -> bool {
+    pub(crate) fn try_defer(
+        &mut self,
+        prepare: &Message,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> bool {
         if part.state.is_persisted() {
-            return self.held.admit(prepare, part, cx);
+            return self.deferred.try_add(prepare, part, cx);
         }
         let header = prepare.header::<PrepareHeader>();
         // A restart can replay a record only if it chains to the checkpoint or to the previous
         // record.
-        let is_chained = match self.held.is_empty() {
+        let is_chained = match self.deferred.is_empty() {
             true => self.checkpoints.is_parent_of(header),
             false => part.replica.applied_identity() == Some(header.parent()),
         };
         let has_effect =
             header.operation() != Operation::SendMessages || part.is_new_batch(prepare);
-        let is_held = is_chained && has_effect && self.held.admit(prepare, part, cx);
-        if is_held {
+        let is_deferred = is_chained && has_effect && self.deferred.try_add(prepare, part, cx);
+        if is_deferred {
             let views = self.checkpoints.views_for_record(header.op(), part);
-            self.checkpoints.note_record(header.op(), views);
-            self.recorder.append(prepare, views, part, cx);
+            self.checkpoints.on_tail_record(header.op(), views);
+            self.tail_records.append(prepare, views, part, cx);
         }
-        self.checkpoints.on_tail_log_use(is_held, part, cx);
-        is_held
+        self.checkpoints.on_tail_log_use(is_deferred, part, cx);
+        is_deferred
     }
 
     /// Handles an applied op that is not deferred. The files are written in op order, so the
     /// deferred ops before it are released too.
-    pub(crate) fn note_unheld(&mut self, new_bytes: u64, part: &Partition, now: u64) {
-        self.held.release();
-        if self.held.has_messages(part) && part.state.is_in_memory() {
-            self.flusher.note_op_behind_held(now);
+    pub(crate) fn on_undeferred_op(&mut self, new_bytes: u64, part: &Partition, now: u64) {
+        self.deferred.release();
+        if self.deferred.has_messages(part) && part.state.is_in_memory() {
+            self.flusher.on_op_after_deferred(now);
         }
-        self.flusher.note_committed(new_bytes, now);
+        self.flusher.on_committed(new_bytes, now);
     }
 
     /// Applies the tail log `records` that continue the checkpoint after a restart.
@@ -261,73 +266,80 @@ impl Storage {
                 continue;
             }
             self.checkpoints
-                .note_record(record.header().op(), record.views);
+                .on_tail_record(record.header().op(), record.views);
             self.flusher
-                .note_held(part.replay(&record.prepare, cx).new_bytes);
+                .on_deferred(part.replay(&record.prepare, cx).new_bytes);
         }
-        self.held = Held::replayed(part, cx.now);
-        self.recorder.note_record(part.replica.commit_min(), serial);
+        self.deferred = DeferredOps::replayed(part, cx.now);
+        self.tail_records
+            .on_record(part.replica.commit_min(), serial);
     }
 
     /// Releases the deferred ops when their flush is due, and ends the deferral once the files have
     /// them.
-    pub(crate) fn follow_held(&mut self, part: &Partition, cx: &mut Context) {
+    pub(crate) fn advance_deferral(&mut self, part: &Partition, cx: &mut Context) {
         let log = part.replica.log();
         // An op that has left memory is safe: only ops whose messages are in the segments are
         // evicted.
         let is_synced = |op| log.is_durable(op) || !log.contains(op);
         // If the commit point cannot be recorded, only a flush can show that the ops are committed.
-        if let Some(op) = self.held.follow_log(is_synced, cx)
+        if let Some(op) = self.deferred.poll_deadlines(is_synced, cx)
             && !(self.log.may_restart_at(op) && self.superblock.record_commit(op, part, cx))
         {
-            self.held.release();
+            self.deferred.release();
         }
-        if self.held.is_waiting()
+        if self.deferred.is_waiting()
             && (self.flusher.is_due(part, false, cx) || self.retention.awaits_flush(part, cx))
         {
-            self.held.release();
+            self.deferred.release();
         }
-        if self.has_written_held(part) {
-            self.held.end(part, cx);
-            self.recorder.end_hold(&mut self.syncer, part, cx);
+        if self.has_written_deferred(part) {
+            self.deferred.end(part, cx);
+            self.tail_records.end_deferral(&mut self.syncer, part, cx);
         }
     }
 
-    fn has_written_held(&self, part: &Partition) -> bool {
-        let Some(newest) = self.held.newest_op().filter(|_| !self.held.is_waiting()) else {
+    fn has_written_deferred(&self, part: &Partition) -> bool {
+        let Some(newest) = self
+            .deferred
+            .newest_op()
+            .filter(|_| !self.deferred.is_waiting())
+        else {
             return false;
         };
         // An install removes the deferred ops from memory, and may leave a lower checkpoint.
         let is_in_checkpoint = (part.state.resident.back())
             .is_none_or(|last| self.checkpoints.written_op(part) >= newest.min(last.op));
-        is_in_checkpoint && !self.held.has_messages(part) && self.offsets.has_written(newest, part)
+        is_in_checkpoint
+            && !self.deferred.has_messages(part)
+            && self.offsets.has_written(newest, part)
     }
 
     /// Schedules the sync and the checkpoint after a completed flush. Messages that a log still has
     /// do not count as write backlog.
     pub(crate) fn on_flushed(&mut self, written: Unsynced, part: &mut Partition, cx: &mut Context) {
-        match self.held.has_all(part) {
-            true => self.syncer.note(None, part, cx),
-            false => self.syncer.note_flush(written, part, cx),
+        match self.deferred.has_all(part) {
+            true => self.syncer.on_written(None, part, cx),
+            false => self.syncer.on_flush(written, part, cx),
         }
         self.write_checkpoint(part, cx);
     }
 
     /// Counts a consumer offset that has reached a file as unsynced data, unless a log has it too.
-    pub(crate) fn owe_offset(&mut self, part: &Partition, cx: &Context) {
-        if !self.held.has_all(part) {
-            self.syncer.owe_offset(part, cx);
+    pub(crate) fn on_offset_written(&mut self, part: &Partition, cx: &Context) {
+        if !self.deferred.has_all(part) {
+            self.syncer.on_offset_written(part, cx);
         }
     }
 
     /// Reports to the plane which applied data the disk still lacks, and since when.
-    pub(crate) fn report_debt(&mut self, part: &Partition, cx: &mut Context) {
+    pub(crate) fn report_backlog(&mut self, part: &Partition, cx: &mut Context) {
         let unflushed = self.flusher.since().filter(|_| !part.is_flushed());
         let unwritten = earlier(unflushed, self.checkpoints.writing_since());
-        let unwritten = unwritten.filter(|_| !self.held.has_all(part));
+        let unwritten = unwritten.filter(|_| !self.deferred.has_all(part));
         let unsynced = self.syncer.unsynced();
         let unsynced_since = earlier(unwritten, unsynced.since);
-        let unsynced_since = earlier(unsynced_since, self.held.unsynced_since(part));
+        let unsynced_since = earlier(unsynced_since, self.deferred.unsynced_since(part));
         let unwritten_since = match part.state.is_in_memory() {
             // A killed process loses no acknowledged op here: a prepare log has it, or its reply
             // waits for the write.
@@ -336,34 +348,45 @@ impl Storage {
             true if self.checkpoints.lacks_entries() => unsynced_since,
             true => unwritten,
         };
-        let is_owed = unflushed.is_some() && !part.spec.options.needs_prepare_log();
-        let debt = Debt {
+        let counts_as_backlog = unflushed.is_some() && !part.spec.options.needs_prepare_log();
+        let debt = GroupBacklog {
             unwritten_since,
             unsynced_since,
-            unwritten_bytes: if is_owed { self.flusher.bytes() } else { 0 },
+            unwritten_bytes: if counts_as_backlog {
+                self.flusher.bytes()
+            } else {
+                0
+            },
             unsynced_bytes: unsynced.bytes,
             syncing_bytes: self.syncer.syncing_bytes(),
         };
-        cx.disk.debts.update(&mut self.debt, debt);
+        cx.disk.backlog.update(&mut self.reported_backlog, debt);
     }
 
     /// Removes this partition's share from the plane's write backlog.
-    pub(crate) fn cancel_debt(&mut self, cx: &mut Context) {
-        cx.disk.debts.update(&mut self.debt, Debt::default());
+    pub(crate) fn clear_backlog(&mut self, cx: &mut Context) {
+        cx.disk
+            .backlog
+            .update(&mut self.reported_backlog, GroupBacklog::default());
     }
 
     /// Continues to split segments around gap batches. `is_replacing` says that a purge or a state
     /// transfer is replacing the segments, which cancels a split that is still copying.
-    pub(crate) fn shed(&mut self, is_replacing: bool, part: &mut Partition, cx: &mut Context) {
+    pub(crate) fn advance_split(
+        &mut self,
+        is_replacing: bool,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
         let files = if is_replacing || self.syncer.is_forced() {
-            Files::Taken
+            FileActivity::Unavailable
         } else if self.flusher.is_busy() || self.syncer.is_running() || self.is_removing() {
-            Files::Written
+            FileActivity::Busy
         } else {
-            Files::Idle
+            FileActivity::Idle
         };
-        if self.shedder.advance(files, part, cx) {
-            self.syncer.hasten(cx);
+        if self.splitter.advance(files, part, cx) {
+            self.syncer.schedule_now(cx);
         }
     }
 
@@ -372,43 +395,43 @@ impl Storage {
     /// The reserve goes to the partitions that have acknowledged an op which no log has. They must
     /// flush, because a checkpoint can record a consumer offset only after all earlier messages.
     fn spares_reserve(&self, part: &Partition, cx: &Context) -> bool {
-        if !cx.disk.is_exhausted || self.syncer.is_forced() || !self.held.has_messages(part) {
+        if !cx.disk.is_exhausted || self.syncer.is_forced() || !self.deferred.has_messages(part) {
             return false;
         }
-        let has_synced_records = self.held.is_replayed() || self.recorder.is_synced(cx);
-        part.state.is_persisted() || has_synced_records && !self.held.precedes_client_op(part)
+        let has_synced_records = self.deferred.is_replayed() || self.tail_records.is_synced(cx);
+        part.state.is_persisted() || has_synced_records && !self.deferred.precedes_client_op(part)
     }
 
     /// Starts a flush, unless it has to wait. Its checkpoint entry is submitted first, so that a
     /// killed process never leaves a complete flush without one.
     pub(crate) fn start_flush(&mut self, part: &mut Partition, cx: &mut Context) {
-        if self.checkpoints.holds_flush() || self.spares_reserve(part, cx) {
+        if self.checkpoints.blocks_flush() || self.spares_reserve(part, cx) {
             return;
         }
-        self.held.release();
+        self.deferred.release();
         if part.state.is_in_memory()
             && let Some(end) = flush::next_end(part, &cx.limits)
         {
-            self.checkpoints.announce(end, part, cx);
+            self.checkpoints.write_ahead(end, part, cx);
         }
         self.flusher.start(part, cx);
     }
 
     /// Records in the checkpoint which op the files have reached. Runs after a flush and on a tick.
     pub(crate) fn write_checkpoint(&mut self, part: &mut Partition, cx: &mut Context) {
-        if !self.held.is_waiting() && self.checkpoints.follow(part, cx) {
+        if !self.deferred.is_waiting() && self.checkpoints.advance(part, cx) {
             self.syncer.schedule(part, cx);
-            self.owe_offset(part, cx);
+            self.on_offset_written(part, cx);
         }
     }
 
     /// Starts the checkpoints and syncs that are due. While `is_locked`, no file may be written.
     pub(crate) fn make_durable(&mut self, part: &mut Partition, is_locked: bool, cx: &mut Context) {
-        self.recorder.follow_rounds(&self.syncer, part, cx);
+        self.tail_records.cover_synced(&self.syncer, part, cx);
         if is_locked {
             return;
         }
-        self.offsets.follow_table(&mut self.syncer, part, cx);
+        self.offsets.update_table(&mut self.syncer, part, cx);
         self.log.checkpoint(
             part,
             &mut self.superblock,
@@ -419,7 +442,7 @@ impl Storage {
         if self.receipts == ReceiptWriter::Due && self.is_written(part) {
             self.receipts.start(part, cx);
         }
-        if self.checkpoints.owes_stop() && self.is_written(part) {
+        if self.checkpoints.needs_stop_entry() && self.is_written(part) {
             self.checkpoints.stop(part, cx);
             self.syncer.force();
             if self.checkpoints.needs_sync() {
@@ -428,12 +451,12 @@ impl Storage {
         }
         // A replica acknowledges offsets only within a lease of its synced end, so it syncs early
         // when the lease runs short.
-        part.state.lease.renew(part.ledger.synced.next);
+        part.state.lease.renew(part.manifest.synced.next);
         let renews_lease = part.state.is_lease_short()
-            && part.segments.next_offset() > part.ledger.synced.next
+            && part.segments.next_offset() > part.manifest.synced.next
             && !self.syncer.is_running();
         if self.checkpoints.is_broken() || renews_lease {
-            self.syncer.hasten(cx);
+            self.syncer.schedule_now(cx);
         }
         let is_stopping = self.syncer.is_forced() && self.is_written(part);
         if self.syncer.start(
@@ -451,7 +474,7 @@ impl Storage {
             self.offsets.remove_tombstones(&self.syncer, part, cx);
         }
         if cx.disk.preallocates(part.id()) && self.superblock.has_files() {
-            self.reservation.follow(part, cx);
+            self.reservation.advance(part, cx);
         }
     }
 }

@@ -137,11 +137,11 @@ pub struct Core {
     is_disk_full: bool,
     lacks_inodes: bool,
     backlog: Backlog,
-    room: room::Room,
+    space: room::DiskSpace,
     /// A readiness check is waiting until no shard is lent.
     is_check_wanted: bool,
     /// The peers that the shards know to be gone.
-    gone: ReplicaSet,
+    gone_peers: ReplicaSet,
     work: VecDeque<Work>,
     /// Empty between steps; kept for their allocations.
     metadata_out: Vec<metadata::Output>,
@@ -156,7 +156,7 @@ impl Core {
         // The driver repeats these inputs in every turn, and they cause no output at once. So they
         // skip the cost of `dispatch`.
         match input {
-            Input::DiskRoom(bytes) => self.room.set_free(bytes),
+            Input::DiskRoom(bytes) => self.space.set_free(bytes),
             Input::Threads(threads) => self.shards.set_threads(threads),
             Input::Unwritten(bytes) if !self.shards.has_waiting_polls() => {
                 self.shards.set_unwritten(bytes);
@@ -182,11 +182,11 @@ impl Core {
                 match frame.route() {
                     _ if !self.accepts_frame(from, &frame, out) => {}
                     Some(group) if group.is_metadata() => {
-                        self.clients.groups.note_heard(from, self.tick);
+                        self.clients.groups.on_peer_frame(from, self.tick);
                         self.queue_metadata(metadata::Input::Frame(frame));
                     }
                     Some(_) => {
-                        self.room.note_frame(&frame);
+                        self.space.record_frame(&frame);
                         self.queue_plane(partition::Input::Frame { from, frame });
                     }
                     // The frame has an operation that no plane knows, or a group that is no
@@ -206,13 +206,13 @@ impl Core {
                 self.queue_metadata(metadata::Input::Disk(done));
             }
             Input::Disk(done) if self.shards.owns(done.queue) => {
-                self.stop.note_completion(&done, self.tick);
+                self.stop.on_disk_completion(&done, self.tick);
                 self.queue_shard(shard::Input::Disk(done));
             }
             Input::Disk(_) => {}
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
             Input::InodesLow(are_low) => self.lacks_inodes = are_low,
-            Input::DiskRoom(bytes) => self.room.set_free(bytes),
+            Input::DiskRoom(bytes) => self.space.set_free(bytes),
             Input::Syncs(totals) => self.backlog.set_sync_totals(totals),
             Input::Unwritten(bytes) => self.shards.set_unwritten(bytes),
             Input::Threads(threads) => self.shards.set_threads(threads),
@@ -229,7 +229,7 @@ impl Core {
                     && it.header().operation() == Operation::SendMessages
                 {
                     self.agreement.on_send(self.wall_micros);
-                    self.network.note_send(it.body().len());
+                    self.network.record_send(it.body().len());
                 }
                 self.serve(out, |clients, step| clients.on_input(step, id, input));
             }
@@ -258,7 +258,7 @@ impl Core {
     fn on_tick(&mut self, out: &mut Vec<Output>) {
         self.tick += 1;
         self.backlog
-            .on_tick(self.shards.arrears(), self.is_disk_full);
+            .on_tick(self.shards.write_backlog(), self.is_disk_full);
         self.tick_agreement(out);
         let wall_micros = self.wall_micros;
         let config = self.metadata.replica().config();
@@ -272,8 +272,8 @@ impl Core {
         self.work.push_back(Work::TickMetadata(tick));
         self.run(out);
         // The metadata plane has ticked first, because the shards' conditions depend on its state.
-        let known = std::mem::replace(&mut self.gone, self.metadata.gone_peers());
-        for peer in self.gone.minus(known).iter() {
+        let known = std::mem::replace(&mut self.gone_peers, self.metadata.gone_peers());
+        for peer in self.gone_peers.minus(known).iter() {
             self.queue_shard(shard::Input::Gone(peer));
         }
         let pace = self.backlog.pace();
@@ -283,7 +283,7 @@ impl Core {
         conditions.delays = delays;
         conditions.is_closed |= self.stop.is_stopping();
         conditions.is_disk_full = self.is_disk_full;
-        conditions.disk_room = self.room.free();
+        conditions.disk_room = self.space.free();
         conditions.holders_max = self.backlog.holders_max(self.policy.stop_ticks);
         conditions.disk_grant = self.backlog.grant();
         conditions.lacks_inodes = self.lacks_inodes;
@@ -291,14 +291,14 @@ impl Core {
         self.run(out);
         if self.agreement.has(Feature::TimedRoutes) {
             let applied = self.metadata.applied_timestamp();
-            self.clients.route_views.follow(applied);
+            self.clients.route_views.advance(applied);
         }
         self.serve(out, Clients::on_tick);
         self.monitor.on_tick(self.tick);
     }
 
     fn end_batch(&mut self, out: &mut Vec<Output>) {
-        self.with_shards(Shards::stop_gathering, out);
+        self.with_shards(Shards::stop_batching, out);
         if self.metadata.is_topology_settled()
             && self.shards.have_topology()
             && !self.stop.is_offline()
@@ -312,12 +312,12 @@ impl Core {
         if self.is_check_wanted || self.monitor.is_due(&self.metadata, self.tick) {
             self.check_health(out);
         }
-        self.recount_room();
+        self.recount_disk_space();
         let is_recalling = self.is_check_wanted;
         self.with_shards(|shards, out| shards.recall(is_recalling, out), out);
         self.review_freeze(out);
         self.with_shards(Shards::end_batch, out);
-        self.shards.start_gathering();
+        self.shards.start_batching();
         self.advance_stop(out);
     }
 
@@ -352,7 +352,7 @@ impl Core {
             disk_full: self.is_disk_full,
             disk_stalled: self.agreement.is_stalled(),
             disk_failure: self.backlog.failure(),
-            odd_setting: odd_setting.as_ref(),
+            peer_mismatch: odd_setting.as_ref(),
         };
         let changed = planes.and_then(|it| self.monitor.check(it, conditions, self.tick));
         out.extend(changed.map(Output::Health));
@@ -381,7 +381,7 @@ impl Core {
     #[inline]
     fn run(&mut self, out: &mut Vec<Output>) {
         if !self.is_idle() {
-            self.work_off(out);
+            self.drain_work(out);
         }
     }
 
@@ -393,7 +393,7 @@ impl Core {
             && self.sessions.is_idle(self.metadata.commit_min())
     }
 
-    fn work_off(&mut self, out: &mut Vec<Output>) {
+    fn drain_work(&mut self, out: &mut Vec<Output>) {
         while !self.is_idle() {
             match self.work.pop_front() {
                 Some(Work::Metadata(input)) => {
@@ -413,7 +413,7 @@ impl Core {
                     self.metadata.tick(&tick, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
-                Some(Work::EvenOut(group)) => {
+                Some(Work::Rebalance(group)) => {
                     self.metadata.even_out(group, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
@@ -421,7 +421,7 @@ impl Core {
                     self.metadata.renew_timestamp(&mut self.metadata_out);
                     self.route_metadata(out);
                 }
-                Some(Work::AskPeers) => {
+                Some(Work::ReadIndex) => {
                     self.metadata.ask_peers(&mut self.metadata_out);
                     self.route_metadata(out);
                 }
@@ -448,7 +448,7 @@ impl Core {
                 From::Send { to, message } => out.push(Output::SendMetadata(to, message)),
                 From::Disk(request) => self.submit(request, out),
                 From::Topology(change) => {
-                    self.monitor.note_topology(&self.metadata, &change);
+                    self.monitor.on_topology_change(&self.metadata, &change);
                     self.agreement.on_topology_change(&change);
                     let inputs = topology::translate(change, &self.metadata, &self.policy);
                     self.work.extend(inputs.into_iter().map(Work::Shard));
@@ -493,11 +493,11 @@ impl Core {
                 Plane(From::Role(change)) => {
                     debug!(group = %change.group, view = change.view.0,
                         primary = %change.primary, leads = change.is_primary, "partition role");
-                    (self.monitor).note_view(&self.metadata, change.group, change.view);
+                    (self.monitor).on_view(&self.metadata, change.group, change.view);
                     self.queue_metadata(metadata::Input::PartitionView(change.view));
                 }
                 Plane(From::Fenced { group, reason }) => {
-                    self.monitor.note_fenced(&self.metadata, group, &reason);
+                    self.monitor.on_fenced(&self.metadata, group, &reason);
                     out.push(Output::Fenced(group, reason));
                 }
                 Plane(From::Halt { group, reason }) => {
@@ -510,9 +510,9 @@ impl Core {
                     out.push(Output::Exported(number, Exported(Ok(task.finish()))));
                 }
                 shard::Output::Job(job) => out.push(Output::RunShard(job)),
-                shard::Output::WantsRound => self.work.push_back(Work::AskPeers),
+                shard::Output::WantsReadIndex => self.work.push_back(Work::ReadIndex),
                 Lost(loss) => {
-                    self.monitor.note_loss(&self.metadata, &loss, self.tick);
+                    self.monitor.on_loss(&self.metadata, &loss, self.tick);
                     out.push(Output::Lost(loss));
                 }
                 Recover(recovery) => out.push(Output::Recover(recovery)),
@@ -555,7 +555,7 @@ impl Core {
             pending: &mut self.pending,
             traffic: &mut self.monitor.traffic,
             audit: &mut self.monitor.audit,
-            room: &mut self.room,
+            space: &mut self.space,
             work: &mut self.work,
             out,
         };

@@ -51,7 +51,7 @@ pub struct Delays {
     /// The peers whose data folders are newer than this node's. While they are connected, the
     /// [first election](crate::Replica::hear_all_first) waits for them, however slow they are.
     pub awaited: ReplicaSet,
-    is_crowded: bool,
+    is_congested: bool,
     routes: Option<[Route; REPLICA_COUNT_MAX as usize]>,
 }
 
@@ -64,7 +64,7 @@ impl Delays {
             .get_mut(usize::from(peer.0))
         {
             *slot = route;
-            self.is_crowded |= route.crowded > 0;
+            self.is_congested |= route.crowded > 0;
         }
     }
 
@@ -73,19 +73,22 @@ impl Delays {
     }
 
     /// Whether any route may be [congested](Route::crowded).
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.is_crowded
+    pub(crate) fn is_congested(&self) -> bool {
+        self.is_congested
     }
 
-    pub(crate) fn crowded(&self, peer: ReplicaId) -> u16 {
+    pub(crate) fn congestion_delay(&self, peer: ReplicaId) -> u16 {
         self.route(peer).map_or(0, |route| route.crowded)
     }
 
     /// Returns the longest [`Route::crowded`] among the `count` fastest of `peers` that are not
     /// silent.
-    pub(crate) fn crowded_among(&self, peers: ReplicaSet, count: u8) -> u16 {
+    pub(crate) fn congestion_delay_among(&self, peers: ReplicaSet, count: u8) -> u16 {
         let heard = peers.minus(self.silent);
-        let mut waits: Vec<u16> = heard.iter().map(|peer| self.crowded(peer)).collect();
+        let mut waits: Vec<u16> = heard
+            .iter()
+            .map(|peer| self.congestion_delay(peer))
+            .collect();
         waits.sort_unstable();
         waits.into_iter().take(count.into()).max().unwrap_or(0)
     }

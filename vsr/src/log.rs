@@ -44,7 +44,7 @@ pub(crate) enum Storage {
 
 /// A prepare in the log, with its local state.
 #[derive(Clone, Debug)]
-pub(crate) struct Held {
+pub(crate) struct PrepareEntry {
     pub(crate) message: Message,
     /// The number of appends requested up to and including this entry's. It orders the writes.
     pub(crate) number: u64,
@@ -57,7 +57,7 @@ pub(crate) struct Held {
     pub(crate) acknowledge_due: bool,
 }
 
-impl Held {
+impl PrepareEntry {
     /// Creates an entry for a prepare that was recovered at a restart.
     pub(crate) fn restored(message: Message, storage: Storage) -> Self {
         Self {
@@ -90,19 +90,19 @@ enum Slot {
     Empty,
     /// The journal has an entry for this op that cannot be read.
     Damaged,
-    Held(Held),
+    PrepareEntry(PrepareEntry),
 }
 
 impl Slot {
     fn message(&self) -> Option<&Message> {
         match self {
-            Self::Held(held) => Some(&held.message),
+            Self::PrepareEntry(entry) => Some(&entry.message),
             Self::Empty | Self::Damaged => None,
         }
     }
 
-    fn is_shown(&self) -> bool {
-        matches!(self, Self::Held(held) if held.trust == Trust::Verified)
+    fn is_verified(&self) -> bool {
+        matches!(self, Self::PrepareEntry(entry) if entry.trust == Trust::Verified)
     }
 }
 
@@ -127,8 +127,8 @@ impl Log {
     /// hidden, because it must not be served to peers or clients.
     #[must_use]
     pub fn get(&self, op: Op) -> Option<&Message> {
-        let held = self.held(op)?;
-        (held.trust == Trust::Verified).then_some(&held.message)
+        let entry = self.entry(op)?;
+        (entry.trust == Trust::Verified).then_some(&entry.message)
     }
 
     /// Returns the header of the prepare that [`Self::get`] returns.
@@ -155,7 +155,9 @@ impl Log {
     pub fn is_unsure(&self, op: Op) -> bool {
         match self.slot(op) {
             Some(Slot::Damaged) => true,
-            Some(Slot::Held(held)) => matches!(held.trust, Trust::Suspect | Trust::Offered),
+            Some(Slot::PrepareEntry(entry)) => {
+                matches!(entry.trust, Trust::Suspect | Trust::Offered)
+            }
             Some(Slot::Empty) | None => false,
         }
     }
@@ -163,7 +165,7 @@ impl Log {
     /// Whether the log has a prepare for `op` that is as durable as the plane requires.
     #[must_use]
     pub fn is_durable(&self, op: Op) -> bool {
-        self.held(op).is_some_and(Held::is_durable)
+        self.entry(op).is_some_and(PrepareEntry::is_durable)
     }
 
     /// Returns the lowest op with a verified prepare.
@@ -175,7 +177,7 @@ impl Log {
     /// Returns the highest op with a verified prepare.
     #[must_use]
     pub fn last(&self) -> Option<Op> {
-        let index = self.slots.iter().rposition(Slot::is_shown)?;
+        let index = self.slots.iter().rposition(Slot::is_verified)?;
         Some(self.op_at(index))
     }
 
@@ -207,7 +209,7 @@ impl Log {
     pub fn next_held(&self, from: Op, to: Op) -> Option<Op> {
         let skip = usize::try_from(from.0.saturating_sub(self.base.0)).ok()?;
         let mut slots = self.slots.iter().enumerate().skip(skip);
-        let (index, _) = slots.find(|(_, slot)| slot.is_shown())?;
+        let (index, _) = slots.find(|(_, slot)| slot.is_verified())?;
         let op = self.op_at(index);
         (op <= to).then_some(op)
     }
@@ -216,19 +218,19 @@ impl Log {
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Message> {
         self.slots
             .iter()
-            .filter(|slot| slot.is_shown())
+            .filter(|slot| slot.is_verified())
             .filter_map(Slot::message)
     }
 
     /// Iterates over all prepares, verified or not, in ascending order.
-    pub(crate) fn iter_held(&self) -> impl DoubleEndedIterator<Item = &Message> {
+    pub(crate) fn iter_all(&self) -> impl DoubleEndedIterator<Item = &Message> {
         self.slots.iter().filter_map(Slot::message)
     }
 
     /// Iterates mutably over all entries, verified or not, in ascending order.
-    pub(crate) fn iter_held_mut(&mut self) -> impl Iterator<Item = &mut Held> {
+    pub(crate) fn iter_entries_mut(&mut self) -> impl Iterator<Item = &mut PrepareEntry> {
         self.slots.iter_mut().filter_map(|slot| match slot {
-            Slot::Held(held) => Some(held),
+            Slot::PrepareEntry(entry) => Some(entry),
             Slot::Empty | Slot::Damaged => None,
         })
     }
@@ -240,17 +242,17 @@ impl Log {
     }
 
     /// Returns the entry for `op`, verified or not.
-    pub(crate) fn held(&self, op: Op) -> Option<&Held> {
+    pub(crate) fn entry(&self, op: Op) -> Option<&PrepareEntry> {
         match self.slot(op) {
-            Some(Slot::Held(held)) => Some(held),
+            Some(Slot::PrepareEntry(entry)) => Some(entry),
             _ => None,
         }
     }
 
-    pub(crate) fn held_mut(&mut self, op: Op) -> Option<&mut Held> {
+    pub(crate) fn entry_mut(&mut self, op: Op) -> Option<&mut PrepareEntry> {
         let index = self.index(op)?;
         match self.slots.get_mut(index) {
-            Some(Slot::Held(held)) => Some(held),
+            Some(Slot::PrepareEntry(entry)) => Some(entry),
             _ => None,
         }
     }
@@ -258,17 +260,17 @@ impl Log {
     /// Returns the identity of the prepare stored for `op`, verified or not.
     #[must_use]
     pub fn checksum(&self, op: Op) -> Option<Checksum> {
-        self.held(op).map(Held::checksum)
+        self.entry(op).map(PrepareEntry::checksum)
     }
 
     pub(crate) fn is_verified(&self, op: Op) -> bool {
-        self.held(op)
-            .is_some_and(|held| held.trust == Trust::Verified)
+        self.entry(op)
+            .is_some_and(|entry| entry.trust == Trust::Verified)
     }
 
     pub(crate) fn set_trust(&mut self, op: Op, trust: Trust) {
-        if let Some(held) = self.held_mut(op) {
-            held.trust = trust;
+        if let Some(entry) = self.entry_mut(op) {
+            entry.trust = trust;
         }
     }
 
@@ -286,19 +288,19 @@ impl Log {
     /// Returns the end of the hash chain that starts at `op`, whose identity is `identity`. Entries
     /// that a later view has yet to confirm count too, since they may have been acknowledged.
     pub(crate) fn last_chained(&self, mut op: Op, mut identity: Option<Checksum>) -> Op {
-        while let Some(held) = self.held(op.next())
-            && held.trust != Trust::Stray
-            && identity.is_none_or(|below| chains(held.header(), below))
+        while let Some(entry) = self.entry(op.next())
+            && entry.trust != Trust::Stray
+            && identity.is_none_or(|below| chains(entry.header(), below))
         {
-            (op, identity) = (op.next(), Some(held.checksum()));
+            (op, identity) = (op.next(), Some(entry.checksum()));
         }
         op
     }
 
     /// Inserts an entry, replacing any entry at its op. The op must not have been evicted.
-    pub(crate) fn insert(&mut self, held: Held) {
-        let op = held.header().op();
-        self.put(op, Slot::Held(held));
+    pub(crate) fn insert(&mut self, entry: PrepareEntry) {
+        let op = entry.header().op();
+        self.put(op, Slot::PrepareEntry(entry));
     }
 
     /// Records that the journal has an unreadable entry for `op`.
@@ -328,13 +330,13 @@ impl Log {
     }
 
     /// Removes all slots from `from` on. Returns their entries in ascending order.
-    pub(crate) fn remove_from(&mut self, from: Op) -> Vec<Held> {
+    pub(crate) fn remove_from(&mut self, from: Op) -> Vec<PrepareEntry> {
         let keep = usize::try_from(from.0.saturating_sub(self.base.0)).unwrap_or(usize::MAX);
         if keep >= self.slots.len() {
             return Vec::new();
         }
         let removed = self.slots.drain(keep..).filter_map(|slot| match slot {
-            Slot::Held(held) => Some(held),
+            Slot::PrepareEntry(entry) => Some(entry),
             Slot::Empty | Slot::Damaged => None,
         });
         removed.collect()
@@ -355,7 +357,7 @@ impl Log {
         self.slots.iter().skip(skip).any(|slot| match slot {
             Slot::Empty => false,
             Slot::Damaged => true,
-            Slot::Held(held) => held.storage != Storage::Memory,
+            Slot::PrepareEntry(entry) => entry.storage != Storage::Memory,
         })
     }
 
@@ -412,10 +414,10 @@ mod tests {
 
     use super::*;
 
-    fn entry(op: u64) -> Held {
+    fn entry(op: u64) -> PrepareEntry {
         let mut header = PrepareHeader::new(Command::Prepare);
         header.set_op(Op(op));
-        Held {
+        PrepareEntry {
             message: prepare::build_with_body(header, &[]),
             number: 0,
             storage: Storage::Memory,
@@ -434,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn holes_are_neither_held_nor_damaged() {
+    fn holes_are_neither_present_nor_damaged() {
         let mut log = log(&[3, 6]);
         log.insert_damaged(Op(4));
         assert_eq!((log.first(), log.last()), (Some(Op(3)), Some(Op(6))));
@@ -446,7 +448,7 @@ mod tests {
             (9, Trust::Stray, false),
         ] {
             let mut unconfirmed = self::log(&[6]);
-            unconfirmed.insert(Held { trust, ..entry(op) });
+            unconfirmed.insert(PrepareEntry { trust, ..entry(op) });
             assert!(!unconfirmed.contains(Op(op)));
             assert_eq!(unconfirmed.is_unsure(Op(op)), is_unsure, "{trust:?}");
         }
@@ -470,11 +472,11 @@ mod tests {
     }
 
     #[test]
-    fn removal_goes_by_op_and_returns_what_was_held() {
+    fn removal_goes_by_op_and_returns_the_entries() {
         let mut log = log(&[1, 2, 4, 5]);
         assert!(log.remove_from(Op(6)).is_empty());
         let removed = log.remove_from(Op(2));
-        let ops: Vec<_> = removed.iter().map(|held| held.header().op().0).collect();
+        let ops: Vec<_> = removed.iter().map(|entry| entry.header().op().0).collect();
         assert_eq!(ops, [2, 4, 5]);
         assert_eq!(log.last(), Some(Op(1)));
         assert_eq!(log.remove_from(Op(0)).len(), 1);

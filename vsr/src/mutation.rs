@@ -347,11 +347,11 @@ mod tests {
 
     #[test]
     fn a_scenario_must_pass_without_the_bug_and_fail_with_it() {
-        let holds = |scenario: fn()| {
+        let passes = |scenario: fn()| {
             std::panic::catch_unwind(|| Mutation::NoHeartbeat.assert_caught_by(scenario)).is_ok()
         };
-        assert!(holds(|| assert!(!mutated!(NoHeartbeat))));
-        assert!(!holds(|| panic!("always")));
-        assert_eq!(holds(|| ()), !COMPILED_IN);
+        assert!(passes(|| assert!(!mutated!(NoHeartbeat))));
+        assert!(!passes(|| panic!("always")));
+        assert_eq!(passes(|| ()), !COMPILED_IN);
     }
 }

@@ -25,13 +25,13 @@ use crate::quorum::ReplicaSet;
 
 // The flags in the nonce of an answer. An older peer sets none of them.
 const ANSWER: u8 = 1;
-const AMNESIC: u8 = 1 << 1;
+const NOT_MEMBER: u8 = 1 << 1;
 const BLANK: u8 = 1 << 2;
 const EMPTY: u8 = 1 << 3;
 const NORMAL: u8 = 1 << 4;
 const POSITIONS: u8 = 1 << 5;
 const REPORTS: u8 = 1 << 6;
-const MARKED: u8 = 1 << 7;
+const LOST_VIEWS: u8 = 1 << 7;
 
 /// How far a log in memory reaches: the last view whose starting head the replica has had in its
 /// log, and the op before the first hole. Positions are ordered by view, then by op.
@@ -85,7 +85,7 @@ pub struct Standing {
     pub takes_reports: bool,
     /// Whether every view in which it voted is still durable there, which means that it is not
     /// amnesic.
-    pub(crate) keeps_views: bool,
+    pub(crate) has_durable_views: bool,
     /// Its position, if the query asked for positions.
     pub(crate) position: Option<Position>,
 }
@@ -112,13 +112,13 @@ impl Standing {
         let mut nonce = QueryNonce::decode(request.nonce());
         let flags = [
             (ANSWER, true),
-            (AMNESIC, self.membership != Membership::Member),
+            (NOT_MEMBER, self.membership != Membership::Member),
             (BLANK, self.membership == Membership::Blank),
             (EMPTY, self.is_empty),
             (NORMAL, self.is_normal),
             (POSITIONS, true),
             (REPORTS, true),
-            (MARKED, !self.keeps_views),
+            (LOST_VIEWS, !self.has_durable_views),
         ];
         nonce.flags = flags.iter().map(|(bit, set)| bit * u8::from(*set)).sum();
         nonce.extent = self.extent.unwrap_or(0);
@@ -147,9 +147,9 @@ impl Standing {
         Self {
             view: header.frame.view(),
             commit_max: header.commit_max(),
-            membership: match flags & (AMNESIC | BLANK) {
+            membership: match flags & (NOT_MEMBER | BLANK) {
                 0 => Membership::Member,
-                AMNESIC => Membership::Amnesic,
+                NOT_MEMBER => Membership::Amnesic,
                 _ => Membership::Blank,
             },
             is_empty: flags & EMPTY != 0,
@@ -157,7 +157,13 @@ impl Standing {
             extent: (!is_older).then_some(nonce.extent),
             has_positions,
             takes_reports: flags & REPORTS != 0,
-            keeps_views: flags & if has_positions { MARKED } else { AMNESIC } == 0,
+            has_durable_views: flags
+                & if has_positions {
+                    LOST_VIEWS
+                } else {
+                    NOT_MEMBER
+                }
+                == 0,
             position: (has_positions && asked_positions).then_some(position),
         }
     }
@@ -253,7 +259,7 @@ impl PeerQuery {
             extent: Some(0),
             has_positions: true,
             takes_reports: true,
-            keeps_views: false,
+            has_durable_views: false,
             position: Self::is_for_positions(request).then(Position::default),
         };
         standing.answer_as(request.frame.cluster(), replica, request)
@@ -329,9 +335,9 @@ impl PeerQuery {
     }
 
     /// Returns how many of the peers that answered still have every view in which they voted.
-    pub(crate) fn view_keepers(&self) -> u8 {
-        let keepers = self.answers().filter(|it| it.keeps_views);
-        u8::try_from(keepers.count()).unwrap_or(u8::MAX)
+    pub(crate) fn count_with_durable_views(&self) -> u8 {
+        let peers = self.answers().filter(|it| it.has_durable_views);
+        u8::try_from(peers.count()).unwrap_or(u8::MAX)
     }
 
     /// Returns the highest view among the answers.

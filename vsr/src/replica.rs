@@ -68,7 +68,7 @@ use crate::timeout::{TimerName, TimerSet};
 
 /// How long a view change whose primary-elect is down collects its peers' messages before it moves
 /// to the next view.
-const SKIP_TICKS: u32 = ticks_from_millis(100) as u32;
+const GONE_PRIMARY_TICKS: u32 = ticks_from_millis(100) as u32;
 
 /// The plane and the output list of the current call.
 struct Context<'a, P> {
@@ -82,7 +82,7 @@ type Handled = Result<(), Ignored>;
 /// The settings and commands that the caller has given. They apply in every role, and survive a
 /// change of role.
 #[derive(Debug, Default)]
-struct Orders {
+struct Controls {
     /// See [`Replica::set_mute`].
     is_mute: bool,
     /// See [`Replica::set_partial`].
@@ -91,11 +91,11 @@ struct Orders {
     is_cut_off: bool,
     /// Extra ticks that the primary waits before it retransmits, because prepares may still be in
     /// transit. See [`Delays::live`](crate::Delays::live).
-    patience: u32,
+    retransmit_delay: u32,
     /// See [`Replica::limit_pipeline`].
     depth_max: Option<u16>,
     /// See [`Replica::force_lead`].
-    forced: Option<Box<forced::Forced>>,
+    forced: Option<Box<forced::ForcedLead>>,
     /// Whether a forced lead was refused here, and the group has had no primary since.
     accepts_loss: bool,
     /// See [`Replica::hand_over`] and [`Replica::retire`]. It continues during the view change.
@@ -130,7 +130,7 @@ pub struct Replica {
     peers: Peers,
     /// The newest heartbeat sent or accepted. A new primary continues from this counter.
     heartbeat: Heartbeat,
-    orders: Orders,
+    controls: Controls,
     transfer_stage: TransferStage,
     timers: TimerSet,
     prng: Prng,
@@ -181,7 +181,7 @@ impl Replica {
         if let Err(reason) = handled {
             self.ignored.count(reason);
         }
-        self.settle(&mut cx);
+        self.finish_call(&mut cx);
     }
 
     fn on_frame<P: Plane>(&mut self, frame: ReplicaFrame, cx: &mut Context<'_, P>) -> Handled {
@@ -220,31 +220,31 @@ impl Replica {
                 TimerName::ViewChangeStatus => self.on_view_change_status_timer(cx),
             }
         }
-        self.timers.settle();
+        self.timers.recompute_wake();
         self.promote_waiting(cx);
     }
 
     /// Runs at the end of every call. It starts a view whose log has become complete, requests the
     /// superblock write, and sends the messages and acknowledgements that are now allowed.
-    fn settle<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+    fn finish_call<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if self.halted.is_some() {
             return;
         }
-        self.take_early(cx);
+        self.process_early_prepares(cx);
         self.advance_handover(cx);
         self.try_start_view(cx);
         self.complete_adoption();
         self.advance_position();
         if self.is_normal() && self.adoption.is_complete() {
-            self.commit.note_log_complete();
+            self.commit.on_log_complete();
         }
         self.record_refill();
         self.request_persist(cx);
         if self.superblock.requested().log_view == self.views.log_view() {
-            self.commit.note_log_view_recorded();
+            self.commit.on_log_view_recorded();
         }
         self.send_messages_due(cx.out);
-        self.acknowledge_held(cx);
+        self.acknowledge_durable(cx);
         self.end_postponement_if_behind();
         if let Some(tick) = self.superblock.retry_at() {
             self.timers.wake_at(tick);
@@ -297,14 +297,14 @@ impl Replica {
         if replica.0 >= self.config.replica_count {
             return Err(Ignored::Foreign);
         }
-        if self.peers.note_link(replica, connected)
+        if self.peers.record_link(replica, connected)
             && let Some(in_memory) = &mut self.in_memory
         {
-            in_memory.note_link(replica, connected, self.timers.now());
+            in_memory.record_link(replica, connected, self.timers.now());
         }
         if connected {
             // The peer may have missed the last commit while it was disconnected.
-            self.hasten_heartbeat();
+            self.end_idle_heartbeats();
             self.ask_new_peer(replica, cx);
         }
         Ok(())
@@ -313,7 +313,7 @@ impl Replica {
     /// Reports that a quorum has lost its links to `peer`. Until that peer connects again, the
     /// replica does not wait for it to act as primary.
     pub fn note_gone(&mut self, peer: ReplicaId) {
-        if self.peers.note_gone(peer) {
+        if self.peers.mark_gone(peer) {
             self.skip_gone_primary();
         }
     }
@@ -322,10 +322,10 @@ impl Replica {
     fn skip_gone_primary(&mut self) {
         match self.role.status() {
             _ if !self.peers.is_gone(self.primary()) => {}
-            Status::Normal => self.timers.hasten_to(TimerName::Heartbeat, 1),
+            Status::Normal => self.timers.shorten_to(TimerName::Heartbeat, 1),
             Status::ViewChange => self
                 .timers
-                .hasten_to(TimerName::ViewChangeStatus, SKIP_TICKS),
+                .shorten_to(TimerName::ViewChangeStatus, GONE_PRIMARY_TICKS),
             Status::Recovering => {}
         }
     }
@@ -348,7 +348,7 @@ impl Replica {
 
     /// Returns the header that the view's log has at `op`: from the merged log on a primary-elect,
     /// otherwise from the adopted `StartView`.
-    fn named(&self, op: Op) -> Option<&PrepareHeader> {
+    fn view_header(&self, op: Op) -> Option<&PrepareHeader> {
         match self.role.elect() {
             Some(elect) => elect.merged().at(op),
             None => self.adoption.at(op),
@@ -377,6 +377,6 @@ impl Replica {
         if let Some(header) = self.log.header(op) {
             return Some(header.frame.checksum());
         }
-        self.named(op).map(|header| header.frame.checksum())
+        self.view_header(op).map(|header| header.frame.checksum())
     }
 }

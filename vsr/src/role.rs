@@ -17,7 +17,7 @@ pub(crate) mod probe;
 
 use self::amnesia::Amnesia;
 use self::backup::Backup;
-use self::elect::Elect;
+use self::elect::PrimaryElect;
 use self::election::Election;
 use self::primary::Primary;
 use self::probe::Probe;
@@ -107,7 +107,7 @@ impl Role {
     }
 
     /// Returns the state of a primary-elect that has decided on the log of its view.
-    pub(crate) fn elect(&self) -> Option<&Elect> {
+    pub(crate) fn elect(&self) -> Option<&PrimaryElect> {
         self.election()?.elect.as_deref()
     }
 

@@ -206,7 +206,7 @@ impl ClientTable {
         self.slots
             .iter()
             .enumerate()
-            .filter_map(|(slot, held)| Some((slot, held.as_ref()?)))
+            .filter_map(|(slot, session)| Some((slot, session.as_ref()?)))
     }
 
     /// Iterates over the sessions of these clients, in the order of their ids.

@@ -124,12 +124,12 @@ pub enum Merge {
 
 /// The prepare that the new view's log has at one op, as far as the votes show.
 #[derive(Clone, Copy)]
-enum Named<'a> {
+enum Resolution<'a> {
     /// No vote that counts has a header for the op.
     Nothing {
         /// Whether a canonical vote covers the op with neither a header nor a nack. The op may then
         /// exist although no header is known.
-        silent: bool,
+        unknown: bool,
     },
     /// The votes agree on one prepare.
     One {
@@ -153,11 +153,11 @@ struct Merger<'a> {
     log_view: View,
     commit: Op,
     applied: Op,
-    doubts_nacks: bool,
+    distrusts_nacks: bool,
     /// The lowest op that the merge examines.
     low: Op,
     /// The resolution of each op, from `low` upward.
-    named: Vec<Named<'a>>,
+    resolved: Vec<Resolution<'a>>,
 }
 
 /// Merges the votes of one view. There must be at least a view-change quorum of them, and at most
@@ -176,7 +176,7 @@ pub(crate) fn merge_with(
     votes: &[Vote],
     replica_count: u8,
     applied: Op,
-    doubts_nacks: bool,
+    distrusts_nacks: bool,
 ) -> Merge {
     let commit = votes
         .iter()
@@ -195,7 +195,7 @@ pub(crate) fn merge_with(
     let mut quorums = Quorums::new(replica_count);
     quorums.nack -= u8::from(mutated!(NackQuorumLow));
     let low = commit.max(Op(1));
-    let named = Vec::new();
+    let resolved = Vec::new();
     let mut merger = Merger {
         votes,
         replica_count,
@@ -203,11 +203,11 @@ pub(crate) fn merge_with(
         log_view,
         commit,
         applied,
-        doubts_nacks,
+        distrusts_nacks,
         low,
-        named,
+        resolved,
     };
-    merger.name_all();
+    merger.resolve_all();
     merger.merge()
 }
 
@@ -250,70 +250,72 @@ impl<'a> Merger<'a> {
 
     /// Resolves every op. It works from the top down, so that each prepare's parent checksum can
     /// identify the prepare below it.
-    fn name_all(&mut self) {
+    fn resolve_all(&mut self) {
         let mut child: Option<(&PrepareHeader, View)> = None;
-        let mut named: Vec<Named<'a>> = Vec::new();
+        let mut resolved: Vec<Resolution<'a>> = Vec::new();
         for op in (self.low.0..=self.top().0).rev().map(Op) {
-            let found = self.name(op, child);
+            let found = self.resolve(op, child);
             child = match found {
-                Named::One { header, log_view } => Some((header, log_view)),
-                Named::Nothing { .. } | Named::Lost | Named::Conflict => None,
+                Resolution::One { header, log_view } => Some((header, log_view)),
+                Resolution::Nothing { .. } | Resolution::Lost | Resolution::Conflict => None,
             };
-            named.push(found);
+            resolved.push(found);
         }
-        named.reverse();
-        self.named = named;
-        self.drop_guesses_off_the_chain();
+        resolved.reverse();
+        self.resolved = resolved;
+        self.drop_unchained_fallbacks();
     }
 
     /// Drops each header that came from a non-canonical vote and does not chain to the header below
     /// it. Such a header is not part of the canonical log.
-    fn drop_guesses_off_the_chain(&mut self) {
+    fn drop_unchained_fallbacks(&mut self) {
         for op in (self.low.0..=self.top().0).map(Op) {
-            let Named::One { header, log_view } = self.named(op) else {
+            let Resolution::One { header, log_view } = self.resolved(op) else {
                 continue;
             };
-            if log_view < self.log_view && self.stands(header) == Some(false) {
+            if log_view < self.log_view && self.chains_to_below(header) == Some(false) {
                 let index = usize::try_from(op.0 - self.low.0).unwrap_or(usize::MAX);
-                if let Some(named) = self.named.get_mut(index) {
-                    *named = Named::Nothing { silent: true };
+                if let Some(resolved) = self.resolved.get_mut(index) {
+                    *resolved = Resolution::Nothing { unknown: true };
                 }
             }
         }
     }
 
     /// Whether `header` chains to the header resolved for the op below; `None` if there is none.
-    fn stands(&self, header: &PrepareHeader) -> Option<bool> {
-        match self.named(header.op().previous()?) {
-            Named::One { header: below, .. } => {
-                Some(names_as_parent(header, below.frame.checksum()))
+    fn chains_to_below(&self, header: &PrepareHeader) -> Option<bool> {
+        match self.resolved(header.op().previous()?) {
+            Resolution::One { header: below, .. } => {
+                Some(has_parent(header, below.frame.checksum()))
             }
             _ => None,
         }
     }
 
-    fn named(&self, op: Op) -> Named<'a> {
+    fn resolved(&self, op: Op) -> Resolution<'a> {
         let index =
             op.0.checked_sub(self.low.0)
                 .and_then(|index| usize::try_from(index).ok());
-        let found = index.and_then(|index| self.named.get(index));
-        found.copied().unwrap_or(Named::Nothing { silent: true })
+        let found = index.and_then(|index| self.resolved.get(index));
+        found
+            .copied()
+            .unwrap_or(Resolution::Nothing { unknown: true })
     }
 
     /// Finds the prepare at `op`. `child` is the header resolved for the next op, with its log
     /// view.
-    fn name(&self, op: Op, child: Option<(&PrepareHeader, View)>) -> Named<'a> {
-        let silent = match self.unanimous(op, self.log_view) {
-            Named::Nothing { silent } => silent,
-            Named::One { header, log_view } => {
+    fn resolve(&self, op: Op, child: Option<(&PrepareHeader, View)>) -> Resolution<'a> {
+        let unknown = match self.unanimous(op, self.log_view) {
+            Resolution::Nothing { unknown } => unknown,
+            Resolution::One { header, log_view } => {
                 // A canonical child with another parent means that two canonical votes disagree.
                 let canonical = child.filter(|(_, view)| *view == self.log_view);
                 let identity = header.frame.checksum();
-                let chains = canonical.is_none_or(|(child, _)| names_as_parent(child, identity));
+                let chains = canonical.is_none_or(|(child, _)| has_parent(child, identity));
                 return if chains {
-                    Named::One { header, log_view }
+                    Resolution::One { header, log_view }
                 } else {
-                    Named::Conflict
+                    Resolution::Conflict
                 };
             }
             found => return found,
@@ -329,58 +331,58 @@ impl<'a> Merger<'a> {
                 .iter()
                 .filter_map(|vote| vote.at(op)?.header.as_ref());
             return match headers.find(|header| header.frame.checksum() == parent) {
-                Some(header) => Named::One {
+                Some(header) => Resolution::One {
                     header,
                     log_view: self.log_view,
                 },
-                None => Named::Lost,
+                None => Resolution::Lost,
             };
         }
-        if silent && self.is_complete() {
-            return self.name_behind_silence(op);
+        if unknown && self.is_complete() {
+            return self.resolve_from_older_views(op);
         }
-        Named::Nothing { silent }
+        Resolution::Nothing { unknown }
     }
 
     /// Resolves `op` when all replicas have voted and the canonical votes know nothing about it. If
     /// a prepare was committed there, another voter acknowledged it and has it under a log view at
     /// least that of the commit, and no later log view has a different one. So the highest log view
     /// with a header decides.
-    fn name_behind_silence(&self, op: Op) -> Named<'a> {
-        let names = |vote: &&Vote| vote.at(op).is_some_and(|entry| entry.header.is_some());
+    fn resolve_from_older_views(&self, op: Op) -> Resolution<'a> {
+        let has_header = |vote: &&Vote| vote.at(op).is_some_and(|entry| entry.header.is_some());
         match self
             .votes
             .iter()
-            .filter(names)
+            .filter(has_header)
             .map(|vote| vote.log_view)
             .max()
         {
             Some(log_view) => self.unanimous(op, log_view),
-            None => Named::Nothing { silent: true },
+            None => Resolution::Nothing { unknown: true },
         }
     }
 
     /// Resolves `op` from the votes of one log view, which must agree.
-    fn unanimous(&self, op: Op, log_view: View) -> Named<'a> {
+    fn unanimous(&self, op: Op, log_view: View) -> Resolution<'a> {
         let mut found: Option<&PrepareHeader> = None;
-        let mut silent = false;
+        let mut unknown = false;
         for vote in self.votes.iter().filter(|vote| vote.log_view == log_view) {
             let entry = vote.at(op);
             let Some(header) = entry.and_then(|entry| entry.header.as_ref()) else {
-                silent |= vote.op >= op && !entry.is_some_and(|entry| entry.nack);
+                unknown |= vote.op >= op && !entry.is_some_and(|entry| entry.nack);
                 continue;
             };
             match found {
                 Some(earlier) if earlier.frame.checksum() != header.frame.checksum() => {
-                    return Named::Conflict;
+                    return Resolution::Conflict;
                 }
                 Some(_) => {}
                 None => found = Some(header),
             }
         }
         match found {
-            Some(header) => Named::One { header, log_view },
-            None => Named::Nothing { silent },
+            Some(header) => Resolution::One { header, log_view },
+            None => Resolution::Nothing { unknown },
         }
     }
 
@@ -389,23 +391,23 @@ impl<'a> Merger<'a> {
     fn scan(&self) -> Result<Op, Merge> {
         let top = self.top();
         for op in (self.low.0..=top.0).map(Op) {
-            let named = self.named(op);
-            let (copies, nacks) = self.count(op, named);
+            let resolved = self.resolved(op);
+            let (copies, nacks) = self.count(op, resolved);
             if op == self.commit && op == self.applied {
                 continue;
             }
             // A committed op is kept as long as one voter has it, however many have lost it.
-            let is_denied = nacks >= usize::from(self.quorums.nack);
+            let is_nacked = nacks >= usize::from(self.quorums.nack);
             let is_latest =
-                matches!(named, Named::One { log_view, .. } if log_view == self.log_view);
-            let is_doubted = self.doubts_nacks && is_latest && copies > 0;
-            if is_denied && op > self.commit && !is_doubted {
+                matches!(resolved, Resolution::One { log_view, .. } if log_view == self.log_view);
+            let is_kept_anyway = self.distrusts_nacks && is_latest && copies > 0;
+            if is_nacked && op > self.commit && !is_kept_anyway {
                 return Ok(Op(op.0 - 1));
             }
-            if is_denied && copies == 0 {
+            if is_nacked && copies == 0 {
                 return Err(Merge::Deadlock { op });
             }
-            if copies == 0 || !matches!(named, Named::One { .. }) {
+            if copies == 0 || !matches!(resolved, Resolution::One { .. }) {
                 return Err(self.undecided(op));
             }
         }
@@ -421,7 +423,7 @@ impl<'a> Merger<'a> {
     }
 
     /// Returns how many voters can serve the prepare resolved for `op`, and how many nack it.
-    fn count(&self, op: Op, named: Named<'_>) -> (usize, usize) {
+    fn count(&self, op: Op, resolved: Resolution<'_>) -> (usize, usize) {
         let (mut copies, mut nacks) = (0, 0);
         for vote in self.votes {
             if vote.op < op {
@@ -431,20 +433,24 @@ impl<'a> Merger<'a> {
             }
             let Some(entry) = vote.at(op) else { continue };
             // Whether the voter's prepare is the resolved one; `None` if that is unknown.
-            let agrees = match (named, &entry.header) {
-                (Named::One { header, .. }, Some(held)) => {
-                    Some(header.frame.checksum() == held.frame.checksum())
+            let agrees = match (resolved, &entry.header) {
+                (Resolution::One { header, .. }, Some(voter_header)) => {
+                    Some(header.frame.checksum() == voter_header.frame.checksum())
                 }
-                (Named::Nothing { silent: false } | Named::Lost, Some(_)) => Some(false),
-                (Named::Nothing { silent: true }, Some(held)) => self.stands(held),
+                (Resolution::Nothing { unknown: false } | Resolution::Lost, Some(_)) => Some(false),
+                (Resolution::Nothing { unknown: true }, Some(voter_header)) => {
+                    self.chains_to_below(voter_header)
+                }
                 _ => None,
             };
-            let log_view = match named {
-                Named::One { log_view, .. } => log_view,
-                Named::Nothing { .. } | Named::Lost | Named::Conflict => self.log_view,
+            let log_view = match resolved {
+                Resolution::One { log_view, .. } => log_view,
+                Resolution::Nothing { .. } | Resolution::Lost | Resolution::Conflict => {
+                    self.log_view
+                }
             };
-            let is_named = matches!(named, Named::One { .. });
-            if is_named && agrees == Some(true) && entry.present {
+            let is_resolved = matches!(resolved, Resolution::One { .. });
+            if is_resolved && agrees == Some(true) && entry.present {
                 copies += 1;
             } else if entry.nack {
                 nacks += 1;
@@ -470,14 +476,14 @@ impl<'a> Merger<'a> {
     fn collect(&self, head: Op) -> Result<Vec<PrepareHeader>, Op> {
         let mut headers: Vec<PrepareHeader> = Vec::new();
         for op in (self.low.0..=head.0).rev().map(Op) {
-            let Named::One { header, .. } = self.named(op) else {
+            let Resolution::One { header, .. } = self.resolved(op) else {
                 if op == self.commit && op == self.applied {
                     break;
                 }
                 return Err(op);
             };
             let child = headers.last();
-            if child.is_some_and(|child| !names_as_parent(child, header.frame.checksum())) {
+            if child.is_some_and(|child| !has_parent(child, header.frame.checksum())) {
                 return Err(op);
             }
             headers.push(*header);
@@ -514,7 +520,7 @@ impl<'a> Merger<'a> {
         for header in claims {
             let above = header.op().next();
             let child = extras.iter().chain(kept).find(|other| other.op() == above);
-            if child.is_some_and(|child| names_as_parent(child, header.frame.checksum())) {
+            if child.is_some_and(|child| has_parent(child, header.frame.checksum())) {
                 extras.push(header);
             }
         }
@@ -524,6 +530,6 @@ impl<'a> Merger<'a> {
 
 /// Whether `child` has the prepare with identity `below` as its parent. A zero on either side means
 /// that no checksum was computed, and matches.
-fn names_as_parent(child: &PrepareHeader, below: Checksum) -> bool {
+fn has_parent(child: &PrepareHeader, below: Checksum) -> bool {
     below.is_zero() || child.parent().is_zero() || child.parent() == below
 }

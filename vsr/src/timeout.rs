@@ -122,7 +122,7 @@ impl TimerSet {
     }
 
     /// Sets the next wake-up to the earliest deadline. Call it after handling the expired timers.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn recompute_wake(&mut self) {
         self.wake = self
             .timers
             .iter()
@@ -164,12 +164,12 @@ impl TimerSet {
     }
 
     /// Makes a running timer expire within its normal interval.
-    pub(crate) fn hasten(&mut self, name: TimerName) {
-        self.hasten_to(name, self.timer(name).interval);
+    pub(crate) fn shorten(&mut self, name: TimerName) {
+        self.shorten_to(name, self.timer(name).interval);
     }
 
     /// Makes a running timer expire within `ticks`.
-    pub(crate) fn hasten_to(&mut self, name: TimerName, ticks: u32) {
+    pub(crate) fn shorten_to(&mut self, name: TimerName, ticks: u32) {
         if self.is_running(name) && self.timer(name).deadline > self.now + u64::from(ticks) {
             self.start_for(name, ticks);
         }
@@ -184,7 +184,7 @@ impl TimerSet {
     }
 
     /// Makes a postponed timer expire within `ticks`. Other timers are not changed.
-    pub(crate) fn cut_postponement(&mut self, name: TimerName, ticks: u64) {
+    pub(crate) fn shorten_postponement(&mut self, name: TimerName, ticks: u64) {
         if self.is_running(name) && self.timer(name).attempts > 0 {
             let deadline = self.timer(name).deadline.min(self.now + ticks);
             self.timer_mut(name).deadline = deadline;
@@ -215,7 +215,7 @@ impl TimerSet {
     }
 
     /// Keeps a timer from expiring on the next tick.
-    pub(crate) fn hold(&mut self, name: TimerName) {
+    pub(crate) fn suppress_next_tick(&mut self, name: TimerName) {
         if self.is_due_next(name) {
             self.timer_mut(name).deadline = self.now + 2;
         }
@@ -298,7 +298,7 @@ mod tests {
             assert!(set.tick(0));
         }
         set.stop(TimerName::Commit);
-        set.settle();
+        set.recompute_wake();
         assert!(!set.is_expired(TimerName::Commit));
         assert!(!set.tick(0));
     }
@@ -359,7 +359,7 @@ mod tests {
         }
         assert_eq!((1..=3).find(|_| set.tick(0)), Some(3));
         set.start(TimerName::Commit);
-        set.settle();
+        set.recompute_wake();
         assert!(set.tick(0), "the vote timer is due at tick 4");
         assert!(set.is_expired(TimerName::DoViewChange));
     }

@@ -135,7 +135,7 @@ impl Setting {
             "max_topic_size" => number(value, topic_size).map(Self::MaxTopicSize),
             "message_expiry" => number(value, expiry).map(Self::MessageExpiry),
             "messages_required_to_save" => messages_to_save(value).map(Self::MessagesToSave),
-            "preallocate_segments" => truth(value).map(Self::Preallocate),
+            "preallocate_segments" => boolean(value).map(Self::Preallocate),
             "segment_size" => number(value, size_or_default).map(Self::SegmentSize),
             "size_of_messages_required_to_save" => number(value, size_or_default)
                 .filter(|size| *size <= BYTES_TO_SAVE_MAX)
@@ -202,7 +202,7 @@ fn messages_to_save(value: &TlvField<'_>) -> Option<u32> {
         .filter(|count| (1..=MESSAGES_TO_SAVE_MAX).contains(count))
 }
 
-fn truth(value: &TlvField<'_>) -> Option<bool> {
+fn boolean(value: &TlvField<'_>) -> Option<bool> {
     value.as_bool().or_else(|| match value.as_str()? {
         "true" => Some(true),
         "false" => Some(false),

@@ -62,12 +62,12 @@ impl MetadataPlane {
         let client = request.header::<RoutedRequestHeader>().client();
         // An exemption from deduplication covers one submission only.
         self.machine.unlogged.remove(&client);
-        self.take_request(token, request, expected, out);
+        self.route_request(token, request, expected, out);
     }
 
     /// Refuses a request that this replica cannot commit, answers a retry from the client table,
     /// and sends a new request on towards the log.
-    pub(super) fn take_request(
+    pub(super) fn route_request(
         &mut self,
         token: u64,
         request: FrameBuffer,
@@ -83,7 +83,7 @@ impl MetadataPlane {
             return self.refuse(token, &header, ErrorCode::TransientNotCommitted, out);
         }
         if !self.answer_from_table(token, &header, out) {
-            self.pass_barrier(
+            self.prepare_or_queue(
                 Submission {
                     token,
                     request,
@@ -107,7 +107,7 @@ impl MetadataPlane {
             Check::NoSession => out.push(evict(EvictionReason::NoSession)),
             Check::SessionTooLow => out.push(evict(EvictionReason::SessionTooLow)),
             Check::Drop(_) | Check::Replay(_)
-                if reuse::may_be_other(&self.machine.table, header) =>
+                if reuse::may_be_other_request(&self.machine.table, header) =>
             {
                 self.refuse(token, header, ErrorCode::InvalidCommand, out);
             }
@@ -162,7 +162,7 @@ impl MetadataPlane {
             let reason = EvictionReason::InvalidRequestBody;
             return out.push(Output::Evicted { token, reason });
         }
-        if !self.machine.has_room {
+        if !self.machine.has_log_capacity {
             return self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
         }
         let mut routed = header;
@@ -177,11 +177,11 @@ impl MetadataPlane {
         let waiter = Waiter::Request { token, echo };
         // A Register in flight could evict this request's session. From the core's queue, the
         // request is released only when that cannot happen.
-        let taken = match self.is_table_nearly_full() {
-            true => self.park(request, waiter),
+        let admitted = match self.is_table_nearly_full() {
+            true => self.enqueue(request, waiter),
             false => self.admit(request, waiter),
         };
-        if let Err(refusal) = taken {
+        if let Err(refusal) = admitted {
             self.refuse(token, &header, Failure::from(refusal).code(), out);
         }
     }
@@ -206,7 +206,7 @@ impl MetadataPlane {
     }
 
     /// Puts a request into the core's queue, where it waits until the state machine releases it.
-    fn park(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
+    fn enqueue(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
         self.waiters
             .add(waiter, |number| self.replica.park(request, number))
     }
@@ -219,8 +219,12 @@ impl MetadataPlane {
 
     /// Passes a request to the core, which prepares it or queues it.
     pub(super) fn admit(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
-        let (wall, machine, said) = (self.wall_micros, &mut self.machine, &mut self.core_outputs);
-        let admit = |number| self.replica.admit(request, number, wall, machine, said);
+        let (wall, machine, core_outputs) =
+            (self.wall_micros, &mut self.machine, &mut self.core_outputs);
+        let admit = |number| {
+            self.replica
+                .admit(request, number, wall, machine, core_outputs)
+        };
         self.waiters.add(waiter, admit)
     }
 
@@ -248,15 +252,15 @@ impl MetadataPlane {
         user_id: u32,
         out: &mut Vec<Output>,
     ) {
-        if self.follows() {
+        if self.is_normal_backup() {
             self.forward_register(token, client, user_id, out);
         } else {
-            self.submit_register(Origin::Here(token), client, user_id, out);
+            self.submit_register(Origin::Local(token), client, user_id, out);
         }
     }
 
     /// Whether this replica is a backup in status Normal.
-    pub(super) fn follows(&self) -> bool {
+    pub(super) fn is_normal_backup(&self) -> bool {
         let status = self.replica.status();
         status.status == Status::Normal && status.primary != self.config.replica
     }
@@ -277,7 +281,7 @@ impl MetadataPlane {
         if caught_up && self.machine.table.check_register(client, user_id).is_err() {
             return self.end_register(origin, client, Err(Failure::OwnedByAnother), out);
         }
-        if caught_up && let Some(kept) = self.machine.kept_session(client, user_id) {
+        if caught_up && let Some(kept) = self.machine.reusable_session(client, user_id) {
             return self.end_register(origin, client, Ok((kept.epoch, kept.watermark.0)), out);
         }
         let request = own_request(
@@ -290,14 +294,16 @@ impl MetadataPlane {
         );
         let waiter = Waiter::Register { origin, client };
         let may_find_it_full = self.machine.logins_refused.is_some() && self.is_table_nearly_full();
-        let taken = if !caught_up || !self.founding.allows_ops(&self.replica) || may_find_it_full {
-            self.park(request, waiter)
-        } else if self.machine.has_room {
-            self.admit(request, waiter)
-        } else {
-            Err(Refusal::Full)
-        };
-        if let Err(refusal) = taken {
+        let admitted =
+            if !caught_up || !self.first_boot_members.allows_ops(&self.replica) || may_find_it_full
+            {
+                self.enqueue(request, waiter)
+            } else if self.machine.has_log_capacity {
+                self.admit(request, waiter)
+            } else {
+                Err(Refusal::Full)
+            };
+        if let Err(refusal) = admitted {
             self.end_register(origin, client, Err(refusal.into()), out);
         }
     }
@@ -314,14 +320,14 @@ impl MetadataPlane {
         let request = RequestNumber(request);
         // No client is left to retry this logout, so the plane retries it.
         if request == biplane_vsr::sessions::REQUEST_DISCONNECT {
-            self.cleanups.add(client, session);
+            self.pending_logouts.add(client, session);
         }
-        if !self.follows() {
-            self.submit_logout(Origin::Here(token), client, session, request, out);
+        if !self.is_normal_backup() {
+            self.submit_logout(Origin::Local(token), client, session, request, out);
         } else if self.forwarding.is_connected(self.primary()) {
             self.send_logout(Some(token), client, session, request, out);
         } else {
-            self.end_logout(Origin::Here(token), client, Err(Failure::Unreachable), out);
+            self.end_logout(Origin::Local(token), client, Err(Failure::Unreachable), out);
         }
     }
 
@@ -341,7 +347,7 @@ impl MetadataPlane {
         if !self.machine.has_session(client, session) {
             return self.end_logout(origin, client, Ok(self.commit_min()), out);
         }
-        if !self.machine.has_room {
+        if !self.machine.has_log_capacity {
             return self.end_logout(origin, client, Err(Failure::Full), out);
         }
         let user_id = self.machine.table.owner(client, session);

@@ -20,7 +20,7 @@ const SWEEP_TICKS: u64 = ticks_from_secs(60);
 
 /// The ticks at which this replica applied the creation of users and access tokens.
 #[derive(Debug, Default)]
-pub(super) struct Ages {
+pub(super) struct CredentialAges {
     /// The tick at which each user was created. Users that came from a snapshot have no entry.
     users: BTreeMap<u32, u64>,
     /// The tick at which the state was loaded from a snapshot.
@@ -29,9 +29,9 @@ pub(super) struct Ages {
     tokens: BTreeMap<String, u64>,
 }
 
-impl Ages {
+impl CredentialAges {
     /// Records the creation of a user or token. The prepare must have been applied successfully.
-    pub(super) fn note(
+    pub(super) fn record_creation(
         &mut self,
         header: &PrepareHeader,
         body: &[u8],
@@ -63,7 +63,7 @@ impl Ages {
     }
 
     /// Records that a snapshot has replaced the state, so that user ids may now mean other users.
-    pub(super) fn note_loaded(&mut self, now: u64) {
+    pub(super) fn on_snapshot_loaded(&mut self, now: u64) {
         self.users.clear();
         self.loaded = now;
     }
@@ -79,12 +79,12 @@ impl Ages {
 impl MetadataPlane {
     /// Whether a token has reached its expiry, or has existed here for its whole lifetime.
     pub fn is_expired(&self, token: &Token) -> bool {
-        let is_outlived = self
+        let has_exceeded_lifetime = self
             .ages
             .tokens
             .get(&token.hash)
             .is_some_and(|end| self.ticks >= *end);
-        is_outlived
+        has_exceeded_lifetime
             || token
                 .expiry
                 .is_some_and(|expiry| expiry <= self.wall_micros)
@@ -103,7 +103,7 @@ impl MetadataPlane {
 
     /// Returns the owner and name of each token that has existed here for its whole lifetime,
     /// although its expiry timestamp lies in the future.
-    pub(super) fn outlived_tokens(&self) -> impl Iterator<Item = (u32, String)> + '_ {
+    pub(super) fn tokens_expired_by_age(&self) -> impl Iterator<Item = (u32, String)> + '_ {
         let owners = self.machine.state.users().tokens().iter();
         let tokens = owners.flat_map(|(owner, tokens)| tokens.iter().map(move |it| (*owner, it)));
         tokens

@@ -34,10 +34,10 @@ use crate::state::permissions::Action;
 use crate::state::users::{User, UserStatus};
 
 /// The most requests that may wait. Further ones are refused with `TransientNotAccepted`.
-const HELD_MAX: usize = 256;
+const QUEUED_MAX: usize = 256;
 
 /// The waiting requests, oldest first.
-pub(super) type Held = VecDeque<Submission>;
+pub(super) type RequestQueue = VecDeque<Submission>;
 
 /// A client's request, with the host's token and the request's preconditions.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Submission {
 }
 
 /// Whether the operation may change what a user is allowed to do.
-pub(super) fn changes_rights(operation: Operation) -> bool {
+pub(super) fn changes_permissions(operation: Operation) -> bool {
     use Operation::{DeleteUser, UpdatePermissions, UpdateUser};
     matches!(operation, UpdateUser | DeleteUser | UpdatePermissions)
 }
@@ -62,17 +62,19 @@ pub(super) fn changes_rights(operation: Operation) -> bool {
 impl MetadataPlane {
     /// Whether an operation that matches the predicate is queued in the core, or is in the log and
     /// not applied.
-    pub(super) fn is_in_flight(&self, is_meant: impl Fn(Operation) -> bool) -> bool {
+    pub(super) fn is_in_flight(&self, predicate: impl Fn(Operation) -> bool) -> bool {
         let open = self.replica.commit_min().0 + 1..=self.replica.op_head().0;
         let logged = open.filter_map(|op| self.replica.log().get(Op(op)));
         let logged = logged.map(|it| it.header::<PrepareHeader>().operation());
-        logged.chain(self.waiters.operations()).any(is_meant)
+        logged.chain(self.waiters.operations()).any(predicate)
     }
 
     /// Whether there are stale grants that the primary may remove now. It does not while an older
     /// replica is connected, which might not apply an `UpdatePermissions` that no client made.
-    fn removes_grants(&self) -> bool {
-        !self.stale.is_empty() && !self.contact.has_older_peer() && !mutated!(GrantsOutliveIds)
+    fn can_remove_stale_grants(&self) -> bool {
+        !self.stale_grants.is_empty()
+            && !self.liveness.has_older_peer()
+            && !mutated!(GrantsOutliveIds)
     }
 
     /// Applies the rules of the module comment to one request.
@@ -83,14 +85,15 @@ impl MetadataPlane {
         let is_ahead = |other| match other {
             O::UpdateUser | O::DeleteUser => true,
             O::DeleteStream | O::DeleteTopic => creates,
-            O::UpdatePermissions => changes_rights(operation),
+            O::UpdatePermissions => changes_permissions(operation),
             _ => false,
         };
-        (creates || changes_rights(operation)) && self.removes_grants()
+        (creates || changes_permissions(operation)) && self.can_remove_stale_grants()
             || self.is_in_flight(is_ahead)
-            || submission.expected.created_at.is_some() && self.is_in_flight(subject::moves_names)
+            || submission.expected.created_at.is_some()
+                && self.is_in_flight(subject::may_rebind_names)
             || resize::resizes(operation) && self.is_in_flight(resize::depends_on)
-            || submission.expected.names_partitions()
+            || submission.expected.expects_partitions()
                 && self.is_in_flight(|other| {
                     resize::depends_on(other) || subject::changes_partitions(other)
                 })
@@ -98,11 +101,11 @@ impl MetadataPlane {
 
     /// Prepares a new request on a caught-up primary, or queues it if it or an earlier request must
     /// wait.
-    pub(super) fn pass_barrier(&mut self, submission: Submission, out: &mut Vec<Output>) {
-        if self.held.is_empty() && !self.must_wait(&submission) {
-            self.prepare_guarded(&submission, out);
-        } else if self.held.len() < HELD_MAX {
-            self.held.push_back(submission);
+    pub(super) fn prepare_or_queue(&mut self, submission: Submission, out: &mut Vec<Output>) {
+        if self.queued_requests.is_empty() && !self.must_wait(&submission) {
+            self.check_and_prepare(&submission, out);
+        } else if self.queued_requests.len() < QUEUED_MAX {
+            self.queued_requests.push_back(submission);
         } else {
             self.refuse(
                 submission.token,
@@ -115,14 +118,14 @@ impl MetadataPlane {
 
     /// Proposes the next removal of stale grants, and prepares the requests that need not wait any
     /// longer.
-    pub(super) fn advance_barrier(&mut self, out: &mut Vec<Output>) {
-        if self.held.is_empty() && self.stale.is_empty() {
+    pub(super) fn advance_request_queue(&mut self, out: &mut Vec<Output>) {
+        if self.queued_requests.is_empty() && self.stale_grants.is_empty() {
             return;
         }
         let can_commit = self.replica.is_primary() && !self.is_cut_off();
         // While a request waited, its user may have been deleted or deactivated, or this replica
         // may have stopped leading.
-        for submission in std::mem::take(&mut self.held) {
+        for submission in std::mem::take(&mut self.queued_requests) {
             let token = submission.token;
             let header = submission.header();
             let session = self.machine.table.get(header.client());
@@ -133,7 +136,7 @@ impl MetadataPlane {
                 let reason = EvictionReason::NoSession;
                 out.push(Output::Evicted { token, reason });
             } else {
-                self.held.push_back(submission);
+                self.queued_requests.push_back(submission);
             }
         }
         if !self.replica.is_caught_up_primary() {
@@ -141,29 +144,29 @@ impl MetadataPlane {
         }
         self.remove_stale_grants();
         while self
-            .held
+            .queued_requests
             .front()
             .is_some_and(|first| !self.must_wait(first))
-            && let Some(submission) = self.held.pop_front()
+            && let Some(submission) = self.queued_requests.pop_front()
         {
             // The previous request may have filled the log, and this one may have become a
             // duplicate while it waited.
-            self.look();
+            self.refresh_machine_status();
             if !self.answer_from_table(submission.token, submission.header(), out) {
-                self.prepare_guarded(&submission, out);
+                self.check_and_prepare(&submission, out);
             }
         }
     }
 
     /// Proposes the removal of one user's stale grants, or warns once if they cannot be removed.
     fn remove_stale_grants(&mut self) {
-        if !self.removes_grants() {
-            if !std::mem::replace(&mut self.stale.is_warned, true) {
+        if !self.can_remove_stale_grants() {
+            if !std::mem::replace(&mut self.stale_grants.is_warned, true) {
                 for Grant {
                     user,
                     stream,
                     topic,
-                } in self.stale.iter()
+                } in self.stale_grants.iter()
                 {
                     tracing::warn!(
                         user,
@@ -180,10 +183,10 @@ impl MetadataPlane {
         // admitted the creation that the grant was meant for.
         let may_clear_marks = |operation| {
             use Operation::{CreateStream, CreateTopicWithAssignments};
-            changes_rights(operation)
+            changes_permissions(operation)
                 || matches!(operation, CreateStream | CreateTopicWithAssignments)
         };
-        if !self.machine.has_room || self.is_in_flight(may_clear_marks) {
+        if !self.machine.has_log_capacity || self.is_in_flight(may_clear_marks) {
             return;
         }
         let (operation, request) = (Operation::UpdatePermissions, RequestNumber(0));
@@ -192,7 +195,7 @@ impl MetadataPlane {
         if self.replica.status().requests_queued == 0
             && self.replica.op_head().0 - self.replica.commit_min().0
                 < self.config.limits.prepare_queue_depth.into()
-            && let Some((grants, body)) = self.stale.next_removal(&self.machine.state)
+            && let Some((grants, body)) = self.stale_grants.next_removal(&self.machine.state)
             && self.propose(operation, ClientId(0), 0, request, &body)
         {
             for Grant {
@@ -213,7 +216,7 @@ impl MetadataPlane {
 
     /// Runs the checks that only the primary makes at admission, and prepares the request if it
     /// passes them.
-    fn prepare_guarded(&mut self, submission: &Submission, out: &mut Vec<Output>) {
+    fn check_and_prepare(&mut self, submission: &Submission, out: &mut Vec<Output>) {
         let Submission {
             token,
             ref request,
@@ -252,7 +255,7 @@ impl MetadataPlane {
         let manages = |user: &&User| {
             user.status == UserStatus::Active && state.is_allowed(user.id, Action::ManageUsers)
         };
-        let operation = Some(header.operation()).filter(|it| changes_rights(*it))?;
+        let operation = Some(header.operation()).filter(|it| changes_permissions(*it))?;
         let (target, code) = match MetadataBody::decode(operation, body).ok()? {
             MetadataBody::UpdateUser(it) if it.status == Some(UserStatus::Inactive.as_u8()) => {
                 (it.user, ErrorCode::CannotChangePermissions)

@@ -26,56 +26,56 @@ use biplane_wire::{Op, View};
 
 /// The bound between the old ops and the new ones.
 #[derive(Debug)]
-pub(super) struct Births {
+pub(super) struct NewOpBound {
     /// The replica's view while its status is Normal.
     view: Option<View>,
     /// Ops up to this one may have been committed before the node entered its view. `None` while
     /// the bound is unknown, and then no op is new.
-    past: Option<Op>,
+    last_old_op: Option<Op>,
     /// The topology revision at the first time when all old ops were applied.
-    past_revision: Option<u64>,
+    last_old_revision: Option<u64>,
 }
 
-impl Births {
+impl NewOpBound {
     /// Returns the initial bound for a replica that was just opened.
     pub(super) fn of(replica: &Replica) -> Self {
         Self {
             view: replica.is_normal().then(|| replica.view()),
-            past: replica.is_primary().then(|| replica.op_head()),
-            past_revision: None,
+            last_old_op: replica.is_primary().then(|| replica.op_head()),
+            last_old_revision: None,
         }
     }
 
     /// Whether an op was certainly not committed when this node entered its view.
     pub(super) fn is_new(&self, op: Op) -> bool {
-        self.past.is_some_and(|past| op > past)
+        self.last_old_op.is_some_and(|last_old_op| op > last_old_op)
     }
 
     /// Records that the state has this topology revision after the op `applied`.
-    pub(super) fn note_state(&mut self, applied: Op, revision: u64) {
+    pub(super) fn record_revision(&mut self, applied: Op, revision: u64) {
         if self.is_new(applied.next()) {
-            self.past_revision.get_or_insert(revision);
+            self.last_old_revision.get_or_insert(revision);
         }
     }
 
-    pub(super) fn past_revision(&self) -> Option<u64> {
-        self.past_revision
+    pub(super) fn last_old_revision(&self) -> Option<u64> {
+        self.last_old_revision
     }
 
     /// Resets the bound if the replica has entered or left a view. Call it after every step of the
     /// replica.
-    pub(super) fn look(&mut self, replica: &Replica) {
+    pub(super) fn on_replica_step(&mut self, replica: &Replica) {
         let view = replica.is_normal().then(|| replica.view());
         if self.view != view {
             self.view = view;
-            self.past = view.map(|_| replica.op_head());
+            self.last_old_op = view.map(|_| replica.op_head());
         }
     }
 
     /// Records the commit point of the view's primary. Only the first one sets the bound.
-    pub(super) fn heard(&mut self, commit: Op) {
+    pub(super) fn on_primary_commit(&mut self, commit: Op) {
         if self.view.is_some() {
-            self.past.get_or_insert(commit);
+            self.last_old_op.get_or_insert(commit);
         }
     }
 }

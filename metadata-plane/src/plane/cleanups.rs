@@ -17,12 +17,12 @@ const GIVE_UP_TICKS: u64 = ticks_from_secs(60);
 
 /// The sessions that must be logged out.
 #[derive(Debug, Default)]
-pub(crate) struct Cleanups {
+pub(crate) struct PendingLogouts {
     /// The age of each entry in ticks, by client and epoch.
     open: BTreeMap<(ClientId, u64), u64>,
 }
 
-impl Cleanups {
+impl PendingLogouts {
     /// Adds a session whose connection has ended. The caller makes the first attempt.
     pub(crate) fn add(&mut self, client: ClientId, session: u64) {
         self.open.insert((client, session), 0);
@@ -41,11 +41,11 @@ impl Cleanups {
             if !age.is_multiple_of(RETRY_TICKS) {
                 return true;
             }
-            let goes_on = is_open(*client, *session) && *age < GIVE_UP_TICKS;
-            if goes_on {
+            let keep = is_open(*client, *session) && *age < GIVE_UP_TICKS;
+            if keep {
                 due.push((*client, *session));
             }
-            goes_on
+            keep
         });
         due
     }

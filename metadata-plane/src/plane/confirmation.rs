@@ -18,9 +18,9 @@ pub(super) struct Confirmation {
     /// The commit point that must be applied before the next confirmation.
     heard: Option<Op>,
     /// The tick from which a quorum's answer to this primary counts again.
-    next_at: u64,
+    next_quorum_tick: u64,
     /// The tick from which a heartbeat counts again.
-    next_heard: u64,
+    next_heartbeat_tick: u64,
 }
 
 impl Confirmation {
@@ -28,23 +28,23 @@ impl Confirmation {
     /// for every op. Only one in `pause` ticks counts, so that a burst of old frames does not count
     /// as several proofs.
     pub(super) fn heard(&mut self, commit: Op, now: u64, pause: u64) {
-        if now >= self.next_heard {
-            self.next_heard = now + pause;
+        if now >= self.next_heartbeat_tick {
+            self.next_heartbeat_tick = now + pause;
             self.heard = Some(commit);
         }
     }
 
     /// Records that a quorum has accepted this replica as primary, with `op` committed.
-    pub(super) fn followed(&mut self, op: Op, now: u64) {
-        if now >= self.next_at {
-            self.next_at = now + PAUSE_TICKS;
+    pub(super) fn on_quorum_ack(&mut self, op: Op, now: u64) {
+        if now >= self.next_quorum_tick {
+            self.next_quorum_tick = now + PAUSE_TICKS;
             self.heard = Some(op);
         }
     }
 
     /// The tick from which a quorum's answer to this primary counts again.
     pub(super) fn counts_from(&self) -> u64 {
-        self.next_at
+        self.next_quorum_tick
     }
 
     /// Whether the pending commit point is applied. Returns true once for each.
@@ -71,11 +71,11 @@ mod tests {
     #[test]
     fn a_primary_confirms_by_its_commits_and_not_too_often() {
         let mut confirmation = Confirmation::default();
-        confirmation.followed(Op(1), 0);
+        confirmation.on_quorum_ack(Op(1), 0);
         assert!(confirmation.is_due(Op(1)));
-        confirmation.followed(Op(2), PAUSE_TICKS - 1);
+        confirmation.on_quorum_ack(Op(2), PAUSE_TICKS - 1);
         assert!(!confirmation.is_due(Op(2)));
-        confirmation.followed(Op(3), PAUSE_TICKS);
+        confirmation.on_quorum_ack(Op(3), PAUSE_TICKS);
         assert!(confirmation.is_due(Op(3)));
     }
 }

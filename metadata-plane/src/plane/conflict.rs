@@ -62,13 +62,13 @@ pub(super) fn in_prepare(replica: &Replica, header: &PrepareHeader) -> Option<St
 /// Describes the conflict that a `later` state proves, which is about to replace `own`. Each of its
 /// partitions that was created at a revision applied here must also exist in `own`.
 pub(super) fn in_snapshot(own: &MetadataState, later: &MetadataState) -> Option<String> {
-    let stamp = |spec: PartitionSpec| (spec.group, spec.created_revision, spec.created_at);
-    let known: BTreeSet<_> = own.topology().map(stamp).collect();
+    let identify = |spec: PartitionSpec| (spec.group, spec.created_revision, spec.created_at);
+    let known: BTreeSet<_> = own.topology().map(identify).collect();
     let revision = own.streams().revision();
     let mut old = later
         .topology()
         .filter(|it| it.created_revision <= revision);
-    let unknown = old.find(|spec| !known.contains(&stamp(*spec)))?;
+    let unknown = old.find(|spec| !known.contains(&identify(*spec)))?;
     Some(format!(
         "the cluster created partition {} at revision {}, where this node committed something else",
         unknown.group, unknown.created_revision

@@ -28,12 +28,12 @@ const LOST_TICKS_MIN: u64 = ticks_from_millis(400);
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
     /// The tick of the peer's last frame. This node's boot counts as such a frame.
-    heard: u64,
+    last_frame_tick: u64,
     /// The view in which the peer was last seen in status Normal, and the tick of that.
-    worked: Option<(View, u64)>,
+    last_normal: Option<(View, u64)>,
     /// Whether the peer's release supports queries. An older one takes each query for a request for
     /// state transfer, and builds an offer. `None` until the peer has answered.
-    knows_queries: Option<bool>,
+    supports_queries: Option<bool>,
     /// The tick from which the closed link to the peer counts as lost.
     lost_from: Option<u64>,
     /// A bit for each replica to which the peer has lost its link.
@@ -41,12 +41,12 @@ struct Peer {
     /// Whether the peer has reported that it may have lost data.
     is_amnesic: bool,
     /// The peer's last answer on the current link.
-    standing: Option<Standing>,
+    last_answer: Option<Standing>,
 }
 
 /// The liveness of this replica's peers.
 #[derive(Debug)]
-pub(super) struct Contact {
+pub(super) struct PeerLiveness {
     query: PeerQuery,
     peers: Vec<Peer>,
     connected: ReplicaSet,
@@ -58,14 +58,14 @@ pub(super) struct Contact {
     asked_at: u64,
     /// The last tick at which the replica had a quorum, was not in status Normal, or saw a link
     /// change. Queries are sent faster for a while after it.
-    settled_at: u64,
+    last_stable_tick: u64,
     /// The number of peers that form a replication quorum with this replica.
     needed: usize,
     /// The heartbeat timeout in ticks.
     timeout: u64,
 }
 
-impl Contact {
+impl PeerLiveness {
     pub(super) fn new(replica: &Replica, random: u64) -> Self {
         let config = replica.config();
         Self {
@@ -75,7 +75,7 @@ impl Contact {
             occupied: ReplicaSet::EMPTY,
             asked: ReplicaSet::EMPTY,
             asked_at: 0,
-            settled_at: 0,
+            last_stable_tick: 0,
             needed: usize::from(Quorums::new(config.replica_count).replication - 1),
             timeout: u64::from(config.timers.heartbeat),
         }
@@ -83,16 +83,16 @@ impl Contact {
 
     /// Records that the link to a peer has opened or closed.
     pub(super) fn set_connected(&mut self, peer: ReplicaId, connected: bool, now: u64) {
-        self.settled_at = now;
+        self.last_stable_tick = now;
         let grace = (self.timeout / LOST_PER_TIMEOUT).max(LOST_TICKS_MIN);
         let Some(known) = self.peers.get_mut(usize::from(peer.0)) else {
             return;
         };
         // Forget the peer's answers: it may return as another process, of another release.
         *known = Peer {
-            heard: known.heard,
+            last_frame_tick: known.last_frame_tick,
             // A peer that was never heard may still be starting, so it does not count as lost.
-            lost_from: (!connected && known.heard > 0).then_some(now + grace),
+            lost_from: (!connected && known.last_frame_tick > 0).then_some(now + grace),
             ..Peer::default()
         };
         // What the other peers reported about this one concerns an earlier link.
@@ -112,7 +112,7 @@ impl Contact {
     }
 
     /// Makes a closed link count as lost now, without the grace period.
-    pub(super) fn give_up(&mut self, peer: ReplicaId, now: u64) {
+    pub(super) fn mark_lost_now(&mut self, peer: ReplicaId, now: u64) {
         if let Some(known) = self.peers.get_mut(usize::from(peer.0)) {
             known.lost_from = known.lost_from.map(|from| from.min(now));
         }
@@ -120,7 +120,7 @@ impl Contact {
 
     /// Records a frame from a peer. Returns true if it answers the liveness query, and so needs no
     /// further handling.
-    pub(super) fn hear(&mut self, replica: &Replica, frame: &ReplicaFrame, now: u64) -> bool {
+    pub(super) fn on_frame(&mut self, replica: &Replica, frame: &ReplicaFrame, now: u64) -> bool {
         let prefix = &frame.message().generic().frame;
         let is_peer = prefix.cluster() == replica.config().cluster
             && prefix.replica() != replica.config().replica;
@@ -132,11 +132,11 @@ impl Contact {
             // The header of a prepare names the primary that made it, not the peer that sent it.
             ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_) => return false,
             ReplicaFrame::Commit(_) | ReplicaFrame::PrepareOk(_) => {
-                peer.worked = Some((prefix.view(), now));
+                peer.last_normal = Some((prefix.view(), now));
             }
             _ => {}
         }
-        peer.heard = now;
+        peer.last_frame_tick = now;
         match frame {
             ReplicaFrame::StateTransferTarget(target) => self.answer(replica, target.header(), now),
             _ => false,
@@ -145,32 +145,35 @@ impl Contact {
 
     /// Records the answer to the liveness query. Returns false if the frame is something else.
     fn answer(&mut self, replica: &Replica, header: &StateTransferTargetHeader, now: u64) -> bool {
-        let Some(standing) = self.query.read(replica.config(), header) else {
+        let Some(last_answer) = self.query.read(replica.config(), header) else {
             return false;
         };
         let peer = &mut self.peers[usize::from(header.frame.replica().0)];
-        peer.is_amnesic = standing.membership != Membership::Member;
-        peer.worked = (standing.is_normal && !peer.is_amnesic).then_some((standing.view, now));
-        peer.has_lost = standing.extent.unwrap_or(0);
-        peer.standing = Some(standing);
-        peer.knows_queries = Some(standing.extent.is_some());
+        peer.is_amnesic = last_answer.membership != Membership::Member;
+        peer.last_normal =
+            (last_answer.is_normal && !peer.is_amnesic).then_some((last_answer.view, now));
+        peer.has_lost = last_answer.extent.unwrap_or(0);
+        peer.last_answer = Some(last_answer);
+        peer.supports_queries = Some(last_answer.extent.is_some());
         true
     }
 
     /// Returns the last answer of each peer that has answered on its current link.
-    pub(super) fn standings(&self) -> impl Iterator<Item = (ReplicaId, &Standing)> {
+    pub(super) fn answers(&self) -> impl Iterator<Item = (ReplicaId, &Standing)> {
         let peers = self.peers.iter().zip(0..);
-        peers.filter_map(|(peer, id)| Some((ReplicaId(id), peer.standing.as_ref()?)))
+        peers.filter_map(|(peer, id)| Some((ReplicaId(id), peer.last_answer.as_ref()?)))
     }
 
-    pub(super) fn forget_standings(&mut self) {
-        self.peers.iter_mut().for_each(|peer| peer.standing = None);
+    pub(super) fn forget_answers(&mut self) {
+        self.peers
+            .iter_mut()
+            .for_each(|peer| peer.last_answer = None);
     }
 
     /// Sends the queries that are due.
     pub(super) fn tick(&mut self, replica: &Replica, now: u64, out: &mut Vec<Output>) {
         if !replica.is_normal() || self.has_quorum(replica, now) {
-            self.settled_at = now;
+            self.last_stable_tick = now;
         }
         let interval = (self.timeout / QUERIES_PER_TIMEOUT).max(1);
         let gone = self.gone(replica, now);
@@ -179,7 +182,7 @@ impl Contact {
             let is_recent = |from: u64| (from..from + interval).contains(&now);
             peer.lost_from.is_some_and(is_recent) && !gone.contains(ReplicaId(id))
         };
-        let is_eager = (1..interval).contains(&(now - self.settled_at))
+        let is_eager = (1..interval).contains(&(now - self.last_stable_tick))
             || self.peers.iter().zip(0..).any(is_undecided);
         let pause = match is_eager {
             true => EAGER_TICKS,
@@ -193,8 +196,8 @@ impl Contact {
         for to in self.connected.iter() {
             // An older primary builds a new offer for each query, which replaces the one that is
             // being fetched. Its heartbeats already show that it is alive.
-            let is_spared = is_pulling || to == replica.primary() && self.asked.contains(to);
-            if self.peers[usize::from(to.0)].knows_queries == Some(true) || !is_spared {
+            let skips_query = is_pulling || to == replica.primary() && self.asked.contains(to);
+            if self.peers[usize::from(to.0)].supports_queries == Some(true) || !skips_query {
                 self.asked.insert(to);
                 let message = self.query.request(replica.config());
                 out.push(Output::Send { to, message });
@@ -242,7 +245,7 @@ impl Contact {
         now: u64,
     ) -> Option<ReplicaSet> {
         let (primary, mut missing) = (replica.primary(), self.connected.minus(followers));
-        if self.peers[usize::from(primary.0)].knows_queries == Some(false) {
+        if self.peers[usize::from(primary.0)].supports_queries == Some(false) {
             missing.remove(primary);
             if self.has_quorum(replica, now) {
                 followers.insert(primary);
@@ -254,7 +257,9 @@ impl Contact {
 
     /// Whether a connected peer runs a release that does not support queries.
     pub(super) fn has_older_peer(&self) -> bool {
-        self.peers.iter().any(|it| it.knows_queries == Some(false))
+        self.peers
+            .iter()
+            .any(|it| it.supports_queries == Some(false))
     }
 
     /// Whether so many peers are amnesic that the rest cannot elect a primary.
@@ -266,8 +271,9 @@ impl Contact {
     pub(super) fn is_cut_off(&self, replica: &Replica, now: u64) -> bool {
         let others = self.peers.iter().zip((0..).map(ReplicaId));
         let others = others.filter(|(_, id)| *id != replica.config().replica);
-        let heard = others
-            .filter(|(peer, id)| now - peer.heard < self.timeout || self.occupied.contains(*id));
+        let heard = others.filter(|(peer, id)| {
+            now - peer.last_frame_tick < self.timeout || self.occupied.contains(*id)
+        });
         heard.count() < self.needed
     }
 
@@ -286,11 +292,11 @@ impl Contact {
     }
 
     fn had_quorum(&self, replica: &Replica, is_recent: impl Fn(ReplicaId, u64) -> bool) -> bool {
-        let works = |peer: &ReplicaId| {
-            let worked = self.peers[usize::from(peer.0)].worked;
-            worked.is_some_and(|(view, at)| view == replica.view() && is_recent(*peer, at))
+        let is_normal = |peer: &ReplicaId| {
+            let last_normal = self.peers[usize::from(peer.0)].last_normal;
+            last_normal.is_some_and(|(view, at)| view == replica.view() && is_recent(*peer, at))
         };
-        self.connected.iter().filter(works).count() >= self.needed
-            && (replica.leads() || works(&replica.primary()))
+        self.connected.iter().filter(is_normal).count() >= self.needed
+            && (replica.leads() || is_normal(&replica.primary()))
     }
 }

@@ -78,11 +78,11 @@ impl RemovedTokens {
             && let Ok(wanted) = DeletePersonalAccessTokenPrepared::decode(body)
             && let Some(token) = state.users().token(wanted.user_id, wanted.name.as_str())
         {
-            let is_cleaner = wanted.only_if_expired || header.client() == ClientId(0);
+            let is_expiry = wanted.only_if_expired || header.client() == ClientId(0);
             let removal = Removal {
                 owner: wanted.user_id,
                 name: wanted.name.to_string(),
-                deleter: (!is_cleaner).then(|| header.client()),
+                deleter: (!is_expiry).then(|| header.client()),
                 tick: now,
                 timestamp: header.timestamp(),
             };
@@ -172,7 +172,7 @@ impl MetadataPlane {
     /// applied.
     #[doc(hidden)]
     pub fn are_users_changing(&self) -> bool {
-        !self.held.is_empty() || self.is_in_flight(super::barrier::changes_rights)
+        !self.queued_requests.is_empty() || self.is_in_flight(super::barrier::changes_permissions)
     }
 
     /// Proposes `new` as the hash of root's password, if this replica is the primary and the
@@ -182,7 +182,7 @@ impl MetadataPlane {
         if self.halted || self.conflict.is_some() {
             return;
         }
-        self.look();
+        self.refresh_machine_status();
         let user = Identifier::Numeric(ROOT_USER_ID);
         let root = self.state().users().user(&user);
         // The op must be the next one applied, so that it replaces exactly `old`. It must not wait
@@ -192,7 +192,7 @@ impl MetadataPlane {
         if self.may_propose()
             && is_next
             // An older replica may not apply a change that no client made.
-            && !self.contact.has_older_peer()
+            && !self.liveness.has_older_peer()
             && root.is_some_and(|root| root.password_hash == old)
             && let (Ok(current), Ok(new)) = (Text8::new(""), Text8::new(new))
         {

@@ -24,8 +24,8 @@ use biplane_wire::{Checksum, Op, xxh3};
 
 use super::config::OpenError;
 use super::disk::{MEDIUM_ERROR, folder, snapshot_path};
-use super::mark::Loss;
-use super::storage::{Found, QUEUE_LOG, Saved};
+use super::mark::MetadataLoss;
+use super::storage::{LoadedFiles, QUEUE_LOG, SavedSnapshot};
 use crate::snapshot::{Snapshot, decode_snapshot};
 
 /// The most bytes that a snapshot file has beyond its payload.
@@ -73,24 +73,24 @@ pub fn find_damage(disk: &dyn DiskView) -> Result<Vec<FileDamage>, OpenError> {
     };
     let identity = record.1.identity;
     let log_config = WalConfig::metadata(QUEUE_LOG, identity.cluster, u64::MAX, u32::MAX);
-    Ok(Contents::read(identity, log_config, disk)?.damage)
+    Ok(FolderContents::read(identity, log_config, disk)?.damage)
 }
 
 /// The contents of the metadata folder, and the damage that was found in it.
-pub(super) struct Contents {
-    pub(super) files: Found,
+pub(super) struct FolderContents {
+    pub(super) files: LoadedFiles,
     /// Whether the superblock refers to the snapshot that was found.
     pub(super) pairing: Pairing,
     pub(super) snapshot: Option<Snapshot>,
     pub(super) damage: Vec<FileDamage>,
-    pub(super) loss: Loss,
+    pub(super) loss: MetadataLoss,
     /// The files to quarantine. The plane continues without them.
-    pub(super) set_aside: Vec<DiskPath>,
+    pub(super) to_quarantine: Vec<DiskPath>,
     /// Why a replica without peers cannot start.
     pub(super) refusal: Option<OpenError>,
 }
 
-impl Contents {
+impl FolderContents {
     /// Reads all files. Damage is recorded in the result; an error means that the node must not
     /// start.
     pub(super) fn read(
@@ -99,7 +99,7 @@ impl Contents {
         disk: &dyn DiskView,
     ) -> Result<Self, OpenError> {
         let mut this = Self {
-            files: Found {
+            files: LoadedFiles {
                 identity,
                 superblock: LoadedSuperblock {
                     record: None,
@@ -113,8 +113,8 @@ impl Contents {
             pairing: Pairing::Empty,
             snapshot: None,
             damage: Vec::new(),
-            loss: Loss::Nothing,
-            set_aside: Vec::new(),
+            loss: MetadataLoss::Nothing,
+            to_quarantine: Vec::new(),
             refusal: None,
         };
         // The order matters: the snapshot is checked against the superblock, and the log is read
@@ -122,7 +122,7 @@ impl Contents {
         this.read_superblock(disk)?;
         this.read_snapshot(disk)?;
         this.read_log(disk)?;
-        this.set_aside
+        this.to_quarantine
             .retain(|path| disk.len(path).is_ok_and(|len| len.is_some()));
         Ok(this)
     }
@@ -163,29 +163,29 @@ impl Contents {
         // from a copy. So the replica uses it, but still becomes amnesic.
         self.files.superblock.record = survivor;
         self.damage.extend(damaged_copies(&copies, Some(&error)));
-        self.set_aside.extend(copies.map(|copy| copy.path));
-        self.lose(Loss::Promises, error.into());
+        self.to_quarantine.extend(copies.map(|copy| copy.path));
+        self.record_loss(MetadataLoss::AcknowledgedOps, error.into());
         Ok(())
     }
 
     fn read_snapshot(&mut self, disk: &dyn DiskView) -> Result<(), OpenError> {
         let path = snapshot_path()?;
-        let error = match self.take_snapshot(disk, &path)? {
+        let error = match self.load_snapshot(disk, &path)? {
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
         if let Some(record) = &mut self.files.superblock.record {
             (record.checkpoint_op, record.checkpoint_checksum) = (Op::ZERO, Checksum::ZERO);
         }
-        self.note(path.clone(), None, error.to_string());
-        self.set_aside.push(path);
-        self.lose(Loss::State, error);
+        self.record_damage(path.clone(), None, error.to_string());
+        self.to_quarantine.push(path);
+        self.record_loss(MetadataLoss::State, error);
         Ok(())
     }
 
     /// Loads the snapshot and checks it against the superblock. The inner error reports damage, and
     /// the outer one any other failure.
-    fn take_snapshot(
+    fn load_snapshot(
         &mut self,
         disk: &dyn DiskView,
         path: &DiskPath,
@@ -208,7 +208,7 @@ impl Contents {
                 Err(error) if !file.sealed => return Ok(Err(error.into())),
                 decoded => decoded?,
             };
-            let saved = Saved::new(decoded.op, file.payload.as_bytes().into());
+            let saved = SavedSnapshot::new(decoded.op, file.payload.as_bytes().into());
             found = Some((saved, decoded));
         }
         let named = found.as_ref().map(|(saved, _)| (saved.op, saved.checksum));
@@ -226,23 +226,23 @@ impl Contents {
         log.heed_commit(recorded.map_or(Op::ZERO, |record| record.commit_max));
         // The log is first written after the first superblock. So a witness without a superblock
         // means that the superblock was lost, and that this is no first boot.
-        if log.has_witness() && recorded.is_none() && self.loss < Loss::Promises {
+        if log.has_witness() && recorded.is_none() && self.loss < MetadataLoss::AcknowledgedOps {
             self.damage.extend(damaged_copies(&copies(disk)?, None));
-            self.loss = Loss::Promises;
+            self.loss = MetadataLoss::AcknowledgedOps;
         }
         if log.has_witness() && !log.existed {
-            self.note(path.clone(), None, "the file is missing".to_owned());
+            self.record_damage(path.clone(), None, "the file is missing".to_owned());
         }
         for ops in damaged_ops(&log) {
             let reason = match (ops.start().0, ops.end().0) {
                 (first, last) if first == last => format!("op {first} cannot be read"),
                 (first, last) => format!("ops {first} to {last} cannot be read"),
             };
-            self.note(path.clone(), Some(ops), reason);
+            self.record_damage(path.clone(), Some(ops), reason);
         }
         if self.snapshot.is_none() && log.head() > STATELESS_OP_MAX {
-            self.set_aside.extend([folder()?.join(WITNESS)?, path]);
-            self.loss = Loss::Promises;
+            self.to_quarantine.extend([folder()?.join(WITNESS)?, path]);
+            self.loss = MetadataLoss::AcknowledgedOps;
         } else {
             self.files.log = log;
         }
@@ -292,12 +292,12 @@ impl Contents {
         Ok(steps)
     }
 
-    fn note(&mut self, path: DiskPath, ops: Option<RangeInclusive<Op>>, reason: String) {
+    fn record_damage(&mut self, path: DiskPath, ops: Option<RangeInclusive<Op>>, reason: String) {
         self.damage.push(FileDamage { path, ops, reason });
     }
 
     /// Records a loss, and the error with which a replica without peers refuses to start.
-    fn lose(&mut self, loss: Loss, refusal: OpenError) {
+    fn record_loss(&mut self, loss: MetadataLoss, refusal: OpenError) {
         self.loss = self.loss.max(loss);
         self.refusal.get_or_insert(refusal);
         self.files.is_superblock_outdated = true;
@@ -323,14 +323,14 @@ fn damaged_ops(log: &Recovered) -> Vec<RangeInclusive<Op>> {
 }
 
 /// One of the two superblock files, with its sequence number and record if it is intact.
-struct Copy {
+struct SuperblockCopyFile {
     path: DiskPath,
     record: Option<(u64, SuperblockRecord)>,
 }
 
 /// Reads each of the two superblock files on its own.
-fn copies(disk: &dyn DiskView) -> Result<[Copy; 2], OpenError> {
-    let read = |copy: SuperblockCopy| -> Result<Copy, OpenError> {
+fn copies(disk: &dyn DiskView) -> Result<[SuperblockCopyFile; 2], OpenError> {
+    let read = |copy: SuperblockCopy| -> Result<SuperblockCopyFile, OpenError> {
         let path = folder()?.join(copy.name())?;
         let bytes = match read_file(disk, &path, SUPERBLOCK_BYTES as u64) {
             Err(ReadFileError::Disk(error)) if error.kind != MEDIUM_ERROR => {
@@ -347,7 +347,7 @@ fn copies(disk: &dyn DiskView) -> Result<[Copy; 2], OpenError> {
             Err(error @ SuperblockDecodeError::Version(_)) if is_sealed => {
                 Err(SuperblockError::Unverifiable { copy, error }.into())
             }
-            decoded => Ok(Copy {
+            decoded => Ok(SuperblockCopyFile {
                 path,
                 record: decoded.ok(),
             }),
@@ -358,14 +358,17 @@ fn copies(disk: &dyn DiskView) -> Result<[Copy; 2], OpenError> {
 
 /// Lists the unreadable superblock files. If both are readable, `error` means that they contradict
 /// each other, and both are listed.
-fn damaged_copies(copies: &[Copy; 2], error: Option<&SuperblockError>) -> Vec<FileDamage> {
+fn damaged_copies(
+    copies: &[SuperblockCopyFile; 2],
+    error: Option<&SuperblockError>,
+) -> Vec<FileDamage> {
     let are_readable = copies.iter().all(|copy| copy.record.is_some());
     let reason = error.filter(|_| are_readable).map(ToString::to_string);
     let reason = reason.unwrap_or_else(|| "the file is damaged or missing".to_owned());
     let damaged = copies
         .iter()
         .filter(|it| are_readable || it.record.is_none());
-    let damage = |copy: &Copy| FileDamage {
+    let damage = |copy: &SuperblockCopyFile| FileDamage {
         path: copy.path.clone(),
         ops: None,
         reason: reason.clone(),

@@ -9,19 +9,19 @@
 use biplane_vsr::{Membership, Quorums, Replica, ReplicaSet, Standing};
 use biplane_wire::{Op, ReplicaId, View};
 
-use super::contact::Contact;
+use super::contact::PeerLiveness;
 
 /// The flag by which the answer to a peer query reports that its sender is empty and waits for the
 /// first primary. See [`Replica::awaits_founder`].
-const AWAITS_FOUNDER: u64 = 1 << 63;
+const AWAITS_FIRST_PRIMARY: u64 = 1 << 63;
 
 /// The peers that are known to have become members.
 #[derive(Debug, Default)]
-pub(super) struct Founding {
+pub(super) struct FirstBootMembers {
     members: ReplicaSet,
 }
 
-impl Founding {
+impl FirstBootMembers {
     /// Returns the state for a cluster whose nodes are all members from their start.
     pub(super) fn complete(replica_count: u8) -> Self {
         Self {
@@ -30,8 +30,8 @@ impl Founding {
     }
 
     /// Records a peer's answer to a query.
-    pub(super) fn hear(&mut self, peer: ReplicaId, standing: &Standing) {
-        if standing.membership == Membership::Member {
+    pub(super) fn on_answer(&mut self, peer: ReplicaId, answer: &Standing) {
+        if answer.membership == Membership::Member {
             self.members.insert(peer);
         }
     }
@@ -51,24 +51,24 @@ fn can_elect(peers: u8, replica: &Replica) -> bool {
 }
 
 /// Returns the flag that this replica adds to its answers to peer queries.
-pub(super) fn note_of(replica: &Replica) -> u64 {
-    AWAITS_FOUNDER * u64::from(replica.awaits_founder())
+pub(super) fn answer_flags(replica: &Replica) -> u64 {
+    AWAITS_FIRST_PRIMARY * u64::from(replica.awaits_founder())
 }
 
 /// Returns the highest view of the peers, if their answers show an interrupted first boot: all have
 /// answered, none is in status Normal or knows of a commit, and the members are too few to elect a
 /// primary.
-pub(super) fn interrupted_in(contact: &Contact, replica: &Replica) -> Option<View> {
+pub(super) fn interrupted_in(contact: &PeerLiveness, replica: &Replica) -> Option<View> {
     let mut waiting = 0;
     let mut members = 0;
-    for (_, peer) in contact.standings() {
+    for (_, peer) in contact.answers() {
         if peer.is_normal || peer.commit_max > Op::ZERO {
             return None;
         }
         members += u8::from(peer.membership == Membership::Member);
-        waiting += u8::from(peer.extent? & AWAITS_FOUNDER != 0);
+        waiting += u8::from(peer.extent? & AWAITS_FIRST_PRIMARY != 0);
     }
     let is_complete = members + waiting + 1 == replica.config().replica_count;
-    let highest = contact.standings().map(|(_, peer)| peer.view).max();
+    let highest = contact.answers().map(|(_, peer)| peer.view).max();
     highest.filter(|_| is_complete && !can_elect(members, replica))
 }

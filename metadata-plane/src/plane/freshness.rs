@@ -36,7 +36,7 @@ pub enum Freshness {
 }
 
 /// One round of queries to the peers.
-struct Round {
+struct ReadIndexRound {
     query: PeerQuery,
     began: u64,
     sent: Option<u64>,
@@ -51,7 +51,7 @@ struct Round {
 
 /// The read index rounds of one replica, numbered from 1.
 #[derive(Default)]
-pub(super) struct Rounds {
+pub(super) struct ReadIndexRounds {
     seed: u64,
     view: View,
     /// The number of the last round that began.
@@ -59,16 +59,16 @@ pub(super) struct Rounds {
     /// The number of the last round whose op is applied.
     reached: u64,
     /// The round that waits for answers.
-    asking: Option<Round>,
+    asking: Option<ReadIndexRound>,
     /// Whether a request waits for round `last + 1`.
     is_wanted: bool,
     /// The rounds that a quorum has answered, each with the op that must be applied.
     answered: VecDeque<(u64, Op)>,
     /// The last tick at which the replica was in status Normal, without a state transfer.
-    worked_at: u64,
+    last_normal_tick: u64,
 }
 
-impl Rounds {
+impl ReadIndexRounds {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             seed,
@@ -104,11 +104,11 @@ impl MetadataPlane {
         if is_alone || self.rounds.reached >= round {
             return Some(Freshness::Current);
         }
-        let is_hopeless = self.is_recovering()
+        let cannot_confirm = self.is_recovering()
             || self.is_cut_off()
-            || !self.contact.reaches_quorum(&self.replica)
-            || self.ticks - self.rounds.worked_at > FRESHNESS_TICKS;
-        is_hopeless.then(|| self.doubt())
+            || !self.liveness.reaches_quorum(&self.replica)
+            || self.ticks - self.rounds.last_normal_tick > FRESHNESS_TICKS;
+        cannot_confirm.then(|| self.doubt())
     }
 
     /// Estimates the freshness from local knowledge, for when no quorum answers. Never returns
@@ -131,18 +131,19 @@ impl MetadataPlane {
     }
 
     /// Records the frame if it answers the current round. Returns whether it does.
-    pub(super) fn take_round_answer(&mut self, header: &StateTransferTargetHeader) -> bool {
+    pub(super) fn on_round_answer(&mut self, header: &StateTransferTargetHeader) -> bool {
         let Some(round) = &mut self.rounds.asking else {
             return false;
         };
-        let Some(standing) = round.query.read(self.replica.config(), header) else {
+        let Some(answer) = round.query.read(self.replica.config(), header) else {
             return false;
         };
-        self.founding.hear(header.frame.replica(), &standing);
-        let is_member = standing.membership == Membership::Member;
-        if standing.is_normal && is_member && standing.view == self.rounds.view {
+        self.first_boot_members
+            .on_answer(header.frame.replica(), &answer);
+        let is_member = answer.membership == Membership::Member;
+        if answer.is_normal && is_member && answer.view == self.rounds.view {
             round.followers.insert(header.frame.replica());
-            round.commit = round.commit.max(standing.commit_max);
+            round.commit = round.commit.max(answer.commit_max);
         }
         true
     }
@@ -150,25 +151,25 @@ impl MetadataPlane {
     /// Starts, resends and completes rounds.
     pub(super) fn advance_rounds(&mut self, out: &mut Vec<Output>) {
         let (replica, rounds, now) = (&self.replica, &mut self.rounds, self.ticks);
-        let is_working = replica.is_normal() && replica.transfer_stage() == TransferStage::Idle;
-        if !is_working || rounds.view != replica.view() {
+        let is_active = replica.is_normal() && replica.transfer_stage() == TransferStage::Idle;
+        if !is_active || rounds.view != replica.view() {
             // A view change or a transfer may replace the ops that the rounds wait for, so start
             // over.
             rounds.is_wanted |= rounds.asking.take().is_some() || !rounds.answered.is_empty();
             rounds.answered.clear();
             rounds.view = replica.view();
         }
-        if !is_working {
+        if !is_active {
             return;
         }
-        rounds.worked_at = now;
+        rounds.last_normal_tick = now;
         rounds
             .asking
             .take_if(|round| now - round.began > FRESHNESS_TICKS);
         while rounds.asking.is_some() || std::mem::take(&mut rounds.is_wanted) {
             let round = rounds.asking.get_or_insert_with(|| {
                 rounds.last += 1;
-                Round {
+                ReadIndexRound {
                     query: PeerQuery::new(rounds.seed.wrapping_add(rounds.last << 8)),
                     began: now,
                     sent: None,
@@ -177,7 +178,7 @@ impl MetadataPlane {
                     head: replica.op_head(),
                 }
             });
-            if let Some(missing) = self.contact.missing_from(round.followers, replica, now) {
+            if let Some(missing) = self.liveness.missing_from(round.followers, replica, now) {
                 if round.sent.is_none_or(|sent| now - sent >= RESEND_TICKS) {
                     round.sent = Some(now);
                     let message = round.query.request(replica.config());

@@ -5,7 +5,7 @@ use biplane_vsr::{HaltReason as ReplicaHalt, ReplicaSet, Unready};
 use biplane_wire::{Op, ReplicaId};
 
 use super::founding;
-use super::mark::{Loss, MarkState};
+use super::mark::{MarkState, MetadataLoss};
 use super::{MetadataPlane, RootUser};
 use crate::io::{HaltReason, Output};
 use crate::state::MetadataState;
@@ -18,7 +18,7 @@ impl MetadataPlane {
             (self.storage.is_full(), Unready::DiskFull),
             (self.is_recovering(), Unready::Refilling),
             (
-                self.is_silent || !self.contact.has_quorum(&self.replica, self.ticks),
+                self.is_silent || !self.liveness.has_quorum(&self.replica, self.ticks),
                 Unready::NoQuorum,
             ),
             (
@@ -26,9 +26,9 @@ impl MetadataPlane {
                 Unready::Lagging,
             ),
         ];
-        let own = reasons.into_iter().find(|(holds, _)| *holds);
+        let own = reasons.into_iter().find(|(applies, _)| *applies);
         match self.replica.unready() {
-            Some(Unready::NoPrimary) if self.contact.is_quorum_lost() && !self.is_recovering() => {
+            Some(Unready::NoPrimary) if self.liveness.is_quorum_lost() && !self.is_recovering() => {
                 Some(Unready::QuorumLost)
             }
             core => core.or(own.map(|(_, reason)| reason)),
@@ -49,7 +49,7 @@ impl MetadataPlane {
 
     /// Whether the node has heard no quorum for the heartbeat timeout.
     pub fn is_cut_off(&self) -> bool {
-        self.is_silent || self.contact.is_cut_off(&self.replica, self.ticks)
+        self.is_silent || self.liveness.is_cut_off(&self.replica, self.ticks)
     }
 
     /// Makes the node count as cut off, because the host knows that it cannot commit.
@@ -61,15 +61,16 @@ impl MetadataPlane {
 
     /// Makes the closed link to `peer` count as lost at once, because reconnecting would not help.
     pub fn give_up_link(&mut self, peer: biplane_wire::ReplicaId) {
-        self.contact.give_up(peer, self.ticks);
+        self.liveness.mark_lost_now(peer, self.ticks);
     }
 
     /// Sets the peers whose answers an amnesic replica may use. See
     /// [`biplane_vsr::Replica::trust`].
     pub fn trust(&mut self, peers: ReplicaSet, may_conclude: bool, out: &mut Vec<Output>) {
         if !self.halted {
-            let (machine, said) = (&mut self.machine, &mut self.core_outputs);
-            self.replica.trust(peers, may_conclude, machine, said);
+            let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
+            self.replica
+                .trust(peers, may_conclude, machine, core_outputs);
             self.settle(out);
         }
     }
@@ -92,21 +93,21 @@ impl MetadataPlane {
     /// Returns a topology revision that covers every partition created before this start, or `None`
     /// until the replica has caught up that far.
     pub fn past_revision(&self) -> Option<u64> {
-        self.births.past_revision()
+        self.new_op_bound.last_old_revision()
     }
 
     /// Makes a primary pass its role to `successor`.
     pub fn hand_over_to(&mut self, successor: ReplicaId, out: &mut Vec<Output>) {
         if !self.halted {
-            let (machine, said) = (&mut self.machine, &mut self.core_outputs);
-            self.replica.hand_over_to(successor, machine, said);
+            let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
+            self.replica.hand_over_to(successor, machine, core_outputs);
             self.settle(out);
         }
     }
 
     /// Returns the peers to which a quorum has lost its links for longer than a short grace period.
     pub fn gone_peers(&self) -> ReplicaSet {
-        self.contact.gone(&self.replica, self.ticks)
+        self.liveness.gone(&self.replica, self.ticks)
     }
 
     /// Describes how the ops committed here contradict the cluster's history, if they do. The plane
@@ -124,8 +125,8 @@ impl MetadataPlane {
     /// Like [`MetadataPlane::begin_stop`], but lets the host choose the next primary.
     pub fn retire_to(&mut self, successor: Option<ReplicaId>, out: &mut Vec<Output>) {
         if !self.halted {
-            let (machine, said) = (&mut self.machine, &mut self.core_outputs);
-            self.replica.retire_to(successor, machine, said);
+            let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
+            self.replica.retire_to(successor, machine, core_outputs);
             self.settle(out);
         }
     }
@@ -136,7 +137,11 @@ impl MetadataPlane {
     }
 
     /// Halts the plane if `conflict` is set. Returns whether the plane has a conflict.
-    pub(super) fn stop_at(&mut self, conflict: Option<String>, out: &mut Vec<Output>) -> bool {
+    pub(super) fn halt_on_conflict(
+        &mut self,
+        conflict: Option<String>,
+        out: &mut Vec<Output>,
+    ) -> bool {
         if let Some(conflict) = conflict {
             tracing::error!(%conflict, "this node's metadata conflicts with the cluster's");
             self.conflict = Some(conflict);
@@ -152,13 +157,14 @@ impl MetadataPlane {
         if self.replica.commit_max() > Op::ZERO {
             return;
         }
-        self.storage.note_cofounders(self.replica.cofounders());
-        for (peer, standing) in self.contact.standings() {
-            self.founding.hear(peer, standing);
+        self.storage
+            .record_first_boot_peers(self.replica.cofounders());
+        for (peer, answer) in self.liveness.answers() {
+            self.first_boot_members.on_answer(peer, answer);
         }
-        if let Some(view) = founding::interrupted_in(&self.contact, &self.replica) {
+        if let Some(view) = founding::interrupted_in(&self.liveness, &self.replica) {
             // Forget the answers, so that each set of them causes only one attempt.
-            self.contact.forget_standings();
+            self.liveness.forget_answers();
             self.replica
                 .resume_first_boot(view, &mut self.machine, &mut self.core_outputs);
         }
@@ -170,10 +176,10 @@ impl MetadataPlane {
         if self.storage.mark().state() != MarkState::Set {
             return;
         }
-        let is_amnesic = self.storage.mark().loss() >= Loss::SinceRestore;
+        let is_amnesic = self.storage.mark().loss() >= MetadataLoss::SinceRestore;
         let is_over = match is_amnesic {
             true => self.replica.is_refilled(),
-            false => self.has_state_back(),
+            false => self.has_recovered_state(),
         };
         if is_over || self.replica.is_caught_up_primary() {
             // The partitions have lost nothing if only the snapshot was lost, or if no node had any
@@ -187,7 +193,7 @@ impl MetadataPlane {
     }
 
     /// Whether a restart would find as much state as the lost snapshot and the log had together.
-    fn has_state_back(&self) -> bool {
+    fn has_recovered_state(&self) -> bool {
         let saved = self.storage.saved().map_or(Op::ZERO, |saved| saved.op);
         let mut logged = (saved.0 + 1..=self.committed_at_boot.0).map(Op);
         self.replica.commit_min() >= self.committed_at_boot
@@ -196,12 +202,12 @@ impl MetadataPlane {
 
     /// Tells the core that the recovery mark is durable, or that it has been removed.
     pub(super) fn on_mark(&mut self, state: MarkState) {
-        let (machine, said) = (&mut self.machine, &mut self.core_outputs);
+        let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
         match state {
-            MarkState::Set => self.replica.amnesia_marked(machine, said),
+            MarkState::Set => self.replica.amnesia_marked(machine, core_outputs),
             MarkState::Clear => {
                 let op = self.replica.commit_min().0;
-                self.replica.end_amnesia(machine, said);
+                self.replica.end_amnesia(machine, core_outputs);
                 tracing::info!(
                     op,
                     "metadata is complete; this node now takes part in elections"
@@ -209,6 +215,6 @@ impl MetadataPlane {
             }
             MarkState::Setting | MarkState::Clearing => {}
         }
-        self.births.look(&self.replica);
+        self.new_op_bound.on_replica_step(&self.replica);
     }
 }

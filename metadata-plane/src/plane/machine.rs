@@ -26,7 +26,7 @@ const ANSWERED_BY_PLANE: u32 = 0;
 
 /// The replicated state, and a copy of the plane's status that the core's callbacks need. The plane
 /// refreshes that copy before it runs the core.
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     pub(crate) state: MetadataState,
     pub(crate) table: ClientTable,
     pub(crate) numbers: GroupNumbers,
@@ -41,7 +41,7 @@ pub(crate) struct Machine {
     pub(crate) op_limit: Op,
     /// Whether a full pipeline of prepares fits into the log above its head, and the log is not
     /// waiting for disk space.
-    pub(crate) has_room: bool,
+    pub(crate) has_log_capacity: bool,
     /// Whether the records that the log had at boot are synced and listed in the witness.
     pub(crate) is_log_open: bool,
     /// The number of Registers that a primary has prepared and not applied. They are counted only
@@ -63,7 +63,7 @@ pub(crate) struct Committed {
     pub(crate) session: Option<SessionChange>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Applies a committed prepare and caches its reply.
     pub(crate) fn commit(&mut self, prepare: &Message) -> Result<Committed, DecodeError> {
         let header = prepare.header::<PrepareHeader>();
@@ -123,7 +123,7 @@ impl Machine {
 
     /// Returns the existing session for a repeated login of protocol 0.12. That login must not
     /// start a new epoch, because the session's other connections use the current one.
-    pub(crate) fn kept_session(&self, client: ClientId, user_id: u32) -> Option<&Session> {
+    pub(crate) fn reusable_session(&self, client: ClientId, user_id: u32) -> Option<&Session> {
         (self.table.get(client)).filter(|it| v12::is_key(client) && it.user_id == user_id)
     }
 
@@ -144,7 +144,7 @@ impl Machine {
     }
 
     /// Records that a request is not in the log, so that `check` treats it as new.
-    pub(crate) fn note_unlogged(&mut self, request: &RoutedRequestHeader) {
+    pub(crate) fn record_unlogged(&mut self, request: &RoutedRequestHeader) {
         // Drop the entries of ended sessions, which keeps the map bounded.
         self.unlogged
             .retain(|client, _| self.table.get(*client).is_some());
@@ -168,7 +168,7 @@ impl Machine {
         match request.operation() {
             Operation::Register
                 if self
-                    .kept_session(request.client(), request.user_id())
+                    .reusable_session(request.client(), request.user_id())
                     .is_some() =>
             {
                 false
@@ -187,7 +187,7 @@ impl Machine {
     }
 }
 
-impl Plane for Machine {
+impl Plane for StateMachine {
     fn durability(&self, _prepare: &PrepareHeader) -> Durability {
         Durability::Disk
     }
@@ -228,7 +228,7 @@ impl Plane for Machine {
         // and its retry would be applied again.
         let may_be_evicted = !matches!(header.operation(), Operation::Register | Operation::Logout)
             && self.overflows_with(self.registers);
-        if !self.caught_up || !self.has_room || may_be_evicted {
+        if !self.caught_up || !self.has_log_capacity || may_be_evicted {
             return Promotion::Wait;
         }
         if self.may_prepare(header) {

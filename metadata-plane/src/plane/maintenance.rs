@@ -15,9 +15,9 @@ use biplane_wire::{
 use super::MetadataPlane;
 use super::admission::own_request;
 use super::outcomes::Failure;
-use super::storage::{FloorRecord, Saved};
+use super::storage::{FloorRecord, SavedSnapshot};
 use super::waiters::{Origin, Waiter};
-use crate::forwarding::{Errand, Parked};
+use crate::forwarding::{ForwardKind, PendingForward};
 use crate::io::{HaltReason, Output};
 use crate::revocation::RevocationKey;
 use crate::sessions;
@@ -38,9 +38,9 @@ impl MetadataPlane {
         self.requester.heed_delays(&behind);
         self.puller.heed_delays(&behind);
         self.provider.heed_delays(&self.delays);
-        self.contact.set_occupied(self.delays.occupied);
+        self.liveness.set_occupied(self.delays.occupied);
         self.step_core(vsr::Input::Tick { wall_micros });
-        self.contact.tick(&self.replica, self.ticks, out);
+        self.liveness.tick(&self.replica, self.ticks, out);
         self.advance_first_boot();
         for peer in self.gone_peers().iter() {
             self.replica.note_gone(peer);
@@ -51,10 +51,10 @@ impl MetadataPlane {
         // An idle primary commits nothing, so the answers to its queries confirm its state.
         let since = self.confirmation.counts_from();
         if self.replica.is_caught_up_primary()
-            && self.contact.had_quorum_since(&self.replica, since)
+            && self.liveness.had_quorum_since(&self.replica, since)
         {
             self.confirmation
-                .followed(self.replica.commit_min(), self.ticks);
+                .on_quorum_ack(self.replica.commit_min(), self.ticks);
         }
         self.with_disk(out, |storage, disk| storage.tick(disk));
         // A primary whose disk is full can commit nothing, and blocks the whole group. It stops its
@@ -65,10 +65,10 @@ impl MetadataPlane {
         if limit != 0 && self.storage.stuck_ticks() > limit {
             return self.halt(HaltReason::SuperblockStuck, out);
         }
-        for parked in self.forwarding.expired(self.ticks) {
-            self.fail_parked(parked, Failure::TimedOut, out);
+        for pending in self.forwarding.take_expired(self.ticks) {
+            self.fail_forward(pending, Failure::TimedOut, out);
         }
-        self.retry_cleanups(out);
+        self.retry_logouts(out);
         self.ages.tick(&self.machine.state, self.ticks);
         self.expire_tokens();
         self.remove_placeholder();
@@ -87,7 +87,7 @@ impl MetadataPlane {
         }
         let table = sessions::image(&self.machine.table);
         let payload = encode_snapshot(self.wall_micros, op, &self.machine.state, &table);
-        let saved = Saved::new(op, payload.into());
+        let saved = SavedSnapshot::new(op, payload.into());
         self.with_disk(out, |storage, disk| {
             storage.begin_checkpoint(saved, FloorRecord::Committed, disk)
         });
@@ -97,7 +97,7 @@ impl MetadataPlane {
     /// The entry at the snapshot's op stays, because `DoViewChange` messages include its header.
     pub(super) fn on_checkpointed(&mut self, op: Op, out: &mut Vec<Output>) {
         let below = op.previous().unwrap_or(Op::ZERO);
-        self.watermark = self.watermark.max(below);
+        self.evicted_through = self.evicted_through.max(below);
         self.replica.log_mut().evict_through(below);
         // The log may have erased that entry before its append completed, so no completion will
         // come. Report it as durable, since the snapshot covers it.
@@ -122,20 +122,20 @@ impl MetadataPlane {
         if self.ticks.is_multiple_of(interval) {
             let users = self.machine.state.users();
             let mut expired = users.expired_tokens(self.wall_micros, EXPIRED_TOKENS_MAX);
-            expired.extend(self.outlived_tokens().take(EXPIRED_TOKENS_MAX));
+            expired.extend(self.tokens_expired_by_age().take(EXPIRED_TOKENS_MAX));
             expired.reverse();
-            self.expired = expired;
+            self.expired_tokens = expired;
         }
-        let Some((user_id, name)) = self.expired.last().cloned() else {
+        let Some((user_id, name)) = self.expired_tokens.last().cloned() else {
             return;
         };
         // If the expiry timestamp is still in the future, apply would not see the token as expired,
         // so the deletion must be unconditional. It must then not follow a request that creates a
         // new token with the same name.
         let token = self.machine.state.users().token(user_id, &name);
-        let is_outlived =
+        let is_expired_by_age =
             token.is_some_and(|it| self.is_expired(it) && it.expiry > Some(self.wall_micros));
-        if is_outlived && self.is_in_flight(|it| it == Operation::CreatePersonalAccessToken) {
+        if is_expired_by_age && self.is_in_flight(|it| it == Operation::CreatePersonalAccessToken) {
             return;
         }
         let Ok(name) = Name::new(&name) else {
@@ -144,11 +144,11 @@ impl MetadataPlane {
         let body = DeletePersonalAccessTokenPrepared {
             user_id,
             name,
-            only_if_expired: !is_outlived,
+            only_if_expired: !is_expired_by_age,
         };
         let operation = Operation::DeletePersonalAccessToken;
         if self.propose(operation, ClientId(0), 0, RequestNumber(0), &body.encode()) {
-            self.expired.pop();
+            self.expired_tokens.pop();
         }
     }
 
@@ -174,20 +174,21 @@ impl MetadataPlane {
         body: &[u8],
     ) -> bool {
         let frame = own_request(operation, client, session, request, 0, body);
-        self.founding.allows_ops(&self.replica) && self.admit(frame, Waiter::Proposal).is_ok()
+        self.first_boot_members.allows_ops(&self.replica)
+            && self.admit(frame, Waiter::Proposal).is_ok()
     }
 
     /// Retries the logouts of sessions whose connection has ended.
-    fn retry_cleanups(&mut self, out: &mut Vec<Output>) {
+    fn retry_logouts(&mut self, out: &mut Vec<Output>) {
         let machine = &self.machine;
         let due = self
-            .cleanups
+            .pending_logouts
             .due(|client, session| machine.has_session(client, session));
         for (client, session) in due {
             if self.primary() == self.config.replica {
                 let request = REQUEST_DISCONNECT;
-                self.submit_logout(Origin::Nobody, client, session, request, out);
-            } else if self.follows() {
+                self.submit_logout(Origin::Internal, client, session, request, out);
+            } else if self.is_normal_backup() {
                 self.send_logout(None, client, session, REQUEST_DISCONNECT, out);
             }
         }
@@ -203,7 +204,7 @@ impl MetadataPlane {
     ) {
         let to = self.replica.primary();
         if !self.forwarding.is_connected(to) {
-            let origin = Origin::Here(token);
+            let origin = Origin::Local(token);
             return self.end_register(origin, client, Err(Failure::Unreachable), out);
         }
         let (view, deadline) = (self.replica.view(), self.forward_deadline());
@@ -224,10 +225,10 @@ impl MetadataPlane {
     ) {
         let to = self.replica.primary();
         let (view, deadline) = (self.replica.view(), self.forward_deadline());
-        let whose = (client, session);
+        let client_session = (client, session);
         let message = self
             .forwarding
-            .logout(token, whose, request, to, view, deadline);
+            .logout(token, client_session, request, to, view, deadline);
         out.push(Output::Send { to, message });
     }
 
@@ -237,17 +238,17 @@ impl MetadataPlane {
 
     /// Fails the requests that were forwarded to a replica whose link has closed.
     pub(super) fn fail_forwards_to(&mut self, replica: ReplicaId, out: &mut Vec<Output>) {
-        for parked in self.forwarding.lost_with(replica) {
+        for pending in self.forwarding.take_sent_to(replica) {
             // The request may have arrived, so its outcome is unknown, as after a timeout.
-            self.fail_parked(parked, Failure::TimedOut, out);
+            self.fail_forward(pending, Failure::TimedOut, out);
         }
     }
 
-    fn fail_parked(&mut self, parked: Parked, failure: Failure, out: &mut Vec<Output>) {
-        let origin = parked.token.map_or(Origin::Nobody, Origin::Here);
-        match parked.errand {
-            Errand::Register => self.end_register(origin, parked.client, Err(failure), out),
-            Errand::Logout => self.end_logout(origin, parked.client, Err(failure), out),
+    fn fail_forward(&mut self, pending: PendingForward, failure: Failure, out: &mut Vec<Output>) {
+        let origin = pending.token.map_or(Origin::Internal, Origin::Local);
+        match pending.kind {
+            ForwardKind::Register => self.end_register(origin, pending.client, Err(failure), out),
+            ForwardKind::Logout => self.end_logout(origin, pending.client, Err(failure), out),
         }
     }
 
@@ -266,7 +267,7 @@ impl MetadataPlane {
         if header.frame.cluster() != self.config.cluster || !self.is_peer(replica) {
             return;
         }
-        let origin = Origin::There {
+        let origin = Origin::Forwarded {
             replica,
             nonce: header.nonce(),
         };
@@ -283,7 +284,7 @@ impl MetadataPlane {
         if header.frame.cluster() != self.config.cluster || !self.is_peer(replica) {
             return;
         }
-        let origin = Origin::There {
+        let origin = Origin::Forwarded {
             replica,
             nonce: header.nonce(),
         };
@@ -301,10 +302,13 @@ impl MetadataPlane {
         let Some(outcome) = header.outcome() else {
             return;
         };
-        let Some(parked) = self.forwarding.answered(Errand::Register, nonce, client) else {
+        let Some(pending) = self
+            .forwarding
+            .take_answered(ForwardKind::Register, nonce, client)
+        else {
             return;
         };
-        let origin = parked.token.map_or(Origin::Nobody, Origin::Here);
+        let origin = pending.token.map_or(Origin::Internal, Origin::Local);
         let result =
             Failure::of_register(outcome).map_or(Ok((header.epoch(), header.watermark().0)), Err);
         self.end_register(origin, client, result, out);
@@ -320,10 +324,13 @@ impl MetadataPlane {
         let Some(outcome) = header.outcome() else {
             return;
         };
-        let Some(parked) = self.forwarding.answered(Errand::Logout, nonce, client) else {
+        let Some(pending) = self
+            .forwarding
+            .take_answered(ForwardKind::Logout, nonce, client)
+        else {
             return;
         };
-        let origin = parked.token.map_or(Origin::Nobody, Origin::Here);
+        let origin = pending.token.map_or(Origin::Internal, Origin::Local);
         let result = Failure::of_logout(outcome).map_or(Ok(header.commit()), Err);
         self.end_logout(origin, client, result, out);
     }

@@ -32,7 +32,7 @@ const STATE_LOST: &[u8] = b"state";
 
 /// What a replica has lost, and must fetch from its peers. The variants ascend by severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Loss {
+pub(super) enum MetadataLoss {
     Nothing,
     /// The replica has lost its snapshot. It still knows its view and the ops that it acknowledged,
     /// so it votes.
@@ -41,7 +41,7 @@ pub(super) enum Loss {
     /// all.
     SinceRestore,
     /// The replica may have lost its view or ops that it acknowledged, so it is amnesic.
-    Promises,
+    AcknowledgedOps,
 }
 
 /// The state of the recovery mark on disk.
@@ -60,47 +60,47 @@ pub(crate) enum MarkState {
 /// The state of the mark files, and the pending disk ops that create the plane's folder and update
 /// them.
 #[derive(Debug)]
-pub(super) struct Mark {
+pub(super) struct RecoveryMark {
     state: MarkState,
-    loss: Loss,
+    loss: MetadataLoss,
     refilled_revision: u64,
     /// The peers that this node saw empty during a first boot by majority.
-    cofounders: ReplicaSet,
+    first_boot_peers: ReplicaSet,
     has_folder: bool,
     steps: Steps,
 }
 
-impl Mark {
+impl RecoveryMark {
     /// Reads the mark files, and schedules the mark's write if they or `found` show a loss. The
     /// `renames` that quarantine damaged files run only after the mark is durable.
     pub(super) fn read(
         disk: &dyn DiskView,
-        found: Loss,
+        found: MetadataLoss,
         renames: Vec<DiskOp>,
     ) -> Result<Self, OpenError> {
         let revision = read(disk, REFILLED)?.map(|bytes| decode(&bytes));
         let text = read(disk, RECOVERY_MARK)?;
         // After a new loss, forget the peers of the first boot: the node may have acknowledged ops
         // since it recorded them.
-        let kept = text.as_deref().filter(|_| found == Loss::Nothing);
-        let cofounders = peers_of(kept.and_then(decode).unwrap_or(0));
+        let kept = text.as_deref().filter(|_| found == MetadataLoss::Nothing);
+        let first_boot_peers = peers_of(kept.and_then(decode).unwrap_or(0));
         let marked = match text {
             // An unreadable revision can only be determined again by another recovery.
-            _ if revision == Some(None) => Loss::Promises,
-            None => Loss::Nothing,
-            Some(text) if text == STATE_LOST => Loss::State,
-            Some(_) => Loss::Promises,
+            _ if revision == Some(None) => MetadataLoss::AcknowledgedOps,
+            None => MetadataLoss::Nothing,
+            Some(text) if text == STATE_LOST => MetadataLoss::State,
+            Some(_) => MetadataLoss::AcknowledgedOps,
         };
         let loss = match (found.max(marked), read(disk, RESTORED_MARK)?) {
             (loss, None) => loss,
-            (Loss::Nothing, Some(_)) => Loss::SinceRestore,
-            (_, Some(_)) => Loss::Promises,
+            (MetadataLoss::Nothing, Some(_)) => MetadataLoss::SinceRestore,
+            (_, Some(_)) => MetadataLoss::AcknowledgedOps,
         };
         let mut steps = Steps::from(vec![DiskOp::CreateDirs { path: folder()? }]);
         steps.extend(
-            (loss != Loss::Nothing).then(|| match cofounders.is_empty() {
+            (loss != MetadataLoss::Nothing).then(|| match first_boot_peers.is_empty() {
                 true => set(loss),
-                false => set_with(cofounders),
+                false => set_with(first_boot_peers),
             }),
         );
         if !renames.is_empty() {
@@ -110,12 +110,14 @@ impl Mark {
         }
         Ok(Self {
             state: match loss {
-                Loss::Nothing => MarkState::Clear,
-                Loss::State | Loss::SinceRestore | Loss::Promises => MarkState::Setting,
+                MetadataLoss::Nothing => MarkState::Clear,
+                MetadataLoss::State
+                | MetadataLoss::SinceRestore
+                | MetadataLoss::AcknowledgedOps => MarkState::Setting,
             },
             loss,
             refilled_revision: revision.flatten().unwrap_or(0),
-            cofounders,
+            first_boot_peers,
             has_folder: false,
             steps,
         })
@@ -127,8 +129,8 @@ impl Mark {
         disk: &dyn DiskView,
         first: Vec<DiskOp>,
     ) -> Result<Self, OpenError> {
-        let mut mark = Self::read(disk, Loss::Nothing, Vec::new())?;
-        (mark.state, mark.loss) = (MarkState::Clear, Loss::Nothing);
+        let mut mark = Self::read(disk, MetadataLoss::Nothing, Vec::new())?;
+        (mark.state, mark.loss) = (MarkState::Clear, MetadataLoss::Nothing);
         mark.steps = Steps::from(vec![DiskOp::CreateDirs { path: folder()? }]);
         mark.steps.extend(first);
         Ok(mark)
@@ -139,7 +141,7 @@ impl Mark {
     }
 
     /// What was lost when the plane was opened.
-    pub(super) fn loss(&self) -> Loss {
+    pub(super) fn loss(&self) -> MetadataLoss {
         self.loss
     }
 
@@ -148,15 +150,15 @@ impl Mark {
     }
 
     /// See [`biplane_vsr::Replica::cofounders`].
-    pub(super) fn cofounders(&self) -> ReplicaSet {
-        self.cofounders
+    pub(super) fn first_boot_peers(&self) -> ReplicaSet {
+        self.first_boot_peers
     }
 
     /// Adds peers of a first boot to the mark, if it is set.
-    pub(super) fn note_cofounders(&mut self, peers: ReplicaSet) {
-        if self.state == MarkState::Set && !peers.minus(self.cofounders).is_empty() {
-            self.cofounders = self.cofounders.union(peers);
-            self.steps.extend([set_with(self.cofounders)]);
+    pub(super) fn record_first_boot_peers(&mut self, peers: ReplicaSet) {
+        if self.state == MarkState::Set && !peers.minus(self.first_boot_peers).is_empty() {
+            self.first_boot_peers = self.first_boot_peers.union(peers);
+            self.steps.extend([set_with(self.first_boot_peers)]);
         }
     }
 
@@ -229,16 +231,16 @@ impl Mark {
     }
 }
 
-fn path_of(loss: Loss) -> DiskPath {
+fn path_of(loss: MetadataLoss) -> DiskPath {
     match loss {
-        Loss::SinceRestore => path(RESTORED_MARK),
+        MetadataLoss::SinceRestore => path(RESTORED_MARK),
         _ => path(RECOVERY_MARK),
     }
 }
 
 /// Returns the disk op that writes the mark.
-fn set(loss: Loss) -> DiskOp {
-    let text = (loss == Loss::State).then(|| Chunk::from(STATE_LOST.to_vec()));
+fn set(loss: MetadataLoss) -> DiskOp {
+    let text = (loss == MetadataLoss::State).then(|| Chunk::from(STATE_LOST.to_vec()));
     DiskOp::Replace {
         path: path_of(loss),
         data: text.into_iter().collect(),
@@ -246,10 +248,10 @@ fn set(loss: Loss) -> DiskOp {
 }
 
 /// Returns the disk op that writes the mark with the peers of a first boot.
-fn set_with(cofounders: ReplicaSet) -> DiskOp {
+fn set_with(first_boot_peers: ReplicaSet) -> DiskOp {
     DiskOp::Replace {
         path: path(RECOVERY_MARK),
-        data: encode(cofounders.iter().map(|peer| 1 << peer.0).sum()),
+        data: encode(first_boot_peers.iter().map(|peer| 1 << peer.0).sum()),
     }
 }
 

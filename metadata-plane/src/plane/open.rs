@@ -13,18 +13,18 @@ use biplane_vsr::{Boot, Delays, FirstBoot, Forward, Lag, Limits, LogEntry, Prng,
 use biplane_wire::{GroupId, Message, Op, PrepareHeader, View, xxh3};
 
 use super::MetadataPlane;
-use super::ages::Ages;
-use super::barrier::Held;
-use super::births::Births;
-use super::cleanups::Cleanups;
+use super::ages::CredentialAges;
+use super::barrier::RequestQueue;
+use super::births::NewOpBound;
+use super::cleanups::PendingLogouts;
 use super::config::{BootOptions, Config, OpenError};
 use super::confirmation::Confirmation;
-use super::contact::Contact;
-use super::files::Contents;
-use super::founding::Founding;
+use super::contact::PeerLiveness;
+use super::files::FolderContents;
+use super::founding::FirstBootMembers;
 use super::grants::StaleGrants;
-use super::machine::Machine;
-use super::mark::{Loss, Mark};
+use super::machine::StateMachine;
+use super::mark::{MetadataLoss, RecoveryMark};
 use super::storage::{FloorRecord, QUEUE_LOG, Storage};
 use super::waiters::Waiters;
 use crate::forwarding::Forwarding;
@@ -78,9 +78,9 @@ impl MetadataPlane {
     ) -> Result<(Self, Vec<Output>), OpenError> {
         config.limits.validate()?;
         let (found, mark) = read(&config, options, disk)?;
-        let founding = match options {
-            Some(_) => Founding::default(),
-            None => Founding::complete(config.replica_count),
+        let first_boot_members = match options {
+            Some(_) => FirstBootMembers::default(),
+            None => FirstBootMembers::complete(config.replica_count),
         };
         let options = options.unwrap_or_default();
         let first_boot = match options.first_boot_waits_for_all {
@@ -89,9 +89,9 @@ impl MetadataPlane {
             false => FirstBoot::Majority,
         };
         let amnesic = match mark.loss() {
-            Loss::Nothing | Loss::State => None,
-            Loss::SinceRestore => Some(FirstBoot::Restored),
-            Loss::Promises => Some(first_boot),
+            MetadataLoss::Nothing | MetadataLoss::State => None,
+            MetadataLoss::SinceRestore => Some(FirstBoot::Restored),
+            MetadataLoss::AcknowledgedOps => Some(first_boot),
         };
         let (state, table) = restore(&config, &found)?;
         let mut requests = Vec::new();
@@ -103,7 +103,7 @@ impl MetadataPlane {
         )?;
         let mut replica = open_replica(&config, &found, amnesic)?;
         replica.hear_all_first();
-        replica.recall_cofounders(storage.mark().cofounders());
+        replica.recall_cofounders(storage.mark().first_boot_peers());
         if options.force_lead {
             replica.force_lead();
         }
@@ -121,7 +121,7 @@ impl MetadataPlane {
                 applied_timestamp = header.timestamp();
             }
         }
-        let machine = Machine {
+        let machine = StateMachine {
             state,
             table,
             numbers,
@@ -132,12 +132,22 @@ impl MetadataPlane {
             unlogged: std::collections::BTreeMap::new(),
             logins_refused: None,
             op_limit: storage.op_limit(),
-            has_room: true,
+            has_log_capacity: true,
             is_log_open: false,
         };
-        let holds_floor = replica.log().contains(floor);
-        let watermark = floor.previous().filter(|_| holds_floor).unwrap_or(floor);
-        let mut plane = Self::compose(config, machine, storage, replica, founding, watermark);
+        let has_floor_entry = replica.log().contains(floor);
+        let evicted_through = floor
+            .previous()
+            .filter(|_| has_floor_entry)
+            .unwrap_or(floor);
+        let mut plane = Self::compose(
+            config,
+            machine,
+            storage,
+            replica,
+            first_boot_members,
+            evicted_through,
+        );
         plane.wall_micros = wall_micros;
         let mut out: Vec<Output> = requests.into_iter().map(Output::Disk).collect();
         plane.begin_transfer_wait(&mut out);
@@ -145,7 +155,7 @@ impl MetadataPlane {
         plane.settle(&mut out);
         plane.applied_at_boot = plane.commit_min();
         plane.find_removals(found.files.log.entries.iter().filter_map(Entry::message));
-        match halt_of(&mut out) {
+        match take_halt_reason(&mut out) {
             Some(HaltReason::Undecodable { op, reason }) => {
                 Err(OpenError::Undecodable { op: op.0, reason })
             }
@@ -156,11 +166,11 @@ impl MetadataPlane {
     /// Creates the remaining parts, and assembles the plane.
     fn compose(
         config: Config,
-        machine: Machine,
+        machine: StateMachine,
         storage: Storage,
         replica: Replica,
-        founding: Founding,
-        watermark: Op,
+        first_boot_members: FirstBootMembers,
+        evicted_through: Op,
     ) -> Self {
         let mut seeds = Prng::new(config.seed);
         let retry_millis = u64::from(config.timers.repair_retry_ticks) * TICK_MILLIS;
@@ -198,14 +208,14 @@ impl MetadataPlane {
                 SEGMENT_BYTES_MAX_DEFAULT,
             ),
         });
-        let births = Births::of(&replica);
-        let stale = StaleGrants::of_snapshot(&machine.state);
+        let new_op_bound = NewOpBound::of(&replica);
+        let stale_grants = StaleGrants::of_snapshot(&machine.state);
         let forwarding = Forwarding::new(config.cluster, config.replica, config.incarnation);
         let random = seeds.next_u64();
         Self {
-            contact: Contact::new(&replica, random),
-            founding,
-            rounds: super::Rounds::new(!random),
+            liveness: PeerLiveness::new(&replica, random),
+            first_boot_members,
+            rounds: super::ReadIndexRounds::new(!random),
             lag: Lag::default(),
             applied_at_boot: Op::ZERO,
             committed_at_boot: replica.commit_max(),
@@ -217,25 +227,25 @@ impl MetadataPlane {
             requester,
             repair_budget: Budget::unlimited(),
             puller,
-            trouble: None,
+            last_catch_up_error: None,
             pull_budget: PullBudget::unlimited(),
             spool: MemorySpool::default(),
             provider,
             install: None,
             forwarding,
             waiters: Waiters::default(),
-            held: Held::new(),
-            stale,
-            ages: Ages::default(),
+            queued_requests: RequestQueue::new(),
+            stale_grants,
+            ages: CredentialAges::default(),
             removed_tokens: Default::default(),
             user_updates: 0,
             is_silent: false,
-            cleanups: Cleanups::default(),
+            pending_logouts: PendingLogouts::default(),
             confirmation: Confirmation::default(),
-            births,
-            unsettled: None,
-            expired: Vec::new(),
-            watermark,
+            new_op_bound,
+            pending_removal_op: None,
+            expired_tokens: Vec::new(),
+            evicted_through,
             delays: Delays::default(),
             wall_micros: 0,
             ticks: 0,
@@ -251,7 +261,7 @@ fn read(
     config: &Config,
     options: Option<BootOptions>,
     disk: &dyn DiskView,
-) -> Result<(Contents, Mark), OpenError> {
+) -> Result<(FolderContents, RecoveryMark), OpenError> {
     let identity = Identity {
         cluster: config.cluster,
         replica: config.replica,
@@ -263,7 +273,7 @@ fn read(
         config.limits.journal_slots,
         config.limits.frame_bytes_max,
     );
-    let mut found = Contents::read(identity, log_config, disk)?;
+    let mut found = FolderContents::read(identity, log_config, disk)?;
     for damage in &found.damage {
         tracing::error!(%damage, "metadata is damaged");
     }
@@ -276,19 +286,19 @@ fn read(
         if options.is_some_and(|options| options.force_lead) {
             steps = found.drop_damaged_ops(disk, &suffix)?;
         }
-        Mark::without_peers(disk, steps.clone())?
+        RecoveryMark::without_peers(disk, steps.clone())?
     } else {
-        for from in found.set_aside.iter().cloned() {
+        for from in found.to_quarantine.iter().cloned() {
             let to = from.with_suffix(&suffix)?;
             steps.push(DiskOp::Rename { from, to });
         }
-        let has_forgotten = found.is_empty() || !found.files.log.existed;
+        let has_lost_data = found.is_empty() || !found.files.log.existed;
         let is_trusted = options.is_none() || biplane_vsr::mutated!(EmptyNodeLeads);
-        let loss = match has_forgotten && !is_trusted {
-            true => Loss::Promises,
+        let loss = match has_lost_data && !is_trusted {
+            true => MetadataLoss::AcknowledgedOps,
             false => found.loss,
         };
-        Mark::read(disk, loss, steps.clone())?
+        RecoveryMark::read(disk, loss, steps.clone())?
     };
     let kept = steps.iter().filter_map(|step| match step {
         DiskOp::Rename { to: path, .. } | DiskOp::Replace { path, .. } => Some(path),
@@ -303,7 +313,10 @@ fn read(
 
 /// Returns the metadata and the client table from the snapshot. Without one, there is only the root
 /// user and no session.
-fn restore(config: &Config, found: &Contents) -> Result<(MetadataState, ClientTable), OpenError> {
+fn restore(
+    config: &Config,
+    found: &FolderContents,
+) -> Result<(MetadataState, ClientTable), OpenError> {
     let capacity = usize::try_from(config.limits.clients_table_max).unwrap_or(usize::MAX);
     match &found.snapshot {
         Some(snapshot) => {
@@ -322,7 +335,7 @@ fn restore(config: &Config, found: &Contents) -> Result<(MetadataState, ClientTa
 /// by which it may conclude that the cluster is new.
 fn open_replica(
     config: &Config,
-    found: &Contents,
+    found: &FolderContents,
     amnesic: Option<FirstBoot>,
 ) -> Result<Replica, OpenError> {
     let superblock = found.files.superblock.record.as_ref();
@@ -393,7 +406,7 @@ fn open_replica(
 /// It is, once the superblock refers to the snapshot. Before that, the snapshot may be a peer's,
 /// and the entry an old one that never committed. The entry is then trusted only if an unbroken
 /// hash chain leads to a later prepare whose commit point covers it.
-fn floor_record(config: &Config, found: &Contents) -> FloorRecord {
+fn floor_record(config: &Config, found: &FolderContents) -> FloorRecord {
     if found.pairing != Pairing::SnapshotNewer || config.replica_count == 1 {
         return FloorRecord::Committed;
     }
@@ -412,7 +425,7 @@ fn floor_record(config: &Config, found: &Contents) -> FloorRecord {
         }
         expected = Some(header.frame.checksum());
     }
-    FloorRecord::Doubtful
+    FloorRecord::Unverified
 }
 
 /// Returns the log entries for the core, from the snapshot's op on. An unverified entry at that op
@@ -420,7 +433,7 @@ fn floor_record(config: &Config, found: &Contents) -> FloorRecord {
 fn log_entries(log: &Recovered, floor: Op, record: FloorRecord) -> Vec<LogEntry> {
     let first = match record {
         FloorRecord::Committed => floor,
-        FloorRecord::Doubtful => floor.next(),
+        FloorRecord::Unverified => floor.next(),
     };
     log.entries
         .iter()
@@ -434,7 +447,7 @@ fn log_entries(log: &Recovered, floor: Op, record: FloorRecord) -> Vec<LogEntry>
 
 /// Removes the topology and session outputs of the replay, since the host reads the full state
 /// instead. Also removes and returns the reason to halt, if there is one.
-fn halt_of(out: &mut Vec<Output>) -> Option<HaltReason> {
+fn take_halt_reason(out: &mut Vec<Output>) -> Option<HaltReason> {
     out.retain(|output| !matches!(output, Output::Topology(_) | Output::Session(_)));
     let at = out
         .iter()

@@ -177,8 +177,8 @@ impl MetadataPlane {
                 );
                 // A login is denied if its 0.12 session already exists, if another user owns the
                 // client id, or if the table is full.
-                let kept = self.machine.kept_session(client, header.user_id());
-                let kept = kept.map(|it| (it.epoch, it.watermark.0));
+                let reusable = self.machine.reusable_session(client, header.user_id());
+                let reusable = reusable.map(|it| (it.epoch, it.watermark.0));
                 let failure = match self.machine.table.get(client) {
                     Some(_) => Failure::OwnedByAnother,
                     None => {
@@ -189,7 +189,7 @@ impl MetadataPlane {
                         Failure::Full
                     }
                 };
-                self.end_register(origin, client, kept.ok_or(failure), out);
+                self.end_register(origin, client, reusable.ok_or(failure), out);
             }
             // A logout is denied only if its session has already ended, which is a success.
             Some(Waiter::Logout { origin, client }) => {
@@ -208,7 +208,7 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         match origin {
-            Origin::Here(token) => {
+            Origin::Local(token) => {
                 let outcome = match result {
                     Ok((session, watermark)) => RegisterOutcome::Registered { session, watermark },
                     Err(Failure::OwnedByAnother) => RegisterOutcome::OwnedByAnotherUser,
@@ -216,12 +216,12 @@ impl MetadataPlane {
                 };
                 out.push(Output::Registered { token, outcome });
             }
-            Origin::There { replica: to, nonce } => {
+            Origin::Forwarded { replica: to, nonce } => {
                 let (view, result) = (self.view(), result.map_err(Failure::register_outcome));
                 let message = self.forwarding.register_result(nonce, client, view, result);
                 out.push(Output::Send { to, message });
             }
-            Origin::Nobody => {}
+            Origin::Internal => {}
         }
     }
 
@@ -234,19 +234,19 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         match origin {
-            Origin::Here(token) => {
+            Origin::Local(token) => {
                 let outcome = match result {
                     Ok(commit) => LogoutOutcome::LoggedOut { commit },
                     Err(failure) => LogoutOutcome::Transient(failure.code()),
                 };
                 out.push(Output::LoggedOut { token, outcome });
             }
-            Origin::There { replica: to, nonce } => {
+            Origin::Forwarded { replica: to, nonce } => {
                 let (view, result) = (self.view(), result.map_err(Failure::logout_outcome));
                 let message = self.forwarding.logout_result(nonce, client, view, result);
                 out.push(Output::Send { to, message });
             }
-            Origin::Nobody => {}
+            Origin::Internal => {}
         }
     }
 }

@@ -13,7 +13,7 @@ use super::subject::Expected;
 use crate::io::{Input, Output};
 
 /// The result of searching the log for a request.
-enum Finding {
+enum LogSearchResult {
     Absent,
     Applied,
     /// The request is in the log and not applied yet, or a checkpoint has removed ops that may
@@ -36,38 +36,38 @@ impl MetadataPlane {
         if self.halted || !self.replica.is_caught_up_primary() || self.is_cut_off() {
             return self.step(Input::Submit { token, request }, out);
         }
-        self.look();
+        self.refresh_machine_status();
         self.machine.unlogged.remove(&header.client());
         match self.find_after(absent_through, &header) {
-            Finding::Absent => self.machine.note_unlogged(&header),
+            LogSearchResult::Absent => self.machine.record_unlogged(&header),
             // The table would answer "already applied", which may be false.
-            Finding::Uncertain if self.machine.check(&header) == Check::AlreadyApplied => {
+            LogSearchResult::Uncertain if self.machine.check(&header) == Check::AlreadyApplied => {
                 return self.refuse(token, &header, ErrorCode::TransientNotCommitted, out);
             }
-            Finding::Uncertain | Finding::Applied => {}
+            LogSearchResult::Uncertain | LogSearchResult::Applied => {}
         }
-        self.take_request(token, request, Expected::default(), out);
+        self.route_request(token, request, Expected::default(), out);
         if self.conflict.is_none() {
             self.settle(out);
         }
     }
 
     /// Searches the ops above `after` for the request, newest first.
-    fn find_after(&self, after: Op, request: &RoutedRequestHeader) -> Finding {
+    fn find_after(&self, after: Op, request: &RoutedRequestHeader) -> LogSearchResult {
         for op in (after.0.saturating_add(1)..=self.replica.op_head().0)
             .rev()
             .map(Op)
         {
             let Some(prepare) = self.replica.log().header(op) else {
-                return Finding::Uncertain;
+                return LogSearchResult::Uncertain;
             };
             if prepare.client() == request.client() && prepare.request() == request.request() {
                 return match op <= self.replica.commit_min() {
-                    true => Finding::Applied,
-                    false => Finding::Uncertain,
+                    true => LogSearchResult::Applied,
+                    false => LogSearchResult::Uncertain,
                 };
             }
         }
-        Finding::Absent
+        LogSearchResult::Absent
     }
 }

@@ -44,7 +44,7 @@ impl MetadataPlane {
         // An unreadable record may be such an op.
         let mut ops = (applied.0 + 1..=self.replica.op_head().0).map(Op);
         let unreadable = ops.rfind(|op| !self.replica.log().contains(*op));
-        self.unsettled = above
+        self.pending_removal_op = above
             .chain(unreadable)
             .filter(|op| *op > applied)
             .max()
@@ -59,17 +59,17 @@ impl MetadataPlane {
     /// truncated, the plane emits [`TopologyChange::Replaced`]. The host may not open partitions
     /// while the node recovers either: see [`MetadataPlane::is_recovering`].
     pub fn is_topology_settled(&self) -> bool {
-        self.unsettled.is_none()
+        self.pending_removal_op.is_none()
     }
 
     /// Emits `Replaced` once the deleting ops found at boot are applied or truncated, and any
     /// recovery has ended.
-    pub(super) fn settle_topology(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn announce_settled_topology(&mut self, out: &mut Vec<Output>) {
         let status = self.replica.status();
         let reached = |op: Op| status.commit_min >= op.min(status.op_head);
         let is_current = status.status == Status::Normal && !self.is_recovering();
-        if self.unsettled.is_some_and(reached) && is_current {
-            self.unsettled = None;
+        if self.pending_removal_op.is_some_and(reached) && is_current {
+            self.pending_removal_op = None;
             out.push(Output::Topology(TopologyChange::Replaced));
         }
     }

@@ -15,12 +15,12 @@ use biplane_wire::{
 use super::{MetadataPlane, conflict};
 use crate::io::Output;
 
-type Said = Vec<RepairOutput>;
+type RepairOutputs = Vec<RepairOutput>;
 
 /// Adapts the core's log as the source of the prepares that peers request.
-struct Held<'a>(&'a Log);
+struct LogSource<'a>(&'a Log);
 
-impl PrepareSource for Held<'_> {
+impl PrepareSource for LogSource<'_> {
     fn prepare(&self, op: Op) -> Option<Message> {
         self.0.get(op).cloned()
     }
@@ -49,19 +49,35 @@ impl MetadataPlane {
     fn repair(
         &mut self,
         out: &mut Vec<Output>,
-        act: impl FnOnce(&mut Requester, &GroupView, Option<&RepairNeed>, &mut Budget, &mut Said),
+        act: impl FnOnce(
+            &mut Requester,
+            &GroupView,
+            Option<&RepairNeed>,
+            &mut Budget,
+            &mut RepairOutputs,
+        ),
     ) {
-        let (view, need, mut said) = (self.group_view(), self.replica.repair_need(), Said::new());
+        let (view, need, mut outputs) = (
+            self.group_view(),
+            self.replica.repair_need(),
+            RepairOutputs::new(),
+        );
         let budget = &mut self.repair_budget;
-        act(&mut self.requester, &view, need.as_ref(), budget, &mut said);
-        for output in said {
+        act(
+            &mut self.requester,
+            &view,
+            need.as_ref(),
+            budget,
+            &mut outputs,
+        );
+        for output in outputs {
             match output {
                 RepairOutput::Send { to, message } => out.push(Output::Send { to, message }),
                 RepairOutput::ArmTransfer { from } => self.start_transfer(from, out),
                 #[allow(deprecated)]
                 RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
                 RepairOutput::Closed { peer, outcome } => {
-                    self.trouble = biplane_repair::trouble(peer, outcome);
+                    self.last_catch_up_error = biplane_repair::trouble(peer, outcome);
                 }
                 RepairOutput::Opened { .. } => {}
             }
@@ -84,14 +100,14 @@ impl MetadataPlane {
         }
         let prepare = message.repair_to_prepare();
         let header = *prepare.header::<PrepareHeader>();
-        let (machine, said) = (&mut self.machine, &mut self.core_outputs);
-        let outcome = match self.replica.ingest_repaired(prepare, machine, said) {
+        let (machine, outputs) = (&mut self.machine, &mut self.core_outputs);
+        let outcome = match self.replica.ingest_repaired(prepare, machine, outputs) {
             Ingest::Journaled => Ingested::Stored,
             Ingest::Duplicate => Ingested::Duplicate,
             // The prepare is part of the cluster's log, but does not chain to the local one. If its
             // parent is an op applied here, the histories conflict.
-            Ingest::Ignored(IngestRefusal::Unchained) if self.is_of_cluster(&header) => {
-                self.stop_at(conflict::in_prepare(&self.replica, &header), out);
+            Ingest::Ignored(IngestRefusal::Unchained) if self.is_in_cluster_log(&header) => {
+                self.halt_on_conflict(conflict::in_prepare(&self.replica, &header), out);
                 return;
             }
             Ingest::Ignored(_) => return,
@@ -101,7 +117,7 @@ impl MetadataPlane {
 
     /// Whether a repaired prepare is known to be part of the cluster's log: the view's headers list
     /// it, or the primary serves it as committed.
-    fn is_of_cluster(&self, header: &PrepareHeader) -> bool {
+    fn is_in_cluster_log(&self, header: &PrepareHeader) -> bool {
         let (replica, op) = (&self.replica, header.op());
         let server = self.requester.progress().map(|progress| progress.peer);
         let is_served = replica.is_normal() && server == Some(replica.primary());
@@ -116,13 +132,13 @@ impl MetadataPlane {
         }
         // Apply the chunk's prepares first, because the requester counts only applied ops as
         // progress.
-        self.carry(out);
+        self.process_outputs(out);
         self.commit(out);
         if self.halted {
             return;
         }
-        self.repair(out, |requester, view, need, budget, said| {
-            requester.on_done(view, need, reply, &NoHistory, budget, said);
+        self.repair(out, |requester, view, need, budget, outputs| {
+            requester.on_done(view, need, reply, &NoHistory, budget, outputs);
         });
     }
 
@@ -136,8 +152,8 @@ impl MetadataPlane {
             return;
         }
         self.replica.take_range_evicted(reply);
-        self.repair(out, |requester, view, need, budget, said| {
-            requester.on_range_evicted(view, need, reply, budget, said);
+        self.repair(out, |requester, view, need, budget, outputs| {
+            requester.on_range_evicted(view, need, reply, budget, outputs);
         });
     }
 
@@ -166,12 +182,12 @@ impl MetadataPlane {
             installing: status.transfer_stage == TransferStage::Installing,
             purge_deferred: false,
             primary: status.primary,
-            retained_from: self.watermark.next(),
+            retained_from: self.evicted_through.next(),
             commit_max: status.commit_max,
             head: status.op_head,
             chunk_max: self.config.limits.repair_chunk_max,
         };
-        serve(request, &facts, &Held(self.replica.log()), |message| {
+        serve(request, &facts, &LogSource(self.replica.log()), |message| {
             out.push(Output::Send { to, message });
             true
         });

@@ -24,7 +24,7 @@ pub(super) fn resizes(operation: Operation) -> bool {
 /// Whether this operation may change the result of [`is_forbidden`].
 pub(super) fn depends_on(operation: Operation) -> bool {
     use Operation::{CreateTopic, CreateTopicWithAssignments, UpdatePermissions};
-    subject::moves_names(operation)
+    subject::may_rebind_names(operation)
         || matches!(
             operation,
             CreateTopic | CreateTopicWithAssignments | UpdatePermissions

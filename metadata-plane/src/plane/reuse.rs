@@ -8,7 +8,7 @@ use biplane_wire::{Message, Operation, ReplyHeader, RoutedRequestHeader, v12};
 
 /// Whether the reply cached under the request's number may belong to a different request. Within
 /// one login the client table compares the checksums itself, and accepts a missing checksum.
-pub(super) fn may_be_other(table: &ClientTable, request: &RoutedRequestHeader) -> bool {
+pub(super) fn may_be_other_request(table: &ClientTable, request: &RoutedRequestHeader) -> bool {
     let session = table.get(request.client());
     let session = session.filter(|session| session.epoch == request.session());
     let Some(session) = session.filter(|session| !v12::is_key(session.client)) else {

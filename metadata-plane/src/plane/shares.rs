@@ -54,7 +54,7 @@ impl MetadataPlane {
         if self.halted || self.conflict.is_some() {
             return;
         }
-        self.look();
+        self.refresh_machine_status();
         if self.may_propose()
             && let Some(body) = self.placeholder_join(address)
         {
@@ -100,7 +100,7 @@ impl MetadataPlane {
         if self.halted || self.conflict.is_some() {
             return;
         }
-        self.look();
+        self.refresh_machine_status();
         if self.may_propose() && self.replica.op_head() == self.replica.commit_min() {
             self.propose(Operation::Logout, PLACEHOLDER, 1, REQUEST_DISCONNECT, &[]);
             self.settle(out);
@@ -109,6 +109,6 @@ impl MetadataPlane {
 
     /// Whether this replica is a caught-up primary with capacity in its log.
     pub(super) fn may_propose(&self) -> bool {
-        self.replica.is_caught_up_primary() && self.machine.has_room
+        self.replica.is_caught_up_primary() && self.machine.has_log_capacity
     }
 }

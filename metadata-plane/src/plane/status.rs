@@ -95,7 +95,7 @@ impl MetadataPlane {
 
     /// Whether this replica is retrying the logout of a session whose connection has ended.
     pub fn is_ending(&self, client: ClientId, session: u64) -> bool {
-        self.cleanups.contains(client, session)
+        self.pending_logouts.contains(client, session)
     }
 
     /// The sessions of these clients, ascending by client.
@@ -119,7 +119,7 @@ impl MetadataPlane {
                     | O::DeleteTopic
             )
         };
-        !self.held.is_empty() || self.is_in_flight(renames)
+        !self.queued_requests.is_empty() || self.is_in_flight(renames)
     }
 
     /// Whether a name, a partition number and an offset may mean another message by the time that
@@ -156,7 +156,7 @@ impl MetadataPlane {
             is_caught_up_primary: self.replica.is_caught_up_primary(),
             checkpoint_op: self.storage.saved().map_or(Op::ZERO, |saved| saved.op),
             sessions: self.machine.table.len(),
-            waiting: self.waiters.len() + self.held.len() + self.forwarding.len(),
+            waiting: self.waiters.len() + self.queued_requests.len() + self.forwarding.len(),
             halted: self.halted,
         }
     }
@@ -169,7 +169,7 @@ impl MetadataPlane {
             || status.commit_min < status.commit_max
             || self.requester.has_session()
             || self.puller.progress().is_some()
-            || self.storage.no_room().is_some()
+            || self.storage.disk_full_error().is_some()
     }
 
     /// The progress of the journal repair, or `None` if none runs.
@@ -185,12 +185,12 @@ impl MetadataPlane {
     /// Returns the disk's error while the log waits for free space. Meanwhile the replica
     /// acknowledges nothing, and refuses requests.
     pub fn no_room(&self) -> Option<&DiskError> {
-        self.storage.no_room()
+        self.storage.disk_full_error()
     }
 
     /// Describes why the last repair or state transfer failed, if it did.
     pub fn trouble(&self) -> Option<&str> {
-        self.trouble.as_deref()
+        self.last_catch_up_error.as_deref()
     }
 
     /// Encodes the applied state and the client table as a snapshot payload with timestamp 0.

@@ -23,7 +23,7 @@ use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
 
 use super::config::OpenError;
 use super::disk::{folder, snapshot_path};
-use super::mark::{Mark, MarkState};
+use super::mark::{MarkState, RecoveryMark};
 
 /// The ids of this plane's disk queues all have this bit, and differ in the lowest bits.
 const QUEUES: u64 = 1 << 61;
@@ -45,13 +45,13 @@ const QUEUE_SNAPSHOT: QueueId = queue(2);
 
 /// An encoded snapshot that is on disk, or is being written.
 #[derive(Clone, Debug)]
-pub(crate) struct Saved {
+pub(crate) struct SavedSnapshot {
     pub(crate) op: Op,
     pub(crate) payload: Arc<[u8]>,
     pub(crate) checksum: Checksum,
 }
 
-impl Saved {
+impl SavedSnapshot {
     pub(crate) fn new(op: Op, payload: Arc<[u8]>) -> Self {
         let checksum = Checksum::of(&payload);
         Self {
@@ -68,24 +68,24 @@ pub(crate) enum FloorRecord {
     /// The record is the prepare that was committed at that op.
     Committed,
     /// The record may be an old one that never committed, because the snapshot may be a peer's.
-    Doubtful,
+    Unverified,
 }
 
 /// The current step of a checkpoint.
 #[derive(Clone, Debug)]
 enum Checkpoint {
     /// The snapshot file is being replaced.
-    Writing(Saved, FloorRecord),
+    Writing(SavedSnapshot, FloorRecord),
     /// The write has failed, and is retried after `ticks`.
     Waiting {
-        saved: Saved,
+        saved: SavedSnapshot,
         floor: FloorRecord,
         ticks: u32,
     },
     /// The log is erasing its records up to and including this op.
     Erasing(Op),
     /// The superblock that refers to the snapshot at this op is being written.
-    Naming(Op),
+    WritingSuperblock(Op),
 }
 
 /// A result of the disk work, which the plane must handle.
@@ -112,9 +112,9 @@ pub(crate) struct Storage {
     record: SuperblockRecord,
     /// The recovery mark. The superblock is not written until the folder exists, with the mark if
     /// one is needed.
-    mark: Mark,
+    mark: RecoveryMark,
     checkpoint: Option<Checkpoint>,
-    saved: Option<Saved>,
+    saved: Option<SavedSnapshot>,
     /// The token of the last write of a snapshot.
     token: u64,
     /// The ticks for which the durable superblock has differed from `record`.
@@ -131,21 +131,21 @@ pub(crate) struct Storage {
 }
 
 /// The files as they were read at boot.
-pub(super) struct Found {
+pub(super) struct LoadedFiles {
     pub(super) identity: Identity,
     pub(super) superblock: LoadedSuperblock,
     /// Whether `superblock` differs from what is on disk, and so must be written again.
     pub(super) is_superblock_outdated: bool,
     pub(super) log: Recovered,
     pub(super) log_config: WalConfig,
-    pub(super) saved: Option<Saved>,
+    pub(super) saved: Option<SavedSnapshot>,
 }
 
 impl Storage {
     pub(super) fn open(
-        found: &Found,
+        found: &LoadedFiles,
         floor: FloorRecord,
-        mark: Mark,
+        mark: RecoveryMark,
         disk: &mut Vec<DiskRequest>,
     ) -> Result<Self, OpenError> {
         let mut log_outputs = Vec::new();
@@ -177,10 +177,10 @@ impl Storage {
         // Finish a checkpoint that a crash interrupted after the snapshot was written.
         match (&found.saved, floor) {
             (None, _) => {}
-            (Some(_), FloorRecord::Committed) => storage.name_saved(),
-            (Some(saved), FloorRecord::Doubtful) => storage.erase_through(saved.op),
+            (Some(_), FloorRecord::Committed) => storage.reference_saved_snapshot(),
+            (Some(saved), FloorRecord::Unverified) => storage.erase_through(saved.op),
         }
-        storage.pump_mark(disk);
+        storage.submit_mark_step(disk);
         storage.collect(disk);
         Ok(storage)
     }
@@ -195,7 +195,7 @@ impl Storage {
     }
 
     /// The newest snapshot that is on disk.
-    pub(crate) fn saved(&self) -> Option<&Saved> {
+    pub(crate) fn saved(&self) -> Option<&SavedSnapshot> {
         self.saved.as_ref()
     }
 
@@ -232,7 +232,7 @@ impl Storage {
         let header = *prepare.header::<PrepareHeader>();
         let (op, checksum) = (header.op(), header.frame.checksum());
         if self.wal.append(prepare, &mut self.log_outputs).is_err() {
-            self.tell_core(Input::AppendFailed { op, checksum });
+            self.notify_core(Input::AppendFailed { op, checksum });
         }
         self.collect(disk);
     }
@@ -269,7 +269,7 @@ impl Storage {
     /// Begins a checkpoint. The caller must have checked that none is running.
     pub(crate) fn begin_checkpoint(
         &mut self,
-        saved: Saved,
+        saved: SavedSnapshot,
         floor: FloorRecord,
         disk: &mut Vec<DiskRequest>,
     ) {
@@ -277,7 +277,12 @@ impl Storage {
         self.write_snapshot(saved, floor, disk);
     }
 
-    fn write_snapshot(&mut self, saved: Saved, floor: FloorRecord, disk: &mut Vec<DiskRequest>) {
+    fn write_snapshot(
+        &mut self,
+        saved: SavedSnapshot,
+        floor: FloorRecord,
+        disk: &mut Vec<DiskRequest>,
+    ) {
         self.token += 1;
         let path = snapshot_path().expect("the path is legal");
         let data = snapshot_chunks(saved.payload.clone());
@@ -325,28 +330,28 @@ impl Storage {
         // Continue only after a success. The next tick retries a failed step, which avoids a busy
         // loop.
         if completion.result.is_ok() {
-            self.pump_mark(disk);
+            self.submit_mark_step(disk);
         }
     }
 
     /// Submits the next pending disk request of the recovery mark.
-    fn pump_mark(&mut self, disk: &mut Vec<DiskRequest>) {
+    fn submit_mark_step(&mut self, disk: &mut Vec<DiskRequest>) {
         disk.extend(self.mark.next_step(QUEUE_SNAPSHOT, TOKEN_FOLDER));
     }
 
-    pub(super) fn mark(&self) -> &Mark {
+    pub(super) fn mark(&self) -> &RecoveryMark {
         &self.mark
     }
 
     /// Adds peers of a first boot to the recovery mark. The next tick writes them.
-    pub(super) fn note_cofounders(&mut self, peers: biplane_vsr::ReplicaSet) {
-        self.mark.note_cofounders(peers);
+    pub(super) fn record_first_boot_peers(&mut self, peers: biplane_vsr::ReplicaSet) {
+        self.mark.record_first_boot_peers(peers);
     }
 
     /// Ends a recovery that has reached this topology revision.
     pub(super) fn clear_mark(&mut self, revision: u64, disk: &mut Vec<DiskRequest>) {
         self.mark.clear(revision);
-        self.pump_mark(disk);
+        self.submit_mark_step(disk);
     }
 
     /// Continues a checkpoint after the write of the snapshot file has completed.
@@ -367,8 +372,8 @@ impl Storage {
         self.saved = Some(saved);
         self.events.push(StorageEvent::SnapshotWritten { op });
         match floor {
-            FloorRecord::Committed => self.begin_naming(op, disk),
-            FloorRecord::Doubtful => self.erase_through(op),
+            FloorRecord::Committed => self.begin_superblock_update(op, disk),
+            FloorRecord::Unverified => self.erase_through(op),
         }
     }
 
@@ -388,18 +393,18 @@ impl Storage {
         if let Some(Checkpoint::Erasing(op)) = self.checkpoint
             && op < kept
         {
-            self.begin_naming(op, disk);
+            self.begin_superblock_update(op, disk);
         }
     }
 
-    fn begin_naming(&mut self, op: Op, disk: &mut Vec<DiskRequest>) {
-        self.checkpoint = Some(Checkpoint::Naming(op));
-        self.name_saved();
+    fn begin_superblock_update(&mut self, op: Op, disk: &mut Vec<DiskRequest>) {
+        self.checkpoint = Some(Checkpoint::WritingSuperblock(op));
+        self.reference_saved_snapshot();
         self.persist(disk);
     }
 
     /// Makes the next superblock refer to the snapshot that is on disk.
-    fn name_saved(&mut self) {
+    fn reference_saved_snapshot(&mut self) {
         if let Some(saved) = &self.saved {
             self.record.checkpoint_op = saved.op;
             self.record.checkpoint_checksum = saved.checksum;
@@ -407,12 +412,12 @@ impl Storage {
     }
 
     fn on_superblock(&mut self, durable: &SuperblockRecord) {
-        self.tell_core(Input::ViewPersisted {
+        self.notify_core(Input::ViewPersisted {
             view: durable.view,
             log_view: durable.log_view,
             commit_max: durable.commit_max,
         });
-        if let Some(Checkpoint::Naming(op)) = self.checkpoint
+        if let Some(Checkpoint::WritingSuperblock(op)) = self.checkpoint
             && durable.checkpoint_op == op
         {
             self.checkpoint = None;
@@ -428,7 +433,7 @@ impl Storage {
     }
 
     pub(crate) fn tick(&mut self, disk: &mut Vec<DiskRequest>) {
-        self.pump_mark(disk);
+        self.submit_mark_step(disk);
         self.superblock.tick(disk);
         self.wal.tick(&mut self.log_outputs);
         self.collect(disk);
@@ -437,8 +442,8 @@ impl Storage {
             None => 0,
         };
         // A full disk does not count as stuck, because ending the process would not free any space.
-        let is_as_asked = self.superblock.durable() == Some(&self.record);
-        self.stuck_ticks = if is_as_asked || self.lacks_space {
+        let is_up_to_date = self.superblock.durable() == Some(&self.record);
+        self.stuck_ticks = if is_up_to_date || self.lacks_space {
             0
         } else {
             self.stuck_ticks.saturating_add(1)
@@ -459,14 +464,14 @@ impl Storage {
     }
 
     /// Returns the disk's error while the log waits for free space.
-    pub(crate) fn no_room(&self) -> Option<&DiskError> {
+    pub(crate) fn disk_full_error(&self) -> Option<&DiskError> {
         self.wal.no_room()
     }
 
     /// Whether a write of the log, the superblock or the mark has failed for lack of space.
     /// Acknowledgements and elections wait for those writes.
     pub(crate) fn is_full(&self) -> bool {
-        self.lacks_space || self.no_room().is_some()
+        self.lacks_space || self.disk_full_error().is_some()
     }
 
     /// The ticks for which the log has waited for free space.
@@ -486,15 +491,15 @@ impl Storage {
             match output {
                 WalOutput::Disk(request) => disk.push(request),
                 WalOutput::Durable { op, checksum } => {
-                    self.tell_core(Input::Appended { op, checksum })
+                    self.notify_core(Input::Appended { op, checksum })
                 }
-                WalOutput::Truncated { from } => self.tell_core(Input::Truncated { from }),
+                WalOutput::Truncated { from } => self.notify_core(Input::Truncated { from }),
                 WalOutput::Drained { checkpoint } => self.on_drained(checkpoint, disk),
             }
         }
     }
 
-    fn tell_core(&mut self, input: Input) {
+    fn notify_core(&mut self, input: Input) {
         self.events.push(StorageEvent::Core(input));
     }
 

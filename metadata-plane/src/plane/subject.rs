@@ -26,14 +26,14 @@ pub struct Expected {
 
 impl Expected {
     /// Whether there is a precondition on the topic's partitions.
-    pub(super) fn names_partitions(self) -> bool {
+    pub(super) fn expects_partitions(self) -> bool {
         self.partitions_count.is_some() || self.last_incarnation.is_some()
     }
 
     /// Whether the topic that `body` names has other partitions than expected. Returns false for a
     /// missing topic or a user who lacks the permission, because apply refuses those.
     pub(super) fn is_outdated(self, state: &MetadataState, user_id: u32, body: &[u8]) -> bool {
-        if self.names_partitions()
+        if self.expects_partitions()
             && let Ok(named) = TopicRequest::decode(body)
             && let Ok((stream, topic)) = state.streams().topic(&named.stream, &named.topic)
             && state.is_allowed(user_id, Action::ManageTopic(stream.id, topic.id))
@@ -63,7 +63,7 @@ pub(super) fn changes_partitions(operation: Operation) -> bool {
 }
 
 /// Whether a name or an id may mean something else after this operation.
-pub(super) fn moves_names(operation: Operation) -> bool {
+pub(super) fn may_rebind_names(operation: Operation) -> bool {
     use Operation as O;
     matches!(
         operation,

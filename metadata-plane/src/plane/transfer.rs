@@ -18,7 +18,7 @@ use biplane_wire::{
 };
 
 use super::grants::StaleGrants;
-use super::storage::{FloorRecord, Saved};
+use super::storage::{FloorRecord, SavedSnapshot};
 use super::{MetadataPlane, conflict};
 use crate::io::Output;
 use crate::sessions;
@@ -27,7 +27,7 @@ use crate::state::topology::TopologyChange;
 
 /// A downloaded state that is being installed.
 pub(crate) struct Install {
-    saved: Saved,
+    saved: SavedSnapshot,
     snapshot: Snapshot,
     table: ClientTable,
     /// The last op whose effects `table` contains. It may be above the snapshot's op.
@@ -49,7 +49,7 @@ enum Progress {
 
 /// The downloaded artifacts, decoded.
 struct Download {
-    saved: Saved,
+    saved: SavedSnapshot,
     snapshot: Snapshot,
     /// The client table that came as a separate artifact, with the last op whose effects it
     /// contains.
@@ -75,20 +75,20 @@ impl MetadataPlane {
     }
 
     pub(super) fn start_transfer(&mut self, from: ReplicaId, out: &mut Vec<Output>) {
-        let mut said = Vec::new();
-        self.puller.start(from, &mut self.pull_budget, &mut said);
-        self.carry_pull(said, out);
+        let mut outputs = Vec::new();
+        self.puller.start(from, &mut self.pull_budget, &mut outputs);
+        self.process_pull_outputs(outputs, out);
     }
 
     pub(super) fn tick_transfer(&mut self, out: &mut Vec<Output>) {
         let view = PullView::of(&self.replica.status());
-        let mut said = Vec::new();
+        let mut outputs = Vec::new();
         self.pull_budget.begin_tick();
-        self.puller.tick(&view, &mut self.pull_budget, &mut said);
-        self.carry_pull(said, out);
-        let mut said = Vec::new();
-        self.provider.tick(None, &mut said);
-        carry_provide(said, out);
+        self.puller.tick(&view, &mut self.pull_budget, &mut outputs);
+        self.process_pull_outputs(outputs, out);
+        let mut outputs = Vec::new();
+        self.provider.tick(None, &mut outputs);
+        process_provider_outputs(outputs, out);
     }
 
     /// Handles a peer's offer of its state, or its refusal.
@@ -109,7 +109,9 @@ impl MetadataPlane {
         }
         // Ignore the error: an unexpected frame has no effect, and the puller retries by its
         // timers.
-        self.pull(out, |it, said| _ = it.on_target(from, frame, &view, said));
+        self.pull(out, |it, outputs| {
+            _ = it.on_target(from, frame, &view, outputs)
+        });
     }
 
     pub(super) fn on_state_chunk(
@@ -121,18 +123,20 @@ impl MetadataPlane {
         if frame.header().frame.cluster() != self.config.cluster || !self.is_peer(from) {
             return;
         }
-        self.pull(out, |puller, said| _ = puller.on_chunk(from, frame, said));
+        self.pull(out, |puller, outputs| {
+            _ = puller.on_chunk(from, frame, outputs)
+        });
     }
 
     /// Runs `act` on the puller, and processes its outputs.
     fn pull(&mut self, out: &mut Vec<Output>, act: impl FnOnce(&mut Puller, &mut Vec<PullOutput>)) {
-        let mut said = Vec::new();
-        act(&mut self.puller, &mut said);
-        self.carry_pull(said, out);
+        let mut outputs = Vec::new();
+        act(&mut self.puller, &mut outputs);
+        self.process_pull_outputs(outputs, out);
     }
 
-    fn carry_pull(&mut self, said: Vec<PullOutput>, out: &mut Vec<Output>) {
-        for output in said {
+    fn process_pull_outputs(&mut self, outputs: Vec<PullOutput>, out: &mut Vec<Output>) {
+        for output in outputs {
             if self.spool.apply(&output) {
                 continue;
             }
@@ -144,7 +148,8 @@ impl MetadataPlane {
                     repair_from,
                     outcome,
                 } => {
-                    self.trouble = biplane_state_transfer::trouble(outcome).map(str::to_owned);
+                    self.last_catch_up_error =
+                        biplane_state_transfer::trouble(outcome).map(str::to_owned);
                     self.spool.clear();
                     self.requester.prompt(repair_from);
                 }
@@ -180,7 +185,7 @@ impl MetadataPlane {
             }
             Ok(MetadataInstall::Replace { commit_op, .. }) => {
                 let later = &download.snapshot.state;
-                if !self.stop_at(conflict::in_snapshot(&self.machine.state, later), out) {
+                if !self.halt_on_conflict(conflict::in_snapshot(&self.machine.state, later), out) {
                     self.begin_install(download, commit_op, out);
                 }
             }
@@ -189,7 +194,7 @@ impl MetadataPlane {
     }
 
     fn reject_download(&mut self, artifact: Option<u32>, out: &mut Vec<Output>) {
-        self.pull(out, |puller, said| puller.reject(artifact, said));
+        self.pull(out, |puller, outputs| puller.reject(artifact, outputs));
     }
 
     /// Decodes the artifacts. The error is the index of the invalid one.
@@ -204,7 +209,7 @@ impl MetadataPlane {
                     if decoded.op.0 != entry.frontier {
                         return Err(index);
                     }
-                    snapshot = Some((Saved::new(decoded.op, bytes.into()), decoded));
+                    snapshot = Some((SavedSnapshot::new(decoded.op, bytes.into()), decoded));
                 }
                 artifact_kind::CLIENT_TABLE if table.is_none() => {
                     let decoded = ClientTable::decode(&bytes, capacity).map_err(|_| index)?;
@@ -251,7 +256,7 @@ impl MetadataPlane {
             install.progress = Progress::Writing;
             let saved = install.saved.clone();
             self.with_disk(out, |storage, disk| {
-                storage.begin_checkpoint(saved, FloorRecord::Doubtful, disk)
+                storage.begin_checkpoint(saved, FloorRecord::Unverified, disk)
             });
         }
     }
@@ -268,17 +273,17 @@ impl MetadataPlane {
         self.machine.state = std::mem::take(&mut install.snapshot.state);
         self.machine.table = std::mem::replace(&mut install.table, ClientTable::new(2));
         self.machine.table_frontier = install.table_frontier;
-        self.stale = StaleGrants::of_snapshot(&self.machine.state);
-        self.ages.note_loaded(self.ticks);
+        self.stale_grants = StaleGrants::of_snapshot(&self.machine.state);
+        self.ages.on_snapshot_loaded(self.ticks);
         self.user_updates += 1;
         let streams = self.machine.state.streams();
         self.machine.numbers.note_state(streams);
         let commit_op = install.commit_op;
-        let (machine, said) = (&mut self.machine, &mut self.core_outputs);
+        let (machine, outputs) = (&mut self.machine, &mut self.core_outputs);
         self.replica
-            .install_floor(op, None, commit_op, machine, said);
-        self.watermark = self.watermark.max(op);
-        self.tell_topology(TopologyChange::Replaced, out);
+            .install_floor(op, None, commit_op, machine, outputs);
+        self.evicted_through = self.evicted_through.max(op);
+        self.emit_topology_change(TopologyChange::Replaced, out);
     }
 
     /// Completes the install, now that the superblock refers to its snapshot.
@@ -295,10 +300,10 @@ impl MetadataPlane {
 
     /// Ends a transfer that needs no disk write.
     fn end_install(&mut self, out: &mut Vec<Output>) {
-        let mut said = Vec::new();
-        self.puller.begin_install(&mut said);
-        self.puller.installed(&mut said);
-        self.carry_pull(said, out);
+        let mut outputs = Vec::new();
+        self.puller.begin_install(&mut outputs);
+        self.puller.installed(&mut outputs);
+        self.process_pull_outputs(outputs, out);
     }
 
     /// Handles a peer's request for the state, or a peer query, which uses the same frame. Every
@@ -314,8 +319,8 @@ impl MetadataPlane {
             return;
         }
         // The answer to a query reports the links that this node has lost, and its first boot flag.
-        let note = self.contact.lost(self.ticks) | super::founding::note_of(&self.replica);
-        if let Some(message) = self.replica.answer_query_with(frame.header(), note) {
+        let flags = self.liveness.lost(self.ticks) | super::founding::answer_flags(&self.replica);
+        if let Some(message) = self.replica.answer_query_with(frame.header(), flags) {
             return out.push(Output::Send { to: from, message });
         }
         let status = self.replica.status();
@@ -328,17 +333,17 @@ impl MetadataPlane {
             caught_up_primary: self.replica.is_primary() && status.commit_min == status.commit_max,
             has_checkpoint: self.storage.saved().is_some(),
         });
-        let mut said = Vec::new();
+        let mut outputs = Vec::new();
         if let Some(ticket) = self
             .provider
-            .on_request(from, frame.header(), &gate, &mut said)
+            .on_request(from, frame.header(), &gate, &mut outputs)
         {
             match self.offer_spec() {
-                Some(spec) => self.provider.offer(ticket, spec, &mut said),
-                None => self.provider.refuse(&ticket, false, &mut said),
+                Some(spec) => self.provider.offer(ticket, spec, &mut outputs),
+                None => self.provider.refuse(&ticket, false, &mut outputs),
             }
         }
-        carry_provide(said, out);
+        process_provider_outputs(outputs, out);
     }
 
     /// Describes the offer: the snapshot on disk, and the current client table, which is never
@@ -385,15 +390,15 @@ impl MetadataPlane {
             view: status.view,
             commit_max: status.commit_max,
         };
-        let mut said = Vec::new();
+        let mut outputs = Vec::new();
         self.provider
-            .on_chunk_request(from, frame.header(), view, &mut said);
-        carry_provide(said, out);
+            .on_chunk_request(from, frame.header(), view, &mut outputs);
+        process_provider_outputs(outputs, out);
     }
 }
 
-fn carry_provide(said: Vec<ProvideOutput>, out: &mut Vec<Output>) {
-    for output in said {
+fn process_provider_outputs(outputs: Vec<ProvideOutput>, out: &mut Vec<Output>) {
+    for output in outputs {
         match output {
             ProvideOutput::Send { to, message } => out.push(Output::Send { to, message }),
             // Metadata artifacts are in memory, so the provider never reads from the disk.

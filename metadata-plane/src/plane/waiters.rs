@@ -14,11 +14,11 @@ use biplane_wire::{ClientId, Operation, ReplicaId, RoutedRequestHeader};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// The host submitted it, with this token.
-    Here(u64),
+    Local(u64),
     /// Another replica forwarded it, with this nonce.
-    There { replica: ReplicaId, nonce: u128 },
+    Forwarded { replica: ReplicaId, nonce: u128 },
     /// The plane submitted it itself, and needs no answer.
-    Nobody,
+    Internal,
 }
 
 /// The receiver of a request's result.
@@ -50,11 +50,11 @@ impl Waiters {
     pub(crate) fn add(
         &mut self,
         waiter: Waiter,
-        hand_in: impl FnOnce(u64) -> Admission,
+        submit: impl FnOnce(u64) -> Admission,
     ) -> Result<(), Refusal> {
         let number = self.next;
         self.next += 1;
-        if let Admission::Refused { reason, .. } = hand_in(number) {
+        if let Admission::Refused { reason, .. } = submit(number) {
             return Err(reason);
         }
         self.waiting.insert(number, waiter);

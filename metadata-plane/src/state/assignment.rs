@@ -171,7 +171,7 @@ fn give_unowned(group: &mut Group, partitions: &[u32]) {
 
 /// Returns the members that own no partition and are the target of no revocation, by ascending key.
 fn idle_members(group: &Group) -> Vec<u32> {
-    let promised: BTreeSet<u32> = group
+    let targets: BTreeSet<u32> = group
         .members
         .values()
         .flat_map(|member| member.pending.iter().map(|entry| entry.target))
@@ -179,7 +179,7 @@ fn idle_members(group: &Group) -> Vec<u32> {
     group
         .members
         .iter()
-        .filter(|(key, member)| member.partitions.is_empty() && !promised.contains(key))
+        .filter(|(key, member)| member.partitions.is_empty() && !targets.contains(key))
         .map(|(key, _)| *key)
         .collect()
 }

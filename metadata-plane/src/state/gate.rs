@@ -36,7 +36,11 @@ impl MetadataState {
     }
 
     /// Returns the error if the user may not execute the operation.
-    pub(super) fn gate(&self, user_id: u32, body: &MetadataBody<'_>) -> Option<ErrorCode> {
+    pub(super) fn check_permission(
+        &self,
+        user_id: u32,
+        body: &MetadataBody<'_>,
+    ) -> Option<ErrorCode> {
         if user_id == ROOT_USER_ID {
             return None;
         }

@@ -13,7 +13,7 @@ use biplane_wire::{ErrorCode, GroupId};
 use super::assignment::assign_eager;
 use super::ids::lowest_free;
 use super::streams::{Partition, Topic};
-use super::topology::{TopologyChange, deletions, specify};
+use super::topology::{TopologyChange, deletions, partition_spec};
 use super::{Applied, MetadataState, replies};
 use crate::options::{HeaderSettings, OptionsMap, check_readable};
 
@@ -69,7 +69,7 @@ fn reassign(topic: &mut Topic) {
 fn created(stream: u32, topic: &Topic, ids: &[u32]) -> Vec<TopologyChange> {
     ids.iter()
         .filter_map(|id| topic.partition(*id))
-        .filter_map(|partition| specify(stream, topic, partition))
+        .filter_map(|partition| partition_spec(stream, topic, partition))
         .map(TopologyChange::PartitionCreated)
         .collect()
 }
@@ -152,8 +152,9 @@ impl MetadataState {
             .get_mut(&id)
             .ok_or(ErrorCode::TopicIdNotFound)?;
         // Partitions need a change only if an option that they use differs, and not for a rename.
-        let obeyed = |topic: &Topic| (topic.settings(), topic.options.has_prompt_retention());
-        let before = obeyed(topic);
+        let effective_options =
+            |topic: &Topic| (topic.settings(), topic.options.has_prompt_retention());
+        let before = effective_options(topic);
         let old = std::mem::replace(&mut topic.name, body.name.as_str().to_owned());
         let mut header = HeaderSettings {
             compression: topic.compression,
@@ -166,7 +167,7 @@ impl MetadataState {
         topic.max_topic_size = header.max_topic_size;
         topic.options.overlay(&body.options, true);
         let mut topology = Vec::new();
-        if obeyed(topic) != before {
+        if effective_options(topic) != before {
             topology.push(updated(stream_id, topic));
         }
         stream.topic_names.remove(&old);

@@ -101,7 +101,7 @@ impl TopologyChange {
     /// Turns `PartitionCreated` into `PartitionLearnt`, unless the op is known to be newer than
     /// this node's boot.
     #[must_use]
-    pub(crate) fn dated(self, is_new: bool) -> Self {
+    pub(crate) fn learnt_unless_new(self, is_new: bool) -> Self {
         match self {
             Self::PartitionCreated(spec) if !is_new => Self::PartitionLearnt(spec),
             change => change,
@@ -110,7 +110,11 @@ impl TopologyChange {
 }
 
 /// Returns the specification of one partition, or `None` if its ids do not fit into a group id.
-pub(super) fn specify(stream: u32, topic: &Topic, partition: &Partition) -> Option<PartitionSpec> {
+pub(super) fn partition_spec(
+    stream: u32,
+    topic: &Topic,
+    partition: &Partition,
+) -> Option<PartitionSpec> {
     Some(PartitionSpec {
         group: GroupId::partition(stream, topic.id, partition.id)?,
         stream,
@@ -148,7 +152,7 @@ impl MetadataState {
                 topic
                     .partitions
                     .iter()
-                    .filter_map(|partition| specify(stream.id, topic, partition))
+                    .filter_map(|partition| partition_spec(stream.id, topic, partition))
             })
         })
     }

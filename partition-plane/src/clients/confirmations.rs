@@ -47,7 +47,7 @@ impl Confirmation {
     fn must_wait(&self, cx: &Context) -> bool {
         match self.request.operation() {
             _ if self.is_durable => false,
-            Operation::SendMessages => cx.disk.holds_sends(),
+            Operation::SendMessages => cx.disk.withholds_send_acks(),
             _ => cx.disk.is_slow(),
         }
     }
@@ -57,7 +57,7 @@ impl Confirmation {
 pub(crate) struct Confirmations {
     waiting: VecDeque<(Wait, Confirmation)>,
     /// Replies that wait for the node's write backlog to shrink.
-    held: VecDeque<Confirmation>,
+    withheld: VecDeque<Confirmation>,
     /// The flush for which a send last got `NOT_COMMITTED`. Its retry must wait for that flush too.
     given_up: Option<Wait>,
 }
@@ -67,7 +67,7 @@ impl Confirmations {
     pub(super) fn confirm(&mut self, wait: Option<Wait>, answer: Confirmation, cx: &mut Context) {
         match wait.or(self.given_up.filter(|_| answer.is_send())) {
             Some(wait) => self.waiting.push_back((wait, answer)),
-            None if answer.must_wait(cx) => self.held.push_back(answer),
+            None if answer.must_wait(cx) => self.withheld.push_back(answer),
             None => cx.out.push(Output::reply(answer.token, 0, answer.reply)),
         }
     }
@@ -98,7 +98,7 @@ impl Confirmations {
     }
 
     pub(crate) fn awaits_disk(&self) -> bool {
-        !self.held.is_empty()
+        !self.withheld.is_empty()
     }
 
     pub(crate) fn on_flushed(&mut self, on_disk: u64, cx: &mut Context) {
@@ -138,16 +138,16 @@ impl Confirmations {
     }
 
     /// Sends the replies that no longer have to wait for the write backlog.
-    pub(super) fn release_held(&mut self, cx: &mut Context) {
-        for _ in 0..self.held.len() {
-            if let Some(answer) = self.held.pop_front() {
+    pub(super) fn release_withheld(&mut self, cx: &mut Context) {
+        for _ in 0..self.withheld.len() {
+            if let Some(answer) = self.withheld.pop_front() {
                 self.confirm(None, answer, cx);
             }
         }
     }
 
-    pub(super) fn take_held(&mut self) -> VecDeque<Confirmation> {
-        std::mem::take(&mut self.held)
+    pub(super) fn take_withheld(&mut self) -> VecDeque<Confirmation> {
+        std::mem::take(&mut self.withheld)
     }
 
     /// Removes and returns the replies that wait for a flush. Later sends wait until the flush has
@@ -164,6 +164,6 @@ impl Confirmations {
 
     pub(super) fn take_all(&mut self) -> Vec<Confirmation> {
         let waiting = self.waiting.drain(..).map(|(_, answer)| answer);
-        self.held.drain(..).chain(waiting).collect()
+        self.withheld.drain(..).chain(waiting).collect()
     }
 }

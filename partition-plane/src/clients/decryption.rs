@@ -74,7 +74,7 @@ impl Decryption {
 }
 
 /// Whether `count` messages in memory, from `start` on, may need more than one piece.
-pub(crate) fn takes_pieces(state: &LogState, start: Start, count: u32) -> bool {
+pub(crate) fn needs_several_pieces(state: &LogState, start: Start, count: u32) -> bool {
     let mut end = None;
     let mut bytes = 0;
     for batch in state.batches_from(start) {

@@ -10,7 +10,7 @@ use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
 use super::bookmarks::{BOOKMARK_TICKS, Bookmark};
 use super::decryption::Decryption;
-use super::rebuilt::Rebuilt;
+use super::rebuilt::PossibleDuplicate;
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
 use crate::format::cipher::Cipher;
 use crate::format::gap;
@@ -37,7 +37,7 @@ pub(super) struct PollJob {
     pub(super) token: u64,
     pub(super) query: PollQuery,
     /// Set if the job serves no consumer, but reads a stored batch to compare it with this send.
-    pub(super) rebuilt: Option<Box<Rebuilt>>,
+    pub(super) possible_duplicate: Option<Box<PossibleDuplicate>>,
     pub(super) selection: Selection,
     pub(super) decryption: Decryption,
     /// Last committed offset when the poll was planned.
@@ -46,7 +46,7 @@ pub(super) struct PollJob {
     pub(super) deadline: u64,
     /// The consumer offset at which the poll started, if the poll must be refused when that
     /// changes.
-    pub(super) relies_on: Option<Option<u64>>,
+    pub(super) expected_consumer_offset: Option<Option<u64>>,
     /// Whether the next message exists but cannot be read.
     pub(super) is_blocked: bool,
     /// Whether the job may read from disk. Otherwise it is answered from memory or not at all.
@@ -100,7 +100,7 @@ impl PollJob {
         Self {
             token,
             query,
-            rebuilt: None,
+            possible_duplicate: None,
             selection,
             decryption: Decryption::default(),
             committed,
@@ -108,7 +108,7 @@ impl PollJob {
                 + limits
                     .poll_ticks_max
                     .min(terms.poll_ticks.unwrap_or(u64::MAX)),
-            relies_on: None,
+            expected_consumer_offset: None,
             is_blocked: false,
             may_read: true,
             bookmark: None,
@@ -138,7 +138,7 @@ impl PollJob {
     /// stored.
     pub(super) fn cipher<'a>(&self, cx: &'a Context) -> Option<&'a dyn Cipher> {
         let cipher = cx.options.cipher.as_ref()?;
-        (self.query.key != gap::BACKUP).then(|| cipher.get())
+        (self.query.key != gap::BACKUP_READER).then(|| cipher.get())
     }
 
     /// Decrypts one piece of a job that has all its messages.
@@ -163,7 +163,7 @@ impl PollJob {
         let (state, segments) = (&part.state, &part.segments);
         while !self.selection.is_full() {
             if let Some(next) = self.selection.next_offset() {
-                self.selection.skip_to(part.behind_gaps(next));
+                self.selection.skip_to(part.skip_gaps(next));
             }
             let start = self.selection.looking_for();
             let location = match start {
@@ -193,7 +193,7 @@ impl PollJob {
     fn seek(&mut self, mut location: Location, part: &Partition, cx: &mut Context) -> JobStep {
         let start = location.start;
         if let Some(bookmark) = self.bookmark.take()
-            && bookmark.segment == (part.ledger.epoch, start)
+            && bookmark.segment == (part.manifest.epoch, start)
         {
             return self.resume(bookmark, location, part, cx);
         }
@@ -206,7 +206,7 @@ impl PollJob {
         }
         location.span = location.span.min(SPAN_BYTES_MAX);
         self.expected = (location.position == 0).then_some(start);
-        self.ask(location, part, cx)
+        self.read_segment(location, part, cx)
     }
 
     /// Issues the next read of an index search, or reads the segment once the search has ended.
@@ -223,9 +223,9 @@ impl PollJob {
             size: segment.size,
             span: 0,
         };
-        self.between = Some((search.before, search.behind));
+        self.between = Some((search.before, search.after));
         self.expected = (location.position == 0).then_some(segment.start);
-        self.ask(location, part, cx)
+        self.read_segment(location, part, cx)
     }
 
     /// Continues at a bookmark, using its cached bytes first.
@@ -240,7 +240,7 @@ impl PollJob {
         location.span = bookmark.length.min(SPAN_BYTES_MAX);
         self.expected = Some(bookmark.base_offset);
         let Some(rest) = bookmark.rest else {
-            return self.ask(location, part, cx);
+            return self.read_segment(location, part, cx);
         };
         // If the previous poll returned a part of this batch, it has already verified the checksum.
         let verified = if bookmark.base_offset < bookmark.offset {
@@ -283,7 +283,7 @@ impl PollJob {
         let offsets = self.selection.next_offset().zip(self.expected);
         self.stopped_at = offsets.map(|(offset, base_offset)| Bookmark {
             offset,
-            segment: (part.ledger.epoch, location.start),
+            segment: (part.manifest.epoch, location.start),
             position: location.position + consumed as u64,
             base_offset,
             length,
@@ -306,7 +306,12 @@ impl PollJob {
 
     /// Issues a segment read. It skips damaged ranges before the wanted message, and stops at the
     /// first one after it.
-    fn ask(&mut self, mut location: Location, part: &Partition, cx: &mut Context) -> JobStep {
+    fn read_segment(
+        &mut self,
+        mut location: Location,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> JobStep {
         let mut end = location.size;
         for hole in part.faults.holes_in(location.start) {
             let is_before = match self.selection.looking_for() {
@@ -349,7 +354,7 @@ impl PollJob {
         }
         let first = match self.selection.looking_for() {
             Start::Offset(offset) => offset.max(segment.start),
-            Start::Timestamp(_) | Start::Nothing => segment.offset_behind(location.position),
+            Start::Timestamp(_) | Start::Nothing => segment.offset_after(location.position),
         };
         let missing = self.query.count - self.selection.count();
         let end = segment.position_from(first.saturating_add(missing.into()));
@@ -428,7 +433,7 @@ impl PollJob {
         let left = end - location.position;
         let walk = bytes.map_or(Walk::Broken, |bytes| self.take(bytes, 0, cx));
         if let (Walk::Full { consumed }, Some(bytes)) = (&walk, bytes) {
-            cx.note_loaded(part.id(), bytes.len());
+            cx.record_loaded(part.id(), bytes.len());
             return self.stop(location, (bytes, bytes.len()), *consumed, part, cx);
         }
         match walk {
@@ -458,12 +463,12 @@ impl PollJob {
     fn continue_at(&mut self, location: Location, part: &Partition, cx: &mut Context) -> JobStep {
         if self.selection.count() > 0 {
             return match location.position < location.size {
-                true if !self.is_in_memory(&part.state) => self.ask(location, part, cx),
+                true if !self.is_in_memory(&part.state) => self.read_segment(location, part, cx),
                 _ => self.advance(part, cx),
             };
         }
         if location.position < location.size {
-            return self.ask(location, part, cx);
+            return self.read_segment(location, part, cx);
         }
         // The segment may have ended with gap batches, and have grown since the read.
         let grown = part.segments.get(location.start).map(|it| it.size);
@@ -475,7 +480,7 @@ impl PollJob {
                     .expected
                     .filter(|_| grown.is_some())
                     .or(Some(next.start));
-                self.ask(Location { span: 0, ..next }, part, cx)
+                self.read_segment(Location { span: 0, ..next }, part, cx)
             }
             None => {
                 part.state.select(&mut self.selection);
@@ -491,7 +496,7 @@ impl PollJob {
 
     /// Whether a batch is the one expected at this position. A damaged index must not make the poll
     /// start after its first message.
-    fn is_in_place(&self, header: &BatchHeader) -> bool {
+    fn is_expected(&self, header: &BatchHeader) -> bool {
         match (self.expected, self.selection.looking_for()) {
             (Some(expected), _) => header.base_offset == expected,
             (None, Start::Offset(offset)) => header.base_offset <= offset,
@@ -508,7 +513,7 @@ impl PollJob {
         while let Some(rest) = bytes.as_bytes().get(at..).filter(|rest| !rest.is_empty()) {
             let verify = cx.limits.validate_checksum && at as u64 >= verified;
             let header = match read_header(rest, verify) {
-                Ok(header) if self.is_in_place(&header) => header,
+                Ok(header) if self.is_expected(&header) => header,
                 Err(BatchError::Incomplete) => {
                     wanted = BatchHeader::read(rest).map_or(0, |header| header.length);
                     break;
@@ -521,7 +526,7 @@ impl PollJob {
                 break;
             };
             self.expected = Some(meta.next_offset());
-            if gap::is_gap(rest) && self.query.key != gap::BACKUP {
+            if gap::is_gap(rest) && self.query.key != gap::BACKUP_READER {
                 self.selection.skip_to(meta.next_offset());
             } else if self.selection.offer(&meta, &ReadSource(batch)) == Taken::Done {
                 if self.selection.next_offset() == self.expected {

@@ -10,7 +10,7 @@ use biplane_wire::PartitionKey;
 
 use super::bookmarks::Bookmarks;
 use super::poll_job::{JobStep, PollJob};
-use super::rebuilt::Rebuilt;
+use super::rebuilt::PossibleDuplicate;
 use super::requests::reject;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::{Start, Strategy};
@@ -48,18 +48,18 @@ pub(crate) struct Polled(PollJob);
 impl Polled {
     /// Returns the possibly duplicate send, if the messages were read for it and not for a
     /// consumer.
-    pub(crate) fn take_rebuilt(&mut self) -> Option<Box<Rebuilt>> {
-        self.0.rebuilt.take()
+    pub(crate) fn take_possible_duplicate(&mut self) -> Option<Box<PossibleDuplicate>> {
+        self.0.possible_duplicate.take()
     }
 
     /// Refuses the poll and returns `None` if the consumer offset at which it started has changed,
     /// or may have changed on a new primary.
-    pub(crate) fn unless_overtaken(self, part: &Partition, cx: &mut Context) -> Option<Self> {
+    pub(crate) fn unless_stale(self, part: &Partition, cx: &mut Context) -> Option<Self> {
         let stored = || part.state.offsets.visible(self.0.query.key);
         let is_deposed = !part.replica.is_primary();
         if self
             .0
-            .relies_on
+            .expected_consumer_offset
             .is_some_and(|it| it != stored() || is_deposed)
         {
             cx.refuse_poll(self.0.token);
@@ -107,7 +107,7 @@ impl Polls {
         let mut job = PollJob::new(token, query, start, committed, terms, cx);
         job.may_read = self.overdue.len() < OVERDUE_READS_MAX;
         let commits_next = query.auto_commit && query.strategy == Strategy::Next;
-        job.relies_on = (commits_next && terms.needs_primary).then_some(stored);
+        job.expected_consumer_offset = (commits_next && terms.needs_primary).then_some(stored);
         if let Start::Offset(offset) = start {
             job.bookmark = self.bookmarks.take(offset);
         }
@@ -117,18 +117,29 @@ impl Polls {
     /// Reads the stored batch that a send may duplicate, even if consumers cannot see it yet.
     pub(crate) fn read_original(
         &mut self,
-        rebuilt: Box<Rebuilt>,
+        possible_duplicate: Box<PossibleDuplicate>,
         part: &Partition,
         cx: &mut Context,
     ) -> Option<Polled> {
-        let query = rebuilt.query();
-        let first = rebuilt.place.base_offset;
+        let query = possible_duplicate.query();
+        let first = possible_duplicate.location.base_offset;
         let last = first + u64::from(query.count.saturating_sub(1));
         let start = Start::Offset(first);
-        let comparisons = self.jobs.iter().filter(|job| job.rebuilt.is_some()).count();
-        let mut job = PollJob::new(rebuilt.token, query, start, last, &Terms::default(), cx);
+        let comparisons = self
+            .jobs
+            .iter()
+            .filter(|job| job.possible_duplicate.is_some())
+            .count();
+        let mut job = PollJob::new(
+            possible_duplicate.token,
+            query,
+            start,
+            last,
+            &Terms::default(),
+            cx,
+        );
         job.may_read = self.overdue.len() < OVERDUE_READS_MAX && comparisons < COMPARISONS_MAX;
-        job.rebuilt = Some(rebuilt);
+        job.possible_duplicate = Some(possible_duplicate);
         self.follow(job.advance(part, cx), job, part, cx)
     }
 
@@ -241,7 +252,7 @@ impl Polls {
     pub(crate) fn abandon(&mut self, part: &Partition, cx: &mut Context) {
         self.bookmarks = Bookmarks::default();
         for job in self.jobs.drain(..) {
-            match job.rebuilt {
+            match job.possible_duplicate {
                 Some(send) => reject(
                     send.token,
                     send.request.header(),

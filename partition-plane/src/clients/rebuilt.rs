@@ -11,24 +11,24 @@ use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
 use crate::format::status;
-use crate::log::receipts::Place;
+use crate::log::receipts::BatchLocation;
 use crate::node::io::PollQuery;
 
 /// A send that waits for a read of the stored batch with the same epoch, sequence number and count.
 #[derive(Debug)]
-pub(crate) struct Rebuilt {
+pub(crate) struct PossibleDuplicate {
     pub(super) token: u64,
     /// The request, without its routing metadata and not yet encrypted.
     pub(super) request: FrameBuffer,
-    pub(super) place: Place,
+    pub(super) location: BatchLocation,
 }
 
-impl Rebuilt {
-    pub(super) fn new(token: u64, request: FrameBuffer, place: Place) -> Box<Self> {
+impl PossibleDuplicate {
+    pub(super) fn new(token: u64, request: FrameBuffer, location: BatchLocation) -> Box<Self> {
         Box::new(Self {
             token,
             request,
-            place,
+            location,
         })
     }
 
@@ -36,7 +36,7 @@ impl Rebuilt {
     pub(super) fn query(&self) -> PollQuery {
         PollQuery {
             key: ConsumerKey::Consumer(0),
-            strategy: Strategy::Offset(self.place.base_offset),
+            strategy: Strategy::Offset(self.location.base_offset),
             count: BatchHeader::read(self.request.body()).map_or(0, |batch| batch.count),
             auto_commit: false,
             primary_only: false,

@@ -15,11 +15,11 @@ use biplane_wire::{
 };
 
 use super::confirmations::{Confirmation, Confirmations, Wait};
-use super::lines::Line;
-use super::rebuilt::Rebuilt;
+use super::lines::WriteKind;
+use super::rebuilt::PossibleDuplicate;
 use super::retries::{self, Repeat};
 use super::roll::Roller;
-use super::stores::Ruling;
+use super::stores::StoreDecision;
 use crate::format::cipher;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::fingerprint::Digest;
@@ -28,11 +28,11 @@ use crate::format::own_request::OWN_TOKEN;
 use crate::format::poll_reply::PollReply;
 use crate::format::reply::{self, Origin};
 use crate::format::status;
-use crate::log::admission::{self, Check, LogSpace};
+use crate::log::admission::{self, AdmissionCheck, LogSpace};
 use crate::log::commit::Applied;
 use crate::log::dedup::Verdict;
 use crate::log::partition::Partition;
-use crate::log::receipts::{Judgement, Original, Place};
+use crate::log::receipts::{BatchLocation, DuplicateCheck, Original};
 use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::terms::Terms;
@@ -48,7 +48,7 @@ pub(crate) enum Submitted {
     /// The replica prepared, queued or refused it, or its answer waits for a file to be written.
     Proposed,
     /// The group has to read a stored batch for [`Clients::answer_rebuilt`].
-    Rebuilt(Box<Rebuilt>),
+    PossibleDuplicate(Box<PossibleDuplicate>),
 }
 
 /// The inputs to admission that come from the group's other state machines.
@@ -56,7 +56,7 @@ pub(crate) struct Gate {
     /// The status that refuses any request right now, if there is one.
     pub(crate) refusal: Option<u32>,
     pub(crate) space: Option<LogSpace>,
-    pub(crate) store: Ruling,
+    pub(crate) store: StoreDecision,
     /// This field and the next are copied from the request's [`Terms`].
     pub(crate) created_after: Option<u64>,
     pub(crate) is_unadmitted: bool,
@@ -76,7 +76,7 @@ struct Admitted {
 pub(crate) struct Clients {
     admitted: VecDeque<Admitted>,
     /// The number of admitted requests of each [`WriteKind`].
-    places_taken: [usize; 2],
+    admitted_counts: [usize; 2],
     pub(crate) confirmations: Confirmations,
     /// The keys with an auto-commit in flight, each with the newest offset to store after it.
     auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
@@ -84,16 +84,16 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn has_place(&self, line: Line, part: &Partition) -> bool {
+    pub(crate) fn has_capacity(&self, kind: WriteKind, part: &Partition) -> bool {
         let depth = usize::from(part.replica.config().limits.prepare_queue);
-        self.places_taken[line as usize] < ADMITTED_DEPTHS * depth
+        self.admitted_counts[kind as usize] < ADMITTED_DEPTHS * depth
     }
 
     /// Counts the admitted writes of each [`WriteKind`] from scratch, to check `admitted_counts`.
     pub(crate) fn count_admitted(&self) -> [usize; 2] {
         let mut counts = [0; 2];
         for admitted in &self.admitted {
-            counts[Line::of(&admitted.header) as usize] += 1;
+            counts[WriteKind::of(&admitted.header) as usize] += 1;
         }
         counts
     }
@@ -118,28 +118,30 @@ impl Clients {
         let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
         let space = gate.space.map(|space| space.less(growth));
         let check = match converted.and(gate.refusal.map_or(Ok(()), Err)) {
-            Err(status) => Check::Refuse(status),
-            Ok(()) if lacks_space || lacks_key => Check::Refuse(status::NOT_ACCEPTED),
+            Err(status) => AdmissionCheck::Refuse(status),
+            Ok(()) if lacks_space || lacks_key => AdmissionCheck::Refuse(status::NOT_ACCEPTED),
             // Encryption would make the prepare larger than peers accept.
             Ok(()) if growth > 0 && request.size() + growth > cx.limits.message_bytes_max => {
-                Check::Refuse(status::INVALID_MESSAGES_SIZE)
+                AdmissionCheck::Refuse(status::INVALID_MESSAGES_SIZE)
             }
             Ok(()) => match self.find_copy(&header, request.body(), growth, &gate, part, cx) {
-                Err(status) => Check::Refuse(status),
-                Ok(Some(Original::Possible(place))) => {
-                    return Submitted::Rebuilt(Rebuilt::new(token, request, place));
+                Err(status) => AdmissionCheck::Refuse(status),
+                Ok(Some(Original::Possible(location))) => {
+                    return Submitted::PossibleDuplicate(PossibleDuplicate::new(
+                        token, request, location,
+                    ));
                 }
-                Ok(Some(Original::Certain(place))) => {
-                    self.confirm_copy(token, header, place, part, cx);
+                Ok(Some(Original::Certain(location))) => {
+                    self.confirm_copy(token, header, location, part, cx);
                     return Submitted::Answered;
                 }
                 Ok(None) => admission::check(&part.state, &header, request.body(), space),
             },
         };
         // A used number is not always a retry: the client may have restarted its numbering.
-        let is_used = check == Check::Duplicate;
+        let is_used = check == AdmissionCheck::Duplicate;
         let repeat = is_used.then(|| {
-            retries::judge(
+            retries::classify(
                 &header,
                 request.body(),
                 gate.is_unadmitted,
@@ -150,32 +152,37 @@ impl Clients {
         let check = match repeat {
             None | Some(Repeat::Retry) => check,
             Some(Repeat::New) => admission::check_new(&part.state, &header, request.body(), space),
-            Some(Repeat::Refused(status)) => Check::Refuse(status),
+            Some(Repeat::Refused(status)) => AdmissionCheck::Refuse(status),
         };
         // A store that produces no op need not pass the checks of its offset and of the key limit.
         let is_new = matches!(
             check,
-            Check::Admit | Check::Refuse(status::INVALID_OFFSET | status::TOO_MANY_OFFSETS)
+            AdmissionCheck::Admit
+                | AdmissionCheck::Refuse(status::INVALID_OFFSET | status::TOO_MANY_OFFSETS)
         );
         let check = match gate.store {
-            Ruling::Skip(key) if is_new => return self.skip_store(token, header, key, part, cx),
-            Ruling::Wait if is_new => Check::Refuse(status::NOT_ACCEPTED),
-            Ruling::NotOwned if is_new => Check::Refuse(status::NOT_OWNED),
+            StoreDecision::Skip(key) if is_new => {
+                return self.skip_store(token, header, key, part, cx);
+            }
+            StoreDecision::Wait if is_new => AdmissionCheck::Refuse(status::NOT_ACCEPTED),
+            StoreDecision::NotOwned if is_new => AdmissionCheck::Refuse(status::NOT_OWNED),
             _ => check,
         };
         match check {
-            Check::Refuse(status) => reject(token, &header, status, part, cx),
-            Check::Duplicate => match retries::place_of(&header, request.body(), &part.state, cx) {
-                Some(place) => self.confirm_copy(token, header, place, part, cx),
-                None => self.answer_retry(token, header, part, cx),
-            },
-            Check::Admit if !self.has_place(Line::of(&header), part) => {
+            AdmissionCheck::Refuse(status) => reject(token, &header, status, part, cx),
+            AdmissionCheck::Duplicate => {
+                match retries::find_first_copy(&header, request.body(), &part.state, cx) {
+                    Some(location) => self.confirm_copy(token, header, location, part, cx),
+                    None => self.answer_retry(token, header, part, cx),
+                }
+            }
+            AdmissionCheck::Admit if !self.has_capacity(WriteKind::of(&header), part) => {
                 reject(token, &header, status::NOT_ACCEPTED, part, cx);
             }
-            Check::Admit => {
+            AdmissionCheck::Admit => {
                 // Hash the plaintext. A retry has the same plaintext, but would be encrypted with
                 // other nonces.
-                let fingerprint = retries::stamp(&mut request, cx);
+                let fingerprint = retries::add_fingerprint(&mut request, cx);
                 let stored = match cx.cipher_for(header.operation()) {
                     Some(cipher) => cipher::encrypt_request(cipher, request, growth),
                     None => Some(request),
@@ -185,14 +192,17 @@ impl Clients {
                     return Submitted::Answered;
                 };
                 let preceded = match header.operation() {
-                    Operation::SendMessages => self.roller.precede(request.body().len(), part, cx),
+                    Operation::SendMessages => {
+                        self.roller
+                            .roll_before_batch(request.body().len(), part, cx)
+                    }
                     _ => Ok(()),
                 };
                 match preceded.and_then(|()| part.propose(token, request, cx)) {
                     Ok(()) => {
                         let dedup = &mut part.state.dedup;
-                        dedup.note_admitted(header.client().0, header.request().0, fingerprint);
-                        self.places_taken[Line::of(&header) as usize] += 1;
+                        dedup.record_admitted(header.client().0, header.request().0, fingerprint);
+                        self.admitted_counts[WriteKind::of(&header) as usize] += 1;
                         self.admitted.push_back(Admitted {
                             token,
                             header,
@@ -216,14 +226,14 @@ impl Clients {
         gate: &Gate,
         part: &mut Partition,
         cx: &mut Context,
-    ) -> Judgement {
+    ) -> DuplicateCheck {
         let (client, user, state) = (header.client(), header.user_id(), &part.state);
         if !v12::is_key(client) {
             return Ok(None);
         }
         let copy = state
             .receipts
-            .judge(header, gate.created_after, &state.dedup)?;
+            .check_session(header, gate.created_after, &state.dedup)?;
         if copy.is_some() {
             retries::check_receipt(header, batch, &state.dedup, cx)?;
         }
@@ -252,21 +262,21 @@ impl Clients {
             false => part
                 .state
                 .receipts
-                .judge_producer(user, producer, batch, growth, cx.now),
+                .check_producer(user, producer, batch, growth, cx.now),
         }
     }
 
     /// Answers a possibly duplicate send, now that the stored batch has been read.
-    pub(crate) fn answer_rebuilt(
+    pub(crate) fn answer_possible_duplicate(
         &mut self,
-        send: &Rebuilt,
+        send: &PossibleDuplicate,
         stored: &PollReply,
         part: &Partition,
         cx: &mut Context,
     ) {
         let header = send.request.header();
         match send.compare(stored) {
-            Ok(()) => self.confirm_copy(send.token, *header, send.place, part, cx),
+            Ok(()) => self.confirm_copy(send.token, *header, send.location, part, cx),
             Err(status) => reject(send.token, header, status, part, cx),
         }
     }
@@ -276,7 +286,7 @@ impl Clients {
         &mut self,
         token: u64,
         request: RoutedRequestHeader,
-        Place { op, base_offset }: Place,
+        BatchLocation { op, base_offset }: BatchLocation,
         part: &Partition,
         cx: &mut Context,
     ) {
@@ -370,7 +380,7 @@ impl Clients {
     /// nothing, such as a second delete, depends on the write for the op before it.
     fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<Wait> {
         // The file of the key's other stored form is removed last, so wait for that one.
-        let keys = || key.rival().into_iter().chain([key]);
+        let keys = || key.counterpart().into_iter().chain([key]);
         let behind = keys().find(|key| part.state.offsets.is_behind(*key));
         (behind.map(Wait::Store)).or_else(|| keys().find_map(|key| self.confirmations.storing(key)))
     }
@@ -381,7 +391,7 @@ impl Clients {
             .iter()
             .position(|admitted| admitted.token == token)?;
         let admitted = self.admitted.remove(at)?;
-        self.places_taken[Line::of(&admitted.header) as usize] -= 1;
+        self.admitted_counts[WriteKind::of(&admitted.header) as usize] -= 1;
         Some(admitted)
     }
 
@@ -420,7 +430,7 @@ impl Clients {
     pub(crate) fn on_canceled(&mut self, token: u64, part: &Partition, cx: &mut Context) {
         if let Some(admitted) = self.take_admitted(token) {
             if let Some(content) = admitted.first_content {
-                retries::note_canceled(&admitted.header, content, cx);
+                retries::record_canceled(&admitted.header, content, cx);
             }
             reject(token, &admitted.header, status::NOT_COMMITTED, part, cx);
         }
@@ -451,9 +461,9 @@ impl Clients {
     /// disk is full, the others get `NOT_COMMITTED`, so that their clients retry or find the next
     /// primary.
     pub(crate) fn follow_disk(&mut self, part: &Partition, cx: &mut Context) {
-        self.confirmations.release_held(cx);
+        self.confirmations.release_withheld(cx);
         if cx.is_cut_off || cx.disk.is_full {
-            reject_as_uncertain(self.confirmations.take_held(), part, cx);
+            reject_as_uncertain(self.confirmations.take_withheld(), part, cx);
         }
     }
 
@@ -475,16 +485,16 @@ impl Clients {
     /// admission. An op that is not written by now may never be, so it gets `NOT_COMMITTED`.
     pub(crate) fn close(
         &mut self,
-        held: Vec<(u64, FrameBuffer, Terms)>,
+        queued: Vec<(u64, FrameBuffer, Terms)>,
         part: &Partition,
         cx: &mut Context,
     ) {
         self.auto_commits.clear();
         reject_as_uncertain(self.confirmations.take_all(), part, cx);
-        for (token, request, _) in held {
+        for (token, request, _) in queued {
             reject(token, request.header(), status::NOT_ACCEPTED, part, cx);
         }
-        self.places_taken = [0; 2];
+        self.admitted_counts = [0; 2];
         for Admitted { token, header, .. } in self.admitted.drain(..) {
             reject(token, &header, status::NOT_COMMITTED, part, cx);
         }
@@ -551,7 +561,7 @@ pub(crate) fn reject(
     cx: &mut Context,
 ) {
     if status == status::NOT_ACCEPTED {
-        cx.refused.note(token);
+        cx.refused.record(token);
     }
     let message = reply::refused(header, &origin(part, cx), status);
     cx.out.push(Output::reply(token, status, message));

@@ -12,7 +12,7 @@ use biplane_wire::{FrameBuffer, Operation, PrepareHeader, RoutedRequestHeader};
 use crate::format::fingerprint::{Digest, Fingerprint};
 use crate::format::status;
 use crate::log::dedup::Dedup;
-use crate::log::receipts::Place;
+use crate::log::receipts::BatchLocation;
 use crate::log::resident::Resident;
 use crate::log::state::LogState;
 use crate::node::context::Context;
@@ -47,7 +47,7 @@ enum Comparison {
 
 /// Computes the fingerprint of an unencrypted request. If the cluster supports that, it also writes
 /// the fingerprint into the header, so that the prepare carries it to the backups.
-pub(super) fn stamp(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
+pub(super) fn add_fingerprint(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
     let mut header = *request.header::<RoutedRequestHeader>();
     let plain = Digest::of_request(header.operation(), request.body());
     let storable = plain.storable(cx.cipher_for(header.operation()));
@@ -56,8 +56,8 @@ pub(super) fn stamp(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
         content: storable.unwrap_or(plain),
     };
     // An idempotent producer uses the same header field for its id and sequence number.
-    let has_room = Producer::unpack(header.request_checksum()).is_none();
-    if cx.fingerprints.are_logged && storable.is_some() && has_room {
+    let is_field_free = Producer::unpack(header.request_checksum()).is_none();
+    if cx.fingerprints.are_logged && storable.is_some() && is_field_free {
         header.set_request_checksum(fingerprint.pack());
         request.set_header(&header);
     }
@@ -66,8 +66,8 @@ pub(super) fn stamp(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
 
 /// Remembers the content of a request that a view change canceled. The request may still commit in
 /// a view in which this replica does not see its content, and its login may then retry it.
-pub(super) fn note_canceled(header: &RoutedRequestHeader, content: Digest, cx: &mut Context) {
-    cx.fingerprints.note(canceled_key(header), Some(content));
+pub(super) fn record_canceled(header: &RoutedRequestHeader, content: Digest, cx: &mut Context) {
+    cx.fingerprints.record(canceled_key(header), Some(content));
 }
 
 fn canceled_key(header: &RoutedRequestHeader) -> RequestKey {
@@ -77,7 +77,7 @@ fn canceled_key(header: &RoutedRequestHeader) -> RequestKey {
 
 /// Decides whether a request with a used number is a retry, is new, or must be refused.
 /// `is_unadmitted` says that no node has admitted an earlier attempt of it.
-pub(super) fn judge(
+pub(super) fn classify(
     header: &RoutedRequestHeader,
     body: &[u8],
     is_unadmitted: bool,
@@ -86,17 +86,19 @@ pub(super) fn judge(
 ) -> Repeat {
     let client = header.client().0;
     let number = header.request().0;
-    let trail = dedup.trail(client);
+    let login_window = dedup.login_window(client);
     let is_in_window = dedup.is_in_window((client, number));
-    let is_latest_login = trail.login == Some(header.session());
+    let is_latest_login = login_window.login == Some(header.session());
     // Whether this login itself has used the number; `None` if that is no longer known.
     let is_own_number = match is_latest_login {
         // A 0.12 session keeps its numbers over all its logins.
         _ if v12::is_key(header.client()) => is_in_window.then_some(true),
-        true => trail.has_used(number).or(is_unadmitted.then_some(false)),
+        true => login_window
+            .has_used(number)
+            .or(is_unadmitted.then_some(false)),
         false => Some(false),
     };
-    if is_own_number == Some(false) && is_latest_login && trail.counts_anew {
+    if is_own_number == Some(false) && is_latest_login && login_window.has_restarted_numbers {
         return Repeat::New;
     }
     match (is_own_number, compare(header, body, dedup, cx)) {
@@ -115,12 +117,12 @@ pub(super) fn judge(
 }
 
 /// Finds the first copy of a retried send, if the replica still has it in memory.
-pub(super) fn place_of(
+pub(super) fn find_first_copy(
     header: &RoutedRequestHeader,
     body: &[u8],
     state: &LogState,
     cx: &Context,
-) -> Option<Place> {
+) -> Option<BatchLocation> {
     let operation = header.operation();
     if operation != Operation::SendMessages {
         return None;
@@ -144,7 +146,7 @@ pub(super) fn place_of(
         .rev()
         .take(SEARCHED_OPS_MAX)
         .find(is_copy)?;
-    (copy.op > state.void_through).then_some(Place {
+    (copy.op > state.void_through).then_some(BatchLocation {
         op: copy.op,
         base_offset: copy.base_offset,
     })
@@ -171,13 +173,13 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
     let is_sent = |known| plain.is_stored_as(known, cx.cipher_for(operation));
     // The two differ if the client has filled in fields of the batch that the server overwrites.
     let is_same = |known| is_sent(known) || Some(known) == Digest::recomputed(operation, body);
-    let trail = dedup.trail(client);
+    let login_window = dedup.login_window(client);
     let key = dedup.key(client, header.user_id(), number);
     let remembered = key
         .into_iter()
         .flat_map(|key| cx.fingerprints.contents(key));
-    let latest = trail.content_of(number).map(Some);
-    let mut is_unseen = number <= trail.unseen_through;
+    let latest = login_window.content_of(number).map(Some);
+    let mut is_unseen = number <= login_window.unseen_through;
     let mut has_other = false;
     for content in latest.into_iter().chain(remembered) {
         match content {
@@ -249,7 +251,7 @@ mod tests {
                 primary
                     .cx
                     .fingerprints
-                    .note(RequestKey::new(0, 0, [0; 2]), None);
+                    .record(RequestKey::new(0, 0, [0; 2]), None);
             }
             primary
         }
@@ -266,7 +268,7 @@ mod tests {
             let gate = Gate {
                 refusal: None,
                 space: None,
-                store: crate::clients::stores::Ruling::Write,
+                store: crate::clients::stores::StoreDecision::Write,
                 created_after: None,
                 is_unadmitted: false,
             };

@@ -15,23 +15,23 @@ use crate::storage::retention::rule;
 /// The topic's size limit causes no roll of a segment smaller than this.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// With this many segments, age causes no further roll while a consumer offset pins the oldest.
-const HELD_SEGMENTS_MAX: usize = 8;
+const PINNED_SEGMENTS_MAX: usize = 8;
 
 /// The size and age of the active segment, including admitted batches that have not committed.
 #[derive(Debug, Clone, Copy)]
-struct Filling {
+struct ActiveSegment {
     bytes: u64,
     began_micros: u64,
 }
 
-impl Filling {
+impl ActiveSegment {
     /// Measures the active segment. If its index is not loaded, it counts as old.
     fn of(part: &Partition, now_micros: u64) -> Self {
         let active = part.segments.active();
         let first = active.index.first().filter(|entry| entry.position == 0);
         let unwritten = part.unwritten().map(|batch| batch.meta().len);
         Self {
-            bytes: part.segments.gap_runs.weight(active) + unwritten.sum::<u64>(),
+            bytes: part.segments.gap_runs.counted_bytes(active) + unwritten.sum::<u64>(),
             began_micros: match active.size {
                 0 => part
                     .unwritten()
@@ -55,20 +55,20 @@ impl Filling {
         if span.is_none_or(|span| cx.stamp_micros().abs_diff(self.began_micros) < span) {
             return false;
         }
-        let is_held = part.segments.count() >= HELD_SEGMENTS_MAX
+        let is_pinned = part.segments.count() >= PINNED_SEGMENTS_MAX
             && rule::count_below(&part.segments, part.unread_from()) == 0;
         // Retention could not delete the new segment either. Check again after another period.
-        if is_held {
+        if is_pinned {
             self.began_micros = cx.stamp_micros();
         }
-        !is_held
+        !is_pinned
     }
 }
 
 /// The primary's state for rolls. A role change or a purge resets it.
 #[derive(Debug, Default)]
 pub(super) struct Roller {
-    filling: Option<Filling>,
+    active_segment: Option<ActiveSegment>,
     /// The next offset when the last marker was proposed.
     rolled_at: u64,
 }
@@ -76,14 +76,14 @@ pub(super) struct Roller {
 impl Roller {
     /// Proposes a roll marker if the batch that is proposed next should begin a segment. The error
     /// is the status that refuses the batch.
-    pub(super) fn precede(
+    pub(super) fn roll_before_batch(
         &mut self,
         batch_bytes: usize,
         part: &mut Partition,
         cx: &mut Context,
     ) -> Result<(), u32> {
         if !cx.rolls_early(part.id()) {
-            self.filling = None;
+            self.active_segment = None;
             return Ok(());
         }
         let next = part.state.next_offset;
@@ -91,16 +91,16 @@ impl Roller {
         // must not append to it.
         let is_emptied =
             next != self.rolled_at && part.state.drops.highest().max(part.segments.start()) == next;
-        let filling = self
-            .filling
-            .get_or_insert_with(|| Filling::of(part, cx.stamp_micros()));
-        if is_emptied || filling.is_due(part, cx) {
+        let active_segment = self
+            .active_segment
+            .get_or_insert_with(|| ActiveSegment::of(part, cx.stamp_micros()));
+        if is_emptied || active_segment.is_due(part, cx) {
             part.propose(OWN_TOKEN, Marker::Roll.frame(part.id()), cx)?;
             self.rolled_at = next;
-            filling.bytes = 0;
-            filling.began_micros = cx.stamp_micros();
+            active_segment.bytes = 0;
+            active_segment.began_micros = cx.stamp_micros();
         }
-        filling.bytes += batch_bytes as u64;
+        active_segment.bytes += batch_bytes as u64;
         Ok(())
     }
 }

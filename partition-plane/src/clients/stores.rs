@@ -10,7 +10,7 @@ use crate::log::admission;
 use crate::node::terms::StoreMode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ruling {
+pub(crate) enum StoreDecision {
     /// The request becomes an op.
     Write,
     /// The store of this key succeeds without an op.
@@ -23,40 +23,49 @@ pub(crate) enum Ruling {
 }
 
 /// Decides on a request. Any request other than an offset store gets `Write`.
-pub(crate) fn judge(request: &FrameBuffer, mode: StoreMode, offsets: &ConsumerOffsets) -> Ruling {
+pub(crate) fn decide(
+    request: &FrameBuffer,
+    mode: StoreMode,
+    offsets: &ConsumerOffsets,
+) -> StoreDecision {
     if mode == StoreMode::Overwrite {
-        return Ruling::Write;
+        return StoreDecision::Write;
     }
     let operation = request.header::<RoutedRequestHeader>().operation();
     match admission::stored(operation, request.body()) {
         Some((key, offset)) => compare(key, offset, mode, offsets),
-        None => Ruling::Write,
+        None => StoreDecision::Write,
     }
 }
 
-fn compare(key: ConsumerKey, offset: u64, mode: StoreMode, offsets: &ConsumerOffsets) -> Ruling {
+fn compare(
+    key: ConsumerKey,
+    offset: u64,
+    mode: StoreMode,
+    offsets: &ConsumerOffsets,
+) -> StoreDecision {
     // The highest value that the offset can reach through the stores in flight, if there are any.
     let ceiling = offsets.ceiling(key);
     match mode {
-        StoreMode::Overwrite => Ruling::Write,
-        StoreMode::Discard => Ruling::Skip(key),
+        StoreMode::Overwrite => StoreDecision::Write,
+        StoreMode::Discard => StoreDecision::Skip(key),
         // Write even if this equals the committed offset, which a store in flight may be lowering.
-        StoreMode::Raise if ceiling == Some(offset) => Ruling::Write,
-        _ if Some(offset) <= offsets.committed(key) => Ruling::Skip(key),
-        _ if Some(offset) <= ceiling => Ruling::Wait,
-        StoreMode::Raise => Ruling::Write,
-        StoreMode::Confirm => Ruling::NotOwned,
+        StoreMode::Raise if ceiling == Some(offset) => StoreDecision::Write,
+        _ if Some(offset) <= offsets.committed(key) => StoreDecision::Skip(key),
+        _ if Some(offset) <= ceiling => StoreDecision::Wait,
+        StoreMode::Raise => StoreDecision::Write,
+        StoreMode::Confirm => StoreDecision::NotOwned,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Ruling::{NotOwned, Wait, Write};
+    use super::StoreDecision::{NotOwned, Wait, Write};
     use super::StoreMode::{Confirm, Discard, Raise};
     use super::*;
 
     const KEY: ConsumerKey = ConsumerKey::Group(1);
-    const SKIP: Ruling = Ruling::Skip(KEY);
+    const SKIP: StoreDecision = StoreDecision::Skip(KEY);
 
     #[test]
     fn a_store_is_compared_with_the_committed_offset_and_with_those_under_way() {
@@ -73,8 +82,8 @@ mod tests {
             if let Some(offset) = under_way {
                 offsets.promise_offset(KEY, offset);
             }
-            let rulings = [4, 5, 6, 7, 8].map(|offset| compare(KEY, offset, mode, &offsets));
-            assert_eq!(rulings, expected, "{mode:?} behind {under_way:?}");
+            let decisions = [4, 5, 6, 7, 8].map(|offset| compare(KEY, offset, mode, &offsets));
+            assert_eq!(decisions, expected, "{mode:?} behind {under_way:?}");
         }
     }
 }

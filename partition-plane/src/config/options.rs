@@ -17,9 +17,9 @@ pub(crate) const JUMP_LEASE: u64 = 2_000_000;
 
 /// The number of partitions per node that may defer their flushes. A graceful stop can write the
 /// files of this many in time, on a volume with 3,000 operations a second.
-const HOLDERS_MAX: usize = 4_096;
+const DEFERRING_PARTITIONS_MAX: usize = 4_096;
 /// Partitions use the shared tail log once this many get small writes within one sync delay.
-const TAIL_CROWD: usize = 16;
+const TAIL_LOG_PARTITIONS_MIN: usize = 16;
 
 /// How a node starts; see [`PartitionPlane::start_with`](crate::PartitionPlane::start_with).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,8 +83,8 @@ impl Default for RecoveryOptions {
             scrub_interval_ticks: 0,
             has_group_commit: false,
             hold_ticks: 0,
-            holders_max: HOLDERS_MAX,
-            tail_crowd: TAIL_CROWD,
+            holders_max: DEFERRING_PARTITIONS_MAX,
+            tail_crowd: TAIL_LOG_PARTITIONS_MIN,
             jump_lease: JUMP_LEASE,
         }
     }

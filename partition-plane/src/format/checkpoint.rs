@@ -26,7 +26,7 @@ const HAS_HEADER: u32 = 1 << 1;
 const MEMBER: u32 = 1 << 2;
 // Older builds ignore the next three flags.
 const DROP: u32 = 1 << 3;
-const VOIDS_RECORDS: u32 = 1 << 4;
+const INVALIDATES_RECORDS: u32 = 1 << 4;
 const USES_TAIL_LOG: u32 = 1 << 5;
 
 // Flags in an encoded consumer key, above its 32-bit id.
@@ -57,7 +57,7 @@ pub(crate) struct Checkpoint {
     pub(crate) is_member: bool,
     /// Set by an install over a diverged replica: no record of the tail log may continue this
     /// state.
-    pub(crate) voids_records: bool,
+    pub(crate) invalidates_records: bool,
     /// Whether the tail log may have later ops, so that the folder is not complete by itself. A
     /// clean stop clears it.
     pub(crate) uses_tail_log: bool,
@@ -104,7 +104,7 @@ impl Checkpoint {
         (self.op, self.identity) = (header.op(), header.frame.checksum());
         self.header = Some(Box::new(*header));
         self.dropped_below = None;
-        self.voids_records = false;
+        self.invalidates_records = false;
     }
 
     pub(crate) fn views(&self) -> OpViews {
@@ -117,7 +117,7 @@ impl Checkpoint {
     /// Returns the parent that a tail log record must name to continue this state, or `None` if no
     /// record may continue it.
     pub(crate) fn parent_of_records(&self) -> Option<Checksum> {
-        (!self.voids_records && !self.identity.is_zero()).then_some(self.identity)
+        (!self.invalidates_records && !self.identity.is_zero()).then_some(self.identity)
     }
 
     /// Encodes a full entry, which supersedes all earlier entries.
@@ -144,7 +144,7 @@ impl Checkpoint {
         let flags = flags
             | (u32::from(self.header.is_some()) * HAS_HEADER)
             | (u32::from(self.dropped_below.is_some()) * DROP)
-            | (u32::from(self.voids_records) * VOIDS_RECORDS)
+            | (u32::from(self.invalidates_records) * INVALIDATES_RECORDS)
             | (u32::from(self.uses_tail_log) * USES_TAIL_LOG)
             | (u32::from(self.is_member) * MEMBER);
         let count = u32::try_from(keys.len()).expect("the keys of a partition are bounded");
@@ -225,11 +225,11 @@ pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 
 fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
     let length = u64::from_le_bytes(*file[at..].first_chunk()?);
-    let (sealed, behind) = file[at..].split_at_checked(usize::try_from(length).ok()?)?;
-    if u64::from_le_bytes(*behind.first_chunk()?) != xxh3_64_with_seed(sealed, revision) {
+    let (checksummed, trailer) = file[at..].split_at_checked(usize::try_from(length).ok()?)?;
+    if u64::from_le_bytes(*trailer.first_chunk()?) != xxh3_64_with_seed(checksummed, revision) {
         return None;
     }
-    let rest = &mut sealed.get(8..)?;
+    let rest = &mut checksummed.get(8..)?;
     let mut word = || take(rest).map(u32::from_le_bytes);
     let (flags, view, log_view, count) = (word()?, word()?, word()?, word()?);
     let header = |rest: &mut &[u8]| take(rest).map(|bytes| *PrepareHeader::over(&bytes));
@@ -241,7 +241,7 @@ fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
         generation: u64::from_le_bytes(take(rest)?),
         next_offset: u64::from_le_bytes(take(rest)?),
         is_member: flags & MEMBER != 0,
-        voids_records: flags & VOIDS_RECORDS != 0,
+        invalidates_records: flags & INVALIDATES_RECORDS != 0,
         uses_tail_log: flags & USES_TAIL_LOG != 0,
         ..Checkpoint::default()
     };
@@ -273,7 +273,7 @@ fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
         checkpoint,
         deleted,
         is_full: flags & FULL != 0,
-        end: (at + sealed.len() + 8) as u64,
+        end: (at + checksummed.len() + 8) as u64,
     })
 }
 

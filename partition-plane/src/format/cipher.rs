@@ -85,16 +85,16 @@ pub(crate) fn encrypt_request(
     batch.set_batch_length(to as u64);
     batch.set_batch_checksum(0);
     *body.first_chunk_mut()? = batch.to_bytes();
-    let mut spread = Spread { body, from, to };
+    let mut encryptor = InPlaceEncryptor { body, from, to };
     for fields in lengths.into_iter().rev() {
-        spread.message(cipher, fields)?;
+        encryptor.message(cipher, fields)?;
     }
     Some(request)
 }
 
 /// Encrypts a batch within its own buffer. It works from the last message to the first, so that a
 /// growing message overwrites only bytes that have already been moved.
-struct Spread<'a> {
+struct InPlaceEncryptor<'a> {
     body: &'a mut [u8],
     /// The end of the messages that are not yet encrypted.
     from: usize,
@@ -102,7 +102,7 @@ struct Spread<'a> {
     to: usize,
 }
 
-impl Spread<'_> {
+impl InPlaceEncryptor<'_> {
     /// Encrypts the last plaintext message, given the lengths of its payload and user headers.
     fn message(&mut self, cipher: &dyn Cipher, (payload, headers): (usize, usize)) -> Option<()> {
         let end = self.to;
@@ -111,14 +111,14 @@ impl Spread<'_> {
             len => self.field(cipher, len)?,
         };
         let payload = self.field(cipher, payload)?;
-        self.carry(FRAME_HEADER_SIZE);
+        self.move_bytes(FRAME_HEADER_SIZE);
         finish_frame(&mut self.body[self.to..end], payload, headers).map(drop)
     }
 
     /// Encrypts the last `len` plaintext bytes, and returns their encrypted length.
     fn field(&mut self, cipher: &dyn Cipher, len: usize) -> Option<usize> {
         self.to -= TAG_BYTES;
-        self.carry(len);
+        self.move_bytes(len);
         self.to -= NONCE_BYTES;
         let (nonce, rest) = self.body[self.to..].split_first_chunk_mut()?;
         let (text, rest) = rest.split_at_mut(len);
@@ -127,7 +127,7 @@ impl Spread<'_> {
     }
 
     /// Moves the last `len` plaintext bytes to just before the encrypted part.
-    fn carry(&mut self, len: usize) {
+    fn move_bytes(&mut self, len: usize) {
         (self.from, self.to) = (self.from - len, self.to - len);
         self.body.copy_within(self.from..self.from + len, self.to);
     }

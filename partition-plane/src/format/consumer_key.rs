@@ -86,7 +86,7 @@ impl ConsumerKey {
 
     /// Clamps `stored` to a partition whose messages lie below `end`. Returns `None` for a
     /// last-read offset in a partition that has never had a message.
-    pub(crate) fn within(self, stored: u64, end: u64) -> Option<u64> {
+    pub(crate) fn clamp_to_end(self, stored: u64, end: u64) -> Option<u64> {
         match self.meaning() {
             Meaning::LastRead => end.checked_sub(1).map(|last| stored.min(last)),
             Meaning::NothingRead | Meaning::External => Some(stored),
@@ -95,7 +95,7 @@ impl ConsumerKey {
 
     /// Returns a group's "nothing read" key for its "last read" key, and the reverse. Storing or
     /// deleting either of the two deletes the other.
-    pub(crate) fn rival(self) -> Option<Self> {
+    pub(crate) fn counterpart(self) -> Option<Self> {
         match (self, self.meaning()) {
             (Self::Group(id), Meaning::LastRead) => Self::of_group(id, Meaning::NothingRead),
             (_, Meaning::NothingRead) => Some(self.owner()),
@@ -132,7 +132,7 @@ mod tests {
             ConsumerKey::Consumer(EXTERNAL_BASE),
         ] {
             assert_eq!(key.meaning(), Meaning::LastRead);
-            assert_eq!((key.owner(), key.rival()), (key, None));
+            assert_eq!((key.owner(), key.counterpart()), (key, None));
         }
     }
 }

@@ -58,7 +58,7 @@ pub struct FileChange {
 
 /// The stores of one key that are prepared or queued.
 #[derive(Debug, Clone, Copy, Default)]
-struct Promised {
+struct PendingStores {
     count: u32,
     /// The highest offset among them.
     ceiling: u64,
@@ -71,7 +71,7 @@ pub struct ConsumerOffsets {
     eager: BTreeMap<ConsumerKey, u64>,
     dirty: BTreeSet<ConsumerKey>,
     /// The keys with uncommitted stores, which admission counts against the limit.
-    promised: BTreeMap<ConsumerKey, Promised>,
+    pending: BTreeMap<ConsumerKey, PendingStores>,
     /// The maximum number of keys of each kind.
     limit: usize,
 }
@@ -102,18 +102,18 @@ impl ConsumerOffsets {
     /// Whether a delete of `key` would remove something.
     pub(crate) fn has(&self, key: ConsumerKey) -> bool {
         let is_committed = |key| self.committed.contains_key(&key);
-        is_committed(key) || key.rival().is_some_and(is_committed)
+        is_committed(key) || key.counterpart().is_some_and(is_committed)
     }
 
     /// Whether a store of `key` stays within the limit of its kind.
     pub fn has_room(&self, key: ConsumerKey) -> bool {
-        if self.has(key) || self.promised.contains_key(&key) {
+        if self.has(key) || self.pending.contains_key(&key) {
             return true;
         }
         let same = |other: &ConsumerKey| key.shares_limit_with(*other);
-        let held = self.committed.keys().filter(|other| same(other)).count();
+        let stored = self.committed.keys().filter(|other| same(other)).count();
         let new = |other: &&ConsumerKey| same(other) && !self.committed.contains_key(other);
-        held + self.promised.keys().filter(new).count() < self.limit
+        stored + self.pending.keys().filter(new).count() < self.limit
     }
 
     /// Records that a store of `key` was admitted and has not committed yet. Until then the key
@@ -124,22 +124,22 @@ impl ConsumerOffsets {
 
     /// Works like [`Self::promise`], and also records the offset of the store.
     pub(crate) fn promise_offset(&mut self, key: ConsumerKey, offset: u64) {
-        let promised = self.promised.entry(key).or_default();
-        promised.count += 1;
-        promised.ceiling = promised.ceiling.max(offset);
+        let pending = self.pending.entry(key).or_default();
+        pending.count += 1;
+        pending.ceiling = pending.ceiling.max(offset);
     }
 
     /// Returns an upper bound on the offset of `key` after its pending stores, or `None` if it has
     /// none.
     pub(crate) fn ceiling(&self, key: ConsumerKey) -> Option<u64> {
-        let promised = self.promised.get(&key)?;
-        self.visible(key).max(Some(promised.ceiling))
+        let pending = self.pending.get(&key)?;
+        self.visible(key).max(Some(pending.ceiling))
     }
 
     /// Forgets all pending stores and eager offsets. After a view change, nothing that this replica
     /// admitted is certain to commit.
     pub fn forget_promises(&mut self) {
-        self.promised.clear();
+        self.pending.clear();
         self.eager.clear();
     }
 
@@ -182,10 +182,10 @@ impl ConsumerOffsets {
 
     /// Records that an admitted store of `key` has committed, or never will.
     pub fn release_promise(&mut self, key: ConsumerKey) {
-        if let Some(promised) = self.promised.get_mut(&key) {
-            promised.count -= 1;
-            if promised.count == 0 {
-                self.promised.remove(&key);
+        if let Some(pending) = self.pending.get_mut(&key) {
+            pending.count -= 1;
+            if pending.count == 0 {
+                self.pending.remove(&key);
             }
         }
     }
@@ -197,9 +197,9 @@ impl ConsumerOffsets {
     }
 
     /// Returns the first offset that a committed consumer offset protects from retention.
-    pub(crate) fn held_from(&self) -> Option<u64> {
-        let held = (self.committed.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
-        held.min()
+    pub(crate) fn retained_from(&self) -> Option<u64> {
+        let stored = (self.committed.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
+        stored.min()
     }
 
     /// Whether the file of `key` is out of date.
@@ -222,8 +222,9 @@ impl ConsumerOffsets {
         let first = *self.dirty.first()?;
         // When a group's offset moves to its counterpart key, write the new file before removing
         // the old one. Otherwise a crash in between would leave the group without an offset.
-        let successor = (first.rival())
-            .filter(|rival| self.dirty.contains(rival) && self.committed.contains_key(rival));
+        let successor = (first.counterpart()).filter(|counterpart| {
+            self.dirty.contains(counterpart) && self.committed.contains_key(counterpart)
+        });
         let key = successor.unwrap_or(first);
         self.dirty.remove(&key);
         Some(FileChange {
@@ -242,7 +243,7 @@ impl ConsumerOffsets {
         self.committed.clear();
         self.eager.clear();
         self.dirty.clear();
-        self.promised.clear();
+        self.pending.clear();
     }
 
     /// Sets an offset that comes from its file or from a state transfer, without marking it dirty.
@@ -289,7 +290,7 @@ mod tests {
     const KEY: ConsumerKey = ConsumerKey::Consumer(7);
 
     #[test]
-    fn files_are_the_vectors() {
+    fn files_match_the_test_vectors() {
         let hex = |offset| -> String {
             encode_file(offset)
                 .iter()
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn store_overwrites_and_auto_commit_folds() {
+    fn a_store_overwrites_and_an_auto_commit_only_advances() {
         let mut offsets = ConsumerOffsets::new(2);
         offsets.store(KEY, 10);
         offsets.fold(KEY, 5);
@@ -368,13 +369,13 @@ mod tests {
         assert!(offsets.has_room(key(2, Meaning::External)));
         offsets.store(key(2, Meaning::External), 0);
         assert!(!offsets.has_room(key(1, Meaning::External)));
-        assert_eq!(offsets.held_from(), Some(6));
+        assert_eq!(offsets.retained_from(), Some(6));
     }
 
     #[test]
     fn a_new_position_is_written_before_the_old_one_is_removed() {
         let read = ConsumerKey::Group(1);
-        let unread = read.rival().unwrap();
+        let unread = read.counterpart().unwrap();
         for (old, new) in [(read, unread), (unread, read)] {
             let mut offsets = ConsumerOffsets::new(1);
             offsets.restore(old, 0);
@@ -386,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_counts_kinds_apart_and_promises() {
+    fn the_limit_is_per_kind_and_counts_pending_stores() {
         let mut offsets = ConsumerOffsets::new(1);
         assert!(offsets.has_room(KEY));
         offsets.promise(KEY);

@@ -15,7 +15,7 @@ use super::consumer_offsets::ConsumerKey;
 
 /// The key with which `biplane backup` polls. Only its polls return gap batches too. No consumer
 /// group has this id.
-pub(crate) const BACKUP: ConsumerKey = ConsumerKey::Group(u32::MAX);
+pub(crate) const BACKUP_READER: ConsumerKey = ConsumerKey::Group(u32::MAX);
 /// A gap batch has the origin timestamp `base_timestamp ^ MARK`.
 const MARK: u64 = u64::from_be_bytes(*b"\0\0\0gap!\0");
 /// The target size of one gap batch.
@@ -35,7 +35,7 @@ pub fn batches(
     timestamp: u64,
 ) -> impl Iterator<Item = Vec<u8>> {
     let bytes = bytes_for(offsets.end.saturating_sub(offsets.start));
-    filling(partition, offsets, bytes, timestamp)
+    batches_with_size(partition, offsets, bytes, timestamp)
 }
 
 /// Returns the number of bytes that [`batches`] needs for `count` offsets.
@@ -45,7 +45,7 @@ pub(crate) fn bytes_for(count: u64) -> u64 {
 }
 
 /// Whether batches with `count` messages in total can have exactly `bytes` bytes.
-pub(crate) fn can_hold(bytes: u64, count: u64) -> bool {
+pub(crate) fn can_contain(bytes: u64, count: u64) -> bool {
     match count {
         0 => bytes == 0,
         _ => count.saturating_mul(FRAME).saturating_add(HEADER) <= bytes,
@@ -54,14 +54,14 @@ pub(crate) fn can_hold(bytes: u64, count: u64) -> bool {
 
 /// Whether `bytes` is too small for `count` messages with payloads. Apart from the message headers,
 /// it then covers at most the batch headers of half-full gap batches.
-pub(crate) fn is_bare(bytes: u64, count: u64) -> bool {
+pub(crate) fn is_payload_free(bytes: u64, count: u64) -> bool {
     let spare = bytes.saturating_sub(count.saturating_mul(FRAME));
-    spare <= count.div_ceil(Filler::COUNT / 2) * HEADER
+    spare <= count.div_ceil(GapSegment::COUNT / 2) * HEADER
 }
 
 /// Returns gap batches that cover `offsets` with exactly `bytes` bytes. Returns none if no batches
 /// of that size can contain so many messages.
-pub(crate) fn filling(
+pub(crate) fn batches_with_size(
     partition: u32,
     mut offsets: Range<u64>,
     mut bytes: u64,
@@ -69,7 +69,7 @@ pub(crate) fn filling(
 ) -> impl Iterator<Item = Vec<u8>> {
     std::iter::from_fn(move || {
         let count = offsets.end.checked_sub(offsets.start)?;
-        if count == 0 || !can_hold(bytes, count) {
+        if count == 0 || !can_contain(bytes, count) {
             return None;
         }
         let spare = bytes - count * FRAME;
@@ -92,13 +92,13 @@ pub(crate) fn filling(
 /// A virtual segment of gap batches, generated as it is read. A state transfer sends it in place of
 /// skipped offsets to an older peer, which accepts only contiguous segments.
 #[derive(Debug, Clone)]
-pub(crate) struct Filler {
+pub(crate) struct GapSegment {
     pub(crate) partition: u32,
     pub(crate) offsets: Range<u64>,
     pub(crate) timestamp: u64,
 }
 
-impl Filler {
+impl GapSegment {
     /// The number of messages in each batch but the last. It is fixed, so that the batch at any
     /// byte position can be computed.
     pub(crate) const COUNT: u64 = 5_000;
@@ -136,20 +136,23 @@ mod tests {
     use crate::format::testing::{T, segment_of_two};
 
     #[test]
-    fn a_filler_reads_the_same_in_pieces_and_is_a_segment() {
-        let filler = Filler {
+    fn a_gap_segment_reads_the_same_in_pieces_and_verifies() {
+        let gap_segment = GapSegment {
             partition: 3,
             offsets: 7..12_345,
             timestamp: T,
         };
-        let whole = filler.read(0..filler.len());
-        let starts = (0..filler.len()).step_by(100_003);
-        let pieces = starts.flat_map(|start| filler.read(start..start + 100_003));
+        let whole = gap_segment.read(0..gap_segment.len());
+        let starts = (0..gap_segment.len()).step_by(100_003);
+        let pieces = starts.flat_map(|start| gap_segment.read(start..start + 100_003));
         assert!(pieces.eq(whole.iter().copied()));
-        let mut walk = biplane_state_transfer::SegmentWalk::new(7, filler.len());
+        let mut walk = biplane_state_transfer::SegmentWalk::new(7, gap_segment.len());
         walk.feed(&whole, |_| {}).unwrap();
         let walked = walk.finish().unwrap();
-        assert_eq!((walked.next_offset, walked.length), (12_345, filler.len()));
+        assert_eq!(
+            (walked.next_offset, walked.length),
+            (12_345, gap_segment.len())
+        );
     }
 
     #[test]
@@ -157,7 +160,7 @@ mod tests {
         let least = (bytes_for(20_000), 20_000);
         for (bytes, count) in [(304, 1), (9_056, 100), (1 << 20, 2), (999_999, 77), least] {
             let (mut next, mut total) = (10, 0);
-            for bytes in filling(3, 10..10 + count, bytes, T) {
+            for bytes in batches_with_size(3, 10..10 + count, bytes, T) {
                 let header = batch::verify(&bytes).unwrap();
                 assert!(is_gap(&bytes));
                 assert_eq!((header.partition_id, header.base_offset), (3, next));

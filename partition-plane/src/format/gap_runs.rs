@@ -10,12 +10,12 @@ use super::segment::Segment;
 
 /// A run of consecutive gap batches in one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Run {
+pub(crate) struct GapRun {
     pub(crate) bytes: Range<u64>,
     pub(crate) offsets: Range<u64>,
 }
 
-impl Run {
+impl GapRun {
     pub(crate) fn size(&self) -> u64 {
         self.bytes.end - self.bytes.start
     }
@@ -26,8 +26,8 @@ impl Run {
 
     /// Whether the run stands for skipped offsets. Any other run replaces lost messages, and has
     /// their size.
-    pub(crate) fn is_filler(&self) -> bool {
-        gap::is_bare(self.size(), self.count())
+    pub(crate) fn covers_skipped_offsets(&self) -> bool {
+        gap::is_payload_free(self.size(), self.count())
     }
 
     fn lies_in(&self, segment: &Segment) -> bool {
@@ -38,7 +38,7 @@ impl Run {
 }
 
 /// Adds the gap batch at `position` of a segment to that segment's runs.
-pub(crate) fn push(runs: &mut Vec<Run>, position: u64, header: &BatchHeader) {
+pub(crate) fn push(runs: &mut Vec<GapRun>, position: u64, header: &BatchHeader) {
     let bytes = position..position.saturating_add(header.length);
     let offsets = header.base_offset..header.meta().next_offset();
     match runs.last_mut().filter(|last| last.bytes.end == position) {
@@ -46,7 +46,7 @@ pub(crate) fn push(runs: &mut Vec<Run>, position: u64, header: &BatchHeader) {
             last.bytes.end = bytes.end;
             last.offsets.end = offsets.end;
         }
-        None => runs.push(Run { bytes, offsets }),
+        None => runs.push(GapRun { bytes, offsets }),
     }
 }
 
@@ -54,24 +54,24 @@ pub(crate) fn push(runs: &mut Vec<Run>, position: u64, header: &BatchHeader) {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GapRuns {
     /// The known runs, ascending by offset.
-    runs: Vec<Run>,
+    runs: Vec<GapRun>,
     /// The starts of segments that may begin with gap batches for skipped offsets, and have not
     /// been read completely.
     unmeasured: BTreeSet<u64>,
 }
 
 impl GapRuns {
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Run> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &GapRun> {
         self.runs.iter()
     }
 
     /// Returns all runs, or `None` while some segment is unmeasured.
-    pub(crate) fn complete(&self) -> Option<Vec<Run>> {
+    pub(crate) fn complete(&self) -> Option<Vec<GapRun>> {
         self.unmeasured.is_empty().then(|| self.runs.clone())
     }
 
     /// Returns the runs in one segment.
-    pub(crate) fn of(&self, segment: &Segment) -> &[Run] {
+    pub(crate) fn of(&self, segment: &Segment) -> &[GapRun] {
         &self.runs[self.indexes(segment)]
     }
 
@@ -81,12 +81,12 @@ impl GapRuns {
     }
 
     /// Records that the segment at `start` may have runs that are not known yet.
-    pub(crate) fn suspect(&mut self, start: u64) {
+    pub(crate) fn mark_unmeasured(&mut self, start: u64) {
         self.unmeasured.insert(start);
     }
 
     /// Replaces the runs of a segment with those of `runs` that lie in it.
-    pub(crate) fn set(&mut self, segment: &Segment, runs: &[Run]) {
+    pub(crate) fn set(&mut self, segment: &Segment, runs: &[GapRun]) {
         self.unmeasured.remove(&segment.start);
         let within = runs.iter().filter(|run| run.lies_in(segment)).cloned();
         self.runs.splice(self.indexes(segment), within);
@@ -94,23 +94,23 @@ impl GapRuns {
 
     /// Copies what `other` knows about a segment. Since then the segment may have grown, but only
     /// by real messages.
-    pub(crate) fn adopt(&mut self, segment: &Segment, other: &Self) {
+    pub(crate) fn copy_from(&mut self, segment: &Segment, other: &Self) {
         self.set(segment, other.of(segment));
         self.unmeasured.extend(other.unmeasured.get(&segment.start));
     }
 
     /// Returns the bytes of a segment that count towards a size limit. An unmeasured segment counts
     /// as 0, so that retention removes nothing too early.
-    pub(crate) fn weight(&self, segment: &Segment) -> u64 {
+    pub(crate) fn counted_bytes(&self, segment: &Segment) -> u64 {
         if self.unmeasured.contains(&segment.start) {
             return 0;
         }
-        let gaps = self.of(segment).iter().map(Run::size).sum();
+        let gaps = self.of(segment).iter().map(GapRun::size).sum();
         segment.size.saturating_sub(gaps)
     }
 
     /// Returns an offset in each segment whose counted bytes are less than its size.
-    pub(crate) fn lighter(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn discounted_offsets(&self) -> impl Iterator<Item = u64> {
         let runs = self.runs.iter().map(|run| run.offsets.start);
         runs.chain(self.unmeasured.iter().copied())
     }
@@ -119,15 +119,16 @@ impl GapRuns {
     pub(crate) fn messages_end(&self, segment: &Segment) -> Option<u64> {
         let last = self.of(segment).last();
         let last = last.filter(|run| run.offsets.end == segment.next);
-        (self.weight(segment) > 0).then(|| last.map_or(segment.next, |run| run.offsets.start))
+        (self.counted_bytes(segment) > 0)
+            .then(|| last.map_or(segment.next, |run| run.offsets.start))
     }
 }
 
 /// Finds the gap runs in the bytes of a segment as they arrive. It reads only batch headers; the
 /// caller verifies the bytes.
 #[derive(Debug, Default)]
-pub(crate) struct Finder {
-    runs: Vec<Run>,
+pub(crate) struct GapRunFinder {
+    runs: Vec<GapRun>,
     /// The byte position at which the next batch begins.
     position: u64,
     /// The part of that batch's header that has arrived.
@@ -136,10 +137,10 @@ pub(crate) struct Finder {
     skip: u64,
 }
 
-impl Finder {
+impl GapRunFinder {
     /// Creates a finder that continues after the first `size` bytes of a segment, which contain
     /// `runs`.
-    pub(crate) fn behind(size: u64, runs: &[Run]) -> Self {
+    pub(crate) fn resume(size: u64, runs: &[GapRun]) -> Self {
         Self {
             runs: runs.to_vec(),
             position: size,
@@ -148,12 +149,12 @@ impl Finder {
     }
 
     /// Returns the runs within `segment`. That leaves out a batch that has only partly arrived.
-    pub(crate) fn runs_in(&self, segment: &Segment) -> Vec<Run> {
+    pub(crate) fn runs_in(&self, segment: &Segment) -> Vec<GapRun> {
         let begun = self
             .runs
             .iter()
             .filter(|run| run.bytes.start < segment.size);
-        let cut = |run: &Run| Run {
+        let cut = |run: &GapRun| GapRun {
             bytes: run.bytes.start..run.bytes.end.min(segment.size),
             offsets: run.offsets.start..run.offsets.end.min(segment.next),
         };

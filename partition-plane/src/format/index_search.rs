@@ -17,7 +17,7 @@ const ENTRY_BYTES: u64 = INDEX_ENTRY_BYTES as u64;
 const PAGE_ENTRIES: u64 = 4096 / ENTRY_BYTES;
 /// The number of reads that use interpolation search, which assumes evenly spread offsets. Later
 /// reads use binary search.
-const GUESSES: u32 = 2;
+const INTERPOLATED_READS: u32 = 2;
 
 /// A search in progress. The caller alternates `read` and `feed`.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ pub(crate) struct IndexSearch {
     /// The closest entry so far at or before the wanted message.
     pub(crate) before: IndexEntry,
     /// The closest entry so far after the wanted message.
-    pub(crate) behind: IndexEntry,
+    pub(crate) after: IndexEntry,
     /// The numbers of the entries that may be closer.
     left: Range<u64>,
     reads: u32,
@@ -51,7 +51,7 @@ impl IndexSearch {
             end,
             wanted,
             before: segment.first_entry(),
-            behind: segment.index.first().copied().unwrap_or(end),
+            after: segment.index.first().copied().unwrap_or(end),
             left: 0..segment.index_size / ENTRY_BYTES,
             reads: 0,
             is_bad: false,
@@ -60,7 +60,7 @@ impl IndexSearch {
 
     /// Returns the next read, or `None` when the search is over.
     pub(crate) fn read(&self, paths: &Paths) -> Option<DiskOp> {
-        let is_near = self.behind.position - self.before.position <= INDEX_STRIDE;
+        let is_near = self.after.position - self.before.position <= INDEX_STRIDE;
         let is_first = matches!(self.wanted, Start::Offset(offset) if offset <= self.before.offset);
         let page = self.page();
         (!is_near && !is_first && !page.is_empty()).then(|| DiskOp::Read {
@@ -74,9 +74,9 @@ impl IndexSearch {
     fn page(&self) -> Range<u64> {
         let count = self.left.end - self.left.start;
         let middle = match self.wanted {
-            Start::Offset(offset) if self.reads < GUESSES => {
+            Start::Offset(offset) if self.reads < INTERPOLATED_READS => {
                 let distance = |to: u64| u128::from(to.saturating_sub(self.before.offset));
-                (u128::from(count) * distance(offset) / distance(self.behind.offset).max(1)) as u64
+                (u128::from(count) * distance(offset) / distance(self.after.offset).max(1)) as u64
             }
             _ => count / 2,
         };
@@ -109,22 +109,22 @@ impl IndexSearch {
                 self.left.start = number + 1;
                 continue;
             }
-            let is_between = (self.before.position + 1..self.behind.position)
+            let is_between = (self.before.position + 1..self.after.position)
                 .contains(&entry.position)
-                && (self.before.offset + 1..self.behind.offset).contains(&entry.offset);
-            let is_behind = match self.wanted {
+                && (self.before.offset + 1..self.after.offset).contains(&entry.offset);
+            let is_after = match self.wanted {
                 Start::Offset(offset) => entry.offset > offset,
                 Start::Timestamp(timestamp) => entry.timestamp > timestamp,
                 Start::Nothing => true,
             };
-            match (is_between, is_behind) {
-                (true, true) => self.behind = entry,
+            match (is_between, is_after) {
+                (true, true) => self.after = entry,
                 (true, false) => self.before = entry,
                 // Neither case is an error: memory also has the last entries, and entry 0 is known.
                 (false, true) => {}
                 (false, false) => self.is_bad |= number > 0,
             }
-            if is_behind {
+            if is_after {
                 return self.left.end = number;
             }
             self.left.start = number + 1;

@@ -13,7 +13,7 @@ use biplane_wire::Op;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::consumer_offsets::ConsumerKey;
-use super::gap_runs::Run;
+use super::gap_runs::GapRun;
 use super::paths::{self, Paths};
 use super::segments::{IndexEntry, Segment};
 use crate::format::removal;
@@ -44,8 +44,8 @@ const SUM_MARK: u64 = 1 << 62;
 const NO_SUM: u64 = 1 << 32;
 /// The magic number of the extension that follows the record in a slot of the end file. It has the
 /// sum and the scrub position, and its checksum is seeded with a hash of the record.
-const ANNEX_MAGIC: u64 = u64::from_le_bytes(*b"biplsum1");
-const ANNEX_WORDS: usize = 6;
+const EXTENSION_MAGIC: u64 = u64::from_le_bytes(*b"biplsum1");
+const EXTENSION_WORDS: usize = 6;
 /// The magic number of a second extension, with the op of the synced checkpoint. It follows the
 /// first and has the same seed.
 const CHECKPOINT_MAGIC: u64 = u64::from_le_bytes(*b"biplchk1");
@@ -57,14 +57,14 @@ const END_WORDS: usize = 5 + SUMMARY_WORDS + 1;
 
 /// How far the scrub has come in a partition. The default means that it has never run there.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct ScrubPlace {
+pub(crate) struct ScrubPosition {
     /// The time at which the pass began, in microseconds since the Unix epoch.
     pub(crate) began: u64,
     /// The pass has verified the segments that start below this offset.
     pub(crate) below: u64,
 }
 
-impl ScrubPlace {
+impl ScrubPosition {
     pub(crate) fn finished(began: u64) -> Self {
         Self {
             began,
@@ -79,7 +79,7 @@ impl ScrubPlace {
 
 /// The content of `segments.end`: where the segments begin, and how far they are synced.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct EndRecord {
     /// The number of this write of the file. It selects the slot.
     pub(crate) sequence: u64,
     /// See [`RecoveryOptions::page_cache_id`](crate::RecoveryOptions::page_cache_id).
@@ -92,13 +92,13 @@ pub(crate) struct End {
     pub(crate) synced: Segment,
     /// The sum of that synced part, if it is known.
     pub(crate) sum: Option<u64>,
-    pub(crate) scrubbed: ScrubPlace,
+    pub(crate) scrubbed: ScrubPosition,
     /// The file `checkpoints` has a synced entry for this op or a later one. Zero if that is
     /// unknown.
     pub(crate) checkpoint_op: Op,
 }
 
-impl End {
+impl EndRecord {
     /// Returns the write of this record into the slot that its sequence number selects.
     pub(crate) fn write(&self, paths: &Paths, revision: u64, sync: bool) -> DiskOp {
         let data = vec![Chunk::from(self.encode(revision))];
@@ -110,14 +110,14 @@ impl End {
     pub(crate) fn encode(&self, revision: u64) -> Vec<u8> {
         let head = [self.sequence, self.page_cache_id, self.first, self.written];
         let words = head.into_iter().chain(summary_words(&self.synced));
-        let mut bytes = seal(END_MAGIC, words, revision);
-        let place = [self.scrubbed.began, self.scrubbed.below];
-        let annex = sum_words(self.sum).into_iter().chain(place);
+        let mut bytes = encode_checksummed(END_MAGIC, words, revision);
+        let scrub = [self.scrubbed.began, self.scrubbed.below];
+        let extension = sum_words(self.sum).into_iter().chain(scrub);
         let seed = xxh3_64(&bytes);
-        append_sealed(&mut bytes, ANNEX_MAGIC, annex, seed);
+        append_checksummed(&mut bytes, EXTENSION_MAGIC, extension, seed);
         if self.checkpoint_op > Op::ZERO {
             let words = [self.checkpoint_op.0].into_iter();
-            append_sealed(&mut bytes, CHECKPOINT_MAGIC, words, seed);
+            append_checksummed(&mut bytes, CHECKPOINT_MAGIC, words, seed);
         }
         bytes
     }
@@ -125,19 +125,23 @@ impl End {
     /// Decodes the newest intact slot of the file.
     pub(crate) fn decode(bytes: &[u8], revision: u64) -> Option<Self> {
         let slot = |slot: &[u8]| {
-            let (record, behind) = slot.split_at_checked(END_WORDS * 8)?;
-            let words = unseal(END_MAGIC, record, revision)?;
-            let annex = behind.get(..ANNEX_WORDS * 8);
-            let annex = annex.and_then(|annex| unseal(ANNEX_MAGIC, annex, xxh3_64(record)));
-            let (sum, scrubbed) = match annex.as_deref() {
+            let (record, trailer) = slot.split_at_checked(END_WORDS * 8)?;
+            let words = decode_checksummed(END_MAGIC, record, revision)?;
+            let extension = trailer.get(..EXTENSION_WORDS * 8);
+            let extension = extension.and_then(|extension| {
+                decode_checksummed(EXTENSION_MAGIC, extension, xxh3_64(record))
+            });
+            let (sum, scrubbed) = match extension.as_deref() {
                 Some(&[high, low, began, below]) => {
-                    (sum_of(&[high, low]), ScrubPlace { began, below })
+                    (sum_of(&[high, low]), ScrubPosition { began, below })
                 }
                 _ => Default::default(),
             };
-            let checkpoint = behind.get(ANNEX_WORDS * 8..(ANNEX_WORDS + CHECKPOINT_WORDS) * 8);
-            let checkpoint = checkpoint
-                .and_then(|bytes| unseal(CHECKPOINT_MAGIC, bytes, xxh3_64(record))?.pop());
+            let checkpoint =
+                trailer.get(EXTENSION_WORDS * 8..(EXTENSION_WORDS + CHECKPOINT_WORDS) * 8);
+            let checkpoint = checkpoint.and_then(|bytes| {
+                decode_checksummed(CHECKPOINT_MAGIC, bytes, xxh3_64(record))?.pop()
+            });
             let (&[sequence, page_cache_id, first, written], rest) = words.split_first_chunk()?;
             Some(Self {
                 sequence,
@@ -157,7 +161,7 @@ impl End {
 
 /// The content of `segments.table`: what a partition's folder should contain.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Table {
+pub(crate) struct SegmentTable {
     /// The sealed segments, ascending.
     pub(crate) sealed: Vec<Segment>,
     /// The sum of each sealed segment. A table from an earlier build has none.
@@ -165,7 +169,7 @@ pub(crate) struct Table {
     /// The starts of the segments in which damage was found.
     pub(crate) damaged: Vec<u64>,
     /// The gap runs, or `None` if some runs for skipped offsets may be missing from the list.
-    pub(crate) gap_runs: Option<Vec<Run>>,
+    pub(crate) gap_runs: Option<Vec<GapRun>>,
     /// The consumer offsets that have a file.
     pub(crate) keys: Vec<ConsumerKey>,
     /// Whether every listed key has its file or a tombstone, even after a crash. A missing file is
@@ -173,40 +177,40 @@ pub(crate) struct Table {
     pub(crate) has_exact_keys: bool,
 }
 
-impl Table {
+impl SegmentTable {
     pub(crate) fn encode(&self, revision: u64) -> Vec<u8> {
         let key = |key: &ConsumerKey| match *key {
             ConsumerKey::Consumer(id) => u64::from(id),
             ConsumerKey::Group(id) => 1 << 32 | u64::from(id),
         };
-        let mut notes = self.damaged.clone();
-        notes.extend(self.has_exact_keys.then_some(EXACT_KEYS_MARK));
-        notes.extend(self.sums.iter().copied().flat_map(sum_words));
+        let mut extras = self.damaged.clone();
+        extras.extend(self.has_exact_keys.then_some(EXACT_KEYS_MARK));
+        extras.extend(self.sums.iter().copied().flat_map(sum_words));
         if let Some(runs) = &self.gap_runs {
             let ranges = runs.iter().flat_map(|run| [&run.bytes, &run.offsets]);
-            notes.push(RUN_MARK);
-            notes.extend(ranges.flat_map(|range| [range.start | RUN_MARK, range.end | RUN_MARK]));
+            extras.push(RUN_MARK);
+            extras.extend(ranges.flat_map(|range| [range.start | RUN_MARK, range.end | RUN_MARK]));
         }
-        let counts = [self.sealed.len() as u64, notes.len() as u64];
+        let counts = [self.sealed.len() as u64, extras.len() as u64];
         let words = counts
             .into_iter()
             .chain(self.sealed.iter().flat_map(summary_words))
-            .chain(notes)
+            .chain(extras)
             .chain(self.keys.iter().map(key));
-        seal(TABLE_MAGIC, words, revision)
+        encode_checksummed(TABLE_MAGIC, words, revision)
     }
 
     pub(crate) fn decode(bytes: &[u8], revision: u64) -> Option<Self> {
-        let words = unseal(TABLE_MAGIC, bytes, revision)?;
-        let (&[sealed, notes], rest) = words.split_first_chunk()?;
+        let words = decode_checksummed(TABLE_MAGIC, bytes, revision)?;
+        let (&[sealed, extras], rest) = words.split_first_chunk()?;
         let sealed = usize::try_from(sealed).ok()?.checked_mul(SUMMARY_WORDS)?;
         let (sealed, rest) = rest.split_at_checked(sealed)?;
-        let (notes, keys) = rest.split_at_checked(usize::try_from(notes).ok()?)?;
-        let (notes, runs) = notes.split_at(notes.partition_point(|word| *word < RUN_MARK));
-        let (damaged, sums) = notes.split_at(notes.partition_point(|word| *word < SUM_MARK));
+        let (extras, keys) = rest.split_at_checked(usize::try_from(extras).ok()?)?;
+        let (extras, runs) = extras.split_at(extras.partition_point(|word| *word < RUN_MARK));
+        let (damaged, sums) = extras.split_at(extras.partition_point(|word| *word < SUM_MARK));
         let unmarked = damaged.strip_suffix(&[EXACT_KEYS_MARK]);
         let range = |words: &[u64]| (words[0] & !RUN_MARK)..(words[1] & !RUN_MARK);
-        let run = |words: &[u64]| Run {
+        let run = |words: &[u64]| GapRun {
             bytes: range(words),
             offsets: range(&words[2..]),
         };
@@ -301,13 +305,22 @@ pub(super) fn summary_of(words: &[u64]) -> Option<Segment> {
 
 /// Encodes a magic number, the words and a checksum. The checksum is seeded with the revision, so
 /// that a file of another incarnation does not verify.
-pub(super) fn seal(magic: u64, words: impl Iterator<Item = u64>, revision: u64) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity((END_WORDS + ANNEX_WORDS) * 8);
-    append_sealed(&mut bytes, magic, words, revision);
+pub(super) fn encode_checksummed(
+    magic: u64,
+    words: impl Iterator<Item = u64>,
+    revision: u64,
+) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity((END_WORDS + EXTENSION_WORDS) * 8);
+    append_checksummed(&mut bytes, magic, words, revision);
     bytes
 }
 
-fn append_sealed(bytes: &mut Vec<u8>, magic: u64, words: impl Iterator<Item = u64>, seed: u64) {
+fn append_checksummed(
+    bytes: &mut Vec<u8>,
+    magic: u64,
+    words: impl Iterator<Item = u64>,
+    seed: u64,
+) {
     let from = bytes.len();
     bytes.extend_from_slice(&magic.to_le_bytes());
     words.for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
@@ -316,7 +329,7 @@ fn append_sealed(bytes: &mut Vec<u8>, magic: u64, words: impl Iterator<Item = u6
 }
 
 /// Returns the words of such a record, if its checksum and magic number match.
-pub(super) fn unseal(magic: u64, bytes: &[u8], revision: u64) -> Option<Vec<u64>> {
+pub(super) fn decode_checksummed(magic: u64, bytes: &[u8], revision: u64) -> Option<Vec<u64>> {
     let (body, checksum) = bytes.split_last_chunk::<8>()?;
     if xxh3_64_with_seed(body, revision) != u64::from_le_bytes(*checksum) {
         return None;
@@ -341,11 +354,11 @@ mod tests {
             count: 2,
             len: 400,
         });
-        let table = Table {
+        let table = SegmentTable {
             sealed: vec![segment, Segment::empty(7)],
             sums: vec![Some(u64::MAX - 1), None],
             damaged: vec![5],
-            gap_runs: Some(vec![Run {
+            gap_runs: Some(vec![GapRun {
                 bytes: 0..400,
                 offsets: 5..7,
             }]),
@@ -353,13 +366,13 @@ mod tests {
             has_exact_keys: true,
         };
         let bytes = table.encode(7);
-        assert_eq!(Table::decode(&bytes, 8), None);
+        assert_eq!(SegmentTable::decode(&bytes, 8), None);
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();
             flipped[at] ^= 1;
-            assert_eq!(Table::decode(&flipped, 7), None);
-            assert_eq!(Table::decode(&bytes[..at], 7), None);
+            assert_eq!(SegmentTable::decode(&flipped, 7), None);
+            assert_eq!(SegmentTable::decode(&bytes[..at], 7), None);
         }
-        assert_eq!(Table::decode(&bytes, 7), Some(table));
+        assert_eq!(SegmentTable::decode(&bytes, 7), Some(table));
     }
 }

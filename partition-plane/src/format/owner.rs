@@ -32,13 +32,13 @@ pub(crate) struct Owner {
 
 impl Owner {
     /// Compares the owner's cluster history with the one that has this id.
-    pub(crate) fn kinship(self, history_id: Option<u64>) -> Kinship {
+    pub(crate) fn compare_history(self, history_id: Option<u64>) -> Kinship {
         History::with_id(self.history_id).compare(History::with_id(history_id))
     }
 
     pub(crate) fn is_same_partition(self, other: Self) -> bool {
         (self.revision, self.created_at) == (other.revision, other.created_at)
-            && self.kinship(other.history_id) != Kinship::Other
+            && self.compare_history(other.history_id) != Kinship::Other
     }
 
     /// Returns a synced write of the file.

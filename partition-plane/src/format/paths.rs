@@ -27,7 +27,7 @@ pub(crate) const TOMBSTONE: &str = ".deleted";
 
 /// A file that exists while transferred state is being installed. It tells a restart that the
 /// install did not finish.
-pub(crate) const INSTALL_MARK: &str = "install.begun";
+pub(crate) const INSTALL_MARKER: &str = "install.begun";
 
 /// The file that says how often the node had replaced the partition's folder when it created this
 /// one.
@@ -107,8 +107,8 @@ impl Paths {
     }
 
     pub(crate) fn checkpoints(&self) -> DiskPath {
-        let spell = || self.file(CHECKPOINTS_FILE);
-        self.checkpoints.get_or_init(spell).clone()
+        let build = || self.file(CHECKPOINTS_FILE);
+        self.checkpoints.get_or_init(build).clone()
     }
 
     /// Returns the log file of the segment that starts at `start`.

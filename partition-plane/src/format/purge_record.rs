@@ -72,12 +72,12 @@ impl Floor {
 
     /// Encodes the file.
     pub fn encode(&self, created_revision: u64) -> [u8; FLOOR_BYTES] {
-        let unsaid = match (self.is_ahead, self.is_unmarked) {
+        let state = match (self.is_ahead, self.is_unmarked) {
             (true, _) => 1,
             (false, true) => 2,
             (false, false) => 0,
         };
-        self.encode_state(unsaid, created_revision)
+        self.encode_state(state, created_revision)
     }
 
     /// Encodes the file of a finished purge: the folder has no message or consumer offset from
@@ -92,8 +92,8 @@ impl Floor {
         for (bytes, field) in out.chunks_exact_mut(8).zip(fields) {
             bytes.copy_from_slice(&field.to_le_bytes());
         }
-        let seal = xxh3(&out[..32]).to_le_bytes();
-        out[32..].copy_from_slice(&seal);
+        let checksum = xxh3(&out[..32]).to_le_bytes();
+        out[32..].copy_from_slice(&checksum);
         out
     }
 
@@ -124,7 +124,7 @@ pub(crate) fn is_finished(floor: &[u8]) -> bool {
 /// Whether `op` records a finished purge. That write is allowed to fail, so that a full disk blocks
 /// neither a purge nor startup. The folder then resembles one from an older release, and the next
 /// startup repeats the write.
-pub(crate) fn is_proof(op: &DiskOp) -> bool {
+pub(crate) fn is_finished_write(op: &DiskOp) -> bool {
     let DiskOp::Replace { path, data } = op else {
         return false;
     };
@@ -146,12 +146,12 @@ mod tests {
         assert_eq!(Floor::decode(&bytes, 57), Some(floor));
         for is_unmarked in [true, false] {
             let is_ahead = false;
-            let said = Floor {
+            let variant = Floor {
                 is_ahead,
                 is_unmarked,
                 ..floor
             };
-            assert_eq!(Floor::decode(&said.encode(57), 57), Some(said));
+            assert_eq!(Floor::decode(&variant.encode(57), 57), Some(variant));
         }
         let finished = floor.encode_finished(57);
         assert_eq!(Floor::decode(&finished, 57), Some(Floor::at(2, Op(9))));

@@ -58,6 +58,6 @@ pub(crate) fn decode_skip(body: &[u8]) -> Option<u64> {
 
 /// Returns a tag that distinguishes the incarnations and purge generations of a partition, whose
 /// segments have the same names.
-pub(crate) fn lineage(created_revision: u64, purge_generation: u64) -> u16 {
+pub(crate) fn generation_tag(created_revision: u64, purge_generation: u64) -> u16 {
     (xxh3(&created_revision.to_le_bytes()).wrapping_add(purge_generation)) as u16
 }

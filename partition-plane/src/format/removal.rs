@@ -70,7 +70,7 @@ impl Reason {
         let deleted = paths.dir().with_suffix(&format!("{DELETED}{number}"));
         let deleted = deleted.expect("a suffix of allowed characters");
         [
-            self.set_aside(paths.dir().clone(), deleted.clone()),
+            self.move_away(paths.dir().clone(), deleted.clone()),
             paths::sync_dir(paths.parent()),
             self.remove_tree(deleted),
         ]
@@ -80,7 +80,7 @@ impl Reason {
         self.logged(DiskOp::RemoveTree { path })
     }
 
-    pub(crate) fn cut(self, path: DiskPath, len: u64) -> DiskOp {
+    pub(crate) fn truncate(self, path: DiskPath, len: u64) -> DiskOp {
         self.logged(DiskOp::Truncate { path, len })
     }
 
@@ -93,7 +93,7 @@ impl Reason {
     }
 
     /// Renames a file or folder to a name that no partition reads, usually to quarantine it.
-    pub(crate) fn set_aside(self, from: DiskPath, to: DiskPath) -> DiskOp {
+    pub(crate) fn move_away(self, from: DiskPath, to: DiskPath) -> DiskOp {
         self.logged(DiskOp::Rename { from, to })
     }
 
@@ -182,7 +182,7 @@ pub(crate) fn begins_folder_removal(op: &DiskOp) -> bool {
 }
 
 /// Whether `op` moves a segment into a quarantine folder.
-pub(crate) fn sets_segment_aside(op: &DiskOp) -> bool {
+pub(crate) fn quarantines_segment(op: &DiskOp) -> bool {
     matches!(op, DiskOp::Rename { to, .. } if paths::is_fenced_segment(to))
 }
 
@@ -194,7 +194,7 @@ mod tests {
     use crate::format::testing::PARTITION;
 
     #[test]
-    fn a_refused_act_leaves_the_messages_and_only_a_rename_fails() {
+    fn a_rejected_op_leaves_the_messages_and_only_a_rename_fails() {
         let paths = Paths::new(PARTITION);
         for file in [paths.log(0), paths.file("prepares.wal")] {
             let path = || file.clone();

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmation_is_written_over_only_when_nobody_holds_it() {
+    fn a_confirmation_buffer_is_reused_only_after_it_is_released() {
         let mut prepare = PrepareHeader::new(Command::Prepare);
         prepare.set_operation(Operation::SendMessages);
         let mut confirmations = Confirmations::default();
@@ -271,13 +271,13 @@ mod tests {
             committed(&prepare, PARTITION, Some(op), &mut confirmations)
         };
         let first = make(1);
-        let place = first.body().as_ptr();
+        let address = first.body().as_ptr();
         let second = make(2);
-        assert_ne!(second.body().as_ptr(), place);
+        assert_ne!(second.body().as_ptr(), address);
         assert_eq!(first.body(), confirmed(PARTITION, 1));
         drop(first);
         let third = make(3);
-        assert_eq!(third.body().as_ptr(), place);
+        assert_eq!(third.body().as_ptr(), address);
         assert_eq!(third.body(), confirmed(PARTITION, 3));
         assert_eq!(third.header::<ReplyHeader>().op(), Op(3));
         assert_eq!(second.body(), confirmed(PARTITION, 2));

@@ -184,7 +184,7 @@ impl Segment {
 
     /// Returns the offset of the first index entry after `position`, or else the segment's next
     /// offset.
-    pub(crate) fn offset_behind(&self, position: u64) -> u64 {
+    pub(crate) fn offset_after(&self, position: u64) -> u64 {
         let at = self
             .index
             .partition_point(|entry| entry.position <= position);

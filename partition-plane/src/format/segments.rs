@@ -59,7 +59,7 @@ pub struct FlushPlan {
     /// The checksums of those batches. If they are missing, the segments' sums become unknown.
     pub(crate) checksums: Vec<u64>,
     /// The index entries after the first one of each part, each with the start of its segment.
-    further: Vec<(u64, IndexEntry)>,
+    extra_entries: Vec<(u64, IndexEntry)>,
 }
 
 impl FlushPlan {
@@ -81,7 +81,7 @@ impl FlushPlan {
                 .for_each(|batch| segment.append(batch));
             for entry in segment.index.drain(known..) {
                 if part.index.get_or_insert((segment.index_size, entry)).1 != entry {
-                    self.further.push((part.start, entry));
+                    self.extra_entries.push((part.start, entry));
                 }
             }
         }
@@ -89,11 +89,14 @@ impl FlushPlan {
 
     /// Returns the entries that a part adds to its index file.
     pub(crate) fn entries<'a>(&'a self, part: &'a FlushPart) -> impl Iterator<Item = IndexEntry> {
-        let further = self
-            .further
+        let extra_entries = self
+            .extra_entries
             .iter()
             .filter(|(start, _)| *start == part.start);
-        part.index.iter().chain(further).map(|(_, entry)| *entry)
+        part.index
+            .iter()
+            .chain(extra_entries)
+            .map(|(_, entry)| *entry)
     }
 
     /// Drops the index entries of most small flushes. After the first 8 KiB of a segment, a part
@@ -215,19 +218,21 @@ impl Segments {
 
     /// Returns the bytes of the first `count` segments that count towards a size limit. Gap batches
     /// do not.
-    pub(crate) fn weight(&self, count: usize) -> u64 {
+    pub(crate) fn counted_bytes(&self, count: usize) -> u64 {
         let bytes = match count < self.count() {
             true => self.totals().bytes(count),
             false => self.bytes(),
         };
-        let lighter: BTreeSet<_> = self
+        let discounted: BTreeSet<_> = self
             .gap_runs
-            .lighter()
+            .discounted_offsets()
             .map(|offset| self.count_below(offset))
             .collect();
-        let lighter = lighter.range(..count).filter_map(|at| self.list.get(*at));
-        lighter.fold(bytes, |bytes, segment| {
-            bytes - segment.size + self.gap_runs.weight(segment)
+        let discounted = discounted
+            .range(..count)
+            .filter_map(|at| self.list.get(*at));
+        discounted.fold(bytes, |bytes, segment| {
+            bytes - segment.size + self.gap_runs.counted_bytes(segment)
         })
     }
 
@@ -274,7 +279,7 @@ impl Segments {
             parts,
             batches,
             checksums: Vec::new(),
-            further: Vec::new(),
+            extra_entries: Vec::new(),
         }
     }
 
@@ -293,7 +298,7 @@ impl Segments {
             parts: vec![part],
             batches: Vec::new(),
             checksums: Vec::new(),
-            further: Vec::new(),
+            extra_entries: Vec::new(),
         }
     }
 

@@ -9,20 +9,20 @@ use std::collections::BTreeMap;
 
 use biplane_journal::{Chunk, DiskOp};
 
-use super::gap_runs::Run;
+use super::gap_runs::GapRun;
 use super::ledger::{self, SUMMARY_WORDS};
 use super::paths::{self, Paths};
 use super::removal;
 use super::segment::Segment;
 
-pub(crate) const NOTES_NAME: &str = "notes.staging";
+pub(crate) const PROGRESS_LOG_NAME: &str = "notes.staging";
 /// The maximum size of the log that startup reads, enough for about eight million segments.
-pub(crate) const NOTES_BYTES_MAX: u64 = 1 << 30;
+pub(crate) const PROGRESS_LOG_BYTES_MAX: u64 = 1 << 30;
 const MAGIC: u64 = u64::from_le_bytes(*b"biplstg1");
 
 /// Identifies the first bytes of a segment, by their length and their sum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Front {
+pub(crate) struct Prefix {
     pub(crate) size: u64,
     pub(crate) sum: u64,
 }
@@ -33,25 +33,25 @@ pub(crate) enum Relation {
     /// The staging file has the segment from its first byte.
     Replaces,
     /// The staging file has only the bytes that follow the local segment.
-    Continues(Front),
+    Continues(Prefix),
     /// Like `Replaces`, but the segment was expected to begin with the local one, and so far has
     /// not. If that remains so, the replica may have diverged.
-    Contradicts(Front),
+    Contradicts(Prefix),
 }
 
 /// A staged segment, up to its last verified batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Staged {
+pub(crate) struct StagedSegment {
     /// A summary of the segment. Its `index_size` is that of the staged index file.
     pub(crate) segment: Segment,
     pub(crate) sum: u64,
     pub(crate) relation: Relation,
-    pub(crate) gap_runs: Vec<Run>,
+    pub(crate) gap_runs: Vec<GapRun>,
 }
 
-impl Staged {
-    pub(crate) fn front(&self) -> Front {
-        Front {
+impl StagedSegment {
+    pub(crate) fn prefix(&self) -> Prefix {
+        Prefix {
             size: self.segment.size,
             sum: self.sum,
         }
@@ -59,7 +59,7 @@ impl Staged {
 
     /// Returns the number of the segment's bytes that are in the local segment, and so not in the
     /// staging file.
-    pub(crate) fn skipped(&self) -> u64 {
+    pub(crate) fn local_bytes(&self) -> u64 {
         match self.relation {
             Relation::Continues(own) => own.size,
             Relation::Replaces | Relation::Contradicts(_) => 0,
@@ -68,7 +68,7 @@ impl Staged {
 
     /// Returns the number of valid bytes in the staging file.
     pub(crate) fn log_bytes(&self) -> u64 {
-        self.segment.size.saturating_sub(self.skipped())
+        self.segment.size.saturating_sub(self.local_bytes())
     }
 
     fn encode(&self, revision: u64) -> Vec<u8> {
@@ -85,19 +85,20 @@ impl Staged {
             .into_iter()
             .chain(ledger::summary_words(&self.segment))
             .chain(ranges.flat_map(|range| [range.start, range.end]));
-        let sealed = ledger::seal(MAGIC, words, revision);
-        [&(sealed.len() as u64).to_le_bytes()[..], &sealed].concat()
+        let checksummed = ledger::encode_checksummed(MAGIC, words, revision);
+        [&(checksummed.len() as u64).to_le_bytes()[..], &checksummed].concat()
     }
 
     /// Decodes the first record, and returns it with the remaining bytes.
     fn decode(bytes: &[u8], revision: u64) -> Option<(Self, &[u8])> {
         let (len, bytes) = bytes.split_first_chunk()?;
-        let (sealed, behind) = bytes.split_at_checked(u64::from_le_bytes(*len).try_into().ok()?)?;
-        let words = ledger::unseal(MAGIC, sealed, revision)?;
+        let (checksummed, remaining) =
+            bytes.split_at_checked(u64::from_le_bytes(*len).try_into().ok()?)?;
+        let words = ledger::decode_checksummed(MAGIC, checksummed, revision)?;
         let (&[sum, relation, size, own_sum], rest) = words.split_first_chunk()?;
         let (summary, runs) = rest.split_at_checked(SUMMARY_WORDS)?;
-        let own = Front { size, sum: own_sum };
-        let run = |words: &[u64]| Run {
+        let own = Prefix { size, sum: own_sum };
+        let run = |words: &[u64]| GapRun {
             bytes: words[0]..words[1],
             offsets: words[2]..words[3],
         };
@@ -111,47 +112,54 @@ impl Staged {
             },
             gap_runs: runs.chunks_exact(4).map(run).collect(),
         };
-        Some((staged, behind))
+        Some((staged, remaining))
     }
 }
 
 /// The state of the progress log.
 #[derive(Debug, Default)]
-pub(crate) struct Notes {
+pub(crate) struct ProgressLog {
     bytes: u64,
     /// The byte position of each segment's first record, by segment start.
     firsts: BTreeMap<u64, u64>,
 }
 
-impl Notes {
+impl ProgressLog {
     /// Decodes the file as far as it is intact. Also returns the last record of each segment.
-    pub(crate) fn decode(file: &[u8], revision: u64) -> (Self, Vec<Staged>) {
-        let mut notes = Self::default();
+    pub(crate) fn decode(file: &[u8], revision: u64) -> (Self, Vec<StagedSegment>) {
+        let mut progress_log = Self::default();
         let mut last = BTreeMap::new();
-        while let Some((staged, behind)) = Staged::decode(&file[notes.bytes as usize..], revision) {
-            notes
+        while let Some((staged, remaining)) =
+            StagedSegment::decode(&file[progress_log.bytes as usize..], revision)
+        {
+            progress_log
                 .firsts
                 .entry(staged.segment.start)
-                .or_insert(notes.bytes);
-            notes.bytes = (file.len() - behind.len()) as u64;
+                .or_insert(progress_log.bytes);
+            progress_log.bytes = (file.len() - remaining.len()) as u64;
             last.insert(staged.segment.start, staged);
         }
-        (notes, last.into_values().collect())
+        (progress_log, last.into_values().collect())
     }
 
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(crate) fn append(&mut self, staged: &Staged, paths: &Paths, revision: u64) -> DiskOp {
-        let note = staged.encode(revision);
+    pub(crate) fn append(
+        &mut self,
+        staged: &StagedSegment,
+        paths: &Paths,
+        revision: u64,
+    ) -> DiskOp {
+        let record = staged.encode(revision);
         let position = self.bytes;
         self.firsts.entry(staged.segment.start).or_insert(position);
-        self.bytes += note.len() as u64;
+        self.bytes += record.len() as u64;
         paths::write(
-            paths.file(NOTES_NAME),
+            paths.file(PROGRESS_LOG_NAME),
             position,
-            vec![Chunk::from(note)],
+            vec![Chunk::from(record)],
             false,
         )
     }
@@ -162,11 +170,14 @@ impl Notes {
     pub(crate) fn retract(&mut self, start: u64, paths: &Paths) -> Option<DiskOp> {
         self.bytes = *self.firsts.get(&start)?;
         self.firsts.retain(|_, position| *position < self.bytes);
-        Some(removal::trim(paths.file(NOTES_NAME), self.bytes))
+        Some(removal::trim(paths.file(PROGRESS_LOG_NAME), self.bytes))
     }
 
     pub(crate) fn remove(&mut self, paths: &Paths) -> [DiskOp; 2] {
         *self = Self::default();
-        [removal::discard(paths.file(NOTES_NAME)), paths.sync_dir()]
+        [
+            removal::discard(paths.file(PROGRESS_LOG_NAME)),
+            paths.sync_dir(),
+        ]
     }
 }

@@ -78,8 +78,8 @@ impl Name {
         folder().join(&text).expect("digits, letters and a dash")
     }
 
-    fn checksum(self, position: u64, sealed: &[u8]) -> [u8; CHECKSUM_BYTES] {
-        xxh3_64_with_seed(sealed, self.salt ^ position).to_le_bytes()
+    fn checksum(self, position: u64, checksummed: &[u8]) -> [u8; CHECKSUM_BYTES] {
+        xxh3_64_with_seed(checksummed, self.salt ^ position).to_le_bytes()
     }
 
     /// Encodes a batch of already encoded `records` for `position` in this file.
@@ -150,9 +150,9 @@ impl Name {
         let length = usize::try_from(u64::from_le_bytes(take(rest)?)).ok()?;
         let synced_len = u64::from_le_bytes(take(rest)?);
         let encoded = rest.split_off(..length)?;
-        let sealed = &file[position..][..BATCH_HEAD_BYTES + length];
+        let checksummed = &file[position..][..BATCH_HEAD_BYTES + length];
         let checksum: [u8; CHECKSUM_BYTES] = take(rest)?;
-        (checksum == self.checksum(position as u64, sealed)).then_some((synced_len, encoded))
+        (checksum == self.checksum(position as u64, checksummed)).then_some((synced_len, encoded))
     }
 }
 
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_defect_takes_its_batch_and_is_damage_only_where_the_file_was_synced() {
+    fn a_defect_costs_its_batch_and_is_damage_only_where_the_file_was_synced() {
         let mut file = NAME.batch(0, 0, &encoded(0, b"first"));
         let size = file.len();
         for serial in [1, 2] {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_counts_only_at_its_place_in_its_file() {
+    fn a_batch_is_valid_only_at_its_position_in_its_file() {
         let batch = NAME.batch(0, 0, &encoded(1, b"inner"));
         assert!(
             Name { salt: 10, ..NAME }

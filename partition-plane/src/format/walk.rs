@@ -10,7 +10,7 @@ use biplane_state_transfer::SegmentPrefix;
 
 use super::batch::{self, BATCH_HEADER, BatchHeader};
 use super::gap;
-use super::gap_runs::{self, Run};
+use super::gap_runs::{self, GapRun};
 use super::segments::{INDEX_ENTRY_BYTES, INDEX_STRIDE, IndexEntry, Segment};
 
 /// No configuration allows a longer batch.
@@ -29,7 +29,7 @@ pub(crate) struct Hole {
 
 impl Hole {
     /// Returns the part of the segment `whole` that follows its good prefix, if there is one.
-    pub(crate) fn behind(good: &Segment, whole: &Segment) -> Option<Self> {
+    pub(crate) fn after(good: &Segment, whole: &Segment) -> Option<Self> {
         let (earliest, latest) = (good.max_timestamp, whole.max_timestamp);
         (good.size < whole.size && good.next < whole.next).then_some(Self {
             segment: whole.start,
@@ -40,8 +40,8 @@ impl Hole {
     }
 
     /// Whether the hole is too small to have contained messages with payloads.
-    pub(crate) fn is_bare(&self) -> bool {
-        gap::is_bare(
+    pub(crate) fn is_payload_free(&self) -> bool {
+        gap::is_payload_free(
             self.bytes.end - self.bytes.start,
             self.offsets.end - self.offsets.start,
         )
@@ -52,7 +52,7 @@ impl Hole {
         let (earliest, latest) = self.times;
         let timestamp = if latest < u64::MAX { latest } else { earliest };
         let bytes = self.bytes.end - self.bytes.start;
-        gap::filling(partition, self.offsets.clone(), bytes, timestamp)
+        gap::batches_with_size(partition, self.offsets.clone(), bytes, timestamp)
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Walk {
     /// The holes so far that are followed by a good batch.
     pub(crate) holes: Vec<Hole>,
     /// The runs of good gap batches.
-    pub(crate) gap_runs: Vec<Run>,
+    pub(crate) gap_runs: Vec<GapRun>,
     /// The sum of the checksums of the good batches.
     pub(crate) sum: u64,
     partition: u64,
@@ -106,7 +106,7 @@ impl Walk {
     }
 
     /// Returns the position and length of the next read, or `None` at the end.
-    pub(crate) fn want(&self, chunk: usize) -> Option<(u64, u64)> {
+    pub(crate) fn next_read(&self, chunk: usize) -> Option<(u64, u64)> {
         let left = self.limit.0.checked_sub(self.at).filter(|left| *left > 0)?;
         let len = self.needed.max(chunk.max(2 * BATCH_HEADER) as u64);
         Some((self.at, len.min(left)))
@@ -147,7 +147,7 @@ impl Walk {
             }
             if fits && batch::verify_first(rest).is_ok() {
                 on_batch(self.at, &header);
-                self.take(&header, rest);
+                self.accept(&header, rest);
             } else {
                 self.search(&header, rest);
             }
@@ -161,14 +161,14 @@ impl Walk {
         let next = header.base_offset.checked_add(u64::from(header.count));
         header.partition_id == self.partition
             && header.count > 0
-            && gap::can_hold(header.length, u64::from(header.count))
+            && gap::can_contain(header.length, u64::from(header.count))
             && header.length <= BATCH_BYTES_MAX.min(self.limit.0 - self.at)
             && next.is_some_and(|next| next <= self.limit.1)
-            && skipped.is_some_and(|count| gap::can_hold(self.at - self.segment.size, count))
+            && skipped.is_some_and(|count| gap::can_contain(self.at - self.segment.size, count))
     }
 
     /// Adds a verified batch, and records a hole if bytes were skipped before it.
-    fn take(&mut self, header: &BatchHeader, bytes: &[u8]) {
+    fn accept(&mut self, header: &BatchHeader, bytes: &[u8]) {
         let segment = &mut self.segment;
         if self.at > segment.size {
             self.holes.push(Hole {
@@ -271,7 +271,7 @@ impl IndexCheck {
             last = (entry.position, entry.offset);
             bytes
                 .zip(count)
-                .is_some_and(|it| it.0 <= BATCH_BYTES_MAX && gap::can_hold(it.0, it.1))
+                .is_some_and(|it| it.0 <= BATCH_BYTES_MAX && gap::can_contain(it.0, it.1))
         };
         &rest[..rest.iter().take_while(continues).count()]
     }
@@ -304,7 +304,7 @@ mod tests {
             let mut bytes = log.clone();
             bytes[at as usize] ^= 1 << (at % 8);
             let mut walk = Walk::new(3, Segment::empty(0), 3 * len, u64::MAX);
-            while let Some((from, asked)) = walk.want(chunk) {
+            while let Some((from, asked)) = walk.next_read(chunk) {
                 walk.feed(&bytes[from as usize..][..asked as usize], asked, |_, _| {});
             }
             let ((segment, holes), hit) = (walk.finish(), at / len);

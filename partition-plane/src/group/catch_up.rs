@@ -13,9 +13,9 @@ use crate::format::marker::Marker;
 use crate::format::own_request::OWN_TOKEN;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::repair::{Remedy, RepairStep};
+use crate::repair::{Escalation, RepairStep};
 use crate::transfer::install::{InstallEvent, Installed};
-use crate::transfer::naming::Naming;
+use crate::transfer::naming::ChecksumScheme;
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::Pull;
 
@@ -24,8 +24,8 @@ const FLUSH_FAILURES_MAX: u32 = 3;
 
 impl Group {
     pub(super) fn step_repair(&mut self, step: RepairStep<'_>, cx: &mut Context) {
-        let beside = (&self.purge, &self.transfer);
-        let mut outputs = self.repair.step(step, &self.part, beside, cx);
+        let others = (&self.purge, &self.transfer);
+        let mut outputs = self.repair.step(step, &self.part, others, cx);
         for output in outputs.drain(..) {
             let remedy = self.repair.carry_out(output, &self.part, cx);
             self.remedy(remedy, cx);
@@ -34,10 +34,10 @@ impl Group {
     }
 
     /// Carries out what journal repair asks for when it cannot continue.
-    pub(super) fn remedy(&mut self, remedy: Option<Remedy>, cx: &mut Context) {
+    pub(super) fn remedy(&mut self, remedy: Option<Escalation>, cx: &mut Context) {
         match remedy {
-            Some(Remedy::Transfer(from)) => self.pull(Pull::Start(from), cx),
-            Some(Remedy::GiveUp(reason)) => self.give_up(Some(reason), cx),
+            Some(Escalation::Transfer(from)) => self.pull(Pull::Start(from), cx),
+            Some(Escalation::GiveUp(reason)) => self.on_divergence(Some(reason), cx),
             None => {}
         }
     }
@@ -49,10 +49,10 @@ impl Group {
         self.report_transfers();
         // The prepare log will continue from the installed state, so segments that stay must be
         // synced first.
-        let is_synced = !(self.part.state.is_persisted() && self.part.ledger.has_unsynced);
+        let is_synced = !(self.part.state.is_persisted() && self.part.manifest.has_unsynced);
         if self.are_files_idle() && is_synced {
             self.transfer
-                .judge(self.purge.applied(), &mut self.part, cx);
+                .check_and_install(self.purge.applied(), &mut self.part, cx);
             self.report_transfers();
             self.advance_install(cx);
         }
@@ -88,7 +88,7 @@ impl Group {
                 InstallEvent::Published(generation) => {
                     self.purge.on_installed(generation, &mut self.part)
                 }
-                InstallEvent::Advanced => self.translate(cx),
+                InstallEvent::Advanced => self.handle_outputs(cx),
                 InstallEvent::Done(end) => return self.finish_install(end, cx),
             }
         }
@@ -96,10 +96,10 @@ impl Group {
 
     fn finish_install(&mut self, end: Installed, cx: &mut Context) {
         let (part, syncer) = (&mut self.part, &mut self.storage.syncer);
-        self.older.note_base();
-        syncer.hasten(cx);
+        self.older.on_base_known();
+        syncer.schedule_now(cx);
         for key in part.state.offsets.keys() {
-            syncer.note(Some(key), part, cx);
+            syncer.on_written(Some(key), part, cx);
         }
         self.transfer.finish_install(end.op, part, cx);
         self.report_transfers();
@@ -113,7 +113,7 @@ impl Group {
         if self.part.replica.commit_min() < end.op {
             self.part.skip_to(end.op, end.checksum, cx);
         }
-        self.note_loaded(cx);
+        self.report_loaded(cx);
     }
 
     /// Answers a `RequestStateTransfer`, which is either a query for this replica's status or a
@@ -126,7 +126,7 @@ impl Group {
     ) {
         let Partition { replica, state, .. } = &self.part;
         if vsr::PeerQuery::is_for_positions(request) {
-            cx.peers.note_current(from);
+            cx.peers.mark_current(from);
         }
         // No answer keeps the primary from handing over to a replica that is not ready.
         if vsr::PeerQuery::is_for_handover(request) && self.unready().is_some() {
@@ -135,17 +135,17 @@ impl Group {
         if let Some(answer) = replica.answer_query(request, state.extent()) {
             return cx.send(&self.part.spec, from, answer);
         }
-        self.offers.note_peer_behind(cx);
+        self.offers.on_peer_behind(cx);
         // An offer lists segments, so deferred ops must be flushed first.
-        self.storage.held.release();
-        if self.lacks_checkpoint() && self.part.has_applied_log() && self.accepts_requests() {
+        self.storage.deferred.release();
+        if self.lacks_applied_prepare() && self.part.has_applied_log() && self.accepts_requests() {
             let no_op = Marker::NoOp.frame(self.part.id());
             // If this is refused, it is proposed again when the peer repeats its request.
             let _ = self.part.propose(OWN_TOKEN, no_op, cx);
         }
-        Naming::for_peer(request, &self.part, cx).prepare(&mut self.part);
+        ChecksumScheme::for_peer(request, &self.part, cx).prepare(&mut self.part);
         let gate = self.gate(from, request, cx);
-        if gate.flush == Flush::Pending && self.offers.hold(from, request, cx) {
+        if gate.flush == Flush::Pending && self.offers.queue_peer(from, request, cx) {
             return self.release_offers(cx);
         }
         self.offers.answer((from, request), gate, &self.part, cx);
@@ -154,8 +154,8 @@ impl Group {
     /// Once the flush is done, answers the peers that waited for an offer, and then submits the
     /// client requests that were queued meanwhile.
     pub(super) fn release_offers(&mut self, cx: &mut Context) {
-        if let Some(held) = self.offers.release(&self.part, cx) {
-            for (from, request) in &held.peers {
+        if let Some(queued) = self.offers.release(&self.part, cx) {
+            for (from, request) in &queued.peers {
                 self.offers.answer(
                     (*from, request),
                     self.gate(*from, request, cx),
@@ -163,10 +163,10 @@ impl Group {
                     cx,
                 );
             }
-            for (token, request, terms) in held.requests {
+            for (token, request, terms) in queued.requests {
                 self.submit(token, request, terms, cx);
             }
-        } else if self.offers.is_holding() {
+        } else if self.offers.is_queueing() {
             self.storage.flusher.force();
         }
     }
@@ -174,7 +174,7 @@ impl Group {
     /// Whether this primary lacks the prepare of its last applied op, because that record is
     /// damaged or gone. A peer's prepare log must continue from that prepare, so the primary
     /// commits one more op.
-    fn lacks_checkpoint(&self) -> bool {
+    fn lacks_applied_prepare(&self) -> bool {
         let (replica, applied) = (&self.part.replica, self.part.replica.commit_min());
         self.part.state.is_persisted()
             && replica.is_primary()
@@ -198,7 +198,7 @@ impl Group {
             && !part.needs_state();
         let is_empty = replica.commit_max() == Op::ZERO && part.state.committed_next == 0;
         let is_whole = part.faults.lost_offsets.is_empty()
-            && Naming::for_peer(request, part, cx).can_offer(part);
+            && ChecksumScheme::for_peer(request, part, cx).can_offer(part);
         PartitionGate {
             view: replica.view(),
             commit_max: replica.commit_max(),
@@ -213,7 +213,7 @@ impl Group {
             next_offset: part.state.committed_next,
             purge_generation: self.purge.applied(),
             flush: match self.storage.flusher.failures() {
-                _ if self.lacks_checkpoint() => Flush::Pending,
+                _ if self.lacks_applied_prepare() => Flush::Pending,
                 _ if part.is_flushed() => Flush::Clean,
                 FLUSH_FAILURES_MAX.. => Flush::Failed,
                 _ => Flush::Pending,

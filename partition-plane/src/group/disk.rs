@@ -8,14 +8,14 @@ use biplane_wire::Message;
 
 use super::Group;
 use crate::format::removal::Reason;
-use crate::log::acks::Obstacle;
-use crate::log::state::Keeping;
+use crate::log::acks::WithholdReason;
+use crate::log::state::LogStorage;
 use crate::node::context::Context;
-use crate::node::rows::Known;
+use crate::node::rows::RegistryRow;
 use crate::purge::PurgeEvent;
 use crate::recovery::Views;
 use crate::storage::retention::Generation;
-use crate::storage::shed::Shed;
+use crate::storage::shed::SplitProgress;
 use crate::transfer::pull::Pull;
 
 impl Group {
@@ -23,7 +23,7 @@ impl Group {
     pub(super) fn is_moving_files(&self) -> bool {
         self.purge.is_running()
             || self.transfer.is_installing()
-            || self.storage.shedder.holds_files()
+            || self.storage.splitter.locks_files()
     }
 
     /// Whether no state machine is writing or moving segments or offset files.
@@ -35,12 +35,14 @@ impl Group {
     ///
     /// A backup whose log is in memory withholds acknowledgements while the write backlog is over
     /// its limit. A primary delays its replies instead. A dormant replica acknowledges nothing.
-    pub(crate) fn heed_node(&mut self, cx: &Context) {
+    pub(crate) fn apply_node_conditions(&mut self, cx: &Context) {
         let state = &mut self.part.state;
-        let is_slow = cx.disk.holds_sends() && !cx.disk.is_full;
+        let is_slow = cx.disk.withholds_send_acks() && !cx.disk.is_full;
         let is_behind = is_slow && state.is_in_memory() && !self.part.replica.leads();
         let lacks_files = state.is_in_memory() && !self.storage.superblock.has_files();
-        state.acks.hold_if(Obstacle::Disk, is_behind || lacks_files);
+        state
+            .acks
+            .withhold_if(WithholdReason::Disk, is_behind || lacks_files);
         // A clean stop of a release without checkpoints has lost nothing, so it needs no jump.
         let is_upgrade = self.storage.checkpoints.is_absent() && cx.options.stopped_cleanly;
         state.lease.allow_jumps(cx.peers.know_jumps && !is_upgrade);
@@ -49,10 +51,10 @@ impl Group {
     /// Reports the group's write backlog to the node. Files that an install or a purge is about to
     /// replace do not count. Both may wait for peers, and a node whose disk counts as stalled falls
     /// silent.
-    pub(super) fn report_debt(&mut self, cx: &mut Context) {
+    pub(super) fn report_backlog(&mut self, cx: &mut Context) {
         match self.transfer.is_installing() || self.purge.is_reached() {
-            true => self.storage.cancel_debt(cx),
-            false => self.storage.report_debt(&self.part, cx),
+            true => self.storage.clear_backlog(cx),
+            false => self.storage.report_backlog(&self.part, cx),
         }
     }
 
@@ -66,14 +68,15 @@ impl Group {
     /// log each have their own queue and tokens. All other tokens are unique, so a state machine
     /// can ignore those of the others on its queue.
     pub(crate) fn on_disk(&mut self, done: DiskCompletion, cx: &mut Context) {
-        if done.queue == self.part.queues.files() && self.storage.flusher.takes_early(&done) {
+        if done.queue == self.part.queues.files() && self.storage.flusher.try_complete_early(&done)
+        {
             return;
         }
         if done.queue == self.part.queues.superblock() {
             self.on_superblock(&done, cx);
         } else if done.queue == self.part.queues.prepare_log() {
             self.storage.log.on_write(done, &mut self.part, cx);
-        } else if !self.heal_disk(&done, cx) {
+        } else if !self.on_segment_repair_disk(&done, cx) {
             self.on_shared_queue(done, cx);
         }
         self.settle(cx);
@@ -82,10 +85,10 @@ impl Group {
     fn on_shared_queue(&mut self, mut done: DiskCompletion, cx: &mut Context) {
         let is_locked = self.is_moving_files();
         let (part, storage) = (&mut self.part, &mut self.storage);
-        match storage.shedder.complete(&done, part, cx) {
-            Shed::NotMine => {}
-            Shed::Step => return,
-            Shed::Moved => return self.polls.abandon(&self.part, cx),
+        match storage.splitter.complete(&done, part, cx) {
+            SplitProgress::NotMine => {}
+            SplitProgress::Step => return,
+            SplitProgress::Moved => return self.polls.abandon(&self.part, cx),
         }
         storage.checkpoints.complete(&done, part);
         storage.receipts.complete(&done);
@@ -105,8 +108,8 @@ impl Group {
         } else if done.queue == part.queues.offsets() {
             if let Some(key) = storage.offsets.complete(&mut done, part, cx) {
                 if done.result.is_ok() {
-                    storage.syncer.note(Some(key), part, cx);
-                    storage.owe_offset(part, cx);
+                    storage.syncer.on_written(Some(key), part, cx);
+                    storage.on_offset_written(part, cx);
                 }
                 self.clients.confirmations.on_stored(key, &done, cx);
             }
@@ -163,14 +166,14 @@ impl Group {
     pub(crate) fn on_row_removed(&mut self, cx: &mut Context) -> bool {
         let has_files = self.storage.superblock.on_row_removed(&mut self.part, cx);
         if has_files {
-            self.heed_node(cx);
+            self.apply_node_conditions(cx);
             self.settle(cx);
         }
         has_files
     }
 
     /// Handles a durable registry entry that records this replica as a member.
-    pub(crate) fn on_registered(&mut self, known: Known, cx: &mut Context) {
+    pub(crate) fn on_registered(&mut self, known: RegistryRow, cx: &mut Context) {
         if self.membership.on_registered(known) {
             let part = &mut self.part;
             part.replica
@@ -181,7 +184,7 @@ impl Group {
 
     pub(super) fn write_offsets(&mut self, cx: &mut Context) {
         while !self.is_moving_files()
-            && !self.storage.held.is_waiting()
+            && !self.storage.deferred.is_waiting()
             && let Some((token, key)) = self.storage.offsets.write_next(&mut self.part, cx)
         {
             self.clients.confirmations.on_store_started(key, token);
@@ -190,37 +193,39 @@ impl Group {
 
     /// Defers the flush of the op that is applied next, if the prepare log has it or the tail log
     /// accepts it. Returns whether it did.
-    pub(super) fn hold(&mut self, prepare: &Message, cx: &mut Context) -> bool {
-        let has_log = match self.part.state.keeping {
-            Keeping::Alone => false,
-            Keeping::Memory => cx.has_tail_log && self.storage.traffic.note(prepare.size(), cx),
-            Keeping::PrepareLog => true,
+    pub(super) fn defer_flush(&mut self, prepare: &Message, cx: &mut Context) -> bool {
+        let has_log = match self.part.state.log_storage {
+            LogStorage::SingleNode => false,
+            LogStorage::Memory => {
+                cx.has_tail_log && self.storage.traffic.count_op(prepare.size(), cx)
+            }
+            LogStorage::PrepareLog => true,
         };
-        has_log && self.may_hold(cx) && self.storage.hold(prepare, &self.part, cx)
+        has_log && self.may_defer(cx) && self.storage.try_defer(prepare, &self.part, cx)
     }
 
     /// Whether flushes may be deferred now. Purges, state transfers and segment repair read only
     /// the partition's files, so those must be complete for them.
-    fn may_hold(&self, cx: &Context) -> bool {
+    fn may_defer(&self, cx: &Context) -> bool {
         !self.is_moving_files()
-            && self.storage.may_hold(cx)
+            && self.storage.may_defer(cx)
             && !self.purge.is_due()
             && !self.transfer.is_busy()
-            && !self.offers.is_holding()
+            && !self.offers.is_queueing()
             && !self.part.needs_state()
             && !self.part.faults.is_damaged()
     }
 
     /// Starts to flush the deferred ops if they cannot wait any longer.
-    pub(super) fn advance_held(&mut self, cx: &mut Context) {
-        if self.storage.held.is_empty() {
+    pub(super) fn advance_deferred(&mut self, cx: &mut Context) {
+        if self.storage.deferred.is_empty() {
             return;
         }
-        if !self.may_hold(cx) {
-            self.storage.held.release();
+        if !self.may_defer(cx) {
+            self.storage.deferred.release();
         }
-        self.storage.follow_held(&self.part, cx);
-        if self.storage.held.awaits_flush(&self.part)
+        self.storage.advance_deferral(&self.part, cx);
+        if self.storage.deferred.awaits_flush(&self.part)
             && self.storage.flusher.is_due(&self.part, true, cx)
             && !self.is_moving_files()
         {
@@ -228,8 +233,8 @@ impl Group {
         }
     }
 
-    pub(crate) fn write_held(&mut self, cx: &mut Context) {
-        self.storage.held.release_soon(cx.now);
+    pub(crate) fn flush_deferred(&mut self, cx: &mut Context) {
+        self.storage.deferred.release_soon(cx.now);
         self.settle(cx);
     }
 
@@ -244,7 +249,7 @@ impl Group {
     }
 
     pub(crate) fn sync_committed(&mut self, cx: &mut Context) {
-        self.storage.held.release();
+        self.storage.deferred.release();
         self.storage.flusher.force();
         self.storage.syncer.force();
         self.write_offsets(cx);
@@ -277,7 +282,7 @@ impl Group {
             .retention
             .advance(generation, &mut self.part, cx)
         {
-            self.storage.syncer.hasten(cx);
+            self.storage.syncer.schedule_now(cx);
         }
     }
 
@@ -287,7 +292,7 @@ impl Group {
     pub(crate) fn free_space(&mut self, reason: Reason, cx: &mut Context) {
         let part = &self.part;
         // An unfinished install may have left messages from after the purge.
-        let is_unknown = part.needs_state() || part.state.history.is_incomplete();
+        let is_unknown = part.needs_state() || part.state.message_status.is_incomplete();
         if !cx.disk.is_full || !part.state.is_persisted() || is_unknown || self.is_moving_files() {
             return;
         }
@@ -301,11 +306,11 @@ impl Group {
     }
 
     /// Splits a segment to remove its gap batches. Like retention, it runs between two flushes.
-    pub(super) fn shed_gap_batches(&mut self, cx: &mut Context) {
-        if self.storage.shedder.is_due(&self.part, cx) {
+    pub(super) fn split_at_gap_batches(&mut self, cx: &mut Context) {
+        if self.storage.splitter.is_due(&self.part, cx) {
             let is_replacing =
                 self.purge.is_running() || self.transfer.is_busy() || self.is_unreliable();
-            self.storage.shed(is_replacing, &mut self.part, cx);
+            self.storage.advance_split(is_replacing, &mut self.part, cx);
         }
     }
 

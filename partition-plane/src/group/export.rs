@@ -93,7 +93,7 @@ impl Group {
 
     /// Returns the status for a backup, or `None` if the replica is amnesic and may have forgotten
     /// a view.
-    pub(crate) fn export_standing(&self, generation: u64, cx: &Context) -> Option<Standing> {
+    pub(crate) fn export_status(&self, generation: u64, cx: &Context) -> Option<Standing> {
         let part = &self.part;
         let is_complete = part.replica.is_primary()
             && self.is_whole(generation)

@@ -13,78 +13,106 @@ use biplane_wire::{
 
 use super::Group;
 use crate::format::range_request;
-use crate::healing::{Healing, Scrubbed, Standing, Turn};
+use crate::healing::{RepairConditions, ScrubMode, ScrubStep, SegmentRepair};
 use crate::node::context::{Context, while_busy};
 use crate::transfer::pull::Pull;
 
 impl Group {
     /// Describes what the group's other state machines are doing, for segment repair.
-    fn standing(&self) -> Standing {
+    fn repair_context(&self) -> RepairConditions {
         let (part, purge) = (&self.part, &self.purge);
-        Standing {
-            lineage: range_request::lineage(part.spec.created_revision, purge.applied()),
+        RepairConditions {
+            generation_tag: range_request::generation_tag(
+                part.spec.created_revision,
+                purge.applied(),
+            ),
             is_locked: self.is_moving_files(),
-            is_foreign: part.replica.is_detached() || purge.is_wanted(),
+            is_superseded: part.replica.is_detached() || purge.is_wanted(),
             is_pulling: self.transfer.puller().stage() == vsr::TransferStage::Fetching,
-            is_in_step: part.replica.is_normal() && !self.may_lack_messages(),
+            is_up_to_date: part.replica.is_normal() && !self.may_lack_messages(),
         }
     }
 
     /// Advances segment repair, as part of every [`Group::settle`]. Its state is allocated only
     /// while it has work.
-    pub(super) fn heal(&mut self, cx: &mut Context) {
-        if self.healing.is_none() && self.held_target.is_none() && !Healing::is_needed(&self.part) {
+    pub(super) fn advance_segment_repair(&mut self, cx: &mut Context) {
+        if self.segment_repair.is_none()
+            && self.pending_offer.is_none()
+            && !SegmentRepair::is_needed(&self.part)
+        {
             return;
         }
-        let (standing, part) = (self.standing(), &mut self.part);
-        let healing = self.healing.get_or_insert_default();
-        healing.advance(standing, part, &mut self.storage, cx);
-        self.healing.take_if(|healing| healing.is_idle(part));
+        let (repair_context, part) = (self.repair_context(), &mut self.part);
+        let segment_repair = self.segment_repair.get_or_insert_default();
+        segment_repair.advance(repair_context, part, &mut self.storage, cx);
+        self.segment_repair
+            .take_if(|segment_repair| segment_repair.is_idle(part));
         if part.faults.unchecked.is_empty()
-            && let Some(held) = self.held_target.take()
+            && let Some(offer) = self.pending_offer.take()
         {
-            self.pull(Pull::Target(held.0, &held.1), cx);
+            self.pull(Pull::Target(offer.0, &offer.1), cx);
         }
     }
 
     /// Returns the next tick that segment repair or a waiting offer needs.
-    pub(super) fn healing_wake(&self) -> u64 {
-        match &self.healing {
-            Some(healing) => healing.wake(&self.part),
-            None if self.held_target.is_some() => 0,
-            None => while_busy(Healing::is_needed(&self.part)),
+    pub(super) fn segment_repair_wake(&self) -> u64 {
+        match &self.segment_repair {
+            Some(segment_repair) => segment_repair.wake(&self.part),
+            None if self.pending_offer.is_some() => 0,
+            None => while_busy(SegmentRepair::is_needed(&self.part)),
         }
     }
 
     pub(super) fn damage_reason(&self) -> Option<Unready> {
-        self.healing.as_ref()?.unready(&self.part)
+        self.segment_repair.as_ref()?.unready(&self.part)
     }
 
-    pub(super) fn heal_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame, cx: &mut Context) {
-        let (standing, healing) = (self.standing(), self.healing.get_or_insert_default());
+    pub(super) fn on_segment_repair_frame(
+        &mut self,
+        from: ReplicaId,
+        frame: &ReplicaFrame,
+        cx: &mut Context,
+    ) {
+        let (repair_context, segment_repair) = (
+            self.repair_context(),
+            self.segment_repair.get_or_insert_default(),
+        );
         // A peer may ask for messages whose flush is deferred.
-        self.storage.held.release();
-        healing.on_frame((from, frame), standing, &mut self.part, &self.storage, cx);
+        self.storage.deferred.release();
+        segment_repair.on_frame(
+            (from, frame),
+            repair_context,
+            &mut self.part,
+            &self.storage,
+            cx,
+        );
     }
 
     /// Offers a disk completion to segment repair. Returns `false` if it belongs to another state
     /// machine.
-    pub(super) fn heal_disk(&mut self, done: &DiskCompletion, cx: &mut Context) -> bool {
-        let standing = self.healing.is_some().then(|| self.standing());
-        let machines = self.healing.as_mut().zip(standing);
-        machines.is_some_and(|(it, standing)| it.on_disk(done, standing, &mut self.part, cx))
+    pub(super) fn on_segment_repair_disk(
+        &mut self,
+        done: &DiskCompletion,
+        cx: &mut Context,
+    ) -> bool {
+        let repair_context = self.segment_repair.is_some().then(|| self.repair_context());
+        let repair = self.segment_repair.as_mut().zip(repair_context);
+        repair.is_some_and(|(it, repair_context)| {
+            it.on_disk(done, repair_context, &mut self.part, cx)
+        })
     }
 
     /// Performs one read of the scrub.
-    pub(crate) fn scrub(&mut self, turn: Turn, cx: &mut Context) -> Scrubbed {
-        if self.standing().is_locked {
-            return Scrubbed::Waiting;
+    pub(crate) fn scrub(&mut self, turn: ScrubMode, cx: &mut Context) -> ScrubStep {
+        if self.repair_context().is_locked {
+            return ScrubStep::Waiting;
         }
         let scrubbed = self
-            .healing
+            .segment_repair
             .get_or_insert_default()
             .scrub(turn, &mut self.part, cx);
-        self.healing.take_if(|healing| healing.is_idle(&self.part));
+        self.segment_repair
+            .take_if(|segment_repair| segment_repair.is_idle(&self.part));
         scrubbed
     }
 
@@ -114,7 +142,7 @@ impl Group {
         });
         let starts = listed.iter().map(|entry| entry.frontier);
         part.faults.unchecked.extend(starts);
-        self.held_target = (!listed.is_empty()).then(|| Box::new((from, target.clone())));
-        self.held_target.is_some()
+        self.pending_offer = (!listed.is_empty()).then(|| Box::new((from, target.clone())));
+        self.pending_offer.is_some()
     }
 }

@@ -70,7 +70,9 @@ impl Group {
         let is_encrypted = cx.options.cipher.is_some();
         match self.part.poll_start(query, state.committed()) {
             Start::Nothing => PollSource::Nothing,
-            start if is_encrypted && decryption::takes_pieces(state, start, query.count) => {
+            start
+                if is_encrypted && decryption::needs_several_pieces(state, start, query.count) =>
+            {
                 PollSource::Disk
             }
             Start::Offset(at) if state.resident_offsets().contains(&at) => PollSource::Memory,
@@ -81,8 +83,8 @@ impl Group {
 
     pub(crate) fn memory_use(&self) -> MemoryUse {
         let (state, replica) = (&self.part.state, &self.part.replica);
-        let held = self.storage.held.bytes(&self.part);
-        let unflushed = match self.storage.held.is_waiting() {
+        let held = self.storage.deferred.bytes(&self.part);
+        let unflushed = match self.storage.deferred.is_waiting() {
             true => held,
             false => self
                 .part
@@ -95,10 +97,10 @@ impl Group {
         let cached = state.resident_bytes - unflushed - last;
         let oldest = state.resident.front().filter(|_| cached > 0);
         MemoryUse {
-            waiting: self.lines.bytes(),
+            waiting: self.write_queues.bytes(),
             uncommitted: replica.unapplied_bytes(),
             unflushed: unflushed.saturating_sub(held),
-            held: held.min(unflushed) + self.storage.held.recorded_bytes(),
+            held: held.min(unflushed) + self.storage.deferred.tail_log_bytes(),
             cached,
             last: match state.resident.is_empty() {
                 true => self.last_applied().map_or(0, Message::size),
@@ -115,21 +117,21 @@ impl Group {
     }
 
     /// Reports to the host the memory that a start or an install has loaded from disk.
-    pub(super) fn note_loaded(&self, cx: &mut Context) {
+    pub(super) fn report_loaded(&self, cx: &mut Context) {
         let held = self.memory_use();
         let bytes = held.uncommitted + held.held + held.last + held.logged + held.for_polls;
         if bytes > 0 {
-            cx.note_loaded(self.part.id(), bytes);
+            cx.record_loaded(self.part.id(), bytes);
         }
     }
 
     pub(crate) fn release(&mut self, kept: Kept, cx: &mut Context) {
         match kept {
             Kept::Logged if self.memory_use().held > self.storage.log.memory(&self.part) => {
-                self.storage.held.release()
+                self.storage.deferred.release()
             }
             Kept::Logged => self.storage.log.want_memory(),
-            Kept::Last if self.may_displace(cx) => {
+            Kept::Last if self.may_commit_no_op(cx) => {
                 // If this is refused, it is proposed again when the host asks again.
                 let _ = self
                     .part
@@ -139,7 +141,7 @@ impl Group {
             Kept::ForPolls => {
                 self.polls.free_memory();
                 // A rebuild of the index file takes its newest entries from the index in memory.
-                if self.healing.is_none() {
+                if self.segment_repair.is_none() {
                     let segments = &mut self.part.segments;
                     segments.trim_index(segments.active().start);
                 }
@@ -150,12 +152,12 @@ impl Group {
 
     /// Whether the primary may commit a no-op to free its last prepare. That prepare must be a
     /// batch, because a no-op after a roll marker would cancel the roll.
-    fn may_displace(&self, cx: &Context) -> bool {
+    fn may_commit_no_op(&self, cx: &Context) -> bool {
         let is_batch =
             |last: &Message| last.header::<PrepareHeader>().operation() == Operation::SendMessages;
         (cx.retention.is_logged || !cx.is_replicated())
             && self.accepts_requests()
-            && !self.offers.is_holding()
+            && !self.offers.is_queueing()
             && self.part.has_applied_log()
             && self.last_applied().is_some_and(is_batch)
     }

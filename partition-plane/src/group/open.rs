@@ -14,31 +14,31 @@ use biplane_wire::{Op, PrepareHeader};
 use super::Group;
 use super::recency::Contact;
 use super::waking::Clock;
-use crate::clients::lines::Lines;
+use crate::clients::lines::WriteQueues;
 use crate::clients::polls::Polls;
 use crate::clients::requests::Clients;
 use crate::config::options::{Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::ledger::ScrubPlace;
+use crate::format::ledger::ScrubPosition;
 use crate::format::tail::Record;
-use crate::healing::Healing;
-use crate::log::acks::Obstacle;
-use crate::log::history::{History, Replay};
+use crate::healing::SegmentRepair;
+use crate::log::acks::WithholdReason;
+use crate::log::history::{MessageStatus, Replay};
 use crate::log::lease::Lease;
 use crate::log::partition::Partition;
-use crate::log::state::{Keeping, LogState};
+use crate::log::state::{LogState, LogStorage};
 use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::reasons::Unusable;
-use crate::node::rows::Known;
+use crate::node::rows::RegistryRow;
 use crate::purge::Purge;
 use crate::recovery::{Recovered, prepare_log};
 use crate::repair::Repair;
-use crate::restart::divergence::Inheritance;
+use crate::restart::divergence::ForkDetector;
 use crate::restart::membership::Membership;
-use crate::restart::older::Older;
+use crate::restart::older::OlderPrimaryProbe;
 use crate::storage::Storage;
 use crate::storage::checkpoints::Checkpoints;
 use crate::storage::opening::{self, Begin, Opening};
@@ -51,19 +51,23 @@ use crate::transfer::pull::Transfer;
 
 impl Group {
     /// Opens a group whose files have been prepared. `known` is its entry in the registry.
-    pub(crate) fn open(opening: Opening, known: Known, cx: &mut Context) -> Result<Self, Unusable> {
+    pub(crate) fn open(
+        opening: Opening,
+        known: RegistryRow,
+        cx: &mut Context,
+    ) -> Result<Self, Unusable> {
         let (spec, queues, mut found) = (opening.spec, opening.queues, opening.recovered);
         let (mut wal, mut wal_out) = (None, Vec::new());
         if cx.is_replicated() && spec.options.needs_prepare_log() {
             let config = prepare_log::config(cx.identity, &cx.limits, &spec, queues.prepare_log())?;
             wal = Some(found.log.open(config, &cx.options, &mut wal_out)?);
         }
-        let keeping = match wal {
-            Some(_) => Keeping::PrepareLog,
-            None if cx.is_replicated() => Keeping::Memory,
-            None => Keeping::Alone,
+        let log_storage = match wal {
+            Some(_) => LogStorage::PrepareLog,
+            None if cx.is_replicated() => LogStorage::Memory,
+            None => LogStorage::SingleNode,
         };
-        let in_memory = keeping == Keeping::Memory;
+        let in_memory = log_storage == LogStorage::Memory;
         let mut boot = boot_of(&spec, &found, opening.begin, cx);
         let superblock = Superblock::new(opening.superblock, opening.row, &found, boot.commit_min);
         if let Some(checkpoint) = found.checkpoint.as_ref().filter(|_| in_memory) {
@@ -79,19 +83,21 @@ impl Group {
             boot.commit_min = last.header().op();
             boot.commit_min_checksum = Some(last.header().frame.checksum());
         }
-        let mut state = state_of(&found, boot.commit_min, keeping, cx);
+        let mut state = state_of(&found, boot.commit_min, log_storage, cx);
         let is_log_open = wal.as_ref().is_none_or(Wal::is_open);
-        state.acks.hold_if(Obstacle::OpeningLog, !is_log_open);
+        state
+            .acks
+            .withhold_if(WithholdReason::OpeningLog, !is_log_open);
         let data = (state, std::mem::take(&mut found.segments));
         let mut part = Partition::open(spec, queues, (boot, !known.is_amnesic), data, cx)?;
 
         let messages = part.messages_identity();
         part.state.receipts.restore(&found.receipts, messages);
-        part.ledger = found.ledger.clone();
+        part.manifest = found.manifest.clone();
         part.segments.gap_runs = std::mem::take(&mut found.gap_runs);
         part.segments.sums = std::mem::take(&mut found.sums);
         if part.segments.first_offset().is_none() {
-            part.ledger.scrubbed = ScrubPlace::finished(cx.wall_micros);
+            part.manifest.scrubbed = ScrubPosition::finished(cx.wall_micros);
         }
         part.faults = std::mem::take(&mut found.faults);
         report_damage(&found, &part, cx);
@@ -100,7 +106,7 @@ impl Group {
             checkpoints = resume(&mut part, &mut found, records.last(), known, cx);
         }
         let is_accepting = cx.options.accept_damage.includes(part.spec.group);
-        let healing = is_accepting.then(|| Box::new(Healing::accepting(&mut part)));
+        let segment_repair = is_accepting.then(|| Box::new(SegmentRepair::accepting(&mut part)));
 
         let replica = &mut part.replica;
         // Otherwise thousands of groups would send their heartbeats on one tick, and overflow the
@@ -122,11 +128,11 @@ impl Group {
         storage.replay(&records, &mut part, cx);
         // Unsynced writes of the previous process are readable, but a power cut could still lose
         // them.
-        let is_urgent = part.ledger.lacks_end || part.spec.options.needs_prepare_log();
-        if part.ledger.has_unsynced && is_urgent {
-            storage.syncer.hasten(cx);
-        } else if part.ledger.has_unsynced {
-            storage.syncer.note(None, &part, cx);
+        let is_urgent = part.manifest.lacks_end || part.spec.options.needs_prepare_log();
+        if part.manifest.has_unsynced && is_urgent {
+            storage.syncer.schedule_now(cx);
+        } else if part.manifest.has_unsynced {
+            storage.syncer.on_written(None, &part, cx);
         }
         if found.views.is_some()
             || !found.damaged_files.is_empty()
@@ -139,22 +145,22 @@ impl Group {
         let mut group = Self {
             storage,
             clients: Clients::default(),
-            lines: Lines::default(),
+            write_queues: WriteQueues::default(),
             polls: Polls::default(),
             purge: Purge::new(
                 found.applied_generation,
-                found.is_generation_in_doubt,
+                found.is_generation_unverified,
                 &mut part,
                 cx.now,
             ),
             transfer: Transfer::new(&part, cx).resume(&mut found),
             offers: Offers::default(),
-            older: Older::new(may_lack_base),
-            inheritance: Inheritance::recovered(&found, &part),
+            older: OlderPrimaryProbe::new(may_lack_base),
+            inheritance: ForkDetector::recovered(&found, &part),
             membership: Membership::new(known),
             repair: Repair::new(&part, cx),
-            healing,
-            held_target: None,
+            segment_repair,
+            pending_offer: None,
             torn_folders: TornFolders::new(found.torn_folders, cx),
             contact: Contact::None,
             clock: Clock::new(cx.now),
@@ -165,7 +171,7 @@ impl Group {
                 cx.out.push(Output::Disk(request));
             }
         }
-        group.note_loaded(cx);
+        group.report_loaded(cx);
         group.publish_role(cx);
         group.settle(cx);
         Ok(group)
@@ -191,7 +197,7 @@ fn report_damage(found: &Recovered, part: &Partition, cx: &mut Context) {
         tracing::warn!(%group, file, "damaged or missing prepares are fetched from the peers");
     }
     for name in &found.lost_files {
-        cx.findings.note_loss(Loss {
+        cx.findings.record_loss(Loss {
             group,
             cause: LossCause::FileDamaged,
             next_offset: part.state.committed_next,
@@ -207,7 +213,7 @@ fn resume(
     part: &mut Partition,
     found: &mut Recovered,
     last_record: Option<&Record>,
-    known: Known,
+    known: RegistryRow,
     cx: &mut Context,
 ) -> Checkpoints {
     let (mut resume, checkpoint) = (vsr::Resume::default(), found.checkpoint.take());
@@ -290,18 +296,18 @@ fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> v
 }
 
 /// Rebuilds the offsets from the segments, the offset files and the unapplied prepares.
-fn state_of(found: &Recovered, applied: Op, keeping: Keeping, cx: &Context) -> LogState {
+fn state_of(found: &Recovered, applied: Op, log_storage: LogStorage, cx: &Context) -> LogState {
     let end = found.segments.last().map_or(0, |segment| segment.next);
     let mut state = LogState {
         committed_next: end,
         // Repair may bring the messages of deleted segments back into memory.
         retained_from: found.segments.first().map_or(0, |segment| segment.start),
-        replay: match end > 0 && keeping != Keeping::Memory {
-            true => Replay::Against(found.marks.clone()),
+        replay: match end > 0 && log_storage != LogStorage::Memory {
+            true => Replay::Against(found.batch_ids.clone()),
             false => Replay::Over,
         },
-        history: History::recovered(found.is_partial),
-        keeping,
+        message_status: MessageStatus::recovered(found.is_partial),
+        log_storage,
         lease: Lease::new(cx.options.jump_lease),
         ..LogState::new(cx.limits.dedup_clients_max, cx.limits.consumer_offsets_max)
     };
@@ -316,7 +322,7 @@ fn state_of(found: &Recovered, applied: Op, keeping: Keeping, cx: &Context) -> L
                 let next = batch.meta().next_offset();
                 state.unapplied.batch(header.op(), batch.base_offset, next);
             }
-            None => state.note_marker(header, prepare.body()),
+            None => state.record_marker(header, prepare.body()),
         }
     }
     state.follow_log();

@@ -11,7 +11,7 @@ use super::Group;
 use crate::config::options::LossCause;
 use crate::node::context::Context;
 use crate::node::reasons::Divergence;
-use crate::restart::older::Verdict;
+use crate::restart::older::ProbeAction;
 use crate::transfer::pull::Pull;
 
 impl Group {
@@ -25,7 +25,7 @@ impl Group {
         if let ReplicaFrame::StartView(start_view) = &frame
             && let Some(reason) = self.inheritance.in_start_view(start_view, &self.part)
         {
-            return self.give_up(Some(reason), cx);
+            return self.on_divergence(Some(reason), cx);
         }
         let (was_detached, applied) = (
             self.part.replica.is_detached(),
@@ -41,7 +41,7 @@ impl Group {
     /// Whether the replica may have purged messages, and so must ignore frames for now. Without a
     /// position, an election ranks it by its number of messages. Only current metadata can confirm
     /// that no purge has removed them.
-    pub(crate) fn may_hold_purged(&self, cx: &mut Context) -> bool {
+    pub(crate) fn may_have_purged_messages(&self, cx: &mut Context) -> bool {
         self.part.replica.commit_min() == Op::ZERO
             && self.part.state.is_in_memory()
             && self.part.state.committed_next > 0
@@ -52,12 +52,12 @@ impl Group {
     /// Handles a divergence, if there is a reason. A replica whose log is in memory detaches. With
     /// a prepare log, only damage or a quorum of old copies can cause it: the files are then
     /// quarantined, and the replica is refilled from its peers.
-    pub(super) fn give_up(&mut self, reason: Option<Divergence>, cx: &mut Context) {
+    pub(super) fn on_divergence(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         match reason {
             Some(reason) if self.part.state.is_persisted() => {
                 // Flush the deferred ops, because an operator will search the quarantined segments
                 // for the lost messages.
-                self.storage.held.release();
+                self.storage.deferred.release();
                 cx.findings.ask_reset(self.part.id(), reason)
             }
             Some(_) => self.detach(reason, cx),
@@ -83,7 +83,7 @@ impl Group {
         if let Some(reason) = reason {
             tracing::info!(%group, %reason, "diverged; taking the primary's state");
         }
-        state.history.on_detached(reason.is_some());
+        state.message_status.on_detached(reason.is_some());
         state.void_through = Op::ZERO;
         state.drops = Default::default();
         self.repair.forget_refusal(&mut self.part);
@@ -99,12 +99,12 @@ impl Group {
     pub(super) fn on_elected(&mut self, cx: &mut Context) {
         let part = &mut self.part;
         if part.replica.leads() {
-            self.older.note_base();
+            self.older.on_base_known();
         }
         let Some(elected) = part.replica.take_election() else {
             return;
         };
-        part.state.history.confirm();
+        part.state.message_status.confirm();
         // The clean stop of an older release wrote all that it had applied, so nothing is lost.
         let is_upgrade = self.storage.checkpoints.is_absent()
             && elected.was_complete
@@ -133,28 +133,28 @@ impl Group {
         cx: &mut Context,
     ) -> bool {
         let part = &mut self.part;
-        let verdict = match part.replica.is_answer(header) {
+        let action = match part.replica.is_answer(header) {
             true => {
                 part.replica
                     .take_answer(header, &mut part.state, &mut cx.scratch.vsr);
-                Some(Verdict::Nothing)
+                Some(ProbeAction::Nothing)
             }
-            false => self.older.take_answer(header, part),
+            false => self.older.on_answer(header, part),
         };
-        let Some(verdict) = verdict else {
+        let Some(action) = action else {
             return false;
         };
         match vsr::PeerQuery::shows_positions(header) {
-            true => cx.peers.note_current(header.frame.replica()),
-            false => cx.peers.note_older(header.frame.replica()),
+            true => cx.peers.mark_current(header.frame.replica()),
+            false => cx.peers.mark_older(header.frame.replica()),
         };
-        match verdict {
-            Verdict::Nothing => {}
-            Verdict::Pull => {
+        match action {
+            ProbeAction::Nothing => {}
+            ProbeAction::Pull => {
                 self.detach(None, cx);
                 self.pull_state(cx);
             }
-            Verdict::Attach => self.attach(cx),
+            ProbeAction::Attach => self.attach(cx),
         }
         true
     }
@@ -169,7 +169,7 @@ impl Group {
         let part = &mut self.part;
         part.evict_all(cx);
         part.replica.attach();
-        part.state.history.on_attached();
+        part.state.message_status.on_attached();
         self.storage.checkpoints.rebase(self.purge.applied(), part);
     }
 

@@ -34,7 +34,7 @@ pub(crate) enum Contact {
 }
 
 impl Contact {
-    pub(super) fn hear(&mut self, commit: Op) {
+    pub(super) fn on_heartbeat(&mut self, commit: Op) {
         if *self == Self::None {
             *self = Self::Heard(commit);
         }
@@ -89,7 +89,7 @@ impl Group {
         Some(replica.primary()).filter(|primary| is_backup && reachable.contains(*primary))
     }
 
-    pub(crate) fn note_contact(&mut self, contact: Contact) {
+    pub(crate) fn set_contact(&mut self, contact: Contact) {
         self.contact = contact;
     }
 

@@ -107,8 +107,14 @@ impl Group {
 
     fn unready_without_damage(&self) -> Option<Unready> {
         let reasons = [
-            (self.storage.log.no_room().is_some(), Unready::DiskFull),
-            (self.part.state.history.is_diverged(), Unready::Diverged),
+            (
+                self.storage.log.no_space_error().is_some(),
+                Unready::DiskFull,
+            ),
+            (
+                self.part.state.message_status.is_diverged(),
+                Unready::Diverged,
+            ),
             (!self.membership.is_member(), Unready::Refilling),
             (self.is_queued(), Unready::NoPrimary),
             (self.part.needs_state(), Unready::Transferring),
@@ -121,7 +127,7 @@ impl Group {
             .part
             .replica
             .unready()
-            .filter(|_| !self.part.state.history.is_diverged());
+            .filter(|_| !self.part.state.message_status.is_diverged());
         core.or(own.map(|(_, reason)| reason))
     }
 
@@ -137,7 +143,7 @@ impl Group {
             || self.part.replica.commit_min() < self.part.replica.commit_max()
             || self.repair.requester().has_session()
             || self.transfer.is_busy()
-            || self.storage.log.no_room().is_some()
+            || self.storage.log.no_space_error().is_some()
     }
 
     pub(crate) fn status(&self) -> GroupStatus {
@@ -161,7 +167,7 @@ impl Group {
     /// Asserts the invariants that hold between any two steps.
     pub(crate) fn check_invariants(&self) {
         self.part.check_invariants(self.transfer.is_installing());
-        self.storage.held.check_invariants(&self.part);
+        self.storage.deferred.check_invariants(&self.part);
         self.repair.requester().check_invariants();
         self.transfer.puller().check_invariants();
     }

@@ -31,50 +31,59 @@ impl Group {
         knows.then(|| (replica.view(), replica.primary()))
     }
 
-    fn is_elsewhere(&self, terms: &Terms, cx: &Context) -> bool {
-        terms.needs_primary && (!self.part.replica.is_primary() || cx.is_cut_off)
+    fn is_elsewhere(&self, preconditions: &Terms, cx: &Context) -> bool {
+        preconditions.needs_primary && (!self.part.replica.is_primary() || cx.is_cut_off)
     }
 
     /// Checks the preconditions of a request. The error is the status that refuses it.
-    pub(crate) fn meets(&self, terms: &Terms, cx: &Context) -> Result<(), u32> {
+    pub(crate) fn check_preconditions(
+        &self,
+        preconditions: &Terms,
+        cx: &Context,
+    ) -> Result<(), u32> {
         let (spec, purge) = (&self.part.spec, &self.purge);
         // A purge can arrive through the partition's log before this node's metadata has it.
         let is_ahead =
             purge.applied() > spec.purge_generation || purge.is_reached() && !purge.is_wanted();
         let own = (spec.created_revision, spec.purge_generation);
-        match terms.incarnation {
+        match preconditions.incarnation {
             Some(wanted) if wanted < own => Err(HISTORY_UNAVAILABLE),
             Some(wanted) if wanted > own || is_ahead => Err(NOT_ACCEPTED),
-            _ if self.is_elsewhere(terms, cx) => Err(NOT_ACCEPTED),
+            _ if self.is_elsewhere(preconditions, cx) => Err(NOT_ACCEPTED),
             _ => Ok(()),
         }
     }
 
     /// Records a poll that starts beyond the end of the partition. Only the primary knows that end.
-    pub(crate) fn note_overreach(&self, query: &PollQuery, terms: &Terms, cx: &mut Context) {
+    pub(crate) fn record_out_of_range_poll(
+        &self,
+        query: &PollQuery,
+        preconditions: &Terms,
+        cx: &mut Context,
+    ) {
         let end = self.part.state.next_offset;
         if let Strategy::Offset(offset) = query.strategy
             && offset > end
             && self.part.replica.is_primary()
             && !self.is_unreliable()
-            && self.meets(terms, cx).is_ok()
+            && self.check_preconditions(preconditions, cx).is_ok()
         {
             cx.findings
-                .overreach
-                .note(self.part.id(), offset, end, cx.now);
+                .out_of_range
+                .record(self.part.id(), offset, end, cx.now);
         }
     }
 
     pub(crate) fn prospect(
         &self,
         query: &PollQuery,
-        terms: &Terms,
+        preconditions: &Terms,
         cx: &Context,
     ) -> Result<Prospect, u32> {
-        if self.is_elsewhere(terms, cx) || self.is_unreliable() {
+        if self.is_elsewhere(preconditions, cx) || self.is_unreliable() {
             return Err(NOT_PRIMARY);
         }
-        self.meets(terms, cx)?;
+        self.check_preconditions(preconditions, cx)?;
         let after = |last: Option<u64>| {
             let last = last.filter(|_| !self.purge.is_wanted());
             last.map_or(0, |it| it.saturating_add(1))

@@ -62,7 +62,7 @@ pub(super) struct Clock {
     /// The tick up to which the replica's timers have advanced.
     ticked_at: u64,
     /// The result of [`Group::next_task_tick`], as of the last call that may have changed it.
-    machines_wake: u64,
+    next_task_tick: u64,
     /// The tick on which the group is called next. A value in the past means that none is
     /// scheduled.
     scheduled_at: u64,
@@ -105,14 +105,14 @@ impl Clock {
 impl Group {
     /// Returns the next tick that a state machine other than the replica needs. A tick in the past
     /// means that one is busy and needs every tick.
-    fn machines_wake(&self, cx: &Context) -> u64 {
+    fn next_task_tick(&self, cx: &Context) -> u64 {
         // This pattern must not have `..`. A new field of `Group` then fails to compile until it
         // is asked for its deadline below, or is listed here as needing none.
         let Self {
             part,
             storage,
             clients,
-            lines,
+            write_queues,
             polls,
             purge,
             transfer,
@@ -120,8 +120,8 @@ impl Group {
             older,
             repair,
             // `healing_wake` covers these two.
-            healing: _,
-            held_target: _,
+            segment_repair: _,
+            pending_offer: _,
             // These have no timers. They act only on an input, or in the `settle` after it.
             inheritance: _,
             membership: _,
@@ -140,14 +140,14 @@ impl Group {
             return wake;
         }
         wake.min(while_busy(clients.confirmations.awaits_disk()))
-            .min(while_busy(!lines.is_empty()))
+            .min(while_busy(!write_queues.is_empty()))
             .min(repair.wake(part, self.is_dormant(), now))
             .min(polls.wake())
             .min(purge.wake())
             .min(transfer.wake())
             .min(offers.wake())
             .min(older.wake(part))
-            .min(self.healing_wake())
+            .min(self.segment_repair_wake())
     }
 
     /// Whether the log needs every tick: a primary watches for late backups, and a backup measures
@@ -158,7 +158,7 @@ impl Group {
 
     /// Whether only the replica can have work on this tick, so that `settle` can be skipped.
     pub(super) fn is_quiet(&self, cx: &Context) -> bool {
-        self.machines_wake(cx) > cx.now && !self.awaits_peers()
+        self.next_task_tick(cx) > cx.now && !self.awaits_peers()
     }
 
     /// Whether the replica still needs data or an answer from its peers. Such a group is not idle.
@@ -191,10 +191,10 @@ impl Group {
     /// A primary with unflushed sends runs the last tick in full. That gives it the current link
     /// delays, by which it routes prepares, and the time by which it detects late backups.
     pub(crate) fn make_up_ticks(&mut self, cx: &mut Context) {
-        let has_missed_news = self.clock.ticked_at < cx.now
+        let needs_last_tick = self.clock.ticked_at < cx.now
             && self.part.replica.leads()
             && self.storage.flusher.bytes() > 0;
-        if !has_missed_news {
+        if !needs_last_tick {
             return self.skip_to(cx.now);
         }
         self.skip_to(cx.now - 1);
@@ -245,8 +245,9 @@ impl Group {
         let mut is_idle = self.clock.activity == Activity::Unchanged;
         if !is_idle {
             self.clock.lag.observe(replica, now);
-            self.clock.machines_wake = self.machines_wake(cx);
-            is_idle = self.clock.machines_wake > now && replica.is_normal() && !self.awaits_peers();
+            self.clock.next_task_tick = self.next_task_tick(cx);
+            is_idle =
+                self.clock.next_task_tick > now && replica.is_normal() && !self.awaits_peers();
         }
         let clock = &mut self.clock;
         clock.activity = if is_idle {
@@ -255,9 +256,9 @@ impl Group {
             Activity::Active
         };
         let mut wake = now + 1;
-        if clock.machines_wake > wake {
+        if clock.next_task_tick > wake {
             wake = clock
-                .machines_wake
+                .next_task_tick
                 .min(now + replica.ticks_to_wake())
                 .max(wake);
         }
@@ -272,13 +273,13 @@ impl Group {
     pub(super) fn stays_idle(&mut self, input: vsr::Input, cx: &mut Context) -> bool {
         self.part.step(input, cx);
         let stays = self.is_idle()
-            && cx.now < self.clock.machines_wake
+            && cx.now < self.clock.next_task_tick
             && self.part.replica.is_normal()
             && !self.is_log_busy()
             && cx.scratch.vsr.iter().all(vsr::Output::is_send);
         if stays {
             self.clock.activity = Activity::Unchanged;
-            self.translate(cx);
+            self.handle_outputs(cx);
         }
         stays
     }
@@ -288,10 +289,15 @@ impl Group {
     /// again.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.skip_to(cx.now - 1);
-        self.heed_node(cx);
+        self.apply_node_conditions(cx);
         (self.clock.scheduled_at, self.clock.ticked_at) = (0, cx.now);
         // The reports of the primary's node count as its heartbeats.
-        if cx.peers.vouching.contains(self.part.replica.primary()) && !self.is_queued() {
+        if cx
+            .peers
+            .coalescing_heartbeats
+            .contains(self.part.replica.primary())
+            && !self.is_queued()
+        {
             self.part.replica.postpone_heartbeat();
         }
         if !self.is_queued() {
@@ -323,7 +329,7 @@ impl Group {
         }
         if self.is_quiet(cx) {
             // The replica may have a heartbeat to send. If nothing else follows, skip `settle`.
-            self.translate(cx);
+            self.handle_outputs(cx);
             if self.is_quiet(cx) {
                 return;
             }
@@ -334,7 +340,7 @@ impl Group {
         }
         self.tick_catch_up(cx);
         self.settle(cx);
-        self.tick_lines(cx);
+        self.expire_queued_writes(cx);
     }
 
     /// Returns to heartbeats per partition. The primary's node last sent a coalesced heartbeat

@@ -6,9 +6,9 @@
 use biplane_wire::FrameBuffer;
 
 use super::Group;
-use crate::clients::lines::{Line, Write};
+use crate::clients::lines::{QueuedWrite, WriteKind};
 use crate::clients::requests::{Gate, Submitted, reject};
-use crate::clients::stores::{self, Ruling};
+use crate::clients::stores::{self, StoreDecision};
 use crate::format::status::NOT_ACCEPTED;
 use crate::node::arrears::DiskPace;
 use crate::node::context::Context;
@@ -42,36 +42,36 @@ impl Group {
     ) {
         // While a peer waits for an offer, no new ops are made. Queue the request unconverted,
         // because it is submitted again later.
-        if let Some(held) = self.offers.held() {
-            return held.requests.push((token, request, terms));
+        if let Some(queued) = self.offers.queued() {
+            return queued.requests.push((token, request, terms));
         }
-        let line = self.lines.choose(request.header());
-        let write = Write {
+        let kind = self.write_queues.choose(request.header());
+        let write = QueuedWrite {
             token,
             request,
             terms,
             deadline: cx.now.saturating_add(terms.wait_ticks),
         };
         // A write must not overtake those that are already queued.
-        if self.lines.first(line).is_some() || self.must_wait(&write, cx) {
-            self.lines.push(line, write);
+        if self.write_queues.first(kind).is_some() || self.must_wait(&write, cx) {
+            self.write_queues.push(kind, write);
         } else if self.decide(write, cx) {
             self.settle(cx);
         }
     }
 
     /// Admits or refuses the queued writes that need not wait any more.
-    pub(super) fn advance_lines(&mut self, cx: &mut Context) {
-        for line in [Line::Offsets, Line::Sends] {
-            while (self.lines.first(line)).is_some_and(|first| !self.must_wait(first, cx))
-                && let Some(write) = self.lines.pop(line)
+    pub(super) fn advance_write_queues(&mut self, cx: &mut Context) {
+        for kind in [WriteKind::Offsets, WriteKind::Sends] {
+            while (self.write_queues.first(kind)).is_some_and(|first| !self.must_wait(first, cx))
+                && let Some(write) = self.write_queues.pop(kind)
             {
-                if cx.is_closed || self.offers.is_holding() {
-                    self.turn_away(&write, cx);
+                if cx.is_closed || self.offers.is_queueing() {
+                    self.refuse_write(&write, cx);
                     continue;
                 }
                 // The host may have measured the group's memory since the write arrived.
-                cx.note_loaded(self.part.id(), write.request.size());
+                cx.record_loaded(self.part.id(), write.request.size());
                 self.decide(write, cx);
                 self.advance_log(cx);
             }
@@ -79,31 +79,31 @@ impl Group {
     }
 
     /// Refuses the queued writes whose tokens match.
-    pub(crate) fn withdraw(&mut self, is_meant: impl Fn(u64) -> bool, cx: &mut Context) {
+    pub(crate) fn withdraw(&mut self, is_selected: impl Fn(u64) -> bool, cx: &mut Context) {
         // A write that is queued for an offer must not move to the write queue afterwards.
-        if let Some(held) = self.offers.held() {
-            for (.., terms) in held
+        if let Some(queued) = self.offers.queued() {
+            for (.., terms) in queued
                 .requests
                 .iter_mut()
-                .filter(|(token, ..)| is_meant(*token))
+                .filter(|(token, ..)| is_selected(*token))
             {
                 terms.wait_ticks = 0;
             }
         }
-        for write in self.lines.extract(|write| is_meant(write.token)) {
-            self.turn_away(&write, cx);
+        for write in self.write_queues.extract(|write| is_selected(write.token)) {
+            self.refuse_write(&write, cx);
         }
     }
 
     /// Refuses the queued writes that have timed out. They can be anywhere in a queue, because
     /// timeouts differ.
-    pub(super) fn tick_lines(&mut self, cx: &mut Context) {
-        for write in self.lines.take_lapsed(cx.now, &mut cx.refused) {
-            self.turn_away(&write, cx);
+    pub(super) fn expire_queued_writes(&mut self, cx: &mut Context) {
+        for write in self.write_queues.take_expired(cx.now, &mut cx.refused) {
+            self.refuse_write(&write, cx);
         }
     }
 
-    fn turn_away(&self, write: &Write, cx: &mut Context) {
+    fn refuse_write(&self, write: &QueuedWrite, cx: &mut Context) {
         reject(
             write.token,
             write.request.header(),
@@ -113,34 +113,34 @@ impl Group {
         );
     }
 
-    fn judge_store(&self, write: &Write) -> Ruling {
-        stores::judge(&write.request, write.terms.store, &self.part.state.offsets)
+    fn decide_store(&self, write: &QueuedWrite) -> StoreDecision {
+        stores::decide(&write.request, write.terms.store, &self.part.state.offsets)
     }
 
     /// Whether load is the only reason that a write cannot be admitted, and it may still wait.
-    fn must_wait(&self, write: &Write, cx: &Context) -> bool {
-        let line = Line::of(write.request.header());
+    fn must_wait(&self, write: &QueuedWrite, cx: &Context) -> bool {
+        let kind = WriteKind::of(write.request.header());
         let size = write.request.size();
         let space = self.storage.log.space(cx);
         let flusher = &self.storage.flusher;
         let awaits_flush = flusher.is_overfull(cx)
             || space.is_some_and(|log| size <= log.frame_bytes_max && size as u64 > log.free_bytes);
-        let is_busy = !self.clients.has_place(line, &self.part)
-            || self.offers.is_holding()
-            || self.judge_store(write) == Ruling::Wait
+        let is_busy = !self.clients.has_capacity(kind, &self.part)
+            || self.offers.is_queueing()
+            || self.decide_store(write) == StoreDecision::Wait
             || awaits_flush && flusher.failures() == 0;
         is_busy
             && cx.now < write.deadline
-            && self.expects_room(line, cx)
+            && self.expects_capacity(kind, cx)
             && self.refusal(&write.terms, cx).is_none()
     }
 
     /// Whether the node expects to accept this kind of write again, so that waiting makes sense.
-    pub(crate) fn expects_room(&self, line: Line, cx: &Context) -> bool {
+    pub(crate) fn expects_capacity(&self, kind: WriteKind, cx: &Context) -> bool {
         !cx.is_closed
             && !self.part.replica.is_handing_over()
             && cx.disk.pace != DiskPace::Stalled
-            && (line == Line::Offsets || !cx.disk.is_full)
+            && (kind == WriteKind::Offsets || !cx.disk.is_full)
     }
 
     /// Returns the status that refuses a write which no wait would help.
@@ -159,30 +159,30 @@ impl Group {
             && terms
                 .follows
                 .is_none_or(|token| !cx.refused.contains(token));
-        let unmet = self.meets(terms, cx).err();
+        let unmet = self.check_preconditions(terms, cx).err();
         unmet.or((!accepts).then_some(NOT_ACCEPTED))
     }
 
     /// Admits or answers a write. Returns whether the group has to settle afterwards.
-    fn decide(&mut self, write: Write, cx: &mut Context) -> bool {
+    fn decide(&mut self, write: QueuedWrite, cx: &mut Context) -> bool {
         let overfull = self.storage.flusher.is_overfull(cx).then_some(NOT_ACCEPTED);
         let gate = Gate {
             refusal: self.refusal(&write.terms, cx).or(overfull),
             space: self.storage.log.space(cx),
-            store: self.judge_store(&write),
+            store: self.decide_store(&write),
             created_after: write.terms.created_after,
             is_unadmitted: write.terms.is_unadmitted,
         };
         // Record the refusal here: a malformed send gets another status, but the writes that follow
         // it must still be refused.
         if gate.refusal == Some(NOT_ACCEPTED) {
-            cx.refused.note(write.token);
+            cx.refused.record(write.token);
         }
         let request = (write.token, write.request);
         match self.clients.submit(request, gate, &mut self.part, cx) {
             Submitted::Answered => false,
             Submitted::Proposed => true,
-            Submitted::Rebuilt(rebuilt) => {
+            Submitted::PossibleDuplicate(rebuilt) => {
                 if let Some(polled) = self.polls.read_original(rebuilt, &self.part, cx) {
                     self.answer_poll(polled, cx);
                 }
@@ -200,7 +200,7 @@ impl Group {
             waited_ticks: 0,
             overdue: 0,
         };
-        for write in self.lines.iter() {
+        for write in self.write_queues.iter() {
             let began = write.deadline - write.terms.wait_ticks;
             queue.waiting += usize::from(write.terms.wait_ticks > 0);
             queue.waited_ticks = queue.waited_ticks.max(now - began);

@@ -14,7 +14,7 @@ use crate::node::context::Context;
 pub(super) type Bounds = (u64, Option<u64>);
 
 /// Whether a hole is the estimated end of its segment.
-pub(super) fn is_guessed(hole: &Hole, part: &Partition) -> bool {
+pub(super) fn is_estimated(hole: &Hole, part: &Partition) -> bool {
     let segment = part.segments.get(hole.segment);
     part.faults.estimated.contains(&hole.segment)
         && segment.is_some_and(|segment| segment.next == hole.offsets.end)
@@ -35,7 +35,7 @@ pub(super) fn correct(start: u64, (size, following): Bounds, part: &mut Partitio
     let count = next.checked_sub(hole.offsets.start);
     let fits = bytes
         .zip(count)
-        .is_some_and(|(bytes, count)| gap::can_hold(bytes, count));
+        .is_some_and(|(bytes, count)| gap::can_contain(bytes, count));
     if fits && next <= segment.next && (following.is_some() || is_full) {
         end_segment(start, (size, next), next, part);
     }
@@ -85,7 +85,7 @@ fn end_segment(start: u64, (size, next): (u64, u64), unexplained: u64, part: &mu
     if rest.size > 0 {
         part.faults.suspects.insert(unexplained);
         part.faults.estimated.insert(unexplained);
-        part.segments.gap_runs.suspect(unexplained);
+        part.segments.gap_runs.mark_unmeasured(unexplained);
         part.segments.insert(rest);
     }
 }

@@ -157,16 +157,16 @@ impl Fetch {
         if from != self.peer {
             return Fetched::Pending;
         }
-        let is_guessed = hole.is_some_and(|hole| estimate::is_guessed(hole, part));
-        match (self.take(frame, hole, part, cx), hole) {
-            (Fetched::Listed(bounds), Some(hole)) if is_guessed && self.serves_offsets => {
+        let is_estimated = hole.is_some_and(|hole| estimate::is_estimated(hole, part));
+        match (self.handle_frame(frame, hole, part, cx), hole) {
+            (Fetched::Listed(bounds), Some(hole)) if is_estimated && self.serves_offsets => {
                 self.bounds = bounds;
                 self.edge = Some(Edge::Front);
                 // No batch fits into one byte, so the answer is the end of a gap or a refusal.
                 self.send((Edge::Front.artifact(), hole.offsets.start), 1, part, cx);
                 Fetched::Pending
             }
-            (Fetched::Refused, _) if is_guessed && self.bounds.is_some() => {
+            (Fetched::Refused, _) if is_estimated && self.bounds.is_some() => {
                 Fetched::Listed(self.bounds)
             }
             (Fetched::Refused, Some(hole)) if self.ask_next_edge(hole, part, cx) => {
@@ -176,7 +176,7 @@ impl Fetch {
         }
     }
 
-    fn take(
+    fn handle_frame(
         &mut self,
         frame: &ReplicaFrame,
         hole: Option<&Hole>,
@@ -230,10 +230,10 @@ impl Fetch {
     /// Handles the answer to a request by offset.
     fn at_edge(&mut self, edge: Edge, hole: &Hole, body: &[u8], part: &Partition) -> Fetched {
         if let Some(end) = range_request::decode_skip(body) {
-            if estimate::is_guessed(hole, part) && end > hole.offsets.start {
+            if estimate::is_estimated(hole, part) && end > hole.offsets.start {
                 return Fetched::Gap(end);
             }
-            return match edge == Edge::Front && end >= hole.offsets.end && hole.is_bare() {
+            return match edge == Edge::Front && end >= hole.offsets.end && hole.is_payload_free() {
                 true => Fetched::Skipped,
                 false => Fetched::Refused,
             };
@@ -284,8 +284,8 @@ impl Fetch {
     }
 
     fn batches(&mut self, hole: &Hole, part: &Partition) -> Fetched {
-        let takes_gaps = self.request.insists;
-        match fit(hole, (self.position, &self.bytes), takes_gaps, part) {
+        let accepts_gaps = self.request.insists;
+        match fit(hole, (self.position, &self.bytes), accepts_gaps, part) {
             Ok(filled) => {
                 let mut bytes = std::mem::take(&mut self.bytes);
                 bytes.truncate((filled.bytes.end - filled.bytes.start) as usize);
@@ -312,7 +312,7 @@ fn offset_at(edge: Edge, hole: &Hole) -> u64 {
 pub(super) fn fit(
     hole: &Hole,
     (position, bytes): (u64, &[u8]),
-    takes_gaps: bool,
+    accepts_gaps: bool,
     part: &Partition,
 ) -> Result<Hole, BatchError> {
     let (earliest, latest) = hole.times;
@@ -325,23 +325,25 @@ pub(super) fn fit(
             Ok(_) => return filled.ok_or(BatchError::Layout),
             Err(error) => return filled.ok_or(error),
         };
-        let holds = |bytes: Option<u64>, count: Option<u64>| {
-            bytes.zip(count).is_some_and(|it| gap::can_hold(it.0, it.1))
+        let can_contain = |bytes: Option<u64>, count: Option<u64>| {
+            bytes
+                .zip(count)
+                .is_some_and(|it| gap::can_contain(it.0, it.1))
         };
         let begins = match &filled {
             Some(filled) => filled.offsets.end == meta.base_offset,
-            None => holds(
+            None => can_contain(
                 at.checked_sub(hole.bytes.start),
                 meta.base_offset.checked_sub(hole.offsets.start),
             ),
         };
-        let ends = holds(
+        let ends = can_contain(
             hole.bytes.end.checked_sub(at + meta.len),
             hole.offsets.end.checked_sub(meta.next_offset()),
         );
         let is_in_time = earliest > latest || (earliest..=latest).contains(&meta.base_timestamp);
         let is_wanted = if gap::is_gap(rest) {
-            takes_gaps
+            accepts_gaps
         } else {
             is_in_time
         };

@@ -10,8 +10,8 @@ use std::ops::Range;
 use biplane_journal::retry::Backoff;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 
-use super::spot::SpotCheck;
-use crate::format::ledger::ScrubPlace;
+use super::spot::RangeCheck;
+use crate::format::ledger::ScrubPosition;
 use crate::format::paths;
 use crate::format::segments::{INDEX_BYTES_MAX, Segment};
 use crate::format::walk::{Hole, IndexCheck, Walk};
@@ -25,7 +25,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 /// The result of one step of the scrub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scrubbed {
+pub(crate) enum ScrubStep {
     /// A read of this many bytes has started.
     Read(u64),
     Waiting,
@@ -35,21 +35,21 @@ pub(crate) enum Scrubbed {
 
 /// Why the scrub visits a partition.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Turn {
+pub(crate) enum ScrubMode {
     /// A regular pass continues from this position. The segment manifest records its progress.
-    From(ScrubPlace),
+    From(ScrubPosition),
     /// No pass is due, but the partition is small enough to verify anyway. No progress is recorded.
     Extra,
 }
 
 /// The scrub's pass over one partition.
-struct Sweep {
-    turn: Turn,
+struct ScrubPass {
+    mode: ScrubMode,
     /// The offsets whose segments are yet to be verified.
     left: Range<u64>,
 }
 
-impl Sweep {
+impl ScrubPass {
     fn next<'a>(&self, part: &'a Partition) -> Option<&'a Segment> {
         let location = part
             .segments
@@ -60,15 +60,15 @@ impl Sweep {
 
     /// Stores the progress in the segment manifest. Returns whether that needs to be written.
     fn record(&self, part: &mut Partition) -> bool {
-        let Turn::From(ScrubPlace { began, .. }) = self.turn else {
+        let ScrubMode::From(ScrubPosition { began, .. }) = self.mode else {
             return false;
         };
-        part.ledger.scrubbed = match self.next(part) {
-            Some(next) => ScrubPlace {
+        part.manifest.scrubbed = match self.next(part) {
+            Some(next) => ScrubPosition {
                 began,
                 below: next.start,
             },
-            None => ScrubPlace::finished(began),
+            None => ScrubPosition::finished(began),
         };
         true
     }
@@ -76,9 +76,9 @@ impl Sweep {
 
 /// Runs at most one verification at a time for a partition.
 #[derive(Default)]
-pub(super) struct Inspector {
+pub(super) struct Verifier {
     job: Option<Job>,
-    sweep: Option<Sweep>,
+    pass: Option<ScrubPass>,
     /// The segment start of each rebuilt index that is being written, by the write's token.
     rebuilding: BTreeMap<u64, u64>,
 }
@@ -92,7 +92,7 @@ struct Job {
     /// Whether the scrub starts the reads. Otherwise the job is urgent, and reads without a pause.
     is_paced: bool,
     /// Set if only a range of the segment is verified.
-    spot: Option<SpotCheck>,
+    range_check: Option<RangeCheck>,
     walk: Walk,
     /// `None` until the index file is read.
     index: Option<IndexCheck>,
@@ -104,9 +104,9 @@ struct Job {
     backoff: Backoff,
 }
 
-impl Inspector {
+impl Verifier {
     pub(super) fn is_idle(&self) -> bool {
-        self.job.is_none() && self.sweep.is_none() && self.rebuilding.is_empty()
+        self.job.is_none() && self.pass.is_none() && self.rebuilding.is_empty()
     }
 
     pub(super) fn has_result(&self) -> bool {
@@ -137,19 +137,19 @@ impl Inspector {
         let is_ready =
             |job: &mut Job| job.is_done() && (job.whole.sealed || !storage.flusher.is_busy());
         if let Some(job) = self.job.take_if(is_ready) {
-            if let Some(sweep) = &mut self.sweep
-                && job.spot.is_none()
-                && sweep
+            if let Some(pass) = &mut self.pass
+                && job.range_check.is_none()
+                && pass
                     .next(part)
                     .is_some_and(|next| next.start == job.whole.start)
             {
-                sweep.left.start = if job.whole.sealed {
+                pass.left.start = if job.whole.sealed {
                     job.whole.next
                 } else {
                     u64::MAX
                 };
-                if sweep.record(part) {
-                    storage.syncer.note(None, part, cx);
+                if pass.record(part) {
+                    storage.syncer.on_written(None, part, cx);
                 }
             }
             is_new = job.finish(&mut self.rebuilding, part, storage, cx);
@@ -160,7 +160,7 @@ impl Inspector {
             // An urgent job displaces that of the scrub, which repeats its segment later.
             if self.job.as_ref().is_none_or(|job| job.is_paced) {
                 self.job = Some(Job {
-                    spot: SpotCheck::of(segment, part, cx),
+                    range_check: RangeCheck::of(segment, part, cx),
                     ..Job::new(segment, false, part)
                 });
             }
@@ -172,24 +172,29 @@ impl Inspector {
     }
 
     /// Starts the scrub's next read, unless a read or an urgent job is in progress.
-    pub(super) fn scrub(&mut self, turn: Turn, part: &mut Partition, cx: &mut Context) -> Scrubbed {
-        let from = match turn {
-            Turn::From(place) => place.below,
-            Turn::Extra => 0,
+    pub(super) fn scrub(
+        &mut self,
+        mode: ScrubMode,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> ScrubStep {
+        let from = match mode {
+            ScrubMode::From(position) => position.below,
+            ScrubMode::Extra => 0,
         };
         let left = from..part.segments.next_offset();
-        let sweep = self.sweep.get_or_insert(Sweep { turn, left });
+        let pass = self.pass.get_or_insert(ScrubPass { mode, left });
         if self.job.is_none() {
-            let Some(segment) = sweep.next(part) else {
-                sweep.record(part);
-                self.sweep = None;
-                return Scrubbed::Done;
+            let Some(segment) = pass.next(part) else {
+                pass.record(part);
+                self.pass = None;
+                return ScrubStep::Done;
             };
             self.job = Some(Job::new(segment, true, part));
         }
         let job = self.job.as_mut().filter(|job| job.is_paced);
         let read = job.and_then(|job| job.read(part, cx));
-        read.map_or(Scrubbed::Waiting, Scrubbed::Read)
+        read.map_or(ScrubStep::Waiting, ScrubStep::Read)
     }
 
     /// Handles the completed write of a rebuilt index, if it is one. Memory then need not keep it.
@@ -212,12 +217,12 @@ impl Inspector {
         match &done.result {
             Ok(DiskReply::Data(bytes)) => {
                 let bytes = bytes.as_bytes().get(skip as usize..);
-                job.take(bytes.unwrap_or_default(), asked, cx);
+                job.on_data(bytes.unwrap_or_default(), asked, cx);
             }
-            Ok(DiskReply::Done) => job.take(&[], asked, cx),
-            Err(error) if error.kind == DiskErrorKind::NotFound => job.take(&[], asked, cx),
+            Ok(DiskReply::Done) => job.on_data(&[], asked, cx),
+            Err(error) if error.kind == DiskErrorKind::NotFound => job.on_data(&[], asked, cx),
             Err(error) if scan::is_medium_error(error) && job.index.is_none() => {
-                job.take(&[], asked, cx);
+                job.on_data(&[], asked, cx);
             }
             Err(error) if scan::is_medium_error(error) && job.gathered.is_none() => {
                 job.gathered = Some(Vec::new());
@@ -225,7 +230,7 @@ impl Inspector {
             Err(error)
                 if scan::is_medium_error(error) && job.backoff.failures() >= ATTEMPTS_MAX =>
             {
-                job.take(&vec![0; asked as usize], asked, cx);
+                job.on_data(&vec![0; asked as usize], asked, cx);
             }
             Err(error) => {
                 job.backoff.fail(cx.now, cx.limits.disk_pause());
@@ -248,7 +253,7 @@ impl Job {
             },
             counter: part.segments.sums.counter(segment.start),
             is_paced,
-            spot: None,
+            range_check: None,
             walk: Walk::new(part.key.partition, empty, segment.size, segment.next),
             index: None,
             read: None,
@@ -265,10 +270,10 @@ impl Job {
 
     fn is_done(&self) -> bool {
         let is_passed = self
-            .spot
+            .range_check
             .as_ref()
-            .is_some_and(|spot| spot.is_passed_by(&self.walk));
-        self.index.is_some() && (is_passed || self.walk.want(0).is_none())
+            .is_some_and(|range_check| range_check.is_passed_by(&self.walk));
+        self.index.is_some() && (is_passed || self.walk.next_read(0).is_none())
     }
 
     /// Starts the next read, if one can start, and returns its length.
@@ -279,7 +284,7 @@ impl Job {
         let [log, index] = part.paths.segment(self.whole.start);
         let (path, (mut at, mut len)) = match self.index {
             None => (index, (0, self.whole.index_size.min(INDEX_BYTES_MAX))),
-            Some(_) => (log, self.walk.want(cx.limits.read_chunk_bytes)?),
+            Some(_) => (log, self.walk.next_read(cx.limits.read_chunk_bytes)?),
         };
         if let Some(gathered) = &self.gathered {
             (at, len) = (at + gathered.len() as u64, len - gathered.len() as u64);
@@ -297,16 +302,16 @@ impl Job {
     }
 
     /// Processes the bytes of a read: first the index file, then the log.
-    fn take(&mut self, bytes: &[u8], asked: u64, cx: &Context) {
+    fn on_data(&mut self, bytes: &[u8], asked: u64, cx: &Context) {
         self.backoff = Backoff::default();
         let Some(index) = &mut self.index else {
             let index = self.index.insert(IndexCheck::new(bytes));
-            if let Some(spot) = &mut self.spot {
-                spot.begin(index, &self.whole, &mut self.walk);
+            if let Some(range_check) = &mut self.range_check {
+                range_check.begin(index, &self.whole, &mut self.walk);
             }
             return;
         };
-        let wanted = self.walk.want(cx.limits.read_chunk_bytes);
+        let wanted = self.walk.next_read(cx.limits.read_chunk_bytes);
         let wanted = wanted.map_or(0, |(_, len)| len);
         if let Some(gathered) = &mut self.gathered {
             gathered.extend(bytes);
@@ -328,8 +333,8 @@ impl Job {
         storage: &mut Storage,
         cx: &mut Context,
     ) -> bool {
-        if let Some(spot) = self.spot {
-            let found = spot.finish(self.walk, &self.whole, part);
+        if let Some(range_check) = self.range_check {
+            let found = range_check.finish(self.walk, &self.whole, part);
             return report(found, part, storage, cx);
         }
         let (group, whole, faults) = (part.id(), self.whole, &mut part.faults);
@@ -351,7 +356,7 @@ impl Job {
         let sum = self.walk.sum.wrapping_add(appended);
         let gap_runs = std::mem::take(&mut self.walk.gap_runs);
         let (mut good, mut holes) = self.walk.finish();
-        if let Some(rest) = Hole::behind(&good, &whole) {
+        if let Some(rest) = Hole::after(&good, &whole) {
             good.extend_to(whole.size, whole.next);
             holes.push(rest);
         }
@@ -369,7 +374,7 @@ impl Job {
         let before = segment.summary();
         segment.index.retain(|entry| entry.position >= whole.size);
         segment.index.splice(..0, good.index);
-        cx.note_loaded(group, size_of_val(&segment.index[..]));
+        cx.record_loaded(group, size_of_val(&segment.index[..]));
         if is_whole && segment.size == whole.size {
             (segment.digest, segment.max_timestamp) = (good.digest, good.max_timestamp);
             faults.estimated.remove(&whole.start);
@@ -385,7 +390,7 @@ impl Job {
             rebuilding.insert(cx.submit(part.queues.files(), index), whole.start);
         }
         if has_new_sum || !segment.sealed && segment.summary() != before {
-            storage.syncer.note(None, part, cx);
+            storage.syncer.on_written(None, part, cx);
         }
         match has_index {
             true => part.segments.unpin_index(whole.start),
@@ -401,7 +406,7 @@ fn report(found: u64, part: &Partition, storage: &mut Storage, cx: &mut Context)
     cx.findings.scrub.found += found;
     storage.syncer.schedule(part, cx);
     if found > 0 {
-        storage.syncer.hasten(cx);
+        storage.syncer.schedule_now(cx);
     }
     found > 0
 }

@@ -57,7 +57,7 @@ impl Lookup {
     /// Starts the lookup, or continues it after a read of the index.
     pub(super) fn begin(&mut self, part: &Partition, cx: &Context) -> Step {
         let wanted = self.wanted();
-        let end = behind_skipped(wanted, part);
+        let end = after_skipped(wanted, part);
         if end > wanted {
             return Step::Answer(range_request::encode_skip(end).into());
         }
@@ -125,22 +125,22 @@ impl Lookup {
             return self.begin(part, cx);
         };
         // Collect the offset and the byte position of each boundary between good batches.
-        let mut borders = Vec::new();
+        let mut boundaries = Vec::new();
         let mut good = 0;
         let error = loop {
             let header = match batch::verify_first(&read[good..]) {
                 Ok(header) => header,
                 Err(error) => break error,
             };
-            borders.extend((good == 0).then_some((header.base_offset, 0)));
+            boundaries.extend((good == 0).then_some((header.base_offset, 0)));
             good += header.length as usize;
-            borders.push((header.meta().next_offset(), good));
+            boundaries.push((header.meta().next_offset(), good));
         };
-        if borders
+        if boundaries
             .last()
             .is_some_and(|(next, _)| *next > self.wanted())
         {
-            return Step::Answer(read[self.select(&borders).unwrap_or_default()].to_vec());
+            return Step::Answer(read[self.select(&boundaries).unwrap_or_default()].to_vec());
         }
         let rest = bytes.start + good as u64..bytes.end;
         let needed = BatchHeader::read(&read[good..]).map_or(0, |header| header.length);
@@ -148,14 +148,16 @@ impl Lookup {
         if error == BatchError::Incomplete && advances && needed <= rest.end - rest.start {
             return self.read(rest, needed, part, cx);
         }
-        part.faults.doubt(self.segment, rest.start);
+        part.faults.on_peer_miss(self.segment, rest.start);
         REFUSAL
     }
 
     /// Returns the bytes of as many batches at the edge as fit into the answer.
-    fn select(&self, borders: &[(u64, usize)]) -> Option<Range<usize>> {
-        let (_, edge) = *borders.iter().find(|(offset, _)| *offset == self.offset)?;
-        let positions = borders.iter().map(|(_, position)| *position);
+    fn select(&self, boundaries: &[(u64, usize)]) -> Option<Range<usize>> {
+        let (_, edge) = *boundaries
+            .iter()
+            .find(|(offset, _)| *offset == self.offset)?;
+        let positions = boundaries.iter().map(|(_, position)| *position);
         let near = positions.filter(|position| position.abs_diff(edge) as u64 <= self.len_max);
         Some(match self.edge {
             Edge::Front => edge..near.max()?,
@@ -166,11 +168,15 @@ impl Lookup {
 
 /// Returns the offset at which messages continue if `offset` was skipped, and otherwise `offset`.
 /// Skipped offsets are either a gap between segments or a run of gap batches.
-fn behind_skipped(offset: u64, part: &Partition) -> u64 {
-    let fillers = part.segments.gap_runs.iter().filter(|run| run.is_filler());
-    fillers.fold(part.behind_gaps(offset), |offset, run| {
+fn after_skipped(offset: u64, part: &Partition) -> u64 {
+    let skipped_runs = part
+        .segments
+        .gap_runs
+        .iter()
+        .filter(|run| run.covers_skipped_offsets());
+    skipped_runs.fold(part.skip_gaps(offset), |offset, run| {
         match run.offsets.contains(&offset) {
-            true => part.behind_gaps(run.offsets.end),
+            true => part.skip_gaps(run.offsets.end),
             false => offset,
         }
     })

@@ -9,7 +9,7 @@ use biplane_state_transfer::ConsumerOffsets;
 use biplane_wire::{Op, ReplicaFrame, ReplicaId};
 
 use super::fetch::{self, Fetch, Fetched};
-use super::{Standing, estimate};
+use super::{RepairConditions, estimate};
 use crate::config::options::{Loss, LossCause};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::range_request::{OFFSETS, RangeRequest};
@@ -19,7 +19,7 @@ use crate::format::walk::Hole;
 use crate::format::{gap, paths};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::node::script::{Progress, Script};
+use crate::node::script::{IoSequence, Progress};
 
 /// The number of unsuccessful rounds after which a request sets `insists`. Peers that are not up to
 /// date then answer too, and a peer's gap batches are accepted.
@@ -34,16 +34,16 @@ const ROUNDS_OFFSETS: u32 = 20;
 
 /// The state machine that repairs one hole at a time.
 #[derive(Default)]
-pub(super) struct Mender {
+pub(super) struct Repairer {
     stage: Stage,
     fetch: Option<Fetch>,
     /// The position in the round: the peer, and the segment and byte from which on it has not been
     /// asked yet.
-    turn: (u8, (u64, u64)),
+    cursor: (u8, (u64, u64)),
     /// The rounds completed in status Normal since damage was last found or repaired.
     rounds: u32,
     /// The tick at which the next round begins.
-    rest_until: u64,
+    pause_until: u64,
     /// Whether every replica was connected at the end of the last round.
     has_asked_all: bool,
     /// The applied op when consumer offsets were first requested. A peer's copy must not be older.
@@ -64,7 +64,7 @@ enum Stage {
     /// Reading the damaged bytes, to quarantine them before this gap batch replaces them.
     Saving(u64, Hole, Vec<u8>),
     /// Writing batches over this part of a hole.
-    Writing(Script, Hole, Patch),
+    Writing(IoSequence, Hole, Patch),
 }
 
 /// What is written into a hole.
@@ -72,22 +72,22 @@ enum Stage {
 enum Patch {
     Messages,
     /// Gap batches for offsets that were skipped, or that retention has dropped.
-    Filler,
+    Placeholder,
     /// Gap batches for messages whose loss was accepted.
     Loss,
 }
 
-impl Mender {
+impl Repairer {
     pub(super) fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Idle)
     }
 
     pub(super) fn wake(&self) -> u64 {
-        if self.is_idle() { self.rest_until } else { 0 }
+        if self.is_idle() { self.pause_until } else { 0 }
     }
 
     /// Whether enough rounds have failed to assume that no replica has a good copy.
-    pub(super) fn is_hopeless(&self) -> bool {
+    pub(super) fn is_exhausted(&self) -> bool {
         self.rounds >= ROUNDS_MAX && self.has_asked_all
     }
 
@@ -97,14 +97,14 @@ impl Mender {
 
     /// Restarts the rounds, because new damage was found.
     pub(super) fn start_over(&mut self) {
-        (self.rounds, self.rest_until) = (0, 0);
+        (self.rounds, self.pause_until) = (0, 0);
     }
 
     /// Starts the next repair if none is running. It prefers a copy in memory, then gap batches
     /// where no messages are needed, and only then asks a peer.
     pub(super) fn advance(
         &mut self,
-        standing: Standing,
+        conditions: RepairConditions,
         is_accepting: bool,
         part: &mut Partition,
         cx: &mut Context,
@@ -112,7 +112,7 @@ impl Mender {
         match &mut self.stage {
             Stage::Fetching(_) if self.fetch.as_ref().is_none_or(|it| cx.now >= it.until) => {
                 // Skip the peer for this round, or each further hole would wait for its timeout.
-                self.turn = (self.turn.0 + 1, (0, 0));
+                self.cursor = (self.cursor.0 + 1, (0, 0));
                 self.abandon();
             }
             Stage::Saving(_, hole, _) | Stage::Writing(_, hole, _)
@@ -120,7 +120,7 @@ impl Mender {
             {
                 self.abandon();
             }
-            Stage::Writing(script, ..) => script.tick(cx),
+            Stage::Writing(sequence, ..) => sequence.tick(cx),
             _ => {}
         }
         if let Some((_, rows)) = self
@@ -129,35 +129,33 @@ impl Mender {
         {
             restore_offsets(rows, part, cx);
         }
-        while self.is_idle() && cx.now >= self.rest_until {
+        while self.is_idle() && cx.now >= self.pause_until {
             if part.faults.holes.is_empty() && part.faults.lost_offsets.is_empty() {
                 return *self = Self::default();
             }
             if let Some((hole, bytes)) = in_memory(part) {
                 return self.write((hole, bytes), Patch::Messages, Vec::new(), part, cx);
             }
-            let is_spent = self.rounds >= ROUNDS_MAX;
-            let needless = part
-                .faults
-                .holes
-                .iter()
-                .find(|hole| is_of_filler(hole, part) || is_spent && is_dropped(hole, part));
+            let is_out_of_rounds = self.rounds >= ROUNDS_MAX;
+            let needless = part.faults.holes.iter().find(|hole| {
+                is_in_skipped_run(hole, part) || is_out_of_rounds && is_dropped(hole, part)
+            });
             if let Some(batch) = needless.and_then(|hole| gap_batch(hole, part)) {
-                return self.write(batch, Patch::Filler, Vec::new(), part, cx);
+                return self.write(batch, Patch::Placeholder, Vec::new(), part, cx);
             }
-            if is_accepting && is_spent && self.accept(part, cx) {
+            if is_accepting && is_out_of_rounds && self.accept(part, cx) {
                 return;
             }
-            match standing.is_pulling || standing.is_foreign {
-                true => self.rest_until = cx.now + 1,
-                false => self.ask_next(standing, part, cx),
+            match conditions.is_pulling || conditions.is_superseded {
+                true => self.pause_until = cx.now + 1,
+                false => self.ask_next(conditions, part, cx),
             }
         }
     }
 
     /// Requests the next hole, or moves on to the next peer or round.
-    fn ask_next(&mut self, standing: Standing, part: &mut Partition, cx: &mut Context) {
-        let (peer, from) = (ReplicaId(self.turn.0), self.turn.1);
+    fn ask_next(&mut self, conditions: RepairConditions, part: &mut Partition, cx: &mut Context) {
+        let (peer, from) = (ReplicaId(self.cursor.0), self.cursor.1);
         if peer.0 >= cx.identity.replica_count {
             return self.end_round(part, cx);
         }
@@ -170,13 +168,13 @@ impl Mender {
             || cx.peers.absent().contains(peer)
             || hole.is_none() && !wants_offsets
         {
-            return self.turn = (peer.0 + 1, (0, 0));
+            return self.cursor = (peer.0 + 1, (0, 0));
         }
         let mut request = RangeRequest::default();
         request.segment = hole.as_ref().map_or(OFFSETS, |hole| hole.segment);
-        request.lineage = standing.lineage;
+        request.lineage = conditions.generation_tag;
         request.insists = self.rounds >= ROUNDS_INSIST;
-        self.turn.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
+        self.cursor.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
         let needs_manifest = part.faults.estimated.contains(&request.segment);
         // Reuse the open exchange if it is with the same peer about the same segment.
         self.fetch
@@ -197,16 +195,16 @@ impl Mender {
 
     /// Counts the round and schedules the next. Gives up lost consumer offsets that no peer has.
     fn end_round(&mut self, part: &mut Partition, cx: &mut Context) {
-        (self.turn, self.fetch) = ((0, (0, 0)), None);
+        (self.cursor, self.fetch) = ((0, (0, 0)), None);
         self.has_asked_all = cx.peers.absent().is_empty();
-        let was_spent = self.rounds >= ROUNDS_MAX;
+        let was_out_of_rounds = self.rounds >= ROUNDS_MAX;
         self.rounds = match cx.is_replicated() {
             true => self.rounds.saturating_add(part.replica.is_normal().into()),
             false => ROUNDS_MAX,
         };
         let pause = u64::from(cx.limits.repair_retry_ticks).div_ceil(2).max(1);
-        self.rest_until = match cx.is_replicated() {
-            _ if was_spent => cx.now + pause * SLOWDOWN,
+        self.pause_until = match cx.is_replicated() {
+            _ if was_out_of_rounds => cx.now + pause * SLOWDOWN,
             true => cx.now + pause,
             false => cx.now,
         };
@@ -254,7 +252,7 @@ impl Mender {
                 } else {
                     filled.bytes.end
                 };
-                self.turn.1 = (filled.segment, rest);
+                self.cursor.1 = (filled.segment, rest);
                 let patch = if gap::is_gap(&bytes) {
                     Patch::Loss
                 } else {
@@ -266,8 +264,8 @@ impl Mender {
                 let Some(batch) = gap_batch(hole, part) else {
                     return self.abandon();
                 };
-                self.turn.1 = (hole.segment, hole.bytes.start);
-                self.write(batch, Patch::Filler, Vec::new(), part, cx);
+                self.cursor.1 = (hole.segment, hole.bytes.start);
+                self.write(batch, Patch::Placeholder, Vec::new(), part, cx);
             }
             (Fetched::Gap(end), Some(hole)) if part.faults.holes.contains(hole) => {
                 estimate::restore_gap(hole, end, part, cx);
@@ -322,7 +320,7 @@ impl Mender {
         steps.push(reason.overwrite(path, filled.bytes.start, data));
         // The file may have been missing, so that this write creates it.
         steps.extend((filled.bytes.start == 0).then(|| part.paths.sync_dir()));
-        self.stage = Stage::Writing(Script::start(part.queues, steps, cx), filled, patch);
+        self.stage = Stage::Writing(IoSequence::start(part.queues, steps, cx), filled, patch);
     }
 
     /// Handles a disk completion. Returns `None` if it belongs to another state machine. The inner
@@ -354,19 +352,19 @@ impl Mender {
                 }
                 Some(None)
             }
-            Stage::Writing(mut script, filled, patch) if script.awaits(done) => {
+            Stage::Writing(mut sequence, filled, patch) if sequence.awaits(done) => {
                 if done
                     .result
                     .as_ref()
                     .is_err_and(|it| it.kind != DiskErrorKind::NoSpace)
                 {
-                    part.ledger.note_failed_sync();
+                    part.manifest.on_failed_sync();
                 }
                 if part.segments.get(filled.segment).is_none() {
                     return Some(None);
                 }
-                if script.complete(done, "repairing a segment", cx) != Progress::Done {
-                    self.stage = Stage::Writing(script, filled, patch);
+                if sequence.complete(done, "repairing a segment", cx) != Progress::Done {
+                    self.stage = Stage::Writing(sequence, filled, patch);
                     return Some(None);
                 }
                 // Progress lowers the count, but the rest of the hole still gets insisting
@@ -393,9 +391,13 @@ fn gap_batch(hole: &Hole, part: &Partition) -> Option<(Hole, Vec<u8>)> {
 }
 
 /// Whether the hole is known to have contained only gap batches for skipped offsets.
-fn is_of_filler(hole: &Hole, part: &Partition) -> bool {
-    let mut fillers = part.segments.gap_runs.iter().filter(|run| run.is_filler());
-    fillers
+fn is_in_skipped_run(hole: &Hole, part: &Partition) -> bool {
+    let mut skipped_runs = part
+        .segments
+        .gap_runs
+        .iter()
+        .filter(|run| run.covers_skipped_offsets());
+    skipped_runs
         .any(|run| run.offsets.start <= hole.offsets.start && hole.offsets.end <= run.offsets.end)
 }
 
@@ -455,8 +457,8 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
     {
         segment.digest = None;
         part.segments.sums.remove(hole.segment);
-        if part.ledger.synced.start == hole.segment {
-            part.ledger.synced_sum = None;
+        if part.manifest.synced.start == hole.segment {
+            part.manifest.synced_sum = None;
         }
     }
     if faults.holes_in(hole.segment).next().is_none() {
@@ -465,7 +467,7 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
     }
     let (segment, next_offset) = (hole.segment, hole.offsets.end);
     if is_closed && patch == Patch::Loss {
-        cx.findings.note_loss(Loss {
+        cx.findings.record_loss(Loss {
             group,
             cause: LossCause::DamageAccepted,
             next_offset,

@@ -11,7 +11,7 @@ use biplane_wire::{
     StateChunkHeader, StateTransferTargetHeader,
 };
 
-use super::Standing;
+use super::RepairConditions;
 use super::lookup::{Lookup, Step};
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
 use crate::format::range_request::{BY_OFFSETS, Edge, OFFSETS, RangeRequest};
@@ -20,7 +20,7 @@ use crate::node::context::Context;
 use crate::transfer::offers;
 
 /// A peer, and the nonce of its request.
-type Asker = (ReplicaId, u128);
+type Requester = (ReplicaId, u128);
 
 /// The reads in progress: for each peer at most one by byte position, and one by offset.
 #[derive(Default)]
@@ -41,7 +41,7 @@ struct Search {
 #[derive(Clone, Copy)]
 struct Read {
     token: u64,
-    asker: Asker,
+    requester: Requester,
     /// The number of purges and installs when the read began. A later one makes it obsolete.
     epoch: u64,
     segment: u64,
@@ -53,18 +53,23 @@ struct Read {
 }
 
 /// Decodes a request, if this replica may answer it from its own files.
-fn admitted(nonce: u128, standing: Standing, part: &Partition) -> Option<RangeRequest> {
+fn admitted(nonce: u128, conditions: RepairConditions, part: &Partition) -> Option<RangeRequest> {
     RangeRequest::decode(nonce).filter(|request| {
-        request.lineage == standing.lineage
-            && !(standing.is_locked || standing.is_foreign)
-            && (standing.is_in_step || request.insists)
+        request.lineage == conditions.generation_tag
+            && !(conditions.is_locked || conditions.is_superseded)
+            && (conditions.is_up_to_date || request.insists)
             && !part.faults.estimated.contains(&request.segment)
     })
 }
 
 /// Sends a manifest that lists the requested segment and its successor, as far as they exist here,
 /// or the consumer offsets. Sends a refusal if the replica may not answer.
-pub(super) fn describe(asker: Asker, standing: Standing, part: &Partition, cx: &mut Context) {
+pub(super) fn describe(
+    requester: Requester,
+    conditions: RepairConditions,
+    part: &Partition,
+    cx: &mut Context,
+) {
     let entry = |kind, frontier, length| ManifestEntry {
         kind,
         frontier,
@@ -72,7 +77,7 @@ pub(super) fn describe(asker: Asker, standing: Standing, part: &Partition, cx: &
         checksum: 0,
     };
     let mut entries = Vec::new();
-    match admitted(asker.1, standing, part).map(|request| request.segment) {
+    match admitted(requester.1, conditions, part).map(|request| request.segment) {
         Some(OFFSETS) => {
             let (op, len) = (part.replica.commit_min().0, offsets(part).len() as u64);
             entries.push(entry(artifact_kind::CONSUMER_OFFSETS, op, len));
@@ -85,7 +90,7 @@ pub(super) fn describe(asker: Asker, standing: Standing, part: &Partition, cx: &
         }
         None => {}
     }
-    send_target(asker, &entries, part, cx);
+    send_target(requester, &entries, part, cx);
 }
 
 fn offsets(part: &Partition) -> Vec<u8> {
@@ -94,7 +99,12 @@ fn offsets(part: &Partition) -> Vec<u8> {
 }
 
 /// Sends a manifest with these entries or, if there are none, a refusal.
-fn send_target((to, nonce): Asker, entries: &[ManifestEntry], part: &Partition, cx: &mut Context) {
+fn send_target(
+    (to, nonce): Requester,
+    entries: &[ManifestEntry],
+    part: &Partition,
+    cx: &mut Context,
+) {
     let mut header = StateTransferTargetHeader::new(Command::StateTransferTarget);
     header.frame.set_cluster(cx.identity.cluster);
     header.frame.set_replica(cx.identity.replica);
@@ -117,7 +127,7 @@ fn send_target((to, nonce): Asker, entries: &[ManifestEntry], part: &Partition, 
 
 /// Sends a chunk or, if `bytes` is empty, a refusal.
 fn send_chunk(
-    (to, nonce): Asker,
+    (to, nonce): Requester,
     (artifact, position): (u32, u64),
     bytes: &[u8],
     part: &Partition,
@@ -146,28 +156,28 @@ impl Server {
         &mut self,
         from: ReplicaId,
         request: &RequestStateChunkHeader,
-        standing: Standing,
+        conditions: RepairConditions,
         part: &Partition,
         cx: &mut Context,
     ) {
-        let (asker, mut position) = ((from, request.nonce()), request.offset());
+        let (requester, mut position) = ((from, request.nonce()), request.offset());
         let frame_max = cx.limits.message_bytes_max.saturating_sub(BATCH_HEADER) as u64;
-        let start = admitted(asker.1, standing, part).map(|request| request.segment);
+        let start = admitted(requester.1, conditions, part).map(|request| request.segment);
         if start == Some(OFFSETS) {
             let bytes = offsets(part);
             let rest = bytes.get(position as usize..).unwrap_or_default();
             let len = frame_max
                 .min(request.length().into())
                 .min(rest.len() as u64);
-            return send_chunk(asker, (0, position), &rest[..len as usize], part, cx);
+            return send_chunk(requester, (0, position), &rest[..len as usize], part, cx);
         }
         if let Some(edge) = start.and(Edge::of(request.artifact())) {
             let mut lookup = Lookup::new(edge, position, frame_max.min(request.length().into()));
             let step = lookup.begin(part, cx);
-            return self.search(asker, lookup, step, part, cx);
+            return self.search(requester, lookup, step, part, cx);
         }
         let Some(segment) = start.and_then(|start| part.segments.get(start)) else {
-            return send_target(asker, &[], part, cx);
+            return send_target(requester, &[], part, cx);
         };
         let mut end = position.saturating_add(request.length().into());
         // Start after a local hole, and stop before the next one.
@@ -184,8 +194,8 @@ impl Server {
             .min(frame_max);
         let read = Read {
             token: 0,
-            asker,
-            epoch: part.ledger.epoch,
+            requester,
+            epoch: part.manifest.epoch,
             segment: segment.start,
             position,
             len: len_max.min(cx.limits.read_chunk_bytes as u64),
@@ -196,7 +206,7 @@ impl Server {
 
     fn search(
         &mut self,
-        asker: Asker,
+        requester: Requester,
         lookup: Lookup,
         step: Step,
         part: &Partition,
@@ -204,7 +214,7 @@ impl Server {
     ) {
         match step {
             Step::Answer(bytes) => send_chunk(
-                asker,
+                requester,
                 (lookup.edge.artifact(), lookup.offset),
                 &bytes,
                 part,
@@ -213,18 +223,18 @@ impl Server {
             Step::Read(read) => {
                 let search = Search {
                     token: cx.submit(part.queues.reads(1), read),
-                    nonce: asker.1,
-                    epoch: part.ledger.epoch,
+                    nonce: requester.1,
+                    epoch: part.manifest.epoch,
                     lookup,
                 };
-                self.searches.insert(asker.0, search);
+                self.searches.insert(requester.0, search);
             }
         }
     }
 
     fn read(&mut self, mut read: Read, part: &Partition, cx: &mut Context) {
         if read.len == 0 {
-            return send_target(read.asker, &[], part, cx);
+            return send_target(read.requester, &[], part, cx);
         }
         let op = DiskOp::Read {
             path: part.paths.log(read.segment),
@@ -232,14 +242,14 @@ impl Server {
             len: read.len as u32,
         };
         read.token = cx.submit(part.queues.reads(1), op);
-        self.reads.insert(read.asker.0, read);
+        self.reads.insert(read.requester.0, read);
     }
 
     /// Handles a disk completion. Returns `false` if it is not a read for a peer.
     pub(super) fn on_read(
         &mut self,
         done: &DiskCompletion,
-        standing: Standing,
+        conditions: RepairConditions,
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
@@ -253,7 +263,7 @@ impl Server {
             .find(|(_, search)| search.token == done.token)
             && let Some(mut search) = self.searches.remove(&peer)
         {
-            let step = match standing.is_locked || search.epoch != part.ledger.epoch {
+            let step = match conditions.is_locked || search.epoch != part.manifest.epoch {
                 true => Step::Answer(Vec::new()),
                 false => search.lookup.on_read(bytes, part, cx),
             };
@@ -264,9 +274,9 @@ impl Server {
             return false;
         };
         let read = *read;
-        self.reads.remove(&read.asker.0);
-        if standing.is_locked || read.epoch != part.ledger.epoch {
-            send_target(read.asker, &[], part, cx);
+        self.reads.remove(&read.requester.0);
+        if conditions.is_locked || read.epoch != part.manifest.epoch {
+            send_target(read.requester, &[], part, cx);
             return true;
         }
         let mut good = 0;
@@ -289,9 +299,9 @@ impl Server {
                 .get(read.segment)
                 .is_some_and(|it| it.size > 0)
         {
-            part.faults.doubt(read.segment, read.position);
+            part.faults.on_peer_miss(read.segment, read.position);
         }
-        send_chunk(read.asker, (0, read.position), &bytes[..good], part, cx);
+        send_chunk(read.requester, (0, read.position), &bytes[..good], part, cx);
         true
     }
 }

@@ -5,7 +5,7 @@
 
 /// A reason to withhold acknowledgements. Exactly one state machine sets and clears each.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Obstacle {
+pub(crate) enum WithholdReason {
     /// The prepares that the prepare log had at the start are not yet synced and in its witness.
     OpeningLog,
     /// A committed purge is being applied.
@@ -16,25 +16,25 @@ pub(crate) enum Obstacle {
 
 /// The reasons that currently apply, one bit for each.
 #[derive(Debug, Default)]
-pub(crate) struct Acks(u8);
+pub(crate) struct WithheldAcks(u8);
 
-impl Acks {
-    pub(crate) fn hold_if(&mut self, obstacle: Obstacle, stands: bool) {
-        match stands {
-            true => self.hold(obstacle),
-            false => self.release(obstacle),
+impl WithheldAcks {
+    pub(crate) fn withhold_if(&mut self, reason: WithholdReason, applies: bool) {
+        match applies {
+            true => self.withhold(reason),
+            false => self.resume(reason),
         }
     }
 
-    pub(crate) fn hold(&mut self, obstacle: Obstacle) {
-        self.0 |= 1 << obstacle as u8;
+    pub(crate) fn withhold(&mut self, reason: WithholdReason) {
+        self.0 |= 1 << reason as u8;
     }
 
-    pub(crate) fn release(&mut self, obstacle: Obstacle) {
-        self.0 &= !(1 << obstacle as u8);
+    pub(crate) fn resume(&mut self, reason: WithholdReason) {
+        self.0 &= !(1 << reason as u8);
     }
 
-    pub(super) fn are_free(&self) -> bool {
+    pub(super) fn are_allowed(&self) -> bool {
         self.0 == 0
     }
 }

@@ -17,7 +17,7 @@ use crate::log::state::LogState;
 
 /// The result of the admission checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Check {
+pub(crate) enum AdmissionCheck {
     /// The request may become a prepare.
     Admit,
     /// A request with this number has already committed.
@@ -130,20 +130,20 @@ pub(crate) fn check(
     state: &LogState,
     header: &RoutedRequestHeader,
     body: &[u8],
-    room: Option<LogSpace>,
-) -> Check {
+    log_space: Option<LogSpace>,
+) -> AdmissionCheck {
     let size = HEADER_SIZE + body.len();
-    if room.is_some_and(|room| size > room.frame_bytes_max) {
-        return Check::Refuse(status::INVALID_MESSAGES_SIZE);
+    if log_space.is_some_and(|log_space| size > log_space.frame_bytes_max) {
+        return AdmissionCheck::Refuse(status::INVALID_MESSAGES_SIZE);
     }
     if OffsetRequest::of(header.operation(), body).is_err() {
-        return Check::Refuse(status::INVALID_COMMAND);
+        return AdmissionCheck::Refuse(status::INVALID_COMMAND);
     }
     let (client, request) = (header.client().0, header.request().0);
     match state.dedup.check(client, header.user_id(), request) {
-        Verdict::New => check_new(state, header, body, room),
-        Verdict::InFlight => Check::Refuse(status::NOT_COMMITTED),
-        Verdict::Duplicate => Check::Duplicate,
+        Verdict::New => check_new(state, header, body, log_space),
+        Verdict::InFlight => AdmissionCheck::Refuse(status::NOT_COMMITTED),
+        Verdict::Duplicate => AdmissionCheck::Duplicate,
     }
 }
 
@@ -153,15 +153,15 @@ pub(crate) fn check_new(
     state: &LogState,
     header: &RoutedRequestHeader,
     body: &[u8],
-    room: Option<LogSpace>,
-) -> Check {
+    log_space: Option<LogSpace>,
+) -> AdmissionCheck {
     let size = HEADER_SIZE + body.len();
-    if room.is_some_and(|room| size as u64 > room.free_bytes) {
-        return Check::Refuse(status::NOT_ACCEPTED);
+    if log_space.is_some_and(|log_space| size as u64 > log_space.free_bytes) {
+        return AdmissionCheck::Refuse(status::NOT_ACCEPTED);
     }
     match state.recheck(header, body) {
-        Ok(()) => Check::Admit,
-        Err(status) => Check::Refuse(status),
+        Ok(()) => AdmissionCheck::Admit,
+        Err(status) => AdmissionCheck::Refuse(status),
     }
 }
 

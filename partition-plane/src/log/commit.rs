@@ -10,7 +10,7 @@ use biplane_wire::{Message, Op, Operation, PrepareHeader, v12};
 
 use super::history::Replay;
 use super::partition::Partition;
-use super::receipts::Place;
+use super::receipts::BatchLocation;
 use super::resident::Resident;
 use super::state::OffsetChange;
 use crate::format::batch::BatchHeader;
@@ -26,7 +26,7 @@ use crate::node::reasons::Divergence;
 const COMMIT_NOTICE_TICKS: u32 = ticks_from_millis(50) as u32;
 
 /// What the group must do with the next committed op.
-pub(crate) enum Next {
+pub(crate) enum NextStep {
     Apply,
     /// The op cannot be applied now. Only a state transfer can supply missing offsets.
     Wait,
@@ -52,24 +52,24 @@ pub(crate) struct Applied {
 impl Partition {
     /// Decides whether a committed op can be applied. It must continue both this replica's hash
     /// chain and its message offsets.
-    pub(crate) fn check_committed(&mut self, prepare: &Message, cx: &Context) -> Next {
+    pub(crate) fn check_committed(&mut self, prepare: &Message, cx: &Context) -> NextStep {
         let header = prepare.header::<PrepareHeader>();
         let op = header.op();
         if op <= self.state.void_through {
-            return Next::Apply;
+            return NextStep::Apply;
         }
         if let Some(reason) = self.broken_chain(header) {
-            return Next::Diverged(reason);
+            return NextStep::Diverged(reason);
         }
         if header.operation() != Operation::SendMessages {
             return match Marker::of(header, prepare.body()) {
-                Some(Marker::Purge { generation }) => Next::Purge(generation),
+                Some(Marker::Purge { generation }) => NextStep::Purge(generation),
                 Some(Marker::Jump { to }) => self.check_jump(op, to),
-                Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => Next::Apply,
+                Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => NextStep::Apply,
             };
         }
         let Some(batch) = BatchHeader::read(prepare.body()) else {
-            return Next::Wait;
+            return NextStep::Wait;
         };
         let (from, next) = (batch.base_offset, batch.meta().next_offset());
         let state = &mut self.state;
@@ -78,44 +78,44 @@ impl Partition {
         // stored whole or not at all. So one that straddles the end of the segments, or differs
         // from the stored batch, means that this replica has diverged.
         if from < expected && next <= expected && state.replay.repeats(&batch) {
-            return Next::Apply;
+            return NextStep::Apply;
         }
         // An unfinished state transfer may have left the messages of a later purge generation. Next
         // to those, the first batch of the replica's own log would look like a purge.
-        let may_be_later = expected > 0 && state.history.is_incomplete();
+        let may_be_later = expected > 0 && state.message_status.is_incomplete();
         if from == 0
-            && state.owes_purge
+            && state.has_pending_purge
             && !may_be_later
             && (expected > 0 || cx.peers.older().contains(self.replica.primary()))
         {
-            return Next::OffsetsRestart;
+            return NextStep::OffsetsRestart;
         }
         if from == expected {
             state.replay = Replay::Over;
             // A batch that was refused because of a gap in the log has now come by repair, and does
             // continue the offsets.
             state.refused_stamp.take_if(|refused| refused.op <= op);
-            return Next::Apply;
+            return NextStep::Apply;
         }
         // A batch at offset 0 may follow a purge that this node's metadata does not have yet.
         if from > expected || from == 0 && state.replay.is_over() {
             state.refuse_stamp(op, from, expected);
-            return Next::Wait;
+            return NextStep::Wait;
         }
         match may_be_later {
-            true => Next::Wait,
-            false => Next::Diverged(Divergence::OtherMessages { from }),
+            true => NextStep::Wait,
+            false => NextStep::Diverged(Divergence::OtherMessages { from }),
         }
     }
 
     /// Checks that this replica has all messages before the offsets that a jump skips.
-    fn check_jump(&mut self, op: Op, to: u64) -> Next {
+    fn check_jump(&mut self, op: Op, to: u64) -> NextStep {
         let from = self.state.lease.skipped(to).start;
         if from <= self.state.committed_next {
-            return Next::Apply;
+            return NextStep::Apply;
         }
         self.state.refuse_stamp(op, from, self.state.committed_next);
-        Next::Wait
+        NextStep::Wait
     }
 
     /// Returns the divergence if a header from the group's log contradicts the applied op's
@@ -200,13 +200,13 @@ impl Partition {
                 }
             },
         }
-        self.note_request(header, entry.message.body(), token.is_some(), cx);
+        self.record_request(header, entry.message.body(), token.is_some(), cx);
         let state = &mut self.state;
         if let Some(base_offset) = base_offset.filter(|_| new_bytes > 0) {
-            let place = Place { op, base_offset };
+            let place = BatchLocation { op, base_offset };
             state
                 .receipts
-                .note(header, entry.message.body(), place, cx.now);
+                .record(header, entry.message.body(), place, cx.now);
         }
         state.resident_bytes += entry.message.size();
         cx.resident_total += entry.message.size();
@@ -221,7 +221,7 @@ impl Partition {
 
     /// Records a client's request for deduplication. A digest of its content is recorded too, so
     /// that a different request with the same number is not confirmed as a retry.
-    fn note_request(
+    fn record_request(
         &mut self,
         header: &PrepareHeader,
         body: &[u8],
@@ -295,7 +295,7 @@ impl Partition {
         if !self.faults.lost_offsets.is_empty() {
             return 0;
         }
-        self.state.offsets.held_from().unwrap_or(u64::MAX)
+        self.state.offsets.retained_from().unwrap_or(u64::MAX)
     }
 
     /// Applies a drop marker: allows retention to delete below `below`, except for unread messages.
@@ -311,7 +311,7 @@ impl Partition {
             unreachable!("a journaled offset request was decoded");
         };
         // A consumer group's position has two stored forms, and changing one deletes the other.
-        if let Some(key) = request.key.rival()
+        if let Some(key) = request.key.counterpart()
             && (self.state.offsets.visible(key).is_some()
                 || self.faults.lost_offsets.contains(&key))
         {
@@ -347,8 +347,8 @@ impl Partition {
 mod tests {
     use super::*;
     use crate::config::options::JUMP_LEASE as LEASE;
-    use crate::log::history::History;
-    use crate::log::state::Keeping;
+    use crate::log::history::MessageStatus;
+    use crate::log::state::LogStorage;
     use crate::log::testing::{batch_request, partition};
 
     #[test]
@@ -374,7 +374,7 @@ mod tests {
     fn a_replica_acknowledges_no_offset_a_lease_above_what_it_has_synced() {
         use biplane_vsr::Plane as _;
         let state = &mut partition(3).0.state;
-        state.keeping = Keeping::Memory;
+        state.log_storage = LogStorage::Memory;
         state.unapplied.batch(Op(1), 10, LEASE);
         state.unapplied.batch(Op(2), LEASE, LEASE + 1);
         state.unapplied.jump(Op(3), LEASE + 1..2 * LEASE + 1);
@@ -398,13 +398,13 @@ mod tests {
             let (mut part, mut cx) = partition(1);
             let _ = part.admit(1, batch_request(1), &mut cx);
             let prepare = part.replica.next_committed().unwrap().clone();
-            part.state.history = History::recovered(is_incomplete);
+            part.state.message_status = MessageStatus::recovered(is_incomplete);
             part.state.replay = Replay::Against(vec![(0, 1)]);
             part.state.committed_next = 11;
-            part.state.owes_purge = true;
+            part.state.has_pending_purge = true;
             let next = part.check_committed(&prepare, &cx);
-            assert_eq!(matches!(next, Next::Wait), is_incomplete);
-            assert_eq!(matches!(next, Next::OffsetsRestart), !is_incomplete);
+            assert_eq!(matches!(next, NextStep::Wait), is_incomplete);
+            assert_eq!(matches!(next, NextStep::OffsetsRestart), !is_incomplete);
         }
     }
 
@@ -417,7 +417,7 @@ mod tests {
             part.state.refuse_stamp(Op(refused), 0, 1);
             let prepare = part.replica.next_committed().unwrap().clone();
             let next = part.check_committed(&prepare, &cx);
-            assert!(matches!(next, Next::Apply));
+            assert!(matches!(next, NextStep::Apply));
             assert_eq!(part.state.refused_stamp.is_some(), stays);
         }
     }

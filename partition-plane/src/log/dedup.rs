@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use biplane_wire::PrepareHeader;
 
-use super::trail::Trail;
+use super::trail::LoginWindow;
 use crate::format::fingerprint::{Digest, Fingerprint};
 use crate::node::fingerprints::{Fingerprints, RequestKey};
 
@@ -44,7 +44,7 @@ pub enum Verdict {
 /// Committed windows of the clients of one group, and the requests in flight on a primary.
 #[derive(Debug, Clone)]
 pub struct Dedup {
-    entries: BTreeMap<u128, (Entry, Trail)>,
+    entries: BTreeMap<u128, (Entry, LoginWindow)>,
     capacity: usize,
     /// Client id and request number of each request in flight, with its fingerprint if this node
     /// admitted it.
@@ -93,9 +93,10 @@ impl Dedup {
         self.entries.get(&client).map(|(entry, _)| entry)
     }
 
-    pub(crate) fn trail(&self, client: u128) -> Trail {
+    pub(crate) fn login_window(&self, client: u128) -> LoginWindow {
         let row = self.entries.get(&client);
-        row.map(|(_, trail)| *trail).unwrap_or_default()
+        row.map(|(_, login_window)| *login_window)
+            .unwrap_or_default()
     }
 
     /// Returns the key under which the node caches the content digest of a committed request.
@@ -136,7 +137,7 @@ impl Dedup {
     }
 
     /// Attaches the fingerprint to an in-flight request that this node has admitted.
-    pub(crate) fn note_admitted(&mut self, client: u128, request: u64, fingerprint: Fingerprint) {
+    pub(crate) fn record_admitted(&mut self, client: u128, request: u64, fingerprint: Fingerprint) {
         if let Some(at) = self.find_in_flight(client, request) {
             self.in_flight[at].1 = Some(fingerprint);
         }
@@ -185,7 +186,7 @@ impl Dedup {
         self.history
             .get_or_insert_with(|| fingerprints.begin_history());
         if let Some(key) = self.key(client, header.user_id(), request) {
-            fingerprints.note(key, content);
+            fingerprints.record(key, content);
         }
     }
 
@@ -208,25 +209,25 @@ impl Dedup {
                 window: 1,
                 latest_commit: op,
             };
-            let mut trail = Trail::default();
-            trail.record(request, login, content, false);
-            (entry, trail)
+            let mut login_window = LoginWindow::default();
+            login_window.record(request, login, content, false);
+            (entry, login_window)
         };
         match self.entries.get_mut(&client) {
-            Some((entry, trail)) if entry.user_id == user_id => {
-                trail.record(request, login, content, entry.covers(request));
+            Some((entry, login_window)) if entry.user_id == user_id => {
+                login_window.record(request, login, content, entry.covers(request));
                 entry.record(request, op);
             }
             Some(row) => *row = fresh(),
             None => {
-                self.make_room();
+                self.evict_for_insert();
                 self.entries.insert(client, fresh());
             }
         }
     }
 
     /// Evicts the clients with the oldest last commit until the table can take one more.
-    fn make_room(&mut self) {
+    fn evict_for_insert(&mut self) {
         while self.entries.len() >= self.capacity {
             let oldest = self
                 .entries
@@ -249,12 +250,12 @@ impl Dedup {
     pub fn install(&mut self, rows: impl IntoIterator<Item = (u128, Entry)>) {
         self.entries = rows
             .into_iter()
-            .map(|(client, entry)| (client, (entry, Trail::transferred(entry.watermark))))
+            .map(|(client, entry)| (client, (entry, LoginWindow::transferred(entry.watermark))))
             .collect();
         self.history = None;
         self.in_flight.clear();
         while self.entries.len() > self.capacity {
-            self.make_room();
+            self.evict_for_insert();
         }
     }
 }

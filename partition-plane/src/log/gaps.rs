@@ -50,7 +50,7 @@ impl Partition {
     }
 
     /// Returns the offset after the gap if `offset` lies in one, and otherwise `offset`.
-    pub(crate) fn behind_gaps(&self, mut offset: u64) -> u64 {
+    pub(crate) fn skip_gaps(&self, mut offset: u64) -> u64 {
         let resident = &self.state.resident;
         let in_memory = |offset: u64| {
             let at = resident.partition_point(|entry| entry.next_offset <= offset);

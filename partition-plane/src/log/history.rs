@@ -4,18 +4,18 @@
 //! replica had applied. Elections and state transfers must then not rely on them.
 
 use crate::format::batch::BatchHeader;
-use crate::recovery::scan::BatchMark;
+use crate::recovery::scan::BatchId;
 
 /// What elections and state transfers have shown about the stored messages. The three flags are
 /// independent.
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(crate) struct MessageStatus {
     is_incomplete: bool,
     is_diverged: bool,
     has_base: bool,
 }
 
-impl History {
+impl MessageStatus {
     pub(crate) fn recovered(is_incomplete: bool) -> Self {
         Self {
             is_incomplete,
@@ -49,10 +49,10 @@ impl History {
     /// Records that the replica now treats its messages as the state at op 0.
     pub(crate) fn on_attached(&mut self) {
         self.is_diverged = false;
-        self.note_base();
+        self.record_base();
     }
 
-    pub(crate) fn note_base(&mut self) {
+    pub(crate) fn record_base(&mut self) {
         self.has_base = true;
     }
 
@@ -71,7 +71,7 @@ pub(crate) enum Replay {
     Over,
     /// Batches may repeat. These are the base offsets and checksums of the last batches on disk,
     /// which a repeated batch must match.
-    Against(Vec<BatchMark>),
+    Against(Vec<BatchId>),
 }
 
 impl Replay {

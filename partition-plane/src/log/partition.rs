@@ -18,7 +18,7 @@ use crate::format::segments::{FlushPlan, Segment, Segments};
 use crate::format::tail::Incarnation;
 use crate::node::context::Context;
 use crate::node::queues::Queues;
-use crate::recovery::ledger::{Faults, Ledger};
+use crate::recovery::ledger::{Faults, SegmentManifest};
 
 /// Odd multiplier that spreads group ids over seeds and ticks.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -36,7 +36,7 @@ pub(crate) struct Partition {
     pub(crate) segments: Segments,
     pub(crate) stats: PartitionStats,
     /// The state of the segment manifest.
-    pub(crate) ledger: Ledger,
+    pub(crate) manifest: SegmentManifest,
     /// Known and suspected damage in the partition's files.
     pub(crate) faults: Faults,
     /// The digest of the last segment as it was verified. A state transfer can continue from it.
@@ -95,7 +95,7 @@ impl Partition {
             state,
             stats: PartitionStats::of(&segments),
             segments,
-            ledger: Ledger::new(),
+            manifest: SegmentManifest::new(),
             faults: Faults::default(),
             prefix: None,
         })
@@ -320,7 +320,7 @@ impl Partition {
     }
 
     pub(crate) fn report_loss(&self, cause: LossCause, cx: &mut Context) {
-        cx.findings.note_loss(Loss {
+        cx.findings.record_loss(Loss {
             group: self.id(),
             cause,
             next_offset: self.state.committed_next,

@@ -28,7 +28,7 @@ const BATCHES_MAX: usize = 5;
 
 /// The op and the first offset of a stored batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct BatchLocation {
     pub(crate) op: Op,
     pub(crate) base_offset: u64,
 }
@@ -37,20 +37,20 @@ pub(crate) struct Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Original {
     /// The request is a retry of this batch.
-    Certain(Place),
+    Certain(BatchLocation),
     /// The message ids differ, so only a comparison of the messages can decide.
-    Possible(Place),
+    Possible(BatchLocation),
 }
 
 /// The result of a duplicate check: the earlier copy, `None` to go on with the request, or the
 /// status that refuses it.
-pub(crate) type Judgement = Result<Option<Original>, u32>;
+pub(crate) type DuplicateCheck = Result<Option<Original>, u32>;
 
 /// The last send of a session that this replica has applied, and the tick at which it did.
 #[derive(Debug)]
 struct Receipt {
     request: u64,
-    place: Place,
+    location: BatchLocation,
     tick: u64,
 }
 
@@ -77,19 +77,19 @@ struct StoredBatch {
     content: Content,
     /// The stored size. It is unknown if the row came from a file of an older build.
     bytes: Option<NonZeroU32>,
-    place: Place,
+    location: BatchLocation,
 }
 
 impl StoredBatch {
     /// Compares this batch with a new one of the same epoch and sequence number, whose stored size
     /// would be `bytes`.
-    fn judge(&self, content: Content, bytes: usize) -> Judgement {
+    fn compare(&self, content: Content, bytes: usize) -> DuplicateCheck {
         // Comparing the sizes first keeps a small request from causing a large read.
         let has_same_size = self.bytes.is_none_or(|own| own.get() as usize == bytes);
         if content == self.content {
-            Ok(Some(Original::Certain(self.place)))
+            Ok(Some(Original::Certain(self.location)))
         } else if content.count == self.content.count && has_same_size {
-            Ok(Some(Original::Possible(self.place)))
+            Ok(Some(Original::Possible(self.location)))
         } else {
             Err(PRODUCER_OUT_OF_ORDER)
         }
@@ -138,19 +138,27 @@ impl Receipts {
     }
 
     /// Records a batch that the replica has applied, if it came from a 0.12 session.
-    pub(super) fn note(&mut self, header: &PrepareHeader, batch: &[u8], place: Place, tick: u64) {
+    pub(super) fn record(
+        &mut self,
+        header: &PrepareHeader,
+        batch: &[u8],
+        location: BatchLocation,
+        tick: u64,
+    ) {
         let (client, request) = (header.client(), header.request().0);
         if !v12::is_key(client) {
             return;
         }
-        if let Some(evicted) = make_room(&mut self.sessions, client, self.capacity, |it| it.tick) {
+        if let Some(evicted) =
+            evict_for_insert(&mut self.sessions, client, self.capacity, |it| it.tick)
+        {
             self.horizon = self.horizon.max(evicted.tick + 1);
         }
         self.sessions.insert(
             client,
             Receipt {
                 request,
-                place,
+                location,
                 tick,
             },
         );
@@ -172,7 +180,7 @@ impl Receipts {
                 sequence: producer.sequence,
                 content,
                 bytes: NonZeroU32::new(batch.len() as u32),
-                place,
+                location,
             });
             self.put(
                 header.user_id(),
@@ -188,23 +196,23 @@ impl Receipts {
 
     fn put(&mut self, user: u32, row: ProducerRow) {
         let key = (row.producer.id, user);
-        make_room(&mut self.producers, key, self.capacity, |it| it.tick);
+        evict_for_insert(&mut self.producers, key, self.capacity, |it| it.tick);
         self.producers.insert(key, row);
     }
 
     /// Checks the write of a 0.12 session by its request number. If the deduplication table knows
     /// that number, this returns `Ok(None)` and leaves the answer to the table.
-    pub(crate) fn judge(
+    pub(crate) fn check_session(
         &self,
         header: &RoutedRequestHeader,
         created_after: Option<u64>,
         window: &Dedup,
-    ) -> Judgement {
+    ) -> DuplicateCheck {
         let (client, request) = (header.client().0, header.request().0);
         let is_send = header.operation() == Operation::SendMessages;
         let receipt = self.sessions.get(&header.client());
         if let Some(receipt) = receipt.filter(|it| is_send && it.request == request) {
-            return Ok(Some(Original::Certain(receipt.place)));
+            return Ok(Some(Original::Certain(receipt.location)));
         }
         let is_known = match window.check(client, header.user_id(), request) {
             Verdict::New => false,
@@ -227,14 +235,14 @@ impl Receipts {
 
     /// Checks a new request by its producer's epoch and sequence number. No other batch of that
     /// producer may be in flight. Encryption would add `growth` bytes to the batch.
-    pub(crate) fn judge_producer(
+    pub(crate) fn check_producer(
         &mut self,
         user: u32,
         producer: Producer,
         batch: &[u8],
         growth: usize,
         tick: u64,
-    ) -> Judgement {
+    ) -> DuplicateCheck {
         let Some(row) = self.producers.get(&(producer.id, user)) else {
             if mutated!(UnknownProducerAccepted) && producer.sequence == 0 {
                 return Ok(None);
@@ -278,13 +286,13 @@ impl Receipts {
                 .iter()
                 .rfind(|stored| stored.sequence == producer.sequence)
                 .ok_or(PRODUCER_OUT_OF_ORDER)?
-                .judge(Content::of(batch), batch.len() + growth),
+                .compare(Content::of(batch), batch.len() + growth),
         }
     }
 }
 
 /// Evicts and returns the oldest row if the table is full and lacks `key`.
-fn make_room<K: Ord + Copy, R>(
+fn evict_for_insert<K: Ord + Copy, R>(
     rows: &mut BTreeMap<K, R>,
     key: K,
     capacity: usize,

@@ -20,9 +20,9 @@ use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::poll::{Selection, Start, Taken};
 use crate::format::status;
-use crate::log::acks::Acks;
+use crate::log::acks::WithheldAcks;
 use crate::log::dedup::Dedup;
-use crate::log::history::{History, Replay};
+use crate::log::history::{MessageStatus, Replay};
 use crate::log::lease::Lease;
 use crate::log::receipts::Receipts;
 use crate::log::resident::{MessageSource, Resident};
@@ -45,11 +45,11 @@ pub(crate) struct LogState {
     /// ops up to it changes no messages or consumer offsets.
     pub(crate) void_through: Op,
     /// Whether metadata has committed a purge that this log has not reached yet.
-    pub(crate) owes_purge: bool,
-    pub(crate) keeping: Keeping,
-    pub(crate) history: History,
+    pub(crate) has_pending_purge: bool,
+    pub(crate) log_storage: LogStorage,
+    pub(crate) message_status: MessageStatus,
     pub(crate) replay: Replay,
-    pub(crate) acks: Acks,
+    pub(crate) acks: WithheldAcks,
     pub(crate) lease: Lease,
     /// Set when a batch was refused because its base offset is not the one that this replica
     /// expects.
@@ -69,9 +69,9 @@ pub(crate) struct LogState {
 
 /// Where a replica keeps the ops that it has acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keeping {
+pub(crate) enum LogStorage {
     /// The replica has no peers. A restart needs only its segment and offset files.
-    Alone,
+    SingleNode,
     /// The log is in memory. The replica restarts from a checkpoint.
     Memory,
     /// The log is on disk, and the replica acknowledges an op only once it is synced there.
@@ -122,11 +122,11 @@ impl LogState {
             retained_from: 0,
             drops: Drops::default(),
             void_through: Op::ZERO,
-            owes_purge: false,
-            keeping: Keeping::Alone,
-            history: History::default(),
+            has_pending_purge: false,
+            log_storage: LogStorage::SingleNode,
+            message_status: MessageStatus::default(),
             replay: Replay::Over,
-            acks: Acks::default(),
+            acks: WithheldAcks::default(),
             lease: Lease::default(),
             refused_stamp: None,
             resident: VecDeque::new(),
@@ -139,11 +139,11 @@ impl LogState {
     }
 
     pub(crate) fn is_in_memory(&self) -> bool {
-        self.keeping == Keeping::Memory
+        self.log_storage == LogStorage::Memory
     }
 
     pub(crate) fn is_persisted(&self) -> bool {
-        self.keeping == Keeping::PrepareLog
+        self.log_storage == LogStorage::PrepareLog
     }
 
     /// Restarts the offsets at `next`, after a purge or a state transfer that covers the ops up to
@@ -171,7 +171,7 @@ impl LogState {
     }
 
     /// Records the op if it is a marker that moves the next offset: a purge or a jump.
-    pub(crate) fn note_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
+    pub(crate) fn record_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
         match Marker::of(header, body) {
             Some(Marker::Purge { .. }) => self.unapplied.purge(header.op()),
             Some(Marker::Jump { to }) => self.unapplied.jump(header.op(), self.lease.skipped(to)),
@@ -205,7 +205,7 @@ impl LogState {
             let is_known = self.offsets.has(request.key);
             return is_known.then_some(()).ok_or(status::OFFSET_NOT_FOUND);
         };
-        if request.key.within(offset, self.committed_next) != Some(offset) {
+        if request.key.clamp_to_end(offset, self.committed_next) != Some(offset) {
             return Err(status::INVALID_OFFSET);
         }
         if !self.offsets.has_room(request.key) {
@@ -311,7 +311,7 @@ impl LogState {
             return Err("the batch timestamp differs from the prepare timestamp");
         }
         // An older primary purges without a marker.
-        let is_purged = self.owes_purge && stamped.base_offset == 0;
+        let is_purged = self.has_pending_purge && stamped.base_offset == 0;
         if stamped.base_offset != self.next_offset && !is_purged {
             self.refuse_stamp(op, stamped.base_offset, self.next_offset);
             return Err("the batch's base offset is not the next local offset");
@@ -323,7 +323,7 @@ impl LogState {
 
     /// Whether the unapplied ops include a purge, possibly in a gap of the log.
     pub(crate) fn starts_over(&self) -> bool {
-        self.unapplied.has_purge() || self.owes_purge && self.unapplied.starts_over()
+        self.unapplied.has_purge() || self.has_pending_purge && self.unapplied.starts_over()
     }
 
     /// Recomputes `next_offset` from the last unapplied op. It is never below `committed_next`,
@@ -362,7 +362,7 @@ impl vsr::Plane for LogState {
             self.unapplied
                 .batch(header.op(), meta.base_offset, self.next_offset);
         } else {
-            self.note_marker(header, body);
+            self.record_marker(header, body);
         }
     }
 
@@ -374,7 +374,7 @@ impl vsr::Plane for LogState {
                 OffsetRequest::decode(header.operation(), prepare.body())
                     .map_err(|_| "the offset request does not decode")?;
                 if header.op() > self.void_through {
-                    self.note_marker(header, prepare.body());
+                    self.record_marker(header, prepare.body());
                 }
                 Ok(())
             }
@@ -403,7 +403,7 @@ impl vsr::Plane for LogState {
     }
 
     fn may_acknowledge(&self) -> bool {
-        self.acks.are_free()
+        self.acks.are_allowed()
     }
 
     fn may_acknowledge_op(&self, op: Op) -> bool {
@@ -419,7 +419,7 @@ impl vsr::Plane for LogState {
     fn extent(&self) -> u64 {
         // Elections compare this number, so messages that are about to be purged or are only part
         // of a state must not count.
-        match self.owes_purge || self.history.is_incomplete() {
+        match self.has_pending_purge || self.message_status.is_incomplete() {
             true => 0,
             false => self.committed_next,
         }

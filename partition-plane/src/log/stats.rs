@@ -3,7 +3,7 @@
 
 use biplane_wire::{Op, ReplicaId, View};
 
-use crate::format::gap_runs::Run;
+use crate::format::gap_runs::GapRun;
 use crate::format::segments::Segments;
 
 /// Statistics of one partition as this node knows it.
@@ -21,7 +21,7 @@ pub struct PartitionStats {
 
 impl PartitionStats {
     /// Subtracts a run of gap batches, which contain no real messages.
-    pub(crate) fn leave_out(&mut self, run: &Run) {
+    pub(crate) fn leave_out(&mut self, run: &GapRun) {
         self.messages_count = self.messages_count.saturating_sub(run.count());
         self.size_bytes = self.size_bytes.saturating_sub(run.size());
     }

@@ -8,13 +8,13 @@ use crate::format::fingerprint::Digest;
 /// The request numbers that a client's latest login has committed, as one replica saw them. It is
 /// neither stored nor transferred.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Trail {
+pub(crate) struct LoginWindow {
     /// Numbers up to this one came by state transfer, so their content is unknown.
     pub(crate) unseen_through: u64,
     /// The session of that login. `None` if the latest write did not carry it.
     pub(crate) login: Option<u64>,
     /// Whether the login has committed a number that an earlier login had already used or passed.
-    pub(crate) counts_anew: bool,
+    pub(crate) has_restarted_numbers: bool,
     highest: u64,
     /// Bit `k` stands for `highest - k`.
     window: u128,
@@ -23,7 +23,7 @@ pub(crate) struct Trail {
     content: Option<Digest>,
 }
 
-impl Trail {
+impl LoginWindow {
     pub(super) fn transferred(watermark: u64) -> Self {
         Self {
             unseen_through: watermark,
@@ -44,7 +44,7 @@ impl Trail {
             *self = Self::transferred(self.unseen_through);
             self.login = login;
         }
-        self.counts_anew |= was_used;
+        self.has_restarted_numbers |= was_used;
         if number >= self.highest {
             self.window = shifted(self.window, number - self.highest).unwrap_or(0);
             self.highest = number;

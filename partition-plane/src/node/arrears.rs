@@ -52,7 +52,7 @@ impl Arrears {
     }
 
     /// Returns the total bytes that have entered the backlog since the start.
-    pub(super) fn taken_bytes(&self) -> u64 {
+    pub(super) fn accepted_bytes(&self) -> u64 {
         self.backlog() + self.synced_bytes
     }
 }
@@ -73,7 +73,7 @@ pub enum DiskPace {
 /// The write backlog of one group. It has the ticks at which data was applied instead of ages, so
 /// it does not change as time passes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Debt {
+pub(crate) struct GroupBacklog {
     pub(crate) unwritten_since: Option<u64>,
     pub(crate) unsynced_since: Option<u64>,
     pub(crate) unwritten_bytes: u64,
@@ -115,16 +115,16 @@ impl Ticks {
 
 /// The sum of the write backlogs of all groups of a plane.
 #[derive(Debug, Default)]
-pub(crate) struct Debts {
+pub(crate) struct PlaneBacklog {
     unwritten: Ticks,
     unsynced: Ticks,
     /// The byte and group counts. The ages are computed on demand.
     totals: Arrears,
 }
 
-impl Debts {
+impl PlaneBacklog {
     /// Replaces the backlog that a group last `reported` with `new`, and updates the totals.
-    pub(crate) fn update(&mut self, reported: &mut Debt, new: Debt) {
+    pub(crate) fn update(&mut self, reported: &mut GroupBacklog, new: GroupBacklog) {
         if *reported == new {
             return;
         }
@@ -153,7 +153,7 @@ impl Debts {
         &self.totals
     }
 
-    pub(crate) fn arrears(&self, now: u64) -> Arrears {
+    pub(crate) fn snapshot(&self, now: u64) -> Arrears {
         Arrears {
             unwritten_ticks: self.unwritten.oldest_age(now),
             unsynced_ticks: self.unsynced.oldest_age(now),
@@ -167,26 +167,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_debt_counts_until_the_last_group_has_paid_it() {
-        let since = |tick| Debt {
+    fn the_oldest_backlog_counts_until_the_last_group_has_synced_it() {
+        let since = |tick| GroupBacklog {
             unsynced_since: Some(tick),
             unsynced_bytes: 10,
-            ..Debt::default()
+            ..GroupBacklog::default()
         };
-        let mut debts = Debts::default();
-        let mut groups = [Debt::default(); 3];
+        let mut plane_backlog = PlaneBacklog::default();
+        let mut groups = [GroupBacklog::default(); 3];
         for (group, tick) in groups.iter_mut().zip([5, 5, 8]) {
-            debts.update(group, since(tick));
+            plane_backlog.update(group, since(tick));
         }
-        let after_payment = groups.each_mut().map(|group| {
-            debts.update(group, Debt::default());
-            let arrears = debts.arrears(20);
+        let after_sync = groups.each_mut().map(|group| {
+            plane_backlog.update(group, GroupBacklog::default());
+            let arrears = plane_backlog.snapshot(20);
             [
                 arrears.unsynced_ticks,
                 arrears.unsynced_bytes,
                 arrears.synced_bytes,
             ]
         });
-        assert_eq!(after_payment, [[15, 20, 10], [12, 10, 20], [0, 0, 30]]);
+        assert_eq!(after_sync, [[15, 20, 10], [12, 10, 20], [0, 0, 30]]);
     }
 }

@@ -13,7 +13,7 @@ use crate::config::spec::GroupSpec;
 use crate::node::io::{Output, Outputs};
 
 /// A frame that waits until its receiver has learned of its group.
-struct Held {
+struct QueuedFrame {
     to: ReplicaId,
     group: GroupId,
     created_revision: u64,
@@ -25,8 +25,8 @@ pub(crate) struct Barriers {
     /// The revision shared with each peer. A peer without an entry sends no barriers, so only views
     /// keep incarnations apart.
     shared: BTreeMap<ReplicaId, u64>,
-    held: Vec<Held>,
-    held_bytes: usize,
+    queued: Vec<QueuedFrame>,
+    queued_bytes: usize,
 }
 
 impl Barriers {
@@ -40,7 +40,7 @@ impl Barriers {
     /// Queues a frame that begins an exchange, so that a new group or link need not wait for a
     /// retry timer. Other frames are dropped. `StartView` is queued too, or the prepares of its
     /// view would reach an older peer first.
-    pub(crate) fn hold(
+    pub(crate) fn enqueue(
         &mut self,
         spec: &GroupSpec,
         to: ReplicaId,
@@ -54,9 +54,9 @@ impl Barriers {
             message.command(),
             Prepare | RequestStartView | RequestStateTransfer | StartView | StartViewChange
         );
-        if begins && self.held_bytes + message.size() <= bytes_max {
-            self.held_bytes += message.size();
-            self.held.push(Held {
+        if begins && self.queued_bytes + message.size() <= bytes_max {
+            self.queued_bytes += message.size();
+            self.queued.push(QueuedFrame {
                 to,
                 group: spec.group,
                 created_revision: spec.created_revision,
@@ -72,8 +72,8 @@ impl Barriers {
             None => self.shared.remove(&peer),
         };
         let revision = shared.unwrap_or(u64::MAX);
-        for Held { to, message, .. } in
-            self.take(|held| held.to == peer && held.created_revision <= revision)
+        for QueuedFrame { to, message, .. } in
+            self.take(|queued| queued.to == peer && queued.created_revision <= revision)
         {
             // A queued `StartView` may be outdated, and a peer with barriers asks for the current
             // one.
@@ -85,19 +85,25 @@ impl Barriers {
 
     /// Drops the queued frames of a group that was closed.
     pub(crate) fn forget(&mut self, group: GroupId) {
-        self.take(|held| held.group == group);
+        self.take(|queued| queued.group == group);
     }
 
     /// Drops the queued frames for a peer whose link has ended.
     pub(crate) fn forget_peer(&mut self, peer: ReplicaId) {
-        self.take(|held| held.to == peer);
+        self.take(|queued| queued.to == peer);
     }
 
-    fn take(&mut self, is_wanted: impl Fn(&Held) -> bool) -> Vec<Held> {
-        let taken: Vec<_> = self.held.extract_if(.., |held| is_wanted(held)).collect();
-        self.held_bytes -= taken.iter().map(|held| held.message.size()).sum::<usize>();
-        if self.held.is_empty() {
-            self.held.shrink_to_fit();
+    fn take(&mut self, is_wanted: impl Fn(&QueuedFrame) -> bool) -> Vec<QueuedFrame> {
+        let taken: Vec<_> = self
+            .queued
+            .extract_if(.., |queued| is_wanted(queued))
+            .collect();
+        self.queued_bytes -= taken
+            .iter()
+            .map(|queued| queued.message.size())
+            .sum::<usize>();
+        if self.queued.is_empty() {
+            self.queued.shrink_to_fit();
         }
         taken
     }
@@ -132,10 +138,10 @@ mod tests {
         barriers.set(PEER, Some(2), &mut out);
         assert!(barriers.admits(PEER, Some(&created_at(2))));
         assert!(!barriers.admits(PEER, Some(&created_at(3))) && !barriers.admits(PEER, None));
-        barriers.hold(&created_at(3), PEER, probe.clone(), usize::MAX);
+        barriers.enqueue(&created_at(3), PEER, probe.clone(), usize::MAX);
         barriers.forget(GroupId(7));
         for _ in 0..2 {
-            barriers.hold(&created_at(5), PEER, probe.clone(), probe.size());
+            barriers.enqueue(&created_at(5), PEER, probe.clone(), probe.size());
         }
         barriers.set(PEER, Some(4), &mut out);
         assert!(out.is_empty());

@@ -8,19 +8,19 @@ use biplane_repair as repair;
 use biplane_state_transfer::PullBudget;
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
-use super::pace::Pace;
+use super::pace::ElectionLimit;
 use crate::config::limits::Limits;
 
 /// The most repair sessions of a node at once, and the most that may start in one tick.
 const REPAIRS_LIVE_MAX: u32 = 64;
-const REPAIRS_ARMED_MAX: u32 = 16;
+const REPAIRS_STARTED_MAX: u32 = 16;
 /// The time for which each step of a segment split keeps other groups from beginning one. Only one
 /// runs at a time, because each copy may need the space of a whole segment.
-const SHED_TURN_TICKS: u64 = ticks_from_secs(5);
+const SPLIT_TURN_TICKS: u64 = ticks_from_secs(5);
 /// The most prepare logs of a node that may begin a compaction in one period, and the length of
 /// that period.
-const TIDIED_MAX: usize = 8;
-pub(crate) const TIDY_TURN_TICKS: u64 = ticks_from_millis(500);
+const COMPACTIONS_MAX: usize = 8;
+pub(crate) const COMPACTION_PERIOD_TICKS: u64 = ticks_from_millis(500);
 
 /// The bytes that a plane has fetched in state transfers and not written yet. The groups report
 /// them again in each tick, so a closed group cannot leak any.
@@ -31,7 +31,7 @@ pub(crate) struct Unwritten {
 }
 
 impl Unwritten {
-    pub(crate) fn note(&mut self, bytes: usize) {
+    pub(crate) fn add(&mut self, bytes: usize) {
         self.this_tick += bytes;
     }
 
@@ -45,12 +45,12 @@ pub(crate) struct Budgets {
     pub(crate) repairs: repair::Budget,
     pub(crate) pulls: PullBudget,
     pub(crate) unwritten: Unwritten,
-    pub(crate) elections: Pace,
+    pub(crate) elections: ElectionLimit,
     planes: usize,
     /// The tick until which some group has the exclusive right to split a segment.
-    sheds_until: u64,
+    split_until: u64,
     /// The last period in which logs asked to begin a compaction, and how many did.
-    tidied: (u64, usize),
+    compactions: (u64, usize),
 }
 
 impl Budgets {
@@ -59,13 +59,13 @@ impl Budgets {
         let part = |whole: u32| whole.div_ceil(u32::try_from(planes).unwrap_or(u32::MAX));
         let pulled = u32::try_from(limits.transfers_pulled_max).unwrap_or(u32::MAX);
         Self {
-            repairs: repair::Budget::new(part(REPAIRS_LIVE_MAX), part(REPAIRS_ARMED_MAX)),
+            repairs: repair::Budget::new(part(REPAIRS_LIVE_MAX), part(REPAIRS_STARTED_MAX)),
             pulls: PullBudget::new(pulled),
             unwritten: Unwritten::default(),
-            elections: Pace::of(planes),
+            elections: ElectionLimit::of(planes),
             planes,
-            sheds_until: 0,
-            tidied: (0, 0),
+            split_until: 0,
+            compactions: (0, 0),
         }
     }
 
@@ -81,26 +81,26 @@ impl Budgets {
     }
 
     /// Counts a prepare log that wants to begin a compaction, and returns whether it may.
-    pub(crate) fn begin_tidying(&mut self, now: u64) -> bool {
-        let turn = now / TIDY_TURN_TICKS;
-        let begun = if self.tidied.0 == turn {
-            self.tidied.1
+    pub(crate) fn try_begin_compaction(&mut self, now: u64) -> bool {
+        let turn = now / COMPACTION_PERIOD_TICKS;
+        let begun = if self.compactions.0 == turn {
+            self.compactions.1
         } else {
             0
         };
-        self.tidied = (turn, begun + 1);
-        begun < TIDIED_MAX.div_ceil(self.planes)
+        self.compactions = (turn, begun + 1);
+        begun < COMPACTIONS_MAX.div_ceil(self.planes)
     }
 
-    pub(crate) fn may_begin_shedding(&self, now: u64) -> bool {
-        now >= self.sheds_until
+    pub(crate) fn may_begin_split(&self, now: u64) -> bool {
+        now >= self.split_until
     }
 
-    pub(crate) fn keep_shedding(&mut self, now: u64) {
-        self.sheds_until = now + SHED_TURN_TICKS;
+    pub(crate) fn extend_split(&mut self, now: u64) {
+        self.split_until = now + SPLIT_TURN_TICKS;
     }
 
-    pub(crate) fn end_shedding(&mut self) {
-        self.sheds_until = 0;
+    pub(crate) fn end_split(&mut self) {
+        self.split_until = 0;
     }
 }

@@ -49,7 +49,7 @@ impl MajorityClock {
     ///
     /// `silent_peers` is the number of peers that will never report a clock. For expiry, each
     /// counts as the earliest known clock.
-    pub fn of(nodes: u8, own: u64, peers: impl Iterator<Item = u64>, mute: usize) -> Self {
+    pub fn of(nodes: u8, own: u64, peers: impl Iterator<Item = u64>, silent_peers: usize) -> Self {
         let majority = usize::from(nodes) / 2 + 1;
         let reached_by = |clocks: &[u64]| Some(clocks[clocks.len().checked_sub(majority)?]);
         let mut clocks: Vec<u64> = peers.collect();
@@ -63,11 +63,11 @@ impl MajorityClock {
         clocks.sort_unstable();
         let median = (has_peer && bounds.is_none()).then(|| clocks[clocks.len() / 2]);
         let earliest = clocks[0];
-        clocks.splice(..0, std::iter::repeat_n(earliest, mute));
+        clocks.splice(..0, std::iter::repeat_n(earliest, silent_peers));
         Self {
             bounds,
             median,
-            check: match nodes > 1 && !has_peer && mute == 0 {
+            check: match nodes > 1 && !has_peer && silent_peers == 0 {
                 true => Check::Missing,
                 false => Check::Done,
             },
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mute_peer_gives_a_fast_clock_no_majority() {
+    fn a_peer_without_a_clock_gives_a_fast_clock_no_majority() {
         assert_eq!(
             MajorityClock::of(3, 900, [100].into_iter(), 1).reached(),
             100

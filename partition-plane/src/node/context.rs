@@ -12,7 +12,7 @@ use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
 use biplane_wire::{GroupId, Message, Operation, ReplicaId};
 
-use super::arrears::Debts;
+use super::arrears::PlaneBacklog;
 use super::barriers::Barriers;
 use super::budgets::Budgets;
 use super::clock::MajorityClock;
@@ -20,16 +20,16 @@ use super::disk_state::DiskState;
 use super::files::SharedFiles;
 use super::findings::Findings;
 use super::fingerprints::Fingerprints;
-use super::holders::Holders;
+use super::holders::DeferralBudget;
 use super::incarnations::Incarnations;
 use super::io::{Output, Outputs};
-use super::lineage::Lineage;
+use super::lineage::FolderOwners;
 use super::peers::Peers;
 use super::read_index::ReadIndex;
 use super::reasons::Halt;
-use super::refused::Refused;
+use super::refused::RefusedWrites;
 use super::retention_policy::RetentionPolicy;
-use super::tail::{Surroundings, Tail};
+use super::tail::{Tail, TailContext};
 use crate::config::cipher::Cipher;
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
@@ -64,7 +64,7 @@ pub(crate) struct Context {
     pub(crate) has_tail_log: bool,
     /// See [`Features::file_records`](crate::Features::file_records).
     pub(crate) has_file_records: bool,
-    pub(crate) refused: Refused,
+    pub(crate) refused: RefusedWrites,
     /// The caller's outputs, for the duration of a step.
     pub(crate) out: Outputs,
     /// The number of ticks since the node started.
@@ -79,13 +79,13 @@ pub(crate) struct Context {
     pub(crate) disk: DiskState,
     pub(crate) files: SharedFiles,
     pub(crate) budgets: Budgets,
-    pub(crate) holders: Holders,
+    pub(crate) deferrals: DeferralBudget,
     pub(crate) findings: Findings,
     pub(crate) retention: RetentionPolicy,
     pub(crate) read_index: ReadIndex,
     pub(crate) barriers: Barriers,
     pub(crate) incarnations: Incarnations,
-    pub(crate) lineage: Lineage,
+    pub(crate) owners: FolderOwners,
     pub(crate) provider: transfer::Provider,
     pub(crate) fingerprints: Fingerprints,
     /// The bytes of prepares that all groups together keep in memory.
@@ -124,7 +124,7 @@ impl Context {
             identity,
             provider: transfer::Provider::new(provider_config(identity, &config.limits)),
             budgets: Budgets::new(1, &config.limits),
-            holders: Holders::new(&options, 1),
+            deferrals: DeferralBudget::new(&options, 1),
             limits: config.limits,
             timers: config.timers,
             view_probe_attempts_max: config.view_probe_attempts_max,
@@ -135,7 +135,7 @@ impl Context {
             is_stopping: false,
             has_tail_log: false,
             has_file_records: false,
-            refused: Refused::default(),
+            refused: RefusedWrites::default(),
             out: Vec::new(),
             now: 0,
             wall_micros: 0,
@@ -149,7 +149,7 @@ impl Context {
             read_index: ReadIndex::default(),
             barriers: Barriers::default(),
             incarnations: Incarnations::default(),
-            lineage: Lineage::default(),
+            owners: FolderOwners::default(),
             fingerprints: Fingerprints::default(),
             resident_total: 0,
             loaded: BTreeMap::new(),
@@ -169,15 +169,15 @@ impl Context {
         limits.park_bytes = (limits.park_bytes / planes).max(largest_frame);
         self.provider = transfer::Provider::new(provider_config(self.identity, limits));
         self.budgets = Budgets::new(planes, limits);
-        self.holders = Holders::new(&self.options, planes);
+        self.deferrals = DeferralBudget::new(&self.options, planes);
     }
 
     /// Calls `step` with the tail log and the parts of this context that it needs.
-    pub(crate) fn lend_to_tail(
+    pub(crate) fn with_tail_log(
         &mut self,
-        step: impl FnOnce(&mut Tail, &mut Surroundings<'_>, &mut Debts),
+        step: impl FnOnce(&mut Tail, &mut TailContext<'_>, &mut PlaneBacklog),
     ) {
-        let mut around = Surroundings {
+        let mut tail_cx = TailContext {
             now: self.now,
             seed: self.seed,
             limits: &self.limits,
@@ -188,10 +188,10 @@ impl Context {
             tokens: &mut self.tokens,
             out: &mut self.out,
         };
-        step(&mut self.files.tail, &mut around, &mut self.disk.debts);
+        step(&mut self.files.tail, &mut tail_cx, &mut self.disk.backlog);
     }
 
-    pub(crate) fn note_loaded(&mut self, group: GroupId, bytes: usize) {
+    pub(crate) fn record_loaded(&mut self, group: GroupId, bytes: usize) {
         let loaded = self.loaded.entry(group).or_default();
         *loaded = loaded.saturating_add(bytes);
     }
@@ -232,7 +232,7 @@ impl Context {
             self.out.push(Output::Send { to, message });
         } else if !self.peers.absent().contains(to) {
             self.barriers
-                .hold(spec, to, message, self.limits.park_bytes);
+                .enqueue(spec, to, message, self.limits.park_bytes);
         }
     }
 

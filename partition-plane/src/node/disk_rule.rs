@@ -9,7 +9,7 @@ use biplane_vsr::Timers;
 use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis};
 
 use super::arrears::{Arrears, DiskPace};
-use super::pacing::{DiskGrant, Pacing};
+use super::pacing::{DiskGrant, ProducerThrottle};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 
@@ -50,8 +50,8 @@ impl Bounds {
 #[non_exhaustive]
 pub struct DiskRule {
     bounds: Bounds,
-    arrears: Arrears,
-    pacing: Pacing,
+    backlog: Arrears,
+    throttle: ProducerThrottle,
     /// The ticks since the disk was last full. Time on a full disk does not count towards a stall,
     /// because that has its own cause and remedy.
     ticks_with_space: u64,
@@ -73,8 +73,8 @@ impl DiskRule {
     fn within(bounds: Bounds) -> Self {
         Self {
             bounds,
-            arrears: Arrears::default(),
-            pacing: Pacing::default(),
+            backlog: Arrears::default(),
+            throttle: ProducerThrottle::default(),
             ticks_with_space: 0,
             unsynced_groups_max: u64::MAX,
         }
@@ -94,9 +94,9 @@ impl DiskRule {
     /// Returns whether the disk keeps up during the next tick, given the write backlog of all
     /// planes after the last tick.
     pub fn on_tick(&mut self, arrears: Arrears, is_disk_full: bool) -> DiskPace {
-        self.pacing
-            .on_tick(&self.arrears, &arrears, self.bounds.of_syncs());
-        self.arrears = arrears;
+        self.throttle
+            .on_tick(&self.backlog, &arrears, self.bounds.of_syncs());
+        self.backlog = arrears;
         self.ticks_with_space = match is_disk_full {
             true => 0,
             false => self.ticks_with_space + 1,
@@ -107,17 +107,17 @@ impl DiskRule {
     /// Returns the value for [`Conditions::disk_grant`](crate::Conditions::disk_grant) of the same
     /// tick.
     pub fn grant(&self) -> DiskGrant {
-        self.pacing.grant()
+        self.throttle.grant()
     }
 
     fn pace(&self) -> DiskPace {
         // Add one tick, because the result applies to the next tick.
         let overdue = Option::max(
-            (self.arrears.unwritten_ticks + 1).checked_sub(self.bounds.of_writes()),
-            (self.arrears.unsynced_ticks + 1).checked_sub(self.bounds.of_syncs()),
+            (self.backlog.unwritten_ticks + 1).checked_sub(self.bounds.of_writes()),
+            (self.backlog.unsynced_ticks + 1).checked_sub(self.bounds.of_syncs()),
         );
-        let has_too_many = self.arrears.unsynced_ticks > 0
-            && self.arrears.unsynced_groups > self.unsynced_groups_max;
+        let has_too_many = self.backlog.unsynced_ticks > 0
+            && self.backlog.unsynced_groups > self.unsynced_groups_max;
         match overdue.map(|ticks| ticks.min(self.ticks_with_space)) {
             Some(ticks) if ticks >= self.bounds.heartbeat_timeout => DiskPace::Stalled,
             Some(_) => DiskPace::Behind,

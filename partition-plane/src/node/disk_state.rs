@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use biplane_wire::GroupId;
 
-use super::arrears::{Debts, DiskPace};
+use super::arrears::{DiskPace, PlaneBacklog};
 use super::pacing::DiskGrant;
 
 #[derive(Default)]
@@ -22,10 +22,10 @@ pub(crate) struct DiskState {
     pub(crate) lacks_inodes: bool,
     /// Whether the disk keeps up with the write backlog of all planes of the node.
     pub(crate) pace: DiskPace,
-    pub(crate) debts: Debts,
+    pub(crate) backlog: PlaneBacklog,
     grant: DiskGrant,
     /// The total bytes that had entered the backlog when the current grant arrived.
-    taken_before: u64,
+    accepted_before: u64,
     preallocating: BTreeSet<GroupId>,
 }
 
@@ -38,21 +38,21 @@ impl DiskState {
 
     pub(crate) fn renew_grant(&mut self, grant: DiskGrant) {
         self.grant = grant;
-        self.taken_before = self.debts.totals().taken_bytes();
+        self.accepted_before = self.backlog.totals().accepted_bytes();
     }
 
     /// Whether acknowledgements of messages are withheld, because the disk is behind or this tick's
     /// grant is used up.
-    pub(crate) fn holds_sends(&self) -> bool {
-        let taken = self.debts.totals().taken_bytes();
+    pub(crate) fn withholds_send_acks(&self) -> bool {
+        let accepted = self.backlog.totals().accepted_bytes();
         self.pace != DiskPace::KeepsUp
-            || taken >= self.taken_before.saturating_add(self.grant.bytes)
+            || accepted >= self.accepted_before.saturating_add(self.grant.bytes)
     }
 
     /// Whether the backlog is so large that groups sync without a pause. Each of the node's
     /// `planes` has an equal share of the threshold.
     pub(crate) fn is_loaded(&self, planes: usize) -> bool {
-        self.debts.totals().backlog() >= self.grant.sync_from / planes as u64
+        self.backlog.totals().backlog() >= self.grant.sync_from / planes as u64
     }
 
     /// Whether a group reserves the space of a whole segment when the segment begins.

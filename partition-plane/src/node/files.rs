@@ -6,7 +6,7 @@
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
 
-use super::rows::{DormantViews, Known};
+use super::rows::{DormantViews, RegistryRow};
 use super::shared_file::SharedFile;
 use super::tail::Tail;
 use crate::config::spec::{GroupSpec, NodeIdentity};
@@ -19,7 +19,7 @@ pub(crate) struct SharedFiles {
     /// The views of the partitions that have no files.
     pub(crate) dormant: SharedFile<DormantViews>,
     /// The partitions that have run on this node.
-    pub(crate) registry: SharedFile<Known>,
+    pub(crate) registry: SharedFile<RegistryRow>,
     /// The latest views and commit points of the partitions that have files.
     pub(crate) views: SharedFile<Views>,
     pub(crate) tail: Tail,
@@ -69,9 +69,9 @@ impl SharedFiles {
     /// Marks a folder as stale if it does not identify its partition and the registry lacks that
     /// partition. A partition is registered before it accepts any op, so such a folder is the
     /// remains of an interrupted removal or creation.
-    pub(crate) fn disown_leftovers(&self, spec: &GroupSpec, found: &mut Recovered) {
+    pub(crate) fn mark_leftovers_stale(&self, spec: &GroupSpec, found: &mut Recovered) {
         let (group, revision) = (spec.group, spec.created_revision);
-        if let (Some(fate), Some(key)) = (found.fate_if_foreign, group.unpack())
+        if let (Some(fate), Some(key)) = (found.disposal_if_foreign, group.unpack())
             && self.registry.surely_lacks(group, revision)
             && self.dormant.row(group, revision).is_none()
         {
@@ -85,7 +85,7 @@ impl SharedFiles {
         self.registry.remove(group, revision);
         self.views.remove(group, revision);
         self.dormant.remove(group, revision);
-        self.tail.inherited.note_gone((group, revision));
+        self.tail.inherited.mark_gone((group, revision));
     }
 
     #[inline]
@@ -104,23 +104,23 @@ impl SharedFiles {
 
     /// Makes this plane write the row files for all planes of the node. It begins at
     /// [`Self::allow_writes`].
-    pub(crate) fn lead(&mut self) {
-        self.dormant.lead();
-        self.registry.lead();
-        self.views.lead();
+    pub(crate) fn become_writer(&mut self) {
+        self.dormant.become_writer();
+        self.registry.become_writer();
+        self.views.become_writer();
     }
 
-    pub(crate) fn release(&mut self, now: u64, out: &mut Outputs) {
-        self.dormant.release(now, out);
-        self.registry.release(now, out);
-        self.views.release(now, out);
+    pub(crate) fn allow_writes(&mut self, now: u64, out: &mut Outputs) {
+        self.dormant.allow_writes(now, out);
+        self.registry.allow_writes(now, out);
+        self.views.allow_writes(now, out);
     }
 
     /// Makes this plane leave its writes to `writer`, and copies the rows of its own groups from
     /// there.
-    pub(crate) fn follow(&mut self, writer: &Self, is_own: impl Fn(GroupId) -> bool) {
-        self.dormant.follow(&writer.dormant, &is_own);
-        self.registry.follow(&writer.registry, &is_own);
-        self.views.follow(&writer.views, &is_own);
+    pub(crate) fn become_follower(&mut self, writer: &Self, is_own: impl Fn(GroupId) -> bool) {
+        self.dormant.become_follower(&writer.dormant, &is_own);
+        self.registry.become_follower(&writer.registry, &is_own);
+        self.views.become_follower(&writer.views, &is_own);
     }
 }

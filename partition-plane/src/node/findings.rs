@@ -4,7 +4,7 @@
 
 use biplane_wire::GroupId;
 
-use super::overreach::Overreach;
+use super::overreach::OutOfRangePolls;
 use super::reasons::Divergence;
 use crate::config::options::{Loss, ScrubTotals};
 
@@ -15,13 +15,13 @@ const LOSSES_SURPLUS: usize = 1024;
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) scrub: ScrubTotals,
-    pub(crate) overreach: Overreach,
+    pub(crate) out_of_range: OutOfRangePolls,
     losses: Vec<Loss>,
     resets: Vec<(GroupId, Divergence)>,
 }
 
 impl Findings {
-    pub(crate) fn note_loss(&mut self, loss: Loss) {
+    pub(crate) fn record_loss(&mut self, loss: Loss) {
         self.losses.push(loss);
     }
 

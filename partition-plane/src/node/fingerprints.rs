@@ -48,7 +48,7 @@ impl Fingerprints {
         !self.histories
     }
 
-    pub(crate) fn note(&mut self, key: RequestKey, content: Option<Digest>) {
+    pub(crate) fn record(&mut self, key: RequestKey, content: Option<Digest>) {
         if self.latest.len() == REMEMBERED_MAX {
             self.latest.pop_front();
         }
@@ -58,6 +58,6 @@ impl Fingerprints {
     /// Returns all content hashes that were recorded for a key, newest first.
     pub(crate) fn contents(&self, key: RequestKey) -> impl Iterator<Item = Option<Digest>> {
         let latest = self.latest.iter().rev();
-        latest.filter_map(move |(noted, content)| (*noted == key).then_some(*content))
+        latest.filter_map(move |(recorded, content)| (*recorded == key).then_some(*content))
     }
 }

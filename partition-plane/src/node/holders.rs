@@ -24,22 +24,22 @@ const BLOCKS_BYTES: usize = 3 * 4096;
 
 /// The groups of a plane that defer a flush, and their budget.
 #[derive(Debug)]
-pub(crate) struct Holders {
+pub(crate) struct DeferralBudget {
     hold_ticks: u64,
     planes: usize,
     count_max: usize,
     /// The current limit on groups. It is below `count_max` on a disk whose syncs are slow.
     limit: usize,
     /// The free space that deferring requires: four times what the groups of all planes may need.
-    room_min: u64,
-    has_room: bool,
+    free_bytes_min: u64,
+    has_space: bool,
     /// The groups by the tick at which they are due. A group stays until its files are written.
     cohorts: BTreeMap<u64, BTreeSet<GroupId>>,
     count: usize,
     bytes: usize,
 }
 
-impl Holders {
+impl DeferralBudget {
     /// Returns the share of one of a node's `planes`.
     pub(in crate::node) fn new(options: &RecoveryOptions, planes: usize) -> Self {
         let count_max = (options.holders_max / planes).max(1);
@@ -48,8 +48,8 @@ impl Holders {
             planes,
             count_max,
             limit: count_max,
-            room_min: (4 * planes * count_max * (MEAN_BYTES_MAX + BLOCKS_BYTES)) as u64,
-            has_room: true,
+            free_bytes_min: (4 * planes * count_max * (MEAN_BYTES_MAX + BLOCKS_BYTES)) as u64,
+            has_space: true,
             cohorts: BTreeMap::new(),
             count: 0,
             bytes: 0,
@@ -58,9 +58,9 @@ impl Holders {
 
     /// Sets the free bytes of the disk. Returns the groups that must flush now because space has
     /// run short.
-    pub(crate) fn set_room(&mut self, bytes: u64) -> Vec<GroupId> {
-        let had_room = std::mem::replace(&mut self.has_room, bytes >= self.room_min);
-        match had_room && !self.has_room {
+    pub(crate) fn set_free_bytes(&mut self, bytes: u64) -> Vec<GroupId> {
+        let had_space = std::mem::replace(&mut self.has_space, bytes >= self.free_bytes_min);
+        match had_space && !self.has_space {
             true => self.all(),
             false => Vec::new(),
         }
@@ -78,7 +78,7 @@ impl Holders {
 
     /// Whether the budget and the disk allow `bytes` more to be deferred.
     pub(crate) fn fits(&self, bytes: usize) -> bool {
-        self.has_room && self.bytes + bytes <= self.limit * MEAN_BYTES_MAX
+        self.has_space && self.bytes + bytes <= self.limit * MEAN_BYTES_MAX
     }
 
     /// Adds a group to a cohort, if the limit allows that. Returns the tick at which it must flush.
@@ -89,8 +89,8 @@ impl Holders {
         let spacing = (self.hold_ticks / COHORTS).max(1);
         let turns = now / spacing + 1..=now.saturating_add(self.hold_ticks) / spacing;
         let size_max = self.count_max.div_ceil(FULL_COHORTS);
-        let has_place = |due: &u64| self.cohorts.get(due).map_or(0, BTreeSet::len) < size_max;
-        let due = turns.rev().map(|turn| turn * spacing).find(has_place)?;
+        let has_capacity = |due: &u64| self.cohorts.get(due).map_or(0, BTreeSet::len) < size_max;
+        let due = turns.rev().map(|turn| turn * spacing).find(has_capacity)?;
         self.cohorts.entry(due).or_default().insert(group);
         self.count += 1;
         Some(due)

@@ -68,7 +68,7 @@ impl Incarnations {
             return false;
         }
         match frame {
-            ReplicaFrame::DoViewChange(_) => self.admits_vote(group, own, view),
+            ReplicaFrame::DoViewChange(_) => self.admits_view_change(group, own, view),
             _ => self.admits_view(group, own, view),
         }
     }
@@ -76,7 +76,7 @@ impl Incarnations {
     /// Whether a group in view `own` may accept a `DoViewChange` or a position from `view`. During
     /// a wait, those from nearby views are refused twice as long as those from far views, which
     /// leaves time for the latter to be resent.
-    pub(crate) fn admits_vote(&mut self, group: GroupId, own: View, view: View) -> bool {
+    pub(crate) fn admits_view_change(&mut self, group: GroupId, own: View, view: View) -> bool {
         let is_far = view.0 >= own.0.saturating_add(FAR);
         self.admits_view(group, own, view)
             && (is_far
@@ -150,11 +150,11 @@ mod tests {
     const GROUP: GroupId = GroupId(7);
 
     #[test]
-    fn a_group_that_heard_from_far_above_takes_that_vote_before_any_other() {
+    fn a_waiting_group_accepts_a_far_do_view_change_before_a_near_one() {
         let mut guard = Incarnations::default();
         let mut votes = |confirmations| {
             (0..confirmations).for_each(|_| guard.confirm());
-            [68, 5].map(|view| guard.admits_vote(GROUP, View(4), View(view)))
+            [68, 5].map(|view| guard.admits_view_change(GROUP, View(4), View(view)))
         };
         assert_eq!(votes(0), [false, false]);
         assert_eq!(votes(CONFIRMATIONS), [true, false]);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_from_near_pass_at_once_and_questions_from_far_wait() {
+    fn near_frames_pass_at_once_and_far_probes_wait() {
         let mut guard = Incarnations::default();
         assert!(guard.admits(GROUP, (View(0), View(5)), &start_view(5 + FAR - 1)));
         assert!(guard.admits(GROUP, (View(0), View(5)), &start_view(0)));

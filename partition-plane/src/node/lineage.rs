@@ -13,31 +13,31 @@ use crate::config::spec::GroupSpec;
 use crate::format::owner::Owner;
 
 #[derive(Debug, Default)]
-pub(crate) struct Lineage {
+pub(crate) struct FolderOwners {
     pub(crate) history_id: Option<u64>,
     /// The revision and the time at which each partition was created.
     creations: BTreeMap<GroupId, (u64, u64)>,
     /// The partitions whose folders may lack the history id, or the whole `owner` file.
-    pub(crate) unnamed: VecDeque<GroupId>,
+    pub(crate) awaiting_owner_file: VecDeque<GroupId>,
     /// The partitions that existed before the host supplied the history id, with their revisions.
     older_than_id: BTreeSet<(GroupId, u64)>,
 }
 
-impl Lineage {
+impl FolderOwners {
     pub(crate) fn set_history_id(&mut self, id: Option<u64>) {
         if self.history_id.is_none() && id.is_some() {
-            self.unnamed = self.creations.keys().copied().collect();
+            self.awaiting_owner_file = self.creations.keys().copied().collect();
             self.older_than_id = (self.creations.iter())
                 .map(|(group, (revision, _))| (*group, *revision))
                 .collect();
         } else if self.history_id != id {
-            self.unnamed.clear();
+            self.awaiting_owner_file.clear();
             self.older_than_id.clear();
         }
         self.history_id = id;
     }
 
-    pub(crate) fn note(&mut self, log: &Log) {
+    pub(crate) fn record_creation(&mut self, log: &Log) {
         if let Some(time) = log.created_at {
             (self.creations).insert(log.group, (log.created_revision, time));
         }
@@ -76,33 +76,33 @@ impl Lineage {
 mod tests {
     use super::*;
 
-    fn create(lineage: &mut Lineage, revision: u64) -> GroupSpec {
+    fn create(owners: &mut FolderOwners, revision: u64) -> GroupSpec {
         let mut log = Log::new(GroupId(7), revision, Default::default());
         log.created_at = Some(1_000 + revision);
-        lineage.note(&log);
+        owners.record_creation(&log);
         log.into_spec(false)
     }
 
     #[test]
     fn a_new_id_refuses_no_folder_that_has_yet_to_open() {
-        let mut before = Lineage::default();
+        let mut before = FolderOwners::default();
         before.set_history_id(Some(1));
         let spec = create(&mut before, 3);
         let stored = before.owner(&spec).unwrap();
-        let opens = |lineage: &Lineage| {
-            let expected = lineage.expected_owner(&spec).unwrap();
+        let opens = |owners: &FolderOwners| {
+            let expected = owners.expected_owner(&spec).unwrap();
             expected.is_same_partition(stored)
         };
 
-        let mut without_id = Lineage::default();
+        let mut without_id = FolderOwners::default();
         create(&mut without_id, 3);
         without_id.set_history_id(Some(2));
         assert!(opens(&without_id));
         assert_eq!(without_id.owner(&spec).unwrap().history_id, Some(2));
 
-        let mut stranger = Lineage::default();
-        stranger.set_history_id(Some(2));
-        create(&mut stranger, 3);
-        assert!(!opens(&stranger));
+        let mut foreign = FolderOwners::default();
+        foreign.set_history_id(Some(2));
+        create(&mut foreign, 3);
+        assert!(!opens(&foreign));
     }
 }

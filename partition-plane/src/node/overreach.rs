@@ -10,13 +10,13 @@ use biplane_wire::GroupId;
 const WARNING_TICKS: u64 = ticks_from_secs(60);
 
 #[derive(Debug, Default)]
-pub(crate) struct Overreach {
+pub(crate) struct OutOfRangePolls {
     pub(crate) count: u64,
     quiet_until: u64,
 }
 
-impl Overreach {
-    pub(crate) fn note(&mut self, group: GroupId, offset: u64, end: u64, now: u64) {
+impl OutOfRangePolls {
+    pub(crate) fn record(&mut self, group: GroupId, offset: u64, end: u64, now: u64) {
         self.count += 1;
         if now >= self.quiet_until {
             self.quiet_until = now + WARNING_TICKS;

@@ -28,11 +28,11 @@ const SLOW_TICKS: u64 = ticks_from_millis(400);
 /// The time after which an election no longer counts against the window.
 const TIMEOUT_TICKS: u64 = ticks_from_secs(1);
 /// The number of groups that may begin to probe in one tick while a peer is disconnected.
-const QUESTIONS_PER_TICK: u32 = 48;
+const PROBES_PER_TICK: u32 = 48;
 
 /// The window of running elections, and the queue of groups that wait for it.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct ElectionLimit {
     /// The number of planes of the node. Each has an equal share of the limits.
     planes: usize,
     window: usize,
@@ -46,10 +46,10 @@ pub(crate) struct Pace {
     queue: BTreeSet<GroupId>,
     /// The current tick, and the probes that have bypassed the window in it.
     tick: u64,
-    questions: u32,
+    probes: u32,
 }
 
-impl Pace {
+impl ElectionLimit {
     pub(crate) fn of(planes: usize) -> Self {
         Self {
             planes,
@@ -59,7 +59,7 @@ impl Pace {
             narrowed_at: 0,
             queue: BTreeSet::new(),
             tick: 0,
-            questions: 0,
+            probes: 0,
         }
     }
 
@@ -72,9 +72,9 @@ impl Pace {
         is_complete: bool,
         now: u64,
     ) -> bool {
-        let is_free = begins == Begins::Question && !is_complete;
-        let may = if is_free {
-            (self.questions as usize) < (QUESTIONS_PER_TICK as usize).div_ceil(self.planes)
+        let bypasses_window = begins == Begins::Question && !is_complete;
+        let may = if bypasses_window {
+            (self.probes as usize) < (PROBES_PER_TICK as usize).div_ceil(self.planes)
         } else {
             self.under_way.len() < self.window
         };
@@ -83,8 +83,8 @@ impl Pace {
             return false;
         }
         self.queue.remove(&group);
-        if is_free {
-            self.questions += 1;
+        if bypasses_window {
+            self.probes += 1;
         } else {
             self.under_way.insert(group, now);
             self.begun.push_back((now, group));
@@ -119,13 +119,13 @@ impl Pace {
     /// Begins a tick. Removes and returns the groups at the head of the queue for which there may
     /// be capacity. Each of them calls [`Self::admit`] again.
     pub(crate) fn next_queued(&mut self, now: u64) -> Vec<GroupId> {
-        (self.tick, self.questions) = (now, 0);
+        (self.tick, self.probes) = (now, 0);
         self.expire_slow();
         if self.queue.is_empty() {
             return Vec::new();
         }
-        let room = self.window.saturating_sub(self.under_way.len());
-        let many = room.max(QUESTIONS_PER_TICK as usize);
+        let capacity = self.window.saturating_sub(self.under_way.len());
+        let many = capacity.max(PROBES_PER_TICK as usize);
         let next: Vec<GroupId> = self.queue.iter().copied().take(many).collect();
         for group in &next {
             self.queue.remove(group);
@@ -164,90 +164,95 @@ mod tests {
     }
 
     /// Runs one tick, in which the queued groups ask again.
-    fn tick(pace: &mut Pace, begins: Begins, is_complete: bool, now: u64) -> Vec<GroupId> {
-        let next = pace.next_queued(now);
+    fn tick(
+        limit: &mut ElectionLimit,
+        begins: Begins,
+        is_complete: bool,
+        now: u64,
+    ) -> Vec<GroupId> {
+        let next = limit.next_queued(now);
         let admitted = next.into_iter();
         admitted
-            .filter(|group| pace.admit(*group, begins, is_complete, now))
+            .filter(|group| limit.admit(*group, begins, is_complete, now))
             .collect()
     }
 
     #[test]
     fn the_next_begins_when_one_has_ended_and_in_the_order_of_ids() {
-        let mut pace = Pace::of(1);
+        let mut limit = ElectionLimit::of(1);
         let ids = (0..2000).rev();
         let begun = ids
-            .filter(|id| pace.admit(group(*id), Begins::Election, true, 1))
+            .filter(|id| limit.admit(group(*id), Begins::Election, true, 1))
             .count();
         assert_eq!(begun, WINDOW_MAX);
-        assert!(tick(&mut pace, Begins::Election, true, 2).is_empty());
+        assert!(tick(&mut limit, Begins::Election, true, 2).is_empty());
         for id in 1990..1995 {
-            pace.ended(group(id), 2);
+            limit.ended(group(id), 2);
         }
-        let next = tick(&mut pace, Begins::Election, true, 3);
+        let next = tick(&mut limit, Begins::Election, true, 3);
         assert_eq!(next, (0..5).map(group).collect::<Vec<_>>());
     }
 
     #[test]
     fn slow_elections_close_the_window_and_quick_ones_open_it_again() {
-        let mut pace = Pace::of(1);
+        let mut limit = ElectionLimit::of(1);
         for id in 0..3000 {
-            pace.admit(group(id), Begins::Election, true, 1);
+            limit.admit(group(id), Begins::Election, true, 1);
         }
         for now in 2..=SLOW_TICKS {
-            pace.next_queued(now);
+            limit.next_queued(now);
         }
-        assert_eq!(pace.window, WINDOW_MAX);
+        assert_eq!(limit.window, WINDOW_MAX);
         // All elections are slow, but the window halves only once.
-        assert!(tick(&mut pace, Begins::Election, true, 1 + SLOW_TICKS).is_empty());
-        assert_eq!(pace.window, WINDOW_MAX / 2);
-        (0..WINDOW_MAX).for_each(|id| pace.ended(group(id), 50));
-        assert_eq!(pace.window, WINDOW_MAX / 2, "they were slow");
-        let next = tick(&mut pace, Begins::Election, true, 51);
+        assert!(tick(&mut limit, Begins::Election, true, 1 + SLOW_TICKS).is_empty());
+        assert_eq!(limit.window, WINDOW_MAX / 2);
+        (0..WINDOW_MAX).for_each(|id| limit.ended(group(id), 50));
+        assert_eq!(limit.window, WINDOW_MAX / 2, "they were slow");
+        let next = tick(&mut limit, Begins::Election, true, 51);
         assert_eq!(next.len(), WINDOW_MAX / 2);
-        next.iter().for_each(|group| pace.ended(*group, 52));
-        assert_eq!(pace.window, WINDOW_MAX);
+        next.iter().for_each(|group| limit.ended(*group, 52));
+        assert_eq!(limit.window, WINDOW_MAX);
     }
 
     #[test]
     fn what_cannot_end_does_not_keep_others_waiting() {
-        let mut pace = Pace::of(1);
+        let mut limit = ElectionLimit::of(1);
         for id in 0..1000 {
-            pace.admit(group(id), Begins::Election, true, 1);
+            limit.admit(group(id), Begins::Election, true, 1);
         }
         let mut begun = 0;
         for now in 2..=20 * TIMEOUT_TICKS {
-            begun += tick(&mut pace, Begins::Election, true, now).len();
+            begun += tick(&mut limit, Begins::Election, true, now).len();
         }
         assert_eq!(begun, 1000 - WINDOW_MAX, "all of them had their turn");
-        assert_eq!(pace.window, WINDOW_MIN);
-        assert!(pace.begun.is_empty() && pace.under_way.is_empty());
+        assert_eq!(limit.window, WINDOW_MIN);
+        assert!(limit.begun.is_empty() && limit.under_way.is_empty());
     }
 
     #[test]
-    fn questions_that_nobody_may_answer_begin_at_a_fixed_rate() {
-        let mut pace = Pace::of(1);
-        pace.next_queued(1);
+    fn probes_that_may_stay_unanswered_begin_at_a_fixed_rate() {
+        let mut limit = ElectionLimit::of(1);
+        limit.next_queued(1);
         let begun = (0..1000)
-            .filter(|id| pace.admit(group(*id), Begins::Question, false, 1))
+            .filter(|id| limit.admit(group(*id), Begins::Question, false, 1))
             .count();
-        assert_eq!(begun, QUESTIONS_PER_TICK as usize);
-        let next = tick(&mut pace, Begins::Question, false, 2);
-        assert_eq!(next.len(), QUESTIONS_PER_TICK as usize);
-        assert!(pace.under_way.is_empty());
+        assert_eq!(begun, PROBES_PER_TICK as usize);
+        let next = tick(&mut limit, Begins::Question, false, 2);
+        assert_eq!(next.len(), PROBES_PER_TICK as usize);
+        assert!(limit.under_way.is_empty());
     }
 
     #[test]
-    fn a_group_that_is_gone_or_has_a_primary_leaves_line_and_window() {
-        let mut pace = Pace::of(1);
+    fn a_group_that_is_gone_or_has_a_primary_leaves_queue_and_window() {
+        let mut limit = ElectionLimit::of(1);
         for id in 0..WINDOW_MAX + 3 {
-            pace.admit(group(id), Begins::Election, true, 1);
+            limit.admit(group(id), Begins::Election, true, 1);
         }
-        pace.forget(group(WINDOW_MAX));
-        pace.ended(group(WINDOW_MAX + 1), 1);
-        pace.forget(group(0));
-        pace.forget(group(1));
-        let next = tick(&mut pace, Begins::Election, true, 2);
+        limit.forget(group(WINDOW_MAX));
+        limit.ended(group(WINDOW_MAX + 1), 1);
+        limit.forget(group(0));
+        limit.forget(group(1));
+        let next = tick(&mut limit, Begins::Election, true, 2);
         assert_eq!(next, [group(WINDOW_MAX + 2)]);
     }
 }

@@ -16,7 +16,7 @@ const MEASURED_BYTES_MIN: u64 = 1 << 20;
 /// The busy time over which the rate is averaged.
 const RATE_TICKS: u64 = ticks_from_secs(4);
 /// The backlog up to which producers are never throttled, on any disk.
-const FREE_BYTES_MIN: u64 = 4 << 20;
+const UNTHROTTLED_BYTES_MIN: u64 = 4 << 20;
 /// The backlog from which groups sync without a pause, on any disk. A sync round counts only when
 /// it ends, so long rounds make the grant alternate between too much and nothing. But each group
 /// adds requests to a round, so each raises this threshold, up to a maximum.
@@ -101,27 +101,27 @@ impl Rate {
 
 /// Computes the grant of each tick.
 #[derive(Debug, Default)]
-pub(super) struct Pacing {
+pub(super) struct ProducerThrottle {
     rate: Rate,
     /// The granted bytes that are unused. It is negative after a batch has exceeded the grant.
     balance: i64,
     grant: DiskGrant,
 }
 
-impl Pacing {
+impl ProducerThrottle {
     /// Computes the next grant from the backlogs of the last two ticks. `sync_bound` is the age of
     /// unsynced data, in ticks, at which the node stops acknowledging.
     pub(super) fn on_tick(&mut self, before: &Arrears, now: &Arrears, sync_bound: u64) {
         self.rate.on_tick(before, now);
         let rate = self.rate.bytes_per_tick(now);
         let target_ticks = (sync_bound / 4 + now.groups / GROUPS_PER_TICK).min(sync_bound / 5 * 3);
-        let free = (rate.saturating_mul(target_ticks) / 2).max(FREE_BYTES_MIN);
+        let free = (rate.saturating_mul(target_ticks) / 2).max(UNTHROTTLED_BYTES_MIN);
         let backlog = now.backlog();
         let refill = refill(rate, backlog, 2 * free);
         self.balance = match free.checked_sub(backlog) {
-            Some(room) => room.cast_signed().saturating_add_unsigned(refill),
+            Some(headroom) => headroom.cast_signed().saturating_add_unsigned(refill),
             None => {
-                let taken = now.taken_bytes().saturating_sub(before.taken_bytes());
+                let taken = now.accepted_bytes().saturating_sub(before.accepted_bytes());
                 let left = self.balance.saturating_sub_unsigned(taken);
                 // Limit the deficit: a backup must apply what the other nodes commit, whatever it
                 // has granted.
@@ -171,7 +171,7 @@ mod tests {
     /// Simulates producers of 1 MB batches that use every grant. A sync round takes `delay` ticks
     /// longer than its bytes need.
     fn under_overload(bytes_per_tick: u64, delay: u64, groups: u64) -> Outcome {
-        let mut pacing = Pacing::default();
+        let mut throttle = ProducerThrottle::default();
         let mut outcome = Outcome::default();
         let mut before = Arrears::default();
         let mut arrears = Arrears { groups, ..before };
@@ -179,9 +179,9 @@ mod tests {
         let mut running: Option<Round> = None;
         let mut granted_at = 0;
         for tick in 0..TICKS {
-            pacing.on_tick(&before, &arrears, SYNC_BOUND);
+            throttle.on_tick(&before, &arrears, SYNC_BOUND);
             before = arrears;
-            let grant = pacing.grant();
+            let grant = throttle.grant();
             if !grant.is_empty() {
                 arrears.unsynced_bytes += grant.bytes.next_multiple_of(1_000_000);
                 waiting_since.get_or_insert(tick);
@@ -217,16 +217,16 @@ mod tests {
 
     #[test]
     fn on_a_fast_disk_few_groups_begin_their_rounds_earlier_than_many() {
-        let mut pacing = Pacing::default();
-        pacing.rate.bytes = 1 << 30;
-        pacing.rate.ticks = 100;
+        let mut throttle = ProducerThrottle::default();
+        throttle.rate.bytes = 1 << 30;
+        throttle.rate.ticks = 100;
         let mebibytes = [4, 1_000].map(|groups| {
             let arrears = Arrears {
                 groups,
                 ..Arrears::default()
             };
-            pacing.on_tick(&arrears, &arrears, SYNC_BOUND);
-            pacing.grant().sync_from >> 20
+            throttle.on_tick(&arrears, &arrears, SYNC_BOUND);
+            throttle.grant().sync_from >> 20
         });
         assert_eq!(mebibytes, [36, 96]);
     }

@@ -47,10 +47,10 @@ impl PeerRecord {
 
     /// Returns whether the caller must send a barrier now, and if so records it as sent. One is due
     /// for each new revision, and every `interval` ticks.
-    pub fn take_due_barrier(&mut self, revision: u64, beat: u64, now: u64) -> bool {
+    pub fn take_due_barrier(&mut self, revision: u64, interval: u64, now: u64) -> bool {
         let is_due = self.sent < revision || self.due <= now;
         if is_due {
-            (self.sent, self.due) = (revision, now + beat);
+            (self.sent, self.due) = (revision, now + interval);
         }
         is_due
     }
@@ -78,8 +78,8 @@ impl PeerRecord {
     }
 
     /// Returns the members of `nodes` to which at least one of the `peers` may have a link.
-    pub fn reached(nodes: ReplicaSet, witnesses: impl IntoIterator<Item = Self>) -> ReplicaSet {
-        let add = |reached: ReplicaSet, witness: Self| reached.union(nodes.minus(witness.unlinked));
-        witnesses.into_iter().fold(ReplicaSet::EMPTY, add)
+    pub fn reached(nodes: ReplicaSet, peers: impl IntoIterator<Item = Self>) -> ReplicaSet {
+        let add = |reached: ReplicaSet, peer: Self| reached.union(nodes.minus(peer.unlinked));
+        peers.into_iter().fold(ReplicaSet::EMPTY, add)
     }
 }

@@ -16,7 +16,7 @@ pub(crate) struct Peers {
     pub(crate) linked_elsewhere: ReplicaSet,
     /// The nodes whose primaries are known to be alive, so that their idle groups need few
     /// heartbeats.
-    pub(crate) vouching: ReplicaSet,
+    pub(crate) coalescing_heartbeats: ReplicaSet,
     pub(crate) delays: Delays,
     /// The smallest pipeline depth of any node in the cluster.
     pub(crate) depth_max: u16,
@@ -35,7 +35,7 @@ impl Peers {
         Self {
             eager: ReplicaSet::EMPTY,
             linked_elsewhere: ReplicaSet::EMPTY,
-            vouching: ReplicaSet::EMPTY,
+            coalescing_heartbeats: ReplicaSet::EMPTY,
             delays: Delays::default(),
             depth_max: u16::MAX,
             know_jumps: false,
@@ -67,15 +67,15 @@ impl Peers {
         self.current.union(self.older).contains(peer)
     }
 
-    pub(crate) fn note_current(&mut self, peer: ReplicaId) {
+    pub(crate) fn mark_current(&mut self, peer: ReplicaId) {
         self.current.insert(peer);
     }
 
-    pub(crate) fn note_older(&mut self, peer: ReplicaId) {
+    pub(crate) fn mark_older(&mut self, peer: ReplicaId) {
         self.older.insert(peer);
     }
 
-    pub(crate) fn note_link(&mut self, peer: ReplicaId, is_connected: bool) {
+    pub(crate) fn on_link_change(&mut self, peer: ReplicaId, is_connected: bool) {
         if is_connected {
             self.absent.remove(peer);
         } else {

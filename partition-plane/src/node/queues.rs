@@ -114,7 +114,7 @@ impl Queues {
     }
 
     /// Returns the queue for the early sync of a new segment.
-    pub(crate) const fn anchor(self) -> QueueId {
+    pub(crate) const fn early_sync(self) -> QueueId {
         self.queue(8)
     }
 

@@ -36,7 +36,7 @@ impl ReadIndex {
 
     /// Requires a new round, because a peer has connected that may know of changes which this node
     /// missed.
-    pub(crate) fn note_link(&mut self) {
+    pub(crate) fn on_peer_connected(&mut self) {
         self.after_link = self.next;
     }
 

@@ -9,13 +9,13 @@ use std::collections::{BTreeSet, VecDeque};
 const REFUSALS_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
-pub(crate) struct Refused {
+pub(crate) struct RefusedWrites {
     tokens: BTreeSet<u64>,
     oldest_first: VecDeque<u64>,
 }
 
-impl Refused {
-    pub(crate) fn note(&mut self, token: u64) {
+impl RefusedWrites {
+    pub(crate) fn record(&mut self, token: u64) {
         if !self.tokens.insert(token) {
             return;
         }

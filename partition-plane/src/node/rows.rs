@@ -110,7 +110,7 @@ impl Row for Views {
 /// before anything new is written, and stays so until peers have refilled it. A single node cannot
 /// be refilled, so its row bounds the offsets that it has assigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Known {
+pub(crate) struct RegistryRow {
     pub(crate) revision: u64,
     pub(crate) is_amnesic: bool,
     /// On a single node, the offset from which none has been assigned. In a cluster, see
@@ -121,7 +121,7 @@ pub(crate) struct Known {
     cache: u32,
 }
 
-impl Known {
+impl RegistryRow {
     /// Returns the row of a replica that is not amnesic. `next_offset` is given only on a single
     /// node.
     pub(crate) fn member(
@@ -189,7 +189,7 @@ fn cache_of(options: &RecoveryOptions) -> u32 {
     }
 }
 
-impl Row for Known {
+impl Row for RegistryRow {
     const NAME: &str = REGISTRY_FILE;
     const MAGIC: &[u8; 8] = b"biplknow";
     const QUEUE: QueueId = Queues::SHARED.files();

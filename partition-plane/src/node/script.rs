@@ -26,14 +26,14 @@ pub(crate) enum Progress {
 
 /// The remaining steps of a sequence.
 #[derive(Debug)]
-pub(crate) struct Script {
+pub(crate) struct IoSequence {
     queue: QueueId,
     steps: Steps,
     /// See [`Self::start_removal`].
     is_removal: bool,
 }
 
-impl Script {
+impl IoSequence {
     /// Returns a sequence whose first step is submitted by [`Self::tick`].
     pub(crate) fn new(queues: Queues, steps: Vec<DiskOp>) -> Self {
         Self {
@@ -45,9 +45,9 @@ impl Script {
 
     /// Returns a sequence whose first step is already submitted.
     pub(crate) fn start(queues: Queues, steps: Vec<DiskOp>, cx: &mut Context) -> Self {
-        let mut script = Self::new(queues, steps);
-        script.tick(cx);
-        script
+        let mut sequence = Self::new(queues, steps);
+        sequence.tick(cx);
+        sequence
     }
 
     /// Starts a sequence that only removes files and syncs their folders. A missing path counts as
@@ -88,7 +88,7 @@ impl Script {
         let is_quarantine = self
             .steps
             .current()
-            .is_some_and(removal::sets_segment_aside);
+            .is_some_and(removal::quarantines_segment);
         let renamed = (self.steps.current()).filter(|op| removal::begins_folder_removal(op));
         let may_be_missing = self.is_removal || is_quarantine || renamed.is_some();
         if let (Some(rename), Err(error)) = (renamed, &done.result)
@@ -104,7 +104,7 @@ impl Script {
         }
         // These records are optional, so that a full disk blocks neither a start nor a purge.
         let may_fail = (self.steps.current())
-            .is_some_and(|op| owner::is_write(op) || purge_record::is_proof(op));
+            .is_some_and(|op| owner::is_write(op) || purge_record::is_finished_write(op));
         if let Err(error) = &done.result
             && !may_fail
             && !(may_be_missing && error.kind == DiskErrorKind::NotFound)

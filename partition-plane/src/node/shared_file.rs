@@ -178,12 +178,12 @@ impl<R: Row> SharedFile<R> {
 
     pub(crate) fn remove(&mut self, group: GroupId, revision: u64) {
         if self.row(group, revision).is_some() {
-            self.write_without(group, revision);
+            self.force_remove(group, revision);
         }
     }
 
     /// Requests a removal that causes a write even if the group has no row.
-    pub(crate) fn write_without(&mut self, group: GroupId, revision: u64) {
+    pub(crate) fn force_remove(&mut self, group: GroupId, revision: u64) {
         self.staged.push(Change::removal(group, revision));
     }
 
@@ -233,9 +233,9 @@ impl<R: Row> SharedFile<R> {
     fn begin_batch(&mut self) {
         let many = self.waiting.len().min(format::CHANGES_MAX);
         self.writing = self.waiting.drain(..many).collect();
-        let roomy = self.rows.len() * 2 + SURPLUS;
+        let changes_max = self.rows.len() * 2 + SURPLUS;
         if let Some((len, batch, changes)) = &mut self.file
-            && *changes + many <= roomy
+            && *changes + many <= changes_max
         {
             let bytes = format::encode(self.identity, *batch, &self.writing);
             let offset = *len;
@@ -283,7 +283,7 @@ impl<R: Row> SharedFile<R> {
         }
         self.steps.succeed();
         if self.steps.is_done() {
-            self.role.note_written(&self.writing);
+            self.role.on_written(&self.writing);
             std::mem::take(&mut self.writing)
         } else {
             Vec::new()

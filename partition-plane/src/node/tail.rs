@@ -25,16 +25,16 @@ mod writer;
 use biplane_journal::{DiskCompletion, DiskView, QueueId};
 use biplane_wire::{GroupId, Message};
 
-pub(crate) use self::file::Surroundings;
+pub(crate) use self::file::TailContext;
 use self::inherited::Inherited;
 pub(crate) use self::relay::{Intake, Relayed};
-use self::relay::{Parcel, Status};
+use self::relay::{Status, TailBatch};
 use self::writer::Writer;
 use crate::config::options::{Loss, LossCause, RecoveryOptions};
 use crate::config::spec::GroupSpec;
 use crate::format::checkpoint::OpViews;
 use crate::format::tail::{Incarnation, Record};
-use crate::node::arrears::Debts;
+use crate::node::arrears::PlaneBacklog;
 use crate::node::findings::Findings;
 use crate::recovery::{self, Recovered};
 
@@ -45,7 +45,7 @@ pub(crate) struct Tail {
     plane: usize,
     /// The last serial number that was assigned. It starts at the highest one found on disk.
     serial: u64,
-    parcel: Parcel,
+    batch: TailBatch,
     status: Status,
     /// Only the first plane has the writer, once it has read the files.
     writer: Option<Writer>,
@@ -72,7 +72,7 @@ impl Tail {
         for (path, reason) in self.inherited.damage() {
             tracing::error!(%reason, "the tail log is damaged; peers that have its ops send them");
             findings.scrub.found += 1;
-            findings.note_loss(Loss::of_shared_file(path));
+            findings.record_loss(Loss::of_shared_file(path));
         }
         let quarantined = self.inherited.quarantined().iter();
         quarantined.for_each(recovery::tail::log_quarantined);
@@ -100,7 +100,7 @@ impl Tail {
                     group = %spec.group,
                     "the partition's directory is a copy from a node that had not stopped cleanly"
                 );
-                findings.note_loss(Loss {
+                findings.record_loss(Loss {
                     group: spec.group,
                     cause: LossCause::FileDamaged,
                     next_offset: checkpoint.next_offset,
@@ -117,7 +117,7 @@ impl Tail {
                 group = %spec.group, records = stranded.len(),
                 "quarantining records of the tail log: the checkpoint or the op before them is lost"
             );
-            self.parcel.stranded.extend(stranded);
+            self.batch.stranded.extend(stranded);
         }
         chain
     }
@@ -141,8 +141,8 @@ impl Tail {
 
     /// Counts a partition's first small write in this sync delay. The log accepts records only if
     /// enough partitions would share it.
-    pub(crate) fn note_quiet_partition(&mut self) {
-        self.parcel.quiet_partitions += 1;
+    pub(crate) fn count_quiet_partition(&mut self) {
+        self.batch.quiet_partitions += 1;
     }
 
     /// Queues a record for the next tick's write, and returns its serial number.
@@ -154,8 +154,8 @@ impl Tail {
         now: u64,
     ) -> u64 {
         self.serial += 1;
-        self.parcel.applied_at.get_or_insert(now);
-        self.parcel.records.push(Record {
+        self.batch.applied_at.get_or_insert(now);
+        self.batch.records.push(Record {
             revision,
             serial: self.serial,
             views,
@@ -166,7 +166,7 @@ impl Tail {
 
     /// Lets the log remove the records of a partition up to `serial`.
     pub(crate) fn cover(&mut self, incarnation: Incarnation, serial: u64) {
-        self.parcel.covers.push((incarnation, serial));
+        self.batch.covers.push((incarnation, serial));
     }
 
     /// Whether the records of this plane up to `serial` are synced.
@@ -177,28 +177,28 @@ impl Tail {
     /// Like [`Self::has_synced`], but also asks the log to sync now if the records are not synced.
     pub(crate) fn sync_through(&mut self, serial: u64) -> bool {
         let is_synced = self.has_synced(serial);
-        self.parcel.wants_sync |= !is_synced;
+        self.batch.wants_sync |= !is_synced;
         is_synced
     }
 
     /// Whether the log has removed all files that it can, and has no disk request in flight.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.parcel.covers.is_empty()
-            && self.parcel.stranded.is_empty()
-            && self.writer.as_ref().is_none_or(Writer::is_settled)
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.batch.covers.is_empty()
+            && self.batch.stranded.is_empty()
+            && self.writer.as_ref().is_none_or(Writer::is_quiescent)
     }
 
     /// Passes this tick's batch to the writer, directly or through the host.
-    pub(crate) fn tick(&mut self, around: &mut Surroundings<'_>, debts: &mut Debts) {
-        let parcel = std::mem::take(&mut self.parcel);
+    pub(crate) fn tick(&mut self, cx: &mut TailContext<'_>, backlog: &mut PlaneBacklog) {
+        let batch = std::mem::take(&mut self.batch);
         if let Some(writer) = &mut self.writer {
-            writer.take(self.plane, parcel, around);
-            writer.tick(around);
-            self.publish(around, debts);
+            writer.accept(self.plane, batch, cx);
+            writer.tick(cx);
+            self.publish(cx, backlog);
         } else if let Some(relayed) = self.relayed.as_mut().filter(|_| self.plane > 0)
-            && !parcel.is_empty()
+            && !batch.is_empty()
         {
-            relayed.push(Relayed::Parcel(self.plane, parcel));
+            relayed.push(Relayed::Batch(self.plane, batch));
         }
     }
 
@@ -209,19 +209,19 @@ impl Tail {
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,
-        around: &mut Surroundings<'_>,
-        debts: &mut Debts,
+        cx: &mut TailContext<'_>,
+        backlog: &mut PlaneBacklog,
     ) {
         if let Some(writer) = &mut self.writer {
-            writer.complete(done, around);
-            self.publish(around, debts);
+            writer.complete(done, cx);
+            self.publish(cx, backlog);
         }
     }
 
     /// Updates the status from the writer, and relays it to the other planes if it has changed.
-    fn publish(&mut self, around: &Surroundings<'_>, debts: &mut Debts) {
+    fn publish(&mut self, cx: &TailContext<'_>, backlog: &mut PlaneBacklog) {
         if let Some(writer) = &mut self.writer
-            && writer.report(&mut self.status, around, debts)
+            && writer.report(&mut self.status, cx, backlog)
             && let Some(relayed) = &mut self.relayed
         {
             relayed.push(Relayed::Status(self.status.clone()));
@@ -238,12 +238,12 @@ impl Tail {
     }
 
     /// Handles a message that another plane has relayed.
-    pub(crate) fn receive(&mut self, relayed: Relayed, around: &Surroundings<'_>) {
+    pub(crate) fn receive(&mut self, relayed: Relayed, cx: &TailContext<'_>) {
         match (relayed, &mut self.writer) {
-            (Relayed::Parcel(plane, parcel), Some(writer)) => writer.take(plane, parcel, around),
+            (Relayed::Batch(plane, batch), Some(writer)) => writer.accept(plane, batch, cx),
             (Relayed::Status(status), None) => self.status = status,
             // The log was unreadable at the start, or the host has sent the writer its own status.
-            (Relayed::Parcel(..), None) | (Relayed::Status(_), Some(_)) => {}
+            (Relayed::Batch(..), None) | (Relayed::Status(_), Some(_)) => {}
         }
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct Coordinator {
     peers: BTreeMap<ReplicaId, Peer>,
     disk: DiskRule,
     /// The tick at which the disk last completed a request, or had none.
-    disk_moved_at: u64,
+    disk_progress_at: u64,
     unready: Option<Unready>,
 }
 
@@ -53,7 +53,7 @@ impl Coordinator {
         Self {
             peers: peers.map(|peer| (peer, Peer::default())).collect(),
             disk: DiskRule::new(&cx.limits, &cx.timers, &cx.options),
-            disk_moved_at: cx.now,
+            disk_progress_at: cx.now,
             unready: None,
         }
     }
@@ -63,8 +63,8 @@ impl Coordinator {
         self.unready
     }
 
-    pub(super) fn note_disk_moved(&mut self, now: u64) {
-        self.disk_moved_at = now;
+    pub(super) fn on_disk_progress(&mut self, now: u64) {
+        self.disk_progress_at = now;
     }
 
     /// Handles a link that came up or went down. The peer has to announce its revision again.
@@ -75,7 +75,7 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn hear(&mut self, from: ReplicaId, frame: &ReplicaFrame, cx: &mut Context) {
+    pub(super) fn on_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame, cx: &mut Context) {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -108,15 +108,15 @@ impl Coordinator {
         let has_quorum = self.peers.values().filter(is_active).count() >= peers_needed;
         let disk_pace = self
             .disk
-            .on_tick(cx.disk.debts.arrears(cx.now), cx.disk.is_full);
+            .on_tick(cx.disk.backlog.snapshot(cx.now), cx.disk.is_full);
         cx.disk.renew_grant(self.disk.grant());
         let is_ahead = |peer: &&Peer| peer.revision > revision;
         let ahead = self.peers.values().filter(is_ahead).count();
         // A `persisted` log acknowledges only what is synced, so it has no write backlog. Only the
         // time since the last disk completion shows that its disk hangs.
-        let patience = cx.options.sync_delay_ticks + u64::from(cx.timers.heartbeat);
+        let stall_timeout = cx.options.sync_delay_ticks + u64::from(cx.timers.heartbeat);
         self.unready = match disk_pace {
-            _ if cx.now - self.disk_moved_at > patience => Some(Unready::DiskStalled),
+            _ if cx.now - self.disk_progress_at > stall_timeout => Some(Unready::DiskStalled),
             DiskPace::Stalled => Some(Unready::DiskStalled),
             // The node may have missed a purge or a deletion, which would remove what it
             // acknowledges now.
@@ -149,9 +149,13 @@ impl Coordinator {
 
     fn send_barriers(&mut self, revision: u64, own_micros: u64, cx: &mut Context) {
         let absent = cx.peers.absent();
-        let beat = cx.timers.beat();
+        let report_interval = cx.timers.beat();
         for (&to, peer) in &mut self.peers {
-            if !absent.contains(to) && peer.record.take_due_barrier(revision, beat, cx.now) {
+            if !absent.contains(to)
+                && peer
+                    .record
+                    .take_due_barrier(revision, report_interval, cx.now)
+            {
                 let header =
                     Mark::Barrier.header(cx.identity.cluster, cx.identity.replica, revision);
                 let mut body = own_micros.to_le_bytes().to_vec();

@@ -26,9 +26,7 @@ impl PartitionPlane {
         self.running(group).filter(is_wanted)?;
         let mut standing = None;
         self.act(out, |plane| {
-            standing = plane.visit(group, |group, cx| {
-                group.export_standing(purge_generation, cx)
-            });
+            standing = plane.visit(group, |group, cx| group.export_status(purge_generation, cx));
         });
         standing.flatten()
     }
@@ -82,7 +80,7 @@ impl PartitionPlane {
         out: &mut Outputs,
     ) {
         let query = PollQuery {
-            key: gap::BACKUP,
+            key: gap::BACKUP_READER,
             strategy: Strategy::Offset(from),
             count: u32::MAX,
             auto_commit: false,

@@ -13,7 +13,7 @@ use biplane_vsr::{Membership, PeerQuery, Quorums, ReplicaSet};
 use biplane_wire::{GroupId, Op, ReplicaId, StateTransferTargetHeader};
 
 use super::PartitionPlane;
-use super::recovery_job::Deferred;
+use super::recovery_job::PendingCommand;
 use crate::group::Group;
 use crate::node::io::Outputs;
 
@@ -28,9 +28,9 @@ const ASK_TICKS: u64 = ticks_from_millis(80);
 const ATTEMPT_TICKS: u64 = 4 * ASK_TICKS;
 /// Delays, counted in report intervals: before the retry of an attempt that found the successor not
 /// ready, and between two handovers of one group to the same node. The latter doubles each time.
-const RETRY_BEATS: u64 = 2;
-const REST_BEATS: u64 = 5;
-const REST_BEATS_MAX: u64 = 600;
+const RETRY_INTERVALS: u64 = 2;
+const BACKOFF_INTERVALS: u64 = 5;
+const BACKOFF_INTERVALS_MAX: u64 = 600;
 
 /// Which node should lead the groups that this node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,14 +70,14 @@ struct Attempt {
 
 /// The time for which a group that was handed over may not be handed over again.
 #[derive(Clone, Copy, Debug)]
-struct Rest {
+struct HandoverBackoff {
     until: u64,
-    beats: u64,
+    intervals: u64,
 }
 
 /// A group in the queue. Among those that are due on one tick, groups with files come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
+struct QueuedHandover {
     due: u64,
     is_dormant: bool,
     group: GroupId,
@@ -92,14 +92,14 @@ pub(super) struct Handovers {
     pub(super) is_stopping: bool,
     /// Groups that have elected this node since the last tick.
     elected: Vec<GroupId>,
-    queue: BTreeSet<Turn>,
+    queue: BTreeSet<QueuedHandover>,
     queued: BTreeSet<GroupId>,
     /// The running handovers. The value is `Some` while the peers are queried, and `None` once the
     /// replica hands over.
     under_way: BTreeMap<GroupId, Option<Attempt>>,
     /// The backoffs of handovers to the node `backoffs_for`.
-    rests: BTreeMap<GroupId, Rest>,
-    rests_for: Option<ReplicaId>,
+    backoffs: BTreeMap<GroupId, HandoverBackoff>,
+    backoffs_for: Option<ReplicaId>,
     /// The partitions of spread topics. `hosts` has the peers that may lead their share of them.
     spread: BTreeSet<GroupId>,
     hosts: ReplicaSet,
@@ -111,7 +111,7 @@ impl Handovers {
         self.lead != Lead::Keep && !all_stay && !self.is_stopping
     }
 
-    pub(super) fn note_elected(&mut self, group: GroupId, own: ReplicaId) {
+    pub(super) fn on_elected(&mut self, group: GroupId, own: ReplicaId) {
         if self.moves_groups(own) {
             self.elected.push(group);
         }
@@ -191,9 +191,9 @@ impl PartitionPlane {
         }
         if lead
             .successor()
-            .is_some_and(|it| handovers.rests_for.replace(it) != Some(it))
+            .is_some_and(|it| handovers.backoffs_for.replace(it) != Some(it))
         {
-            handovers.rests.clear();
+            handovers.backoffs.clear();
         }
         self.plan_handovers();
     }
@@ -214,11 +214,11 @@ impl PartitionPlane {
             plane.cx.is_stopping = true;
             plane.handovers.forget_plans();
             plane.handovers.under_way.clear();
-            plane.handovers.rests.clear();
+            plane.handovers.backoffs.clear();
             for group in plane.slots.keys().copied().collect::<Vec<_>>() {
                 match plane.leads(group) {
                     true => plane.enqueue(group, 0),
-                    false => plane.command(group, Deferred::Stop),
+                    false => plane.command(group, PendingCommand::Stop),
                 }
             }
             plane.begin_handovers();
@@ -252,10 +252,10 @@ impl PartitionPlane {
         let handovers = &mut self.handovers;
         if is_new && (handovers.is_stopping || !belongs_here) && handovers.queued.insert(group) {
             let due = handovers
-                .rests
+                .backoffs
                 .get(&group)
                 .map_or(from, |it| it.until.max(from));
-            handovers.queue.insert(Turn {
+            handovers.queue.insert(QueuedHandover {
                 due,
                 is_dormant,
                 group,
@@ -264,7 +264,7 @@ impl PartitionPlane {
     }
 
     pub(super) fn tick_handovers(&mut self) {
-        let (now, beat) = (self.cx.now, self.cx.timers.beat());
+        let (now, report_interval) = (self.cx.now, self.cx.timers.beat());
         let moves_groups = self.handovers.moves_groups(self.cx.identity.replica);
         let mut again: Vec<_> = self
             .handovers
@@ -278,16 +278,18 @@ impl PartitionPlane {
                 Some(attempt) => self.ask_again(*group, attempt),
                 None => self.replica(*group).is_some_and(|it| it.is_handing_over()),
             };
-            again.extend((!goes_on).then_some((*group, now + RETRY_BEATS * beat)));
+            again.extend((!goes_on).then_some((*group, now + RETRY_INTERVALS * report_interval)));
             goes_on
         });
         self.handovers.under_way = under_way;
         for (group, from) in again.into_iter().filter(|_| moves_groups) {
             self.enqueue(group, from);
         }
-        let memory = REST_BEATS_MAX * beat;
+        let memory = BACKOFF_INTERVALS_MAX * report_interval;
         if now.is_multiple_of(memory) {
-            self.handovers.rests.retain(|_, it| now < it.until + memory);
+            self.handovers
+                .backoffs
+                .retain(|_, it| now < it.until + memory);
         }
         self.begin_handovers();
     }
@@ -295,11 +297,11 @@ impl PartitionPlane {
     fn begin_handovers(&mut self) {
         let lead = self.handovers.lead;
         let is_urgent = self.handovers.is_stopping || matches!(lead, Lead::Leave(_));
-        while let Some(&turn) = self.handovers.queue.first()
-            && turn.due <= self.cx.now
+        while let Some(&next) = self.handovers.queue.first()
+            && next.due <= self.cx.now
             && (is_urgent || !self.cx.budgets.elections.has_queue())
         {
-            let window = if is_urgent || turn.is_dormant {
+            let window = if is_urgent || next.is_dormant {
                 WINDOW
             } else {
                 GATHER_WINDOW
@@ -308,10 +310,10 @@ impl PartitionPlane {
                 return;
             }
             self.handovers.queue.pop_first();
-            self.handovers.queued.remove(&turn.group);
+            self.handovers.queued.remove(&next.group);
             match self.handovers.is_stopping || lead == Lead::Leave(None) {
-                true => self.hand_over(turn.group),
-                false => self.begin_attempt(turn.group),
+                true => self.hand_over(next.group),
+                false => self.begin_attempt(next.group),
             }
         }
     }
@@ -376,14 +378,14 @@ impl PartitionPlane {
         let Some((replica, attempt)) = running.map(|it| &it.part().replica).zip(attempt) else {
             return false;
         };
-        let Some(standing) = attempt.query.read(replica.config(), header) else {
+        let Some(peer_status) = attempt.query.read(replica.config(), header) else {
             return false;
         };
-        let follows = standing.membership == Membership::Member
-            && standing.is_normal
-            && standing.view == replica.view();
+        let follows = peer_status.membership == Membership::Member
+            && peer_status.is_normal
+            && peer_status.view == replica.view();
         let is_caught_up =
-            standing.commit_max >= attempt.commit && standing.extent >= Some(attempt.extent);
+            peer_status.commit_max >= attempt.commit && peer_status.extent >= Some(attempt.extent);
         if follows && (is_caught_up || successor != Some(from)) {
             attempt.ready.insert(from);
         }
@@ -399,10 +401,16 @@ impl PartitionPlane {
         let (is_final, successor) = (self.handovers.is_stopping, self.successor(group));
         let handovers = &mut self.handovers;
         if !is_final {
-            let doubled = |rest: &Rest| (2 * rest.beats).min(REST_BEATS_MAX);
-            let beats = handovers.rests.get(&group).map_or(REST_BEATS, doubled);
-            let until = self.cx.now + beats * self.cx.timers.beat();
-            handovers.rests.insert(group, Rest { until, beats });
+            let doubled =
+                |backoff: &HandoverBackoff| (2 * backoff.intervals).min(BACKOFF_INTERVALS_MAX);
+            let intervals = handovers
+                .backoffs
+                .get(&group)
+                .map_or(BACKOFF_INTERVALS, doubled);
+            let until = self.cx.now + intervals * self.cx.timers.beat();
+            handovers
+                .backoffs
+                .insert(group, HandoverBackoff { until, intervals });
         }
         self.visit(group, |group, cx| group.hand_over(is_final, successor, cx));
         if !is_final || self.replica(group).is_some_and(|it| it.is_handing_over()) {

@@ -19,7 +19,7 @@ impl PartitionPlane {
     pub fn unready(&self) -> impl Iterator<Item = (GroupId, Unready)> + '_ {
         let of_node = self.coordinator.as_ref().and_then(Coordinator::unready);
         let all = of_node.map(|reason| self.groups().map(move |id| (id, reason)));
-        let groups = [&self.refused, &self.unsettled, &self.reading].into_iter();
+        let groups = [&self.refused, &self.opening_or_closing, &self.reading].into_iter();
         let groups = groups.chain(of_node.is_none().then_some(&self.active));
         let reason = |id: &GroupId| Some((*id, self.slots.get(id)?.unready(&self.cx)?));
         let each = groups.flatten().filter_map(reason);
@@ -42,21 +42,22 @@ impl PartitionPlane {
 
     /// Returns the write backlog: the data that the plane has acknowledged and a crash would lose.
     pub fn arrears(&self) -> Arrears {
-        self.cx.disk.debts.arrears(self.cx.now)
+        self.cx.disk.backlog.snapshot(self.cx.now)
     }
 
     /// Sets the nodes that send coalesced heartbeats. The groups led by a node that has stopped
     /// doing so return to their own heartbeats.
-    pub(super) fn change_vouching(&mut self, nodes: ReplicaSet, age: u32) {
-        let lapsed = std::mem::replace(&mut self.cx.peers.vouching, nodes).minus(nodes);
-        if lapsed.is_empty() {
+    pub(super) fn change_coalesced_heartbeats(&mut self, nodes: ReplicaSet, age: u32) {
+        let stopped =
+            std::mem::replace(&mut self.cx.peers.coalescing_heartbeats, nodes).minus(nodes);
+        if stopped.is_empty() {
             return;
         }
         let running = self
             .slots
             .values()
             .filter_map(|it| Some(it.running()?.part()));
-        let led = running.filter(|it| lapsed.contains(it.replica.primary()));
+        let led = running.filter(|it| stopped.contains(it.replica.primary()));
         for group in led.map(|it| it.id()).collect::<Vec<_>>() {
             self.visit(group, |group, _| group.resume_heartbeats(age));
         }

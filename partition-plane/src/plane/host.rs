@@ -50,7 +50,7 @@ impl PartitionPlane {
     /// At every later start, and above all on a new disk, use [`Self::rejoin`]: a replica that is
     /// created again votes as if it had never acknowledged anything.
     pub fn create(&mut self, log: Log, out: &mut Outputs) {
-        self.note_habits(&log);
+        self.record_settings(&log);
         self.queue_open(log.into_spec(true), out);
     }
 
@@ -62,16 +62,16 @@ impl PartitionPlane {
     /// majority looks so, the log waits for [`RecoveryOptions::force_lead`].
     pub fn rejoin(&mut self, log: Log, out: &mut Outputs) {
         if !log.has_same_disk {
-            self.amnesia.note_refilled(log.created_revision);
+            self.amnesia.record_refilled(log.created_revision);
         }
-        self.note_habits(&log);
+        self.record_settings(&log);
         self.queue_open(log.into_spec(false), out);
     }
 
     /// Updates an existing log: its options, purge generation, or `deleted_up_to`.
     pub fn update(&mut self, log: Log, out: &mut Outputs) {
         if self.slots.contains_key(&log.group) {
-            self.note_habits(&log);
+            self.record_settings(&log);
             self.act(out, |plane| plane.update_spec(log.into_spec(false)));
         }
     }
@@ -87,8 +87,8 @@ impl PartitionPlane {
     }
 
     /// Records the settings of a log that its `GroupSpec` does not carry.
-    fn note_habits(&mut self, log: &Log) {
-        self.cx.lineage.note(log);
+    fn record_settings(&mut self, log: &Log) {
+        self.cx.owners.record_creation(log);
         self.mark_preallocating(log.group, log.is_preallocating);
         self.mark_prompt(log.group, log.has_prompt_retention);
         self.mark_spread(log.group, log.is_spread);
@@ -120,7 +120,7 @@ impl PartitionPlane {
         if matches!(conditions.coordination, Coordination::ByHost { .. }) {
             self.coordinator = None;
         }
-        self.heed(conditions);
+        self.apply_conditions(conditions);
         self.coordinate(conditions.coordination, conditions.wall_micros);
         self.name_history_in_folders();
         self.advance_time(self.cx.wall_micros);
@@ -145,7 +145,7 @@ impl PartitionPlane {
     }
 
     /// Copies the conditions into the context, and informs the groups that a change affects.
-    fn heed(&mut self, conditions: &Conditions) {
+    fn apply_conditions(&mut self, conditions: &Conditions) {
         let features = conditions.features;
         self.cx.retention.is_logged = features.retention_markers;
         self.change_jumps(features.jumps && self.cx.is_replicated());
@@ -164,16 +164,16 @@ impl PartitionPlane {
         self.scrub.share(conditions.others_scrubbing);
         self.change_delays(&conditions.delays);
         self.change_pipelines(conditions.pipeline_depth);
-        self.change_vouching(conditions.vouching, conditions.vouching_age);
+        self.change_coalesced_heartbeats(conditions.vouching, conditions.vouching_age);
         self.change_spread_hosts(conditions.spread_hosts);
         self.steer(conditions.lead);
         self.change_disk_full(conditions.is_disk_full);
         self.cx.disk.is_exhausted = conditions.is_disk_full && conditions.disk_room == 0;
-        self.cx.holders.set_limit(conditions.holders_max);
+        self.cx.deferrals.set_limit(conditions.holders_max);
         let is_full = conditions.is_disk_full || conditions.lacks_inodes;
-        let room = if is_full { 0 } else { conditions.disk_room };
-        for holder in self.cx.holders.set_room(room) {
-            self.visit(holder, Group::write_held);
+        let free_space = if is_full { 0 } else { conditions.disk_room };
+        for deferring in self.cx.deferrals.set_free_bytes(free_space) {
+            self.visit(deferring, Group::flush_deferred);
         }
     }
 
@@ -183,7 +183,7 @@ impl PartitionPlane {
             Coordination::ByPlane { topology_revision } => {
                 let coordinator = self.coordinator.get_or_insert_with(|| Coordinator::new(cx));
                 if self.outstanding.is_empty() {
-                    coordinator.note_disk_moved(cx.now);
+                    coordinator.on_disk_progress(cx.now);
                 }
                 // The coordinator returns `ByHost`, so both modes share the arm below.
                 let found = coordinator.tick(topology_revision, own_micros, cx);

@@ -20,7 +20,7 @@ pub(crate) struct Load {
 
 impl Load {
     /// Counts an input if a client's request has caused it.
-    pub(crate) fn note(&mut self, input: &Input) {
+    pub(crate) fn record(&mut self, input: &Input) {
         let is_work = match input {
             Input::Submit { .. } | Input::Poll { .. } => true,
             Input::Frame { frame, .. } => matches!(frame, ReplicaFrame::Prepare(_)),
@@ -56,8 +56,8 @@ mod tests {
             (load.sample(now - 1), load.sample(now))
         };
         for _ in 0..2 * BUSY {
-            load.note(&Input::Tick { wall_micros: 1 });
-            load.note(&Input::GetOffset {
+            load.record(&Input::Tick { wall_micros: 1 });
+            load.record(&Input::GetOffset {
                 token: 1,
                 group,
                 key,
@@ -72,7 +72,7 @@ mod tests {
                 auto_commit: false,
                 primary_only: false,
             };
-            load.note(&Input::Poll {
+            load.record(&Input::Poll {
                 token,
                 group,
                 query,

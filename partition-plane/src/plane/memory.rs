@@ -27,7 +27,7 @@ impl PartitionPlane {
     /// Returns the disk space that all [deferred flushes](crate::RecoveryOptions::hold_ticks) will
     /// need.
     pub fn held_disk_bytes(&self) -> u64 {
-        self.cx.holders.disk_bytes()
+        self.cx.deferrals.disk_bytes()
     }
 
     /// Returns where this poll would find its messages now.

@@ -19,11 +19,11 @@ use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::{self, ConsumerKey};
-use crate::format::ledger::{END_NAME, End, ScrubPlace, TABLE_NAME, Table};
+use crate::format::ledger::{END_NAME, EndRecord, ScrubPosition, SegmentTable, TABLE_NAME};
 use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
-use crate::format::paths::{INSTALL_MARK, Paths};
+use crate::format::paths::{INSTALL_MARKER, Paths};
 use crate::format::purge_record::{self, Floor};
 use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, index_name, log_name};
 use crate::format::tail::Record;
@@ -31,7 +31,7 @@ use crate::log::lease::Lease;
 use crate::node::files::SharedFiles;
 use crate::node::rows::REGISTRY_FILE;
 use crate::recovery::ledger::Damage;
-use crate::recovery::{self, Recovered, Verdict};
+use crate::recovery::{self, Recovered, RecoveryOutcome};
 
 /// Bytes of a segment that are read at once.
 const READ_BYTES: u64 = 4 << 20;
@@ -59,7 +59,7 @@ impl Contents {
     /// Returns the consumer offsets, clamped to the last message.
     fn clamped(&self) -> impl Iterator<Item = (ConsumerKey, u64)> + Clone {
         let offsets = self.offsets.iter();
-        offsets.filter_map(|(key, offset)| Some((*key, key.within(*offset, self.end)?)))
+        offsets.filter_map(|(key, offset)| Some((*key, key.clamp_to_end(*offset, self.end)?)))
     }
 }
 
@@ -136,7 +136,7 @@ impl<'a> StoppedNode<'a> {
         } = &self.shared;
         let paths = Paths::new(spec.group.unpack()?);
         let known = registry.row(spec.group, spec.created_revision);
-        let is_installing = read_file(self.view, &paths.file(INSTALL_MARK), 4096);
+        let is_installing = read_file(self.view, &paths.file(INSTALL_MARKER), 4096);
         if known.is_some_and(|it| it.is_amnesic) || is_installing.is_ok_and(|it| it.is_some()) {
             return Some(Lack::Refilling);
         }
@@ -176,7 +176,7 @@ impl<'a> StoppedNode<'a> {
         };
         let settings = (&Limits::default(), &options);
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
-        self.shared.disown_leftovers(spec, &mut found);
+        self.shared.mark_leftovers_stale(spec, &mut found);
         let records = self.tail_of(spec, &mut found);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
         if let Some(active) = found.segments.last().filter(|_| !stopped_cleanly) {
@@ -195,9 +195,9 @@ impl<'a> StoppedNode<'a> {
         let logged = recorded.chain(found.log.prepares_above(found.applied()));
         let batches = logged.filter_map(BatchHeader::of_prepare);
         let mut end = written;
-        for held in batches.filter(|batch| batch.base_offset >= written) {
-            progress(held.length);
-            end = held.meta().next_offset();
+        for unwritten in batches.filter(|batch| batch.base_offset >= written) {
+            progress(unwritten.length);
+            end = unwritten.meta().next_offset();
         }
         // With lost checkpoints, the messages up to `end` are still readable.
         let is_of_end = |it: &&mut Damage| it.file == CHECKPOINTS_FILE && !it.is_redundant;
@@ -213,7 +213,7 @@ impl<'a> StoppedNode<'a> {
     fn lacks_committed_ops(&self, spec: &GroupSpec, found: &Recovered) -> bool {
         let has_log = spec.options.durability == DurabilityPolicy::Persisted
             && self.identity.replica_count > 1
-            && matches!(found.verdict, Verdict::Usable)
+            && matches!(found.outcome, RecoveryOutcome::Usable)
             && !found.has_lost_log();
         let logged = found.unapplied(found.applied());
         let ops = logged.map(|prepare| prepare.header::<PrepareHeader>().op());
@@ -230,7 +230,7 @@ impl<'a> StoppedNode<'a> {
         spec: &GroupSpec,
         found: &Recovered,
     ) -> Result<Option<Damage>, DiskError> {
-        let (Verdict::Usable, Some(key)) = (&found.verdict, spec.group.unpack()) else {
+        let (RecoveryOutcome::Usable, Some(key)) = (&found.outcome, spec.group.unpack()) else {
             return Ok(None);
         };
         let paths = Paths::new(key);
@@ -275,15 +275,15 @@ impl<'a> StoppedNode<'a> {
         };
         let settings = (&Limits::default(), &options);
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
-        self.shared.disown_leftovers(spec, &mut found);
+        self.shared.mark_leftovers_stale(spec, &mut found);
         let records = self.tail_of(spec, &mut found);
-        if let Verdict::Quarantine { reason, .. }
-        | Verdict::Refused { reason }
-        | Verdict::Unavailable { reason } = found.verdict
+        if let RecoveryOutcome::Quarantine { reason, .. }
+        | RecoveryOutcome::Refused { reason }
+        | RecoveryOutcome::Unavailable { reason } = found.outcome
         {
             return Err(reason);
         }
-        let (Verdict::Usable, Some(key)) = (&found.verdict, spec.group.unpack()) else {
+        let (RecoveryOutcome::Usable, Some(key)) = (&found.outcome, spec.group.unpack()) else {
             return Ok(Contents::default());
         };
         let recorded = records.iter().map(|record| &record.prepare);
@@ -378,7 +378,7 @@ fn replay(
     } else if let Ok(OffsetRequest { key, offset }) =
         OffsetRequest::decode(header.operation(), prepare.body())
     {
-        if let Some(rival) = key.rival() {
+        if let Some(rival) = key.counterpart() {
             contents.offsets.remove(&rival);
         }
         let stored = contents.offsets.remove(&key);
@@ -407,7 +407,7 @@ pub fn restored_files(
     let mut record = SuperblockRecord {
         view,
         log_view: view,
-        checkpoint_checksum: recovery::incarnation_mark(spec.created_revision),
+        checkpoint_checksum: recovery::encode_incarnation(spec.created_revision),
         offset_frontier: contents.end,
         ..SuperblockRecord::fresh(node.journal())
     };
@@ -462,20 +462,20 @@ pub fn summary_files(
     let Some(((active, sum), sealed)) = segments.split_last() else {
         return Vec::new();
     };
-    let end = End {
+    let end = EndRecord {
         sequence: 0,
         page_cache_id: 0,
         first: segments[0].0.start,
         written: active.next,
         synced: active.summary(),
         sum: Some(*sum),
-        scrubbed: ScrubPlace::finished(verified_at),
+        scrubbed: ScrubPosition::finished(verified_at),
         checkpoint_op: Op::ZERO,
     };
     let (sealed, sums) = (sealed.iter())
         .map(|(segment, sum)| (segment.summary(), Some(*sum)))
         .unzip();
-    let table = Table {
+    let table = SegmentTable {
         sealed,
         sums,
         damaged: Vec::new(),

@@ -114,19 +114,19 @@ impl PartitionPlane {
     /// Returns the disk error while a group's prepare log waits for free space. This node
     /// acknowledges no op of the group meanwhile.
     pub fn no_room(&self, group: GroupId) -> Option<&DiskError> {
-        self.running(group)?.storage().log.no_room()
+        self.running(group)?.storage().log.no_space_error()
     }
 
     /// Returns why the last attempt of a group to catch up failed, if it did.
     pub fn trouble(&self, group: GroupId) -> Option<&str> {
-        self.running(group)?.repair().trouble()
+        self.running(group)?.repair().last_failure()
     }
 
     /// Whether every committed message and offset has reached its file, and after
     /// [`Input::FlushAll`](crate::Input::FlushAll) is synced.
     pub fn is_flushed(&self) -> bool {
         let mut groups = self.slots.values().filter_map(Slot::running);
-        groups.all(Group::is_flushed) && self.cx.files.tail.is_settled()
+        groups.all(Group::is_flushed) && self.cx.files.tail.is_quiescent()
     }
 
     /// Returns the number of groups that keep [`Self::is_flushed`] false.

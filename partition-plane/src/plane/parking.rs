@@ -100,7 +100,7 @@ impl Parked {
 
 /// Everything parked for one group.
 #[derive(Debug, Default)]
-struct Lot {
+struct GroupBuffer {
     parked: Vec<Parked>,
     frames: usize,
     bytes: usize,
@@ -109,7 +109,7 @@ struct Lot {
 /// Everything parked on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Parking {
-    lots: BTreeMap<GroupId, Lot>,
+    buffers: BTreeMap<GroupId, GroupBuffer>,
     bytes: usize,
     /// No request is refused before this tick.
     next_deadline: u64,
@@ -124,8 +124,8 @@ impl Parking {
         parked: Parked,
         limits: &Limits,
     ) -> Result<(), Parked> {
-        let lot = self.lots.get(&group);
-        let (count, bytes) = lot.map_or((0, 0), |lot| (lot.frames, lot.bytes));
+        let buffer = self.buffers.get(&group);
+        let (count, bytes) = buffer.map_or((0, 0), |buffer| (buffer.frames, buffer.bytes));
         let group_is_full = count >= limits.park_frames || bytes >= limits.park_bytes_group;
         let is_full = count > 0 && group_is_full || self.bytes >= limits.park_bytes;
         let is_bounded_by_host =
@@ -140,22 +140,22 @@ impl Parking {
     /// Parks items that have passed the limits before, without checking them again.
     pub(crate) fn put_back(&mut self, group: GroupId, all: impl IntoIterator<Item = Parked>) {
         for parked in all {
-            let lot = self.lots.entry(group).or_default();
+            let buffer = self.buffers.entry(group).or_default();
             self.bytes += parked.footprint();
-            lot.bytes += parked.footprint();
-            lot.frames += usize::from(parked.footprint() > 0);
+            buffer.bytes += parked.footprint();
+            buffer.frames += usize::from(parked.footprint() > 0);
             self.next_deadline = self.next_deadline.min(parked.deadline());
-            lot.parked.push(parked);
+            buffer.parked.push(parked);
         }
     }
 
     /// Takes out what waits for `group`, in the order of arrival.
     pub(crate) fn take(&mut self, group: GroupId) -> Vec<Parked> {
-        let Some(lot) = self.lots.remove(&group) else {
+        let Some(buffer) = self.buffers.remove(&group) else {
             return Vec::new();
         };
-        self.bytes -= lot.bytes;
-        lot.parked
+        self.bytes -= buffer.bytes;
+        buffer.parked
     }
 
     /// Refuses the requests that have waited too long.
@@ -163,17 +163,17 @@ impl Parking {
         if now < self.next_deadline {
             return;
         }
-        for (group, mut lot) in std::mem::replace(
+        for (group, mut buffer) in std::mem::replace(
             self,
             Self {
                 next_deadline: NEVER,
                 ..Self::default()
             },
         )
-        .lots
+        .buffers
         {
-            (lot.parked.extract_if(.., |it| it.deadline() <= now)).for_each(|it| it.refuse(out));
-            self.put_back(group, lot.parked);
+            (buffer.parked.extract_if(.., |it| it.deadline() <= now)).for_each(|it| it.refuse(out));
+            self.put_back(group, buffer.parked);
         }
     }
 
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn budgets_hold_and_one_large_frame_always_fits_an_empty_lot() {
+    fn limits_apply_and_one_large_frame_always_fits_an_empty_buffer() {
         let limits = Limits {
             park_frames: 3,
             park_bytes_group: 3 * FOOTPRINT,

@@ -73,7 +73,7 @@ impl Barrier {
         }
         let limit = match self.stage {
             Stage::Applying(_, op) if group.has_reached(op) => {
-                group.note_contact(Contact::CaughtUp);
+                group.set_contact(Contact::CaughtUp);
                 return true;
             }
             Stage::Applying(..) => CATCH_UP_TICKS,
@@ -81,7 +81,7 @@ impl Barrier {
         };
         let is_late = cx.now >= self.since + limit;
         if is_late {
-            group.note_contact(Contact::TimedOut);
+            group.set_contact(Contact::TimedOut);
         }
         is_late || !group.needs_barrier(self.recency, cx)
     }

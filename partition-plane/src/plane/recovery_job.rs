@@ -18,8 +18,8 @@ use crate::format::owner::Owner;
 use crate::group::Group;
 use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
-use crate::recovery::fenced::Survey;
-use crate::recovery::{self, Recovered, Verdict};
+use crate::recovery::fenced::QuarantineScanner;
+use crate::recovery::{self, Recovered, RecoveryOutcome};
 
 /// The maximum number of groups in one [`RecoveryJob`]. Batching saves thread switches, and the
 /// limit lets the first groups start early.
@@ -52,12 +52,12 @@ pub struct RecoveryResult {
 impl RecoveryJob {
     /// Reads the folders. Blocks on the disk and writes nothing.
     pub fn run(self, view: &dyn DiskView) -> RecoveryResult {
-        let mut survey = Survey::default();
+        let mut survey = QuarantineScanner::default();
         let read = |(spec, owner): (GroupSpec, _)| {
             let settings = (&self.limits, &self.options);
             let mut recovered = recovery::recover_with(self.identity, settings, &spec, owner, view);
             if let Some(key) = spec.group.unpack()
-                && recovered.verdict == Verdict::Usable
+                && recovered.outcome == RecoveryOutcome::Usable
             {
                 recovered.torn_folders = survey.torn_folders(key, &recovered, view);
             }
@@ -75,7 +75,7 @@ impl RecoveryJob {
 
 /// A command that is kept while its group waits for a recovery job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Deferred {
+pub(super) enum PendingCommand {
     ForgetOffset(ConsumerKey),
     Stop,
     Flush,
@@ -86,7 +86,7 @@ impl PartitionPlane {
         let group = spec.group;
         if self.slots.contains_key(&group) || group.unpack().is_none() {
             // The folder is in use or about to be removed: there is nothing to read.
-            let nothing = Recovered::empty(Verdict::Absent);
+            let nothing = Recovered::empty(RecoveryOutcome::Absent);
             return self.act(out, |plane| plane.open(spec, nothing));
         }
         self.queue_reading(spec);
@@ -111,7 +111,7 @@ impl PartitionPlane {
     pub fn take_recovery_job(&mut self) -> Option<RecoveryJob> {
         let count = self.unread.len().min(RECOVERY_JOB_GROUPS_MAX);
         let with_owner = |spec| {
-            let owner = self.cx.lineage.expected_owner(&spec);
+            let owner = self.cx.owners.expected_owner(&spec);
             (spec, owner)
         };
         (count > 0 || self.sweep.is_some()).then(|| RecoveryJob {
@@ -154,15 +154,18 @@ impl PartitionPlane {
             return;
         };
         if reading.is_closed {
-            self.cx.files.disown_leftovers(&spec, &mut recovered);
+            self.cx.files.mark_leftovers_stale(&spec, &mut recovered);
             self.cx.files.remove_rows(group, spec.created_revision);
-            let is_absent = recovered.verdict == Verdict::Absent;
+            let is_absent = recovered.outcome == RecoveryOutcome::Absent;
             self.begin_closing(group, (None, is_absent), reading.spec, None);
-            return self.set_fate(group, recovered.fate);
+            return self.set_fate(group, recovered.disposal);
         }
         // Keep parked requests aside until the update is applied. Otherwise a purge in the update
         // would remove messages that were sent after it.
-        let (parked, deferred) = (self.parking.take(group), self.deferred.remove(&group));
+        let (parked, deferred) = (
+            self.parking.take(group),
+            self.pending_commands.remove(&group),
+        );
         let update = reading.spec.filter(|latest| *latest != spec);
         recovered.refilled_revision = Some(reading.refilled_revision);
         self.begin_opening(spec, recovered);
@@ -170,8 +173,8 @@ impl PartitionPlane {
             self.update_spec(spec);
         }
         self.parking.put_back(group, parked);
-        self.deferred.extend(deferred.map(|it| (group, it)));
-        if !self.unsettled.contains(&group) {
+        self.pending_commands.extend(deferred.map(|it| (group, it)));
+        if !self.opening_or_closing.contains(&group) {
             self.release_waiting(group);
         }
     }
@@ -179,7 +182,7 @@ impl PartitionPlane {
     /// Replays the commands, requests and frames that waited for a group which now runs or was
     /// refused.
     pub(super) fn release_waiting(&mut self, group: GroupId) {
-        for command in self.deferred.remove(&group).unwrap_or_default() {
+        for command in self.pending_commands.remove(&group).unwrap_or_default() {
             self.command(group, command);
         }
         self.release_parked(group);
@@ -189,21 +192,21 @@ impl PartitionPlane {
         for parked in self.parking.take(group) {
             parked.refuse(&mut self.cx.out);
         }
-        self.deferred.remove(&group);
+        self.pending_commands.remove(&group);
     }
 
     /// Executes a command, or keeps it if the group waits for its recovery job.
-    pub(super) fn command(&mut self, id: GroupId, command: Deferred) {
+    pub(super) fn command(&mut self, id: GroupId, command: PendingCommand) {
         match command {
             _ if self.reading.contains(&id) => {
-                let commands = self.deferred.entry(id).or_default();
+                let commands = self.pending_commands.entry(id).or_default();
                 commands.extend((!commands.contains(&command)).then_some(command));
             }
-            Deferred::ForgetOffset(key) => {
+            PendingCommand::ForgetOffset(key) => {
                 self.visit(id, |group, cx| group.forget_offset(key, cx));
             }
-            Deferred::Stop => self.hand_over(id),
-            Deferred::Flush => {
+            PendingCommand::Stop => self.hand_over(id),
+            PendingCommand::Flush => {
                 self.visit(id, Group::flush_all);
             }
         }

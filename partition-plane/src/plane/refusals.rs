@@ -12,8 +12,8 @@ use biplane_wire::{GroupId, ReplicaFrame, ReplicaId};
 use super::PartitionPlane;
 use super::slots::{Refusal, Refused, Slot};
 use crate::config::spec::GroupSpec;
-use crate::recovery::strays::Fate;
-use crate::recovery::{Recovered, Verdict};
+use crate::recovery::strays::Disposal;
+use crate::recovery::{Recovered, RecoveryOutcome};
 
 /// The interval between two attempts to read the unavailable folders.
 const RETRY_TICKS: u64 = ticks_from_secs(2);
@@ -35,7 +35,7 @@ impl PartitionPlane {
                 spec,
                 refusal,
                 heard: None,
-                fate: Fate::Remove,
+                fate: Disposal::Remove,
             })),
         );
         self.refused.insert(group);
@@ -90,7 +90,7 @@ impl PartitionPlane {
         }
         let spec = self.end_refusal(group);
         if self.rereads == Rereads::Never {
-            self.begin_opening(spec, Recovered::empty(Verdict::Absent));
+            self.begin_opening(spec, Recovered::empty(RecoveryOutcome::Absent));
         } else {
             self.queue_reading(spec);
         }
@@ -120,7 +120,7 @@ impl PartitionPlane {
         self.refused.iter().copied().filter(|group| {
             matches!(self.slots.get(group), Some(Slot::Refused(refused))
                 if matches!(refused.refusal, Refusal::DirectoryMissing)
-                    && refused.fate != Fate::Remove)
+                    && refused.fate != Disposal::Remove)
         })
     }
 
@@ -143,9 +143,11 @@ impl PartitionPlane {
         let Some(Slot::Refused(refused)) = self.slots.get_mut(&read.group) else {
             return;
         };
-        match recovered.verdict {
+        match recovered.outcome {
             _ if refused.spec.created_revision != read.created_revision => {}
-            Verdict::Unavailable { reason } => refused.refusal = Refusal::Unavailable(reason),
+            RecoveryOutcome::Unavailable { reason } => {
+                refused.refusal = Refusal::Unavailable(reason)
+            }
             _ => {
                 let spec = self.end_refusal(read.group);
                 self.begin_opening(spec, recovered);

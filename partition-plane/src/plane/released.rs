@@ -68,7 +68,7 @@ impl PartitionPlane {
     #[doc(hidden)]
     #[deprecated(note = "use `rejoin`; without either a wiped replica votes")]
     pub fn set_refilled_revision(&mut self, revision: u64) {
-        self.amnesia.note_refilled(revision);
+        self.amnesia.record_refilled(revision);
     }
 
     /// Sets whether the segments of a group are also sealed by age and by the topic's size limit.
@@ -167,7 +167,7 @@ impl PartitionPlane {
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::vouching`")]
     pub fn set_vouching(&mut self, nodes: ReplicaSet, age: u32) {
-        self.change_vouching(nodes, age);
+        self.change_coalesced_heartbeats(nodes, age);
     }
 
     /// Sets the delays that the host has measured on the links.

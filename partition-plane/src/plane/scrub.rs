@@ -13,8 +13,8 @@ use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use crate::config::options::ScrubTotals;
-use crate::format::ledger::ScrubPlace;
-use crate::healing::{Scrubbed, Turn};
+use crate::format::ledger::ScrubPosition;
+use crate::healing::{ScrubMode, ScrubStep};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::recovery::ledger::Damage;
@@ -35,7 +35,7 @@ pub(super) struct Scrub {
     /// The groups that the pass has yet to finish, the current one last.
     pass: Option<Vec<GroupId>>,
     /// How the current group is scrubbed.
-    turn: Option<Turn>,
+    turn: Option<ScrubMode>,
     /// Tick at which the next pass begins, once the first has.
     due: Option<u64>,
     /// When the last pass began, in microseconds since the epoch.
@@ -45,7 +45,7 @@ pub(super) struct Scrub {
     allowance: Option<u64>,
     /// The bytes read ahead of the rate, multiplied by the ticks per second. Each tick subtracts
     /// the rate, and the next read waits for 0.
-    debt: u64,
+    bytes_ahead: u64,
     /// Other planes of the node with a pass under way.
     others: u64,
     coverage: Coverage,
@@ -72,7 +72,7 @@ impl Scrub {
 
     /// Adds a group that has opened with stored messages. A starting node may open it after the
     /// first pass began, and the next pass is a whole interval away.
-    pub(super) fn note_opened(&mut self, group: GroupId) {
+    pub(super) fn on_opened(&mut self, group: GroupId) {
         if self.due.is_some() {
             if self.pass.is_none() {
                 self.coverage = Coverage::Addendum;
@@ -82,19 +82,19 @@ impl Scrub {
     }
 
     /// Decides where the scrub of a group starts. Returns `None` to skip the group.
-    fn turn_of(&mut self, part: &Partition, cx: &Context) -> Option<Turn> {
-        let anew = ScrubPlace {
+    fn turn_of(&mut self, part: &Partition, cx: &Context) -> Option<ScrubMode> {
+        let from_start = ScrubPosition {
             began: self.began,
             below: 0,
         };
         let Some(allowance) = &mut self.allowance else {
-            return Some(Turn::From(anew));
+            return Some(ScrubMode::From(from_start));
         };
-        let place = part.ledger.scrubbed;
+        let position = part.manifest.scrubbed;
         let age = cx
             .wall_micros
-            .checked_sub(place.began)
-            .filter(|_| place.began > 0);
+            .checked_sub(position.began)
+            .filter(|_| position.began > 0);
         let left = age.and_then(|age| {
             cx.options
                 .scrub_interval_ticks
@@ -102,24 +102,26 @@ impl Scrub {
         });
         let mut passed = part
             .stored_segments()
-            .take_while(|segment| segment.start < place.below);
+            .take_while(|segment| segment.start < position.below);
         let lacks_sum = passed.any(|segment| {
             part.segments.sums.of(segment).is_none() && !part.faults.affects(segment.start)
         });
         let rest = allowance.checked_sub(part.segments.bytes().max(READ_BYTES_MIN));
         let (turn, coverage) = match (left, rest) {
             // State transfers need each segment's checksum sum, which the scrub computes.
-            _ if lacks_sum => (Some(Turn::From(anew)), Coverage::Due),
-            (_, None) if !place.is_finished() => {
-                let began = left.map_or(self.began, |_| place.began);
+            _ if lacks_sum => (Some(ScrubMode::From(from_start)), Coverage::Due),
+            (_, None) if !position.is_finished() => {
+                let began = left.map_or(self.began, |_| position.began);
                 (
-                    Some(Turn::From(ScrubPlace { began, ..place })),
+                    Some(ScrubMode::From(ScrubPosition { began, ..position })),
                     Coverage::Due,
                 )
             }
             (Some(_), None) => (None, Coverage::LeftOut),
-            (Some(_), Some(_)) if place.is_finished() => (Some(Turn::Extra), Coverage::NoneLeftOut),
-            _ => (Some(Turn::From(anew)), Coverage::Due),
+            (Some(_), Some(_)) if position.is_finished() => {
+                (Some(ScrubMode::Extra), Coverage::NoneLeftOut)
+            }
+            _ => (Some(ScrubMode::From(from_start)), Coverage::Due),
         };
         *allowance = rest.unwrap_or(*allowance);
         self.coverage = self.coverage.max(coverage);
@@ -154,8 +156,8 @@ impl PartitionPlane {
 
     pub(super) fn tick_scrub(&mut self) {
         let rate = (self.cx.options.scrub_bytes_per_second).div_ceil(self.scrub.others + 1);
-        self.scrub.debt = self.scrub.debt.saturating_sub(rate);
-        if rate == 0 || self.scrub.debt > 0 {
+        self.scrub.bytes_ahead = self.scrub.bytes_ahead.saturating_sub(rate);
+        if rate == 0 || self.scrub.bytes_ahead > 0 {
             return;
         }
         let Some(mut pass) = self.scrub.pass.take().or_else(|| self.begin_pass()) else {
@@ -175,13 +177,13 @@ impl PartitionPlane {
             }
             let turn = self.scrub.turn;
             match turn.and_then(|turn| self.visit(*group, |running, cx| running.scrub(turn, cx))) {
-                Some(Scrubbed::Read(bytes)) => {
+                Some(ScrubStep::Read(bytes)) => {
                     self.cx.findings.scrub.bytes += bytes;
-                    self.scrub.debt = bytes.max(READ_BYTES_MIN) * TICKS_PER_SECOND;
+                    self.scrub.bytes_ahead = bytes.max(READ_BYTES_MIN) * TICKS_PER_SECOND;
                     break;
                 }
-                Some(Scrubbed::Waiting) => break,
-                Some(Scrubbed::Done) | None => {
+                Some(ScrubStep::Waiting) => break,
+                Some(ScrubStep::Done) | None => {
                     self.scrub.turn = None;
                     pass.pop();
                 }
@@ -193,7 +195,8 @@ impl PartitionPlane {
     fn begin_pass(&mut self) -> Option<Vec<GroupId>> {
         let (now, interval) = (self.cx.now, self.cx.options.scrub_interval_ticks);
         let due = self.scrub.due.unwrap_or(FIRST_TICK);
-        let is_opening = !self.unsettled.is_empty() && now < due.saturating_add(OPENING_TICKS);
+        let is_opening =
+            !self.opening_or_closing.is_empty() && now < due.saturating_add(OPENING_TICKS);
         if now < due || is_opening || !self.reading.is_empty() || self.slots.is_empty() {
             return None;
         }
@@ -208,8 +211,10 @@ impl PartitionPlane {
         // Unfinished groups go first, then the oldest, so that a node that restarts often still
         // reaches all of them.
         groups.sort_by_cached_key(|id| {
-            let place = self.running(*id).map(|group| group.part().ledger.scrubbed);
-            Reverse(place.map(|place| (place.is_finished(), place.began)))
+            let position = self
+                .running(*id)
+                .map(|group| group.part().manifest.scrubbed);
+            Reverse(position.map(|position| (position.is_finished(), position.began)))
         });
         Some(groups)
     }

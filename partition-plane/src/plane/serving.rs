@@ -20,27 +20,27 @@ use crate::node::io::Output;
 /// Groups checked in one tick.
 const CHECKED_MAX: usize = 64;
 /// The pause between two scans of all groups.
-const REST_TICKS: u64 = ticks_from_secs(30);
+const SCAN_PAUSE_TICKS: u64 = ticks_from_secs(30);
 /// How long a peer that came back still counts as down. By then it has asked for what it lacks.
 const BACK_TICKS: u64 = ticks_from_secs(10);
 
 /// The scan for groups with segments whose digests are not known.
 #[derive(Debug, Default)]
-pub(super) struct Ahead {
+pub(super) struct HashScan {
     /// The scan continues after this group.
     cursor: Option<GroupId>,
     /// The tick before which no new scan begins.
-    rest: u64,
+    paused_until: u64,
     /// The tick until which the scan continues although all peers are connected.
     until: u64,
 }
 
-impl Ahead {
+impl HashScan {
     /// Handles a peer that connected or disconnected.
-    pub(super) fn note_peer(&mut self, connected: bool, now: u64) {
+    pub(super) fn on_peer(&mut self, connected: bool, now: u64) {
         match connected {
             true => self.until = now.saturating_add(BACK_TICKS),
-            false => (self.cursor, self.rest) = (None, now),
+            false => (self.cursor, self.paused_until) = (None, now),
         }
     }
 }
@@ -72,27 +72,30 @@ impl PartitionPlane {
     /// Searches for the next group whose segments should be hashed before a peer asks.
     fn hash_ahead(&mut self, is_busy: bool) {
         let now = self.cx.now;
-        let are_all_here = self.cx.peers.absent().is_empty() && now >= self.ahead.until;
+        let are_all_here = self.cx.peers.absent().is_empty() && now >= self.hash_scan.until;
         if are_all_here || self.cx.peers.know_sums {
             return self.cx.provider.stop_hashing_ahead();
         }
         let has_time = !is_busy
-            && now >= self.ahead.rest
+            && now >= self.hash_scan.paused_until
             && !self.cx.provider.is_hashing_ahead()
             && self.cx.provider.groups_served().is_empty();
         if !has_time {
             return;
         }
-        let from = self.ahead.cursor.map_or(Bound::Unbounded, Bound::Excluded);
+        let from = self
+            .hash_scan
+            .cursor
+            .map_or(Bound::Unbounded, Bound::Excluded);
         let mut groups = self.slots.range((from, Bound::Unbounded));
         let mut found = None;
         for _ in 0..CHECKED_MAX {
             let Some((id, slot)) = groups.next() else {
-                self.ahead.cursor = None;
-                self.ahead.rest = now + REST_TICKS;
+                self.hash_scan.cursor = None;
+                self.hash_scan.paused_until = now + SCAN_PAUSE_TICKS;
                 break;
             };
-            self.ahead.cursor = Some(*id);
+            self.hash_scan.cursor = Some(*id);
             let offers =
                 |it: &Partition| it.replica.is_primary() && it.stored_segments().next().is_some();
             if slot.running().map(Group::part).is_some_and(offers) {

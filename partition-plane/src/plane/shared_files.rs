@@ -13,10 +13,10 @@ use crate::config::options::{ForceLead, Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::node::context::Context;
 use crate::node::files::SharedFiles;
-use crate::node::rows::{DormantViews, Known};
+use crate::node::rows::{DormantViews, RegistryRow};
 use crate::node::shared_file::{self, Change, Row as _};
 use crate::recovery::scan::is_medium_error;
-use crate::recovery::{Recovered, Verdict, Views, tail};
+use crate::recovery::{Recovered, RecoveryOutcome, Views, tail};
 
 /// What this node knows about data that it may have lost.
 #[derive(Debug, Default, Clone)]
@@ -25,15 +25,15 @@ pub(super) struct Amnesia {
     pub(super) refilled_revision: u64,
     /// Whether this start found a shared file damaged. A partition may then have run here although
     /// the registry has no row for it.
-    doubts_past: bool,
+    may_lack_rows: bool,
     /// See [`crate::Conditions::past_revision`].
     pub(super) past_revision: Option<u64>,
     /// Whether the file of views was damaged, and the resulting amnesia marks are not durable yet.
-    owes_marks: bool,
+    has_unsynced_marks: bool,
 }
 
 /// The result of comparing a partition's folder with the shared files.
-pub(super) enum Memory {
+pub(super) enum FolderCheck {
     /// The group may open: nothing is lost, it is already marked as amnesic, or an operator has
     /// accepted the loss.
     Intact,
@@ -44,7 +44,7 @@ pub(super) enum Memory {
 }
 
 impl Amnesia {
-    pub(super) fn note_refilled(&mut self, revision: u64) {
+    pub(super) fn record_refilled(&mut self, revision: u64) {
         self.refilled_revision = self.refilled_revision.max(revision);
     }
 
@@ -59,15 +59,15 @@ impl Amnesia {
         if let Some(reason) = cx.files.registry.discard_damage() {
             // Any partition may have been marked as amnesic in it.
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
-            self.doubts_past = true;
+            self.may_lack_rows = true;
         }
         if let Some(reason) = cx.files.views.discard_damage() {
             tracing::error!(%reason, "view state is lost; partitions recover from the peers");
-            self.doubts_past = true;
+            self.may_lack_rows = true;
             if cx.is_replicated() {
                 // Mark all partitions in one write, even those that the host has not opened yet.
                 cx.files.registry.amend_all(|known| known.is_amnesic = true);
-                self.owes_marks = true;
+                self.has_unsynced_marks = true;
             }
         }
         // A single node has no peer that knows those views, so it waits for an operator command.
@@ -82,15 +82,15 @@ impl Amnesia {
     /// Handles a durable change of the registry, which includes all amnesia marks. Only now may the
     /// damaged file of views be replaced. It must be, or the next start would mark every partition
     /// again.
-    pub(super) fn on_registered(&mut self, change: &Change<Known>, cx: &mut Context) {
-        if std::mem::take(&mut self.owes_marks) {
-            cx.files.views.write_without(change.group, change.revision);
+    pub(super) fn on_registered(&mut self, change: &Change<RegistryRow>, cx: &mut Context) {
+        if std::mem::take(&mut self.has_unsynced_marks) {
+            cx.files.views.force_remove(change.group, change.revision);
         }
     }
 
-    fn is_doubted(&self, revision: u64) -> bool {
+    fn may_lack_row(&self, revision: u64) -> bool {
         let is_past = self.past_revision.is_none_or(|past| revision <= past);
-        self.doubts_past && (is_past || biplane_vsr::mutated!(HealedDamageCounts))
+        self.may_lack_rows && (is_past || biplane_vsr::mutated!(HealedDamageCounts))
     }
 
     /// Compares a folder with the shared files, and adds to `found` what they know.
@@ -99,11 +99,12 @@ impl Amnesia {
         spec: &GroupSpec,
         found: &mut Recovered,
         cx: &mut Context,
-    ) -> Memory {
+    ) -> FolderCheck {
         let (group, revision) = (spec.group, spec.created_revision);
         let has_superblock = found.superblock.record.is_some();
-        if let Verdict::Refused { .. } | Verdict::Unavailable { .. } = found.verdict {
-            return Memory::Intact;
+        if let RecoveryOutcome::Refused { .. } | RecoveryOutcome::Unavailable { .. } = found.outcome
+        {
+            return FolderCheck::Intact;
         }
         if let Some(reason) = cx
             .files
@@ -113,8 +114,8 @@ impl Amnesia {
             .filter(|_| has_superblock)
         {
             let reason = reason.to_owned();
-            *found = Recovered::empty(Verdict::Refused { reason });
-            return Memory::Intact;
+            *found = Recovered::empty(RecoveryOutcome::Refused { reason });
+            return FolderCheck::Intact;
         }
         // A partition without files may have persisted a view in the damaged shared file. One that
         // is being created right now has not.
@@ -125,78 +126,79 @@ impl Amnesia {
             .filter(|_| !spec.is_new && !has_superblock)
         {
             let reason = reason.to_owned();
-            *found = Recovered::empty(Verdict::Refused { reason });
-            return Memory::Intact;
+            *found = Recovered::empty(RecoveryOutcome::Refused { reason });
+            return FolderCheck::Intact;
         }
         let known = cx.files.registry.row(group, revision);
         let lacks_state = !has_superblock && cx.files.dormant.row(group, revision).is_none();
         let is_missing = lacks_state && found.segments.is_empty();
         if cx.is_replicated() {
             if let Some(known) = known.filter(|known| !known.is_amnesic) {
-                let is_ordered = cx.options.force_lead.includes(group);
-                if is_missing && !is_ordered && !biplane_vsr::mutated!(MissingStartsEmpty) {
-                    return Memory::DirectoryMissing;
+                let is_forced = cx.options.force_lead.includes(group);
+                if is_missing && !is_forced && !biplane_vsr::mutated!(MissingStartsEmpty) {
+                    return FolderCheck::DirectoryMissing;
                 }
                 if is_missing || known.refills() != 0 && known.refills() != found.refills {
                     cx.files.registry.put(group, known.replacing_folder());
-                    return Memory::Marking;
+                    return FolderCheck::Marking;
                 }
             }
             let refilled = found.refilled_revision.unwrap_or(self.refilled_revision);
-            let may_have_run = !spec.is_new && (self.is_doubted(revision) || revision <= refilled);
+            let may_have_run =
+                !spec.is_new && (self.may_lack_row(revision) || revision <= refilled);
             let has_forgotten = known.map_or(may_have_run, |_| lacks_state) || found.has_lost_log();
             let needs_mark = match known {
-                Some(known) if known.is_amnesic => self.owes_marks,
+                Some(known) if known.is_amnesic => self.has_unsynced_marks,
                 _ => has_forgotten,
             };
             if needs_mark {
                 if known.is_some() && lacks_state && !is_missing && !found.has_lost_log() {
                     tracing::warn!(%group, "superblock.a and superblock.b are missing");
                 }
-                let mut known = known.unwrap_or(Known::member(spec, None, &cx.options));
+                let mut known = known.unwrap_or(RegistryRow::member(spec, None, &cx.options));
                 known.is_amnesic = true;
                 cx.files.registry.put(group, known);
-                return Memory::Marking;
+                return FolderCheck::Marking;
             }
         } else if let Some(known) = known.filter(|_| is_missing) {
             if !cx.options.force_lead.includes(group) {
-                return Memory::DirectoryMissing;
+                return FolderCheck::DirectoryMissing;
             }
             found.offset_floor = known.reserved;
-            cx.findings.note_loss(Loss {
+            cx.findings.record_loss(Loss {
                 group,
                 cause: LossCause::DirectoryLost,
                 next_offset: known.reserved,
                 file: None,
             });
-        } else if found.verdict == Verdict::Usable {
+        } else if found.outcome == RecoveryOutcome::Usable {
             skip_lost_offsets(spec, known, found, cx);
         }
         add_views(spec, found, cx);
-        Memory::Intact
+        FolderCheck::Intact
     }
 }
 
 /// Makes a node without peers continue above every offset that it may have assigned and lost.
 fn skip_lost_offsets(
     spec: &GroupSpec,
-    known: Option<Known>,
+    known: Option<RegistryRow>,
     found: &mut Recovered,
     cx: &mut Context,
 ) {
     // With a `persisted` policy, the files record every message that was acknowledged or polled.
-    let is_in_doubt = !spec.options.needs_prepare_log()
+    let is_uncertain = !spec.options.needs_prepare_log()
         && !biplane_vsr::mutated!(LeaseNotSkipped)
         && (found.superblock.record.is_some() || found.segments.iter().any(|it| it.size > 0))
         && known.is_some_and(|known| known.may_have_lost_writes(&cx.options));
     let end = found.segments.last().map_or(0, |segment| segment.next);
-    if is_in_doubt || found.lost_through.is_some() {
+    if is_uncertain || found.lost_through.is_some() {
         let leased = known.and_then(|known| known.leased());
         let leased = leased.unwrap_or(end.saturating_add(cx.options.offset_lease));
         found.offset_floor = leased.max(found.lost_through.unwrap_or(0));
     }
     if let Some(next_offset) = found.skipped.or((found.offset_floor > end).then_some(end)) {
-        cx.findings.note_loss(Loss {
+        cx.findings.record_loss(Loss {
             group: spec.group,
             cause: LossCause::WritesLost,
             next_offset,
@@ -219,7 +221,7 @@ fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
         cx.files.views.put(spec.group, row);
     } else if row > Views::of(row.revision, record) && row.log_view >= record.log_view {
         found.views = Some(row);
-        found.log.heed_commit(row.commit_max);
+        found.log.set_commit_point(row.commit_max);
     }
 }
 
@@ -231,7 +233,7 @@ impl PartitionPlane {
     ///
     /// A file cannot be read for a cause other than damage, such as a missing permission.
     pub fn check_shared_files(view: &dyn DiskView) -> Result<(), DiskError> {
-        let of_rows = [DormantViews::NAME, Known::NAME, Views::NAME].map(shared_file::path);
+        let of_rows = [DormantViews::NAME, RegistryRow::NAME, Views::NAME].map(shared_file::path);
         for path in of_rows.into_iter().chain(tail::paths(view)?) {
             match view.read(&path, 0, &mut [0]) {
                 Err(error) if error.kind != DiskErrorKind::NotFound && !is_medium_error(&error) => {

@@ -11,7 +11,7 @@ use biplane_wire::Op;
 use super::PartitionPlane;
 use super::slots::Slot;
 use crate::group::Group;
-use crate::node::rows::{DormantViews, Known};
+use crate::node::rows::{DormantViews, RegistryRow};
 use crate::node::shared_file::{Change, Row as _};
 use crate::recovery::Views;
 
@@ -19,7 +19,7 @@ impl PartitionPlane {
     /// Handles a completed write of a shared file, and resumes the groups that waited for it.
     pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
         let now = self.cx.now;
-        if done.queue == Known::QUEUE {
+        if done.queue == RegistryRow::QUEUE {
             for change in self.cx.files.registry.complete(done, now, &self.cx.limits) {
                 self.on_registry(change);
             }
@@ -49,13 +49,13 @@ impl PartitionPlane {
         }
     }
 
-    pub(super) fn on_registry(&mut self, change: Change<Known>) {
+    pub(super) fn on_registry(&mut self, change: Change<RegistryRow>) {
         self.amnesia.on_registered(&change, &mut self.cx);
         let group = change.group;
         match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
             (Some(Slot::Marking(_)), Some(true)) => {
                 if let Some(Slot::Marking(marking)) = self.slots.remove(&group) {
-                    self.unsettled.remove(&group);
+                    self.opening_or_closing.remove(&group);
                     self.begin_opening(marking.0, marking.1);
                 }
             }

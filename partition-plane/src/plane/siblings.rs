@@ -17,7 +17,7 @@ use biplane_wire::GroupId;
 use super::PartitionPlane;
 use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
-use crate::node::rows::{DormantViews, Known};
+use crate::node::rows::{DormantViews, RegistryRow};
 use crate::node::shared_file::Change;
 use crate::node::tail::Relayed;
 use crate::recovery::Views;
@@ -27,7 +27,7 @@ use crate::recovery::Views;
 #[derive(Debug, Default)]
 pub struct Rows {
     dormant: Vec<Change<DormantViews>>,
-    registry: Vec<Change<Known>>,
+    registry: Vec<Change<RegistryRow>>,
     views: Vec<Change<Views>>,
     tail: Vec<Relayed>,
 }
@@ -80,12 +80,12 @@ impl PartitionPlane {
         let files = SharedFiles::read(first.cx.identity, view);
         first.amnesia.adopt(files, &mut first.cx);
         first.cx.divide(count);
-        first.cx.files.lead();
+        first.cx.files.become_writer();
         for (index, plane) in (1..).zip(others) {
             let is_own = |group| owner(group) == index;
             plane.amnesia = first.amnesia.clone();
             plane.cx.divide(count);
-            plane.cx.files.follow(&first.cx.files, is_own);
+            plane.cx.files.become_follower(&first.cx.files, is_own);
             plane.cx.files.tail = first.cx.files.tail.split_off(index, is_own);
         }
     }
@@ -96,7 +96,7 @@ impl PartitionPlane {
     pub fn release_rows(&mut self, out: &mut Outputs) {
         self.act(out, |plane| {
             let cx = &mut plane.cx;
-            cx.files.release(cx.now, &mut cx.out);
+            cx.files.allow_writes(cx.now, &mut cx.out);
         });
     }
 

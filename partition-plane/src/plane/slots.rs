@@ -15,7 +15,7 @@ use biplane_vsr::Unready;
 use biplane_wire::{GroupId, ReplicaFrame};
 
 use super::PartitionPlane;
-use super::shared_files::Memory;
+use super::shared_files::FolderCheck;
 use crate::config::options::LossCause;
 use crate::config::spec::GroupSpec;
 use crate::format::paths::{self, Paths};
@@ -24,10 +24,10 @@ use crate::group::Group;
 use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::queues::Queues;
-use crate::node::rows::Known;
-use crate::node::script::{Progress, Script};
-use crate::recovery::strays::Fate;
-use crate::recovery::{Recovered, Verdict};
+use crate::node::rows::RegistryRow;
+use crate::node::script::{IoSequence, Progress};
+use crate::recovery::strays::Disposal;
+use crate::recovery::{Recovered, RecoveryOutcome};
 use crate::storage::opening::Opening;
 
 /// A group in one of its phases. The variants are boxed, because there are tens of thousands of
@@ -89,7 +89,7 @@ pub(super) struct Refused {
     /// timeout.
     pub(super) heard: Option<(u64, u64)>,
     /// Whether the folder is removed or quarantined if the group is closed.
-    pub(super) fate: Fate,
+    pub(super) fate: Disposal,
 }
 
 impl Refused {
@@ -113,8 +113,8 @@ pub(super) struct Closing {
     /// If set, the group opens again with this recovery result, which keeps or quarantines the
     /// folder. Otherwise `fate` says whether the folder is removed or quarantined.
     reopens: Option<Recovered>,
-    fate: Fate,
-    removal: Option<Script>,
+    fate: Disposal,
+    removal: Option<IoSequence>,
 }
 
 impl Closing {
@@ -124,11 +124,13 @@ impl Closing {
         let mut steps = Vec::new();
         match self.fate {
             // The folder has at most some half-created files, without views or messages.
-            Fate::Remove if self.was_dormant => return vec![Reason::Deleted.remove_tree(dir)],
-            Fate::Remove => steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number())),
-            Fate::SetAside(number) => {
+            Disposal::Remove if self.was_dormant => return vec![Reason::Deleted.remove_tree(dir)],
+            Disposal::Remove => {
+                steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number()))
+            }
+            Disposal::Quarantine(number) => {
                 steps.extend(cx.files.tail.inherited.copy_to_folder(group, paths));
-                steps.push(Reason::Foreign.set_aside(dir, paths.fenced(number)));
+                steps.push(Reason::Foreign.move_away(dir, paths.fenced(number)));
                 steps.push(paths::sync_dir(paths.parent()));
             }
         }
@@ -171,7 +173,7 @@ impl Slot {
     }
 
     /// Whether polls wait for this group to open.
-    pub(super) fn holds_polls(&self) -> bool {
+    pub(super) fn parks_polls(&self) -> bool {
         match self {
             Self::Reading(reading) => !reading.is_closed,
             slot => matches!(slot, Self::Opening(_) | Self::Registering(_)),
@@ -224,36 +226,36 @@ impl PartitionPlane {
 
     pub(super) fn begin_opening(&mut self, spec: GroupSpec, mut recovered: Recovered) {
         let (group, cx) = (spec.group, &mut self.cx);
-        cx.files.disown_leftovers(&spec, &mut recovered);
-        if spec.is_new && recovered.verdict == Verdict::Stale {
+        cx.files.mark_leftovers_stale(&spec, &mut recovered);
+        if spec.is_new && recovered.outcome == RecoveryOutcome::Stale {
             // Any rows with this revision describe the stale folder of another partition.
             cx.files.remove_rows(group, spec.created_revision);
             cx.files.submit_staged(cx.now, &mut cx.out);
         }
         match self.amnesia.check(&spec, &mut recovered, cx) {
-            Memory::Intact => {}
-            Memory::Marking => {
-                return self.unsettle(group, Slot::Marking(Box::new((spec, recovered))));
+            FolderCheck::Intact => {}
+            FolderCheck::Marking => {
+                return self.set_transitional(group, Slot::Marking(Box::new((spec, recovered))));
             }
-            Memory::DirectoryMissing => {
-                let reason = match recovered.fate {
-                    Fate::Remove => format!(
+            FolderCheck::DirectoryMissing => {
+                let reason = match recovered.disposal {
+                    Disposal::Remove => format!(
                         "{}, or its entry in streams/dormant.superblocks if it was never written",
                         Unready::DirectoryMissing
                     ),
-                    Fate::SetAside(_) => {
+                    Disposal::Quarantine(_) => {
                         "the directory is of another history or partition".to_owned()
                     }
                 };
                 cx.out.push(Output::Fenced { group, reason });
                 self.refuse(spec, Refusal::DirectoryMissing);
-                return self.set_fate(group, recovered.fate);
+                return self.set_fate(group, recovered.disposal);
             }
         }
         if let Some(reason) = recovered.refusal().map(str::to_owned) {
             cx.out.push(Output::Fenced { group, reason });
         }
-        if let Verdict::Unavailable { reason } = recovered.verdict {
+        if let RecoveryOutcome::Unavailable { reason } = recovered.outcome {
             return self.refuse(spec, Refusal::Unavailable(reason));
         }
         let (row, queues) = (
@@ -267,7 +269,7 @@ impl PartitionPlane {
         };
         // A dormant group runs as soon as its row is durable.
         let wanted = opening.row;
-        self.unsettle(group, Slot::Opening(Box::new(opening)));
+        self.set_transitional(group, Slot::Opening(Box::new(opening)));
         match (wanted, row) {
             (Some(_), Some(_)) => self.run(group),
             (Some(wanted), None) => self.cx.files.dormant.put(group, wanted),
@@ -275,8 +277,8 @@ impl PartitionPlane {
         }
     }
 
-    fn unsettle(&mut self, group: GroupId, slot: Slot) {
-        self.unsettled.insert(group);
+    fn set_transitional(&mut self, group: GroupId, slot: Slot) {
+        self.opening_or_closing.insert(group);
         self.slots.insert(group, slot);
     }
 
@@ -300,16 +302,16 @@ impl PartitionPlane {
         let Some(known) = known.filter(|it| !it.is_outdated(next_offset, &cx.options)) else {
             cx.files
                 .registry
-                .put(group, Known::member(&spec, next_offset, &cx.options));
-            return self.unsettle(group, Slot::Registering(opening));
+                .put(group, RegistryRow::member(&spec, next_offset, &cx.options));
+            return self.set_transitional(group, Slot::Registering(opening));
         };
-        self.unsettled.remove(&group);
+        self.opening_or_closing.remove(&group);
         self.retired.remove(&group);
         if opening.row.is_none() {
             cx.files.dormant.remove(group, spec.created_revision);
         }
         if opening.recovered.segments.iter().any(|it| it.size > 0) {
-            self.scrub.note_opened(group);
+            self.scrub.on_opened(group);
         }
         let mut running = match Group::open(*opening, known, cx) {
             Ok(running) => Box::new(running),
@@ -355,7 +357,7 @@ impl PartitionPlane {
         self.cx.incarnations.forget(group);
         self.cx.barriers.forget(group);
         if next.is_none() {
-            self.cx.lineage.forget(group);
+            self.cx.owners.forget(group);
             self.cx.disk.set_preallocating(group, false);
             self.cx.retention.set_prompt(group, false);
             self.mark_spread(group, false);
@@ -373,9 +375,9 @@ impl PartitionPlane {
             self.cx.files.remove_rows(group, revision);
         }
         let fate = match slot {
-            Slot::Marking(marking) => marking.1.fate,
+            Slot::Marking(marking) => marking.1.disposal,
             Slot::Refused(refused) => refused.fate,
-            _ => Fate::Remove,
+            _ => Disposal::Remove,
         };
         let (queues, was_dormant) = match slot {
             Slot::Running(running) => {
@@ -408,17 +410,17 @@ impl PartitionPlane {
             was_dormant,
             next,
             reopens,
-            fate: Fate::Remove,
+            fate: Disposal::Remove,
             removal: None,
         };
         self.cx.budgets.elections.forget(group);
         self.active.remove(&group);
         self.closing.insert(group);
-        self.unsettle(group, Slot::Closing(Box::new(closing)));
+        self.set_transitional(group, Slot::Closing(Box::new(closing)));
         self.review_watches(group);
     }
 
-    pub(super) fn set_fate(&mut self, group: GroupId, fate: Fate) {
+    pub(super) fn set_fate(&mut self, group: GroupId, fate: Disposal) {
         match self.slots.get_mut(&group) {
             Some(Slot::Closing(closing)) => closing.fate = fate,
             Some(Slot::Refused(refused)) => refused.fate = fate,
@@ -458,7 +460,8 @@ impl PartitionPlane {
                     .part()
                     .report_loss(LossCause::Diverged, &mut self.cx);
                 let (number, reason) = (self.cx.unique_number(), reason.to_string());
-                let mut recovered = Recovered::empty(Verdict::Quarantine { number, reason });
+                let mut recovered =
+                    Recovered::empty(RecoveryOutcome::Quarantine { number, reason });
                 recovered.superblock.record = running.storage().superblock.latest();
                 self.reopen(group, recovered);
             }
@@ -488,7 +491,7 @@ impl PartitionPlane {
             match (self.slots.get_mut(&group), group.unpack().map(Paths::new)) {
                 (Some(Slot::Closing(closing)), Some(paths)) if closing.reopens.is_none() => {
                     let steps = closing.steps(group, &paths, &self.cx);
-                    let removal = Script::start_removal(closing.queues, steps, &mut self.cx);
+                    let removal = IoSequence::start_removal(closing.queues, steps, &mut self.cx);
                     closing.removal = Some(removal);
                 }
                 _ => self.finish_closing(group),
@@ -502,9 +505,9 @@ impl PartitionPlane {
         };
         self.owners.remove(&closing.queues);
         self.closing.remove(&group);
-        self.unsettled.remove(&group);
+        self.opening_or_closing.remove(&group);
         if let Some(spec) = closing.next {
-            let nothing = Recovered::empty(Verdict::Absent);
+            let nothing = Recovered::empty(RecoveryOutcome::Absent);
             self.begin_opening(spec, closing.reopens.unwrap_or(nothing));
         }
     }

@@ -20,9 +20,9 @@ use crate::config::spec::NodeIdentity;
 use crate::format::paths::{self, Paths};
 use crate::format::removal::Reason;
 use crate::node::queues::Queues;
-use crate::node::script::{Progress, Script};
+use crate::node::script::{IoSequence, Progress};
 use crate::recovery::fenced;
-use crate::recovery::strays::{self, Fate, Stray};
+use crate::recovery::strays::{self, Disposal, OrphanFolder};
 
 /// The maximum number of folders into which the history id is written in one tick.
 const NAMED_PER_TICK: usize = 4;
@@ -38,7 +38,7 @@ pub(super) struct Sweep {
 /// What a [`Sweep`] has found.
 #[derive(Debug)]
 pub(super) struct Swept {
-    strays: Vec<Stray>,
+    strays: Vec<OrphanFolder>,
     /// Folders whose removal has begun.
     deleted: Vec<DiskPath>,
 }
@@ -54,15 +54,17 @@ impl Sweep {
         let listing = strays::list(view);
         for (group, path) in &listing.fenced {
             // The recovery of a partition has already dealt with its quarantined directories.
-            let is_judged = self.known.contains(group) && listing.groups.contains(group);
-            if (self.is_own)(*group) && !is_judged {
+            let is_handled = self.known.contains(group) && listing.groups.contains(group);
+            if (self.is_own)(*group) && !is_handled {
                 fenced::log_kept(path);
             }
         }
         let folders = listing.groups.into_iter();
         let strays = folders
             .filter(|group| (self.is_own)(*group) && !self.known.contains(group))
-            .filter_map(|group| Stray::read(group, (self.history_id, self.revision), node, view));
+            .filter_map(|group| {
+                OrphanFolder::read(group, (self.history_id, self.revision), node, view)
+            });
         let deleted = listing.deleted.into_iter();
         let deleted = deleted.filter_map(|(group, path)| (self.is_own)(group).then_some(path));
         Swept {
@@ -77,7 +79,7 @@ impl PartitionPlane {
     /// [`created_at`](crate::Log::created_at) records it in its folder, and opens no folder of
     /// another history.
     pub fn set_history(&mut self, history: History) {
-        self.cx.lineage.set_history_id(history.id);
+        self.cx.owners.set_history_id(history.id);
     }
 
     /// Writes the history id into the folders that opened without it, as all do after an upgrade or
@@ -88,19 +90,19 @@ impl PartitionPlane {
             return;
         }
         for _ in 0..NAMED_PER_TICK {
-            let Some(group) = cx.lineage.unnamed.pop_front() else {
+            let Some(group) = cx.owners.awaiting_owner_file.pop_front() else {
                 return;
             };
             match self.slots.get(&group) {
                 Some(Slot::Running(running)) if running.storage().superblock.has_files() => {
                     let part = running.part();
-                    if let Some(owner) = cx.lineage.owner(&part.spec) {
+                    if let Some(owner) = cx.owners.owner(&part.spec) {
                         cx.submit(part.queues.files(), owner.write_unsynced(&part.paths));
                     }
                 }
                 Some(Slot::Running(running)) if running.storage().superblock.is_dormant() => {}
                 Some(Slot::Running(_) | Slot::Opening(_) | Slot::Registering(_)) => {
-                    cx.lineage.unnamed.push_back(group);
+                    cx.owners.awaiting_owner_file.push_back(group);
                 }
                 // The group writes the id itself when it opens.
                 _ => {}
@@ -121,7 +123,7 @@ impl PartitionPlane {
         is_own: impl Fn(GroupId) -> bool + Send + Sync + RefUnwindSafe + 'static,
     ) {
         self.sweep = Some(Sweep {
-            history_id: self.cx.lineage.history_id,
+            history_id: self.cx.owners.history_id,
             revision,
             known: self.slots.keys().copied().collect(),
             is_own: Arc::new(is_own),
@@ -147,7 +149,11 @@ impl PartitionPlane {
             .map(|it| Reason::Deleted.remove_tree(it));
         self.next_slot += 1;
         let (queues, steps) = (Queues::of_slot(self.next_slot), syncs.chain(removals));
-        self.resumed_removal = Some(Script::start_removal(queues, steps.collect(), &mut self.cx));
+        self.resumed_removal = Some(IoSequence::start_removal(
+            queues,
+            steps.collect(),
+            &mut self.cx,
+        ));
     }
 
     /// Handles a disk completion that belongs to no group, and so may be of a resumed removal.
@@ -157,13 +163,13 @@ impl PartitionPlane {
             .take_if(|it| it.complete(done, "removing a partition", cx) == Progress::Done);
     }
 
-    fn clear_away(&mut self, stray: &Stray) {
+    fn clear_away(&mut self, stray: &OrphanFolder) {
         let group = stray.group;
         // A partition that was created during the search has dealt with the folder itself.
         if self.slots.contains_key(&group) || self.retired.contains(&group) {
             return;
         }
-        if let (Fate::SetAside(number), Some(key)) = (stray.fate, group.unpack()) {
+        if let (Disposal::Quarantine(number), Some(key)) = (stray.disposal, group.unpack()) {
             tracing::warn!(
                 to = %Paths::new(key).fenced(number),
                 "quarantining the folder of a partition that metadata does not know"
@@ -173,6 +179,6 @@ impl PartitionPlane {
             self.cx.files.remove_rows(group, revision);
         }
         self.begin_closing(group, (None, false), None, None);
-        self.set_fate(group, stray.fate);
+        self.set_fate(group, stray.disposal);
     }
 }

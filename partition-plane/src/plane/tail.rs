@@ -7,28 +7,28 @@ use biplane_vsr::mutated;
 use super::PartitionPlane;
 use super::slots::Slot;
 use crate::group::Group;
-use crate::node::arrears::Debts;
-use crate::node::tail::{Intake, Relayed, Surroundings, Tail};
+use crate::node::arrears::PlaneBacklog;
+use crate::node::tail::{Intake, Relayed, Tail, TailContext};
 
 impl PartitionPlane {
     /// Runs a step of the tail log. Every step must go through here, so that the deferring groups
     /// flush if the log fails.
     pub(super) fn step_tail(
         &mut self,
-        step: impl FnOnce(&mut Tail, &mut Surroundings<'_>, &mut Debts),
+        step: impl FnOnce(&mut Tail, &mut TailContext<'_>, &mut PlaneBacklog),
     ) {
         let before = self.cx.files.tail.intake();
-        self.cx.lend_to_tail(step);
+        self.cx.with_tail_log(step);
         if before != Intake::Failed && self.cx.files.tail.intake() == Intake::Failed {
-            for holder in self.cx.holders.all() {
-                self.visit(holder, Group::write_held);
+            for deferring in self.cx.deferrals.all() {
+                self.visit(deferring, Group::flush_deferred);
             }
         }
     }
 
     pub(super) fn receive_for_tail(&mut self, all: Vec<Relayed>) {
         for relayed in all {
-            self.step_tail(|tail, around, _| tail.receive(relayed, around));
+            self.step_tail(|tail, context, _| tail.receive(relayed, context));
         }
     }
 
@@ -58,7 +58,7 @@ impl PartitionPlane {
                 slot => slot.and_then(Slot::revision) == Some(revision),
             };
             if !is_kept {
-                inherited.note_gone(incarnation);
+                inherited.mark_gone(incarnation);
             }
         }
     }

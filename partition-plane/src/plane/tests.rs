@@ -16,7 +16,7 @@ const TICKS_PER_SEND: u64 = 10;
 const SENDS: u64 = 50;
 
 /// Returns a cluster whose partition has its files, and nothing left to write.
-fn rested(nodes: usize) -> World {
+fn idle_cluster(nodes: usize) -> World {
     let spec = spec(TopicOptions::default());
     let mut world = World::with_timers(
         nodes,
@@ -38,7 +38,7 @@ fn group_ticks(world: &World) -> Vec<u64> {
 
 /// Returns how often ticks visit the group on each node during [`SENDS`] sends.
 fn visits_under_load(nodes: usize) -> Vec<u64> {
-    let mut world = rested(nodes);
+    let mut world = idle_cluster(nodes);
     let before = group_ticks(&world);
     for number in 1..=SENDS {
         let token = world.submit(0, send_request(7, number, &[vec![0; 100]]));
@@ -59,7 +59,7 @@ fn a_replica_is_visited_for_its_deadlines_and_not_on_every_tick() {
 }
 
 #[test]
-fn held_ops_take_no_ticks() {
+fn deferred_ops_take_no_ticks() {
     let spec = spec(TopicOptions {
         durability: DurabilityPolicy::Persisted,
         ..TopicOptions::default()
@@ -99,7 +99,7 @@ fn a_single_node_has_fewer_visits_than_sends() {
 
 #[test]
 fn every_replica_writes_a_send_within_half_the_flush_delay() {
-    let mut world = rested(3);
+    let mut world = idle_cluster(3);
     world.send(&[vec![0; 100]]);
     let mut unwritten_ticks = [0; 3];
     for _ in 0..200 {
@@ -118,7 +118,7 @@ fn every_replica_writes_a_send_within_half_the_flush_delay() {
 
 #[test]
 fn a_group_that_waits_for_its_election_still_writes_its_messages() {
-    let mut world = rested(3);
+    let mut world = idle_cluster(3);
     world.send(&[vec![1; 20 << 10]]);
     world.send(&[vec![2; 20 << 10]]);
     let plane = world.nodes[1].plane.as_mut().unwrap();

@@ -50,7 +50,7 @@ impl PartitionPlane {
     /// Returns how many polls and watches have started beyond the end of a partition that this node
     /// leads.
     pub fn polls_beyond_end(&self) -> u64 {
-        self.cx.findings.overreach.count
+        self.cx.findings.out_of_range.count
     }
 
     /// Returns the offset ranges without messages, ascending: those skipped after a possible loss,
@@ -71,21 +71,21 @@ impl PartitionPlane {
         for group in self.slots.values().filter_map(|slot| slot.running()) {
             let part = group.part();
             if part.segments.count() > 1 || self.cx.rolls_early(part.id()) {
-                add_holds(part, &self.cx, &mut holds);
+                add_pins(part, &self.cx, &mut holds);
             }
         }
         holds
     }
 }
 
-fn add_holds(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
+fn add_pins(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
     let due = count_due(part, cx);
     for (key, offset) in part.state.offsets.committed_all() {
         let Some(first) = key.holds_from(offset) else {
             continue;
         };
         let read = part.segments.count_below(first).min(due);
-        let bytes = part.segments.weight(due) - part.segments.weight(read);
+        let bytes = part.segments.counted_bytes(due) - part.segments.counted_bytes(read);
         if bytes > 0 {
             holds.push(Hold {
                 group: part.id(),

@@ -42,7 +42,7 @@ impl PartitionPlane {
     /// Reports what this poll would find, now and whenever that changes.
     pub fn watch(&mut self, token: u64, group: GroupId, query: PollQuery, terms: Terms) {
         if let Some(running) = self.slots.get(&group).and_then(Slot::running) {
-            running.note_overreach(&query, &terms, &mut self.cx);
+            running.record_out_of_range_poll(&query, &terms, &mut self.cx);
         }
         let watch = Watch {
             query,

@@ -7,7 +7,7 @@ use biplane_wire::GroupId;
 use super::PartitionPlane;
 use super::parking::Parked;
 use super::slots::Slot;
-use crate::clients::lines::Line;
+use crate::clients::lines::WriteKind;
 use crate::node::io::Outputs;
 use crate::node::terms::Terms;
 
@@ -18,7 +18,7 @@ impl PartitionPlane {
         match self.slots.get(&group) {
             Some(Slot::Running(running)) => {
                 running.refusal(&Terms::default(), &self.cx).is_some()
-                    || !running.expects_room(Line::Sends, &self.cx)
+                    || !running.expects_capacity(WriteKind::Sends, &self.cx)
             }
             slot => matches!(slot, Some(Slot::Refused(_))),
         }
@@ -27,18 +27,18 @@ impl PartitionPlane {
     /// Records that the host itself has refused this write, so that the plane refuses the writes
     /// that follow it.
     pub fn note_refused(&mut self, token: u64) {
-        self.cx.refused.note(token);
+        self.cx.refused.record(token);
     }
 
     /// Withdraws the writes of a client that has disconnected, because the host no longer bounds
     /// their memory. They are refused, unless they are already admitted or fit the parking limits
     /// of a group that is opening.
     pub fn withdraw(&mut self, group: GroupId, tokens: &[u64], out: &mut Outputs) {
-        let is_meant = |token| tokens.contains(&token);
+        let is_selected = |token| tokens.contains(&token);
         self.act(out, |plane| {
             for parked in plane.parking.take(group) {
                 match parked {
-                    Parked::Request(mut request, deadline) if is_meant(request.token) => {
+                    Parked::Request(mut request, deadline) if is_selected(request.token) => {
                         request.terms.wait_ticks = 0;
                         let parked = Parked::Request(request, deadline);
                         if let Err(surplus) = plane.parking.park(group, parked, &plane.cx.limits) {
@@ -48,7 +48,7 @@ impl PartitionPlane {
                     other => plane.parking.put_back(group, [other]),
                 }
             }
-            plane.visit(group, |running, cx| running.withdraw(is_meant, cx));
+            plane.visit(group, |running, cx| running.withdraw(is_selected, cx));
         });
     }
 }

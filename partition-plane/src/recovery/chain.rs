@@ -11,10 +11,10 @@ use std::ops::Range;
 use biplane_journal::Chunk;
 
 use super::damage::Unreadable;
-use super::scan::{self, BatchMark};
+use super::scan::{self, BatchId};
 use super::{Folder, Recovered};
 use crate::format::gap;
-use crate::format::ledger::{self, End, Table};
+use crate::format::ledger::{self, EndRecord, SegmentTable};
 use crate::format::paths;
 use crate::format::removal::{self, Reason};
 use crate::format::segments::{self, INDEX_BYTES_MAX, INDEX_STRIDE, IndexEntry, Segment};
@@ -25,10 +25,10 @@ use crate::format::walk::{Hole, IndexCheck, Walk};
 const ESTIMATE_BYTES_MAX: u64 = 2 << 30;
 
 /// What the segment manifest and the prepare log say about the segments.
-struct Record {
+struct SyncEvidence {
     /// Whether `segments.end` exists. A folder from an older version, or a restored one, has none.
     exists: bool,
-    end: Option<End>,
+    end: Option<EndRecord>,
     sealed: BTreeMap<u64, Segment>,
     /// Segments that start below this offset were completely synced.
     synced_below: u64,
@@ -37,7 +37,7 @@ struct Record {
     /// From this offset on the prepare log has every message.
     logged_from: Option<u64>,
     /// The first offset of each run of gap batches for skipped offsets.
-    filler_starts: Vec<u64>,
+    skipped_run_starts: Vec<u64>,
 }
 
 /// The result of verifying a segment file.
@@ -49,11 +49,11 @@ struct Scanned {
     file_len: u64,
     /// The comparison of the index file with the batches.
     index: IndexCheck,
-    marks: Vec<BatchMark>,
+    batch_ids: Vec<BatchId>,
 }
 
 /// Whether recovery continues with the next segment.
-enum Then {
+enum NextAction {
     Continue,
     /// The later segments are quarantined.
     Stop,
@@ -61,12 +61,12 @@ enum Then {
 
 impl Folder<'_> {
     /// Recovers all segments. Returns the table, for its lists of consumer offsets and gap runs.
-    pub(super) fn read_segments(&self, found: &mut Recovered) -> Result<Table, Unreadable> {
-        let (record, table) = self.read_ledger(found)?;
-        let starts = self.starts(&record, found)?;
+    pub(super) fn read_segments(&self, found: &mut Recovered) -> Result<SegmentTable, Unreadable> {
+        let (evidence, table) = self.read_manifest(found)?;
+        let starts = self.starts(&evidence, found)?;
         for (at, start) in starts.iter().copied().enumerate() {
             let following = starts.get(at + 1).copied();
-            if let Then::Stop = self.read_segment(start, following, &record, found)? {
+            if let NextAction::Stop = self.read_segment(start, following, &evidence, found)? {
                 let names =
                     |start: &u64| [segments::log_name(*start), segments::index_name(*start)];
                 // Move the newest first, so that a crash in between leaves contiguous segments.
@@ -78,8 +78,8 @@ impl Folder<'_> {
                 break;
             }
         }
-        if !record.exists && !starts.is_empty() {
-            found.ledger.lacks_end = true;
+        if !evidence.exists && !starts.is_empty() {
+            found.manifest.lacks_end = true;
         }
         let listed: BTreeSet<u64> = found.segments.iter().map(|it| it.start).collect();
         let damaged = table.damaged.iter().filter(|it| listed.contains(it));
@@ -92,12 +92,12 @@ impl Folder<'_> {
                 segment.max_timestamp = segment.max_timestamp.max(later_time);
             }
             later_time = segment.max_timestamp;
-            found.ledger.has_unsynced |= !found.ledger.unsynced(segment).is_empty();
+            found.manifest.has_unsynced |= !found.manifest.unsynced(segment).is_empty();
         }
         let next = found.segments.last().map_or(0, |segment| segment.next);
-        let written = record.end.map_or(0, |end| end.written);
+        let written = evidence.end.map_or(0, |end| end.written);
         if self.node.replica_count > 1 && self.spec.options.needs_prepare_log() {
-            self.read_marks(found)?;
+            self.read_batch_ids(found)?;
         } else if self.node.replica_count == 1 && written > next {
             found.lost_through = Some(written);
         }
@@ -105,21 +105,24 @@ impl Folder<'_> {
     }
 
     /// Reads `segments.end` and `segments.table`.
-    fn read_ledger(&self, found: &mut Recovered) -> Result<(Record, Table), Unreadable> {
+    fn read_manifest(
+        &self,
+        found: &mut Recovered,
+    ) -> Result<(SyncEvidence, SegmentTable), Unreadable> {
         let revision = self.spec.created_revision;
         let read = |name, most| scan::read(self.view, &self.paths.file(name), 0, most);
-        let end = End::decode(&read(ledger::END_NAME, ledger::END_BYTES_MAX)?, revision);
+        let end = EndRecord::decode(&read(ledger::END_NAME, ledger::END_BYTES_MAX)?, revision);
         let bytes = read(ledger::TABLE_NAME, ledger::TABLE_BYTES_MAX)?;
-        let table = Table::decode(&bytes, revision);
+        let table = SegmentTable::decode(&bytes, revision);
         if table.is_none() && !bytes.is_empty() {
             found.damaged_files.push(ledger::TABLE_NAME.to_owned());
         }
         let mut table = table.unwrap_or_default();
-        found.ledger.table = table.fingerprint(&bytes);
+        found.manifest.table = table.fingerprint(&bytes);
         if let Some(end) = &end {
             found.sums.set(&end.synced, end.sum);
-            found.ledger.scrubbed = end.scrubbed;
-            found.ledger.checkpoint_op = end.checkpoint_op;
+            found.manifest.scrubbed = end.scrubbed;
+            found.manifest.checkpoint_op = end.checkpoint_op;
         }
         for (at, segment) in table.sealed.iter().enumerate() {
             found
@@ -137,33 +140,37 @@ impl Folder<'_> {
             .flatten()
             .max_by_key(|it| (it.start, it.size))
         {
-            found.ledger.synced = last.clone();
+            found.manifest.synced = last.clone();
         }
-        found.ledger.indexed_below = sealed.values().next_back().map_or(0, |last| last.next);
-        found.ledger.synced_sum = found.sums.of(&found.ledger.synced);
-        found.ledger.sequence = end.as_ref().map_or(0, |end| end.sequence);
+        found.manifest.indexed_below = sealed.values().next_back().map_or(0, |last| last.next);
+        found.manifest.synced_sum = found.sums.of(&found.manifest.synced);
+        found.manifest.sequence = end.as_ref().map_or(0, |end| end.sequence);
         let id = self.options.page_cache_id;
-        let fillers = table
+        let skipped_runs = table
             .gap_runs
             .iter()
             .flatten()
-            .filter(|run| run.is_filler());
-        let record = Record {
-            filler_starts: fillers.map(|run| run.offsets.start).collect(),
+            .filter(|run| run.covers_skipped_offsets());
+        let evidence = SyncEvidence {
+            skipped_run_starts: skipped_runs.map(|run| run.offsets.start).collect(),
             exists: self.view.len(&self.paths.file(ledger::END_NAME))?.is_some(),
             has_all_writes: id != 0 && end.as_ref().is_some_and(|end| end.page_cache_id == id),
-            synced_below: found.ledger.synced.start,
+            synced_below: found.manifest.synced.start,
             logged_from: self.written_again_from(found),
             end,
             sealed,
         };
-        found.has_all_writes = record.has_all_writes;
-        Ok((record, table))
+        found.has_all_writes = evidence.has_all_writes;
+        Ok((evidence, table))
     }
 
     /// Returns the starts of the segments that exist or should exist. Also plans to finish a
     /// removal that retention had begun.
-    fn starts(&self, record: &Record, found: &mut Recovered) -> Result<Vec<u64>, Unreadable> {
+    fn starts(
+        &self,
+        evidence: &SyncEvidence,
+        found: &mut Recovered,
+    ) -> Result<Vec<u64>, Unreadable> {
         let start = |name: &str| {
             let digits = name.strip_suffix(".log").filter(|it| it.len() == 20)?;
             digits.parse::<u64>().ok()
@@ -172,7 +179,7 @@ impl Folder<'_> {
         let mut starts: BTreeSet<u64> = entries.iter().filter_map(|it| start(&it.name)).collect();
         let names: BTreeSet<&String> = entries.iter().map(|entry| &entry.name).collect();
         let lacks_index = |start: &&u64| {
-            record
+            evidence
                 .sealed
                 .get(start)
                 .is_some_and(|sealed| sealed.size > 0)
@@ -180,9 +187,9 @@ impl Folder<'_> {
         };
         // Move the scrub back to a segment without an index file, so that it rebuilds the file.
         if let Some(start) = starts.iter().find(lacks_index) {
-            found.ledger.scrubbed.below = found.ledger.scrubbed.below.min(*start);
+            found.manifest.scrubbed.below = found.manifest.scrubbed.below.min(*start);
         }
-        let first = record.end.as_ref().map(|end| end.first);
+        let first = evidence.end.as_ref().map(|end| end.first);
         let Some(first) = first.or(starts.first().copied()) else {
             return Ok(Vec::new());
         };
@@ -190,8 +197,8 @@ impl Folder<'_> {
             .range(..first)
             .flat_map(|start| Reason::RemovalResumed.remove_segment(&self.paths, *start));
         found.repairs.extend(expired);
-        starts.extend(record.sealed.keys());
-        starts.extend([first, found.ledger.synced.start]);
+        starts.extend(evidence.sealed.keys());
+        starts.extend([first, found.manifest.synced.start]);
         Ok(starts.split_off(&first).into_iter().collect())
     }
 
@@ -201,16 +208,16 @@ impl Folder<'_> {
         &self,
         start: u64,
         following: Option<u64>,
-        record: &Record,
+        evidence: &SyncEvidence,
         found: &mut Recovered,
-    ) -> Result<Then, Unreadable> {
+    ) -> Result<NextAction, Unreadable> {
         let file_len = self.view.len(&self.paths.log(start))?;
-        let is_sealed = record.sealed.contains_key(&start);
-        let known = match record.sealed.get(&start) {
+        let is_sealed = evidence.sealed.contains_key(&start);
+        let known = match evidence.sealed.get(&start) {
             Some(sealed) => sealed.clone(),
-            None if found.ledger.synced.start == start => {
-                self.shorten_torn_index(record.has_all_writes, found)?;
-                found.ledger.synced.clone()
+            None if found.manifest.synced.start == start => {
+                self.shorten_torn_index(evidence.has_all_writes, found)?;
+                found.manifest.synced.clone()
             }
             None => Segment::empty(start),
         };
@@ -225,69 +232,79 @@ impl Folder<'_> {
         }
         if is_sealed && (known.size == 0 || following.is_none_or(|it| it == known.next)) {
             found.segments.push(known);
-            return Ok(Then::Continue);
+            return Ok(NextAction::Continue);
         }
         let limit = (file_len.filter(|_| !is_sealed).unwrap_or(0), following);
         let mut scanned = self.scan(known.clone(), limit)?;
-        let is_unsynced = start >= record.synced_below;
-        let mut then = Then::Continue;
+        let is_unsynced = start >= evidence.synced_below;
+        let mut action = NextAction::Continue;
         // Holes have good batches after them. Each is damage, or a torn write that a single node
         // fills with gap batches, or a torn write at which the segment ends.
         for hole in std::mem::take(&mut scanned.holes) {
-            let place = (start, hole.bytes.clone(), hole.offsets.start);
-            if !is_unsynced || !self.is_torn(&place, following, record, found)? {
+            let defect = (start, hole.bytes.clone(), hole.offsets.start);
+            if !is_unsynced || !self.is_torn(&defect, following, evidence, found)? {
                 found.faults.suspects.insert(start);
-            } else if self.node.replica_count == 1 && !self.is_unacknowledged(place.2, record) {
+            } else if self.node.replica_count == 1 && !self.is_unacknowledged(defect.2, evidence) {
                 self.fill_with_gap(&hole, found)?;
             } else {
                 let file_len = scanned.file_len;
                 scanned = self.scan(known.clone(), (hole.bytes.start, following))?;
-                (scanned.file_len, then) = (file_len, Then::Stop);
+                (scanned.file_len, action) = (file_len, NextAction::Stop);
                 break;
             }
         }
         // What remains is the part of the file after the last good batch.
         let Segment { size, next, .. } = scanned.segment;
         let rest = (start, size..scanned.file_len.max(size), next);
-        let is_alone = self.node.replica_count == 1;
+        let is_single_node = self.node.replica_count == 1;
         let is_skip = file_len == Some(0) && self.has_no_index(start)? && size == 0;
         let mut lacks = following.filter(|following| *following > next && !is_skip);
-        let is_torn = match then {
-            Then::Stop => true,
+        let is_torn = match action {
+            NextAction::Stop => true,
             _ if following.is_none() => !rest.1.is_empty(),
-            _ => lacks.is_some() && is_unsynced && self.is_torn(&rest, following, record, found)?,
+            _ => {
+                lacks.is_some() && is_unsynced && self.is_torn(&rest, following, evidence, found)?
+            }
         };
         if is_torn {
             // In a cluster, a `replicated` topic begins its next segment before this one is synced.
-            let was_overtaken =
-                !is_alone && !self.spec.options.needs_prepare_log() && !record.has_all_writes;
-            let is_last = matches!(then, Then::Continue) && (following.is_none() || was_overtaken);
-            self.cut(&rest, is_last, record, found)?;
-            if !is_alone || self.is_unacknowledged(next, record) {
-                then = Then::Stop;
+            let was_overtaken = !is_single_node
+                && !self.spec.options.needs_prepare_log()
+                && !evidence.has_all_writes;
+            let is_last =
+                matches!(action, NextAction::Continue) && (following.is_none() || was_overtaken);
+            self.cut(&rest, is_last, evidence, found)?;
+            if !is_single_node || self.is_unacknowledged(next, evidence) {
+                action = NextAction::Stop;
             }
         }
         // A split of this segment had created the following segments, but not yet truncated it.
-        if following == Some(next) && !rest.1.is_empty() && record.filler_starts.contains(&next) {
+        if following == Some(next)
+            && !rest.1.is_empty()
+            && evidence.skipped_run_starts.contains(&next)
+        {
             found
                 .repairs
-                .push(Reason::Shed.cut(self.paths.log(start), size));
+                .push(Reason::Shed.truncate(self.paths.log(start), size));
         }
         if following.is_none() {
-            self.heed_index(&scanned, record, found);
+            self.check_index_for_loss(&scanned, evidence, found);
         }
         if !is_sealed {
             self.repair_index(&known, &mut scanned, found)?;
         }
         if scanned.segment.size - known.size < INDEX_STRIDE || found.faults.affects(start) {
-            found.marks.clear();
+            found.batch_ids.clear();
         } else {
-            found.marks = scanned.marks;
+            found.batch_ids = scanned.batch_ids;
         }
         let sum = sums::join(found.sums.of(&known), scanned.sum);
         found.sums.set(&scanned.segment, sum);
         found.segments.push(scanned.segment);
-        match lacks.take().filter(|_| matches!(then, Then::Continue)) {
+        match lacks
+            .take()
+            .filter(|_| matches!(action, NextAction::Continue))
+        {
             // An empty segment marks offsets that were skipped.
             Some(_) if is_torn => {
                 found.repairs.extend(self.paths.create_segment(next));
@@ -299,7 +316,7 @@ impl Folder<'_> {
             Some(following) => self.estimate(following, rest.1.end, found)?,
             None => {}
         }
-        Ok(then)
+        Ok(action)
     }
 
     /// Verifies a segment file after its `known` part, up to a file length and an offset.
@@ -310,12 +327,12 @@ impl Folder<'_> {
     ) -> Result<Scanned, Unreadable> {
         let [log, index] = self.paths.segment(known.start);
         let entries = scan::read(self.view, &index, known.index_size, INDEX_BYTES_MAX)?;
-        let (mut index, mut marks) = (IndexCheck::new(&entries), Vec::new());
+        let (mut index, mut batch_ids) = (IndexCheck::new(&entries), Vec::new());
         let next = following.unwrap_or(u64::MAX);
         let mut walk = Walk::new(self.key.partition, known, file_len, next);
         scan::run(self.view, &log, &mut walk, |position, header| {
             index.on_batch(position, header);
-            scan::push_mark(&mut marks, (header.base_offset, header.checksum));
+            scan::push_batch_id(&mut batch_ids, (header.base_offset, header.checksum));
         })?;
         let sum = walk.holes.is_empty().then_some(walk.sum);
         let (segment, holes) = walk.finish();
@@ -325,7 +342,7 @@ impl Folder<'_> {
             holes,
             file_len,
             index,
-            marks,
+            batch_ids,
         })
     }
 
@@ -348,55 +365,60 @@ impl Folder<'_> {
     /// Whether a defect in bytes that are not recorded as synced is a torn write.
     fn is_torn(
         &self,
-        (start, bytes, offset): &Place,
+        (start, bytes, offset): &DefectLocation,
         following: Option<u64>,
-        record: &Record,
+        evidence: &SyncEvidence,
         found: &Recovered,
     ) -> Result<bool, Unreadable> {
-        if found.is_partial || record.is_logged(*offset) || self.is_unacknowledged(*offset, record)
+        if found.is_partial
+            || evidence.is_logged(*offset)
+            || self.is_unacknowledged(*offset, evidence)
         {
             return Ok(true);
         }
-        if !record.exists && following.is_some() {
+        if !evidence.exists && following.is_some() {
             // Without `segments.end`, a full segment was synced before the next one received
             // anything.
             return Ok(false);
         }
         let path = self.paths.log(*start);
-        Ok(record.exists && !record.has_all_writes
+        Ok(evidence.exists && !evidence.has_all_writes
             || scan::looks_unwritten(self.view, &path, bytes, false)?)
     }
 
     /// Whether no message from `offset` on was acknowledged or polled. A single node with a
     /// `persisted` policy syncs `segments.end` before it does either.
-    fn is_unacknowledged(&self, offset: u64, record: &Record) -> bool {
+    fn is_unacknowledged(&self, offset: u64, evidence: &SyncEvidence) -> bool {
         self.node.replica_count == 1
             && self.spec.options.needs_prepare_log()
-            && record.end.as_ref().is_some_and(|end| end.written <= offset)
+            && evidence
+                .end
+                .as_ref()
+                .is_some_and(|end| end.written <= offset)
     }
 
     /// Plans to truncate a segment at a defect. If `is_last`, the defect may be an ordinary
     /// incomplete last write, which is not reported.
     fn cut(
         &self,
-        (start, bytes, offset): &Place,
+        (start, bytes, offset): &DefectLocation,
         is_last: bool,
-        record: &Record,
+        evidence: &SyncEvidence,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
-        let (path, is_logged) = (self.paths.log(*start), record.is_logged(*offset));
+        let (path, is_logged) = (self.paths.log(*start), evidence.is_logged(*offset));
         // The renames of an install share one sync, so a power cut may preserve only later ones.
         let [staged, _] = self.paths.staged(*offset);
         let is_unnamed = found.is_partial && bytes.is_empty() && self.view.len(&staged)?.is_some();
-        let is_plain =
+        let is_expected =
             is_unnamed || is_last && scan::looks_unwritten(self.view, &path, bytes, true)?;
-        if !is_plain && !is_logged && !self.is_unacknowledged(*offset, record) {
-            found.note(format!("segment {start} is cut at offset {offset}"));
+        if !is_expected && !is_logged && !self.is_unacknowledged(*offset, evidence) {
+            found.add_quarantine_reason(format!("segment {start} is cut at offset {offset}"));
             // The replica may have acknowledged these messages as durable, so it becomes amnesic.
-            found.has_forgotten |=
+            found.is_amnesic |=
                 self.node.replica_count > 1 && self.spec.options.needs_prepare_log();
         }
-        if self.node.replica_count == 1 && record.end.is_none() && !self.has_no_index(*start)? {
+        if self.node.replica_count == 1 && evidence.end.is_none() && !self.has_no_index(*start)? {
             found.lost_through = Some(*offset);
         }
         if !bytes.is_empty() {
@@ -405,25 +427,30 @@ impl Folder<'_> {
             }
             let (group, len) = (self.spec.group, bytes.start);
             tracing::info!(%group, %path, len, "truncating a torn write");
-            found.repairs.push(Reason::Torn.cut(path, len));
+            found.repairs.push(Reason::Torn.truncate(path, len));
         }
         Ok(())
     }
 
     /// Detects lost messages from index entries beyond the end of the last segment. One such entry
     /// proves nothing in a cluster, because it may come from a flush that failed.
-    fn heed_index(&self, scanned: &Scanned, record: &Record, found: &mut Recovered) {
+    fn check_index_for_loss(
+        &self,
+        scanned: &Scanned,
+        evidence: &SyncEvidence,
+        found: &mut Recovered,
+    ) {
         let Segment { start, next, .. } = scanned.segment;
         let beyond = scanned.index.beyond(&scanned.segment);
         if self.node.replica_count == 1 {
-            let lost = beyond.last().filter(|_| record.end.is_none());
+            let lost = beyond.last().filter(|_| evidence.end.is_none());
             found.lost_through = found.lost_through.max(lost.map(|entry| entry.offset + 1));
         } else if beyond.len() > 1
             && self.spec.options.needs_prepare_log()
-            && !record.is_logged(next)
+            && !evidence.is_logged(next)
         {
-            found.note(format!("segment {start} lost synced data"));
-            found.has_forgotten = true;
+            found.add_quarantine_reason(format!("segment {start} lost synced data"));
+            found.is_amnesic = true;
         }
     }
 
@@ -500,8 +527,8 @@ impl Folder<'_> {
 
     /// Reads the ids of the last batches, unless a scan has already collected them. The replica
     /// compares them with the group's log, to detect that it has diverged.
-    fn read_marks(&self, found: &mut Recovered) -> Result<(), Unreadable> {
-        if !found.marks.is_empty() {
+    fn read_batch_ids(&self, found: &mut Recovered) -> Result<(), Unreadable> {
+        if !found.batch_ids.is_empty() {
             return Ok(());
         }
         let mut bytes = 0;
@@ -512,7 +539,7 @@ impl Folder<'_> {
             else {
                 break;
             };
-            let (mut before, mut marks) = (Segment::empty(segment.start), Vec::new());
+            let (mut before, mut batch_ids) = (Segment::empty(segment.start), Vec::new());
             (before.size, before.next) = (position, offset);
             let mut walk = Walk::new(self.key.partition, before, segment.size, segment.next);
             scan::run(
@@ -520,15 +547,15 @@ impl Folder<'_> {
                 &self.paths.log(segment.start),
                 &mut walk,
                 |_, header| {
-                    scan::push_mark(&mut marks, (header.base_offset, header.checksum));
+                    scan::push_batch_id(&mut batch_ids, (header.base_offset, header.checksum));
                 },
             )?;
             let (walked, holes) = walk.finish();
             let is_whole = walked.size == segment.size;
             if is_whole {
                 let good_from = holes.last().map_or(0, |hole| hole.offsets.end);
-                marks.retain(|mark| mark.0 >= good_from);
-                found.marks.splice(..0, marks);
+                batch_ids.retain(|id| id.0 >= good_from);
+                found.batch_ids.splice(..0, batch_ids);
             }
             if !is_whole || !holes.is_empty() {
                 found.faults.suspects.insert(segment.start);
@@ -545,9 +572,9 @@ impl Folder<'_> {
 }
 
 /// The location of a defect: the start of its segment, its bytes, and its first offset.
-type Place = (u64, Range<u64>, u64);
+type DefectLocation = (u64, Range<u64>, u64);
 
-impl Record {
+impl SyncEvidence {
     fn is_logged(&self, offset: u64) -> bool {
         self.logged_from.is_some_and(|from| from <= offset)
     }

@@ -60,10 +60,10 @@ impl Folder<'_> {
         let (len, mut entries) = (checkpoints.len, checkpoints.entries);
         (found.checkpoint, found.checkpoints_len) = (None, len.map(|_| 0));
         let ops = entries.iter().map(|entry| entry.checkpoint.op);
-        let lacks_synced = ops.max().unwrap_or_default() < found.ledger.checkpoint_op;
+        let lacks_synced = ops.max().unwrap_or_default() < found.manifest.checkpoint_op;
         // If no write can have been lost, a complete entry that does not verify is damage.
-        let has_rotted = checkpoints.has_bad_entry && found.has_all_writes;
-        if !found.is_partial && (lacks_synced || has_rotted) {
+        let is_corrupt = checkpoints.has_bad_entry && found.has_all_writes;
+        if !found.is_partial && (lacks_synced || is_corrupt) {
             // A clean stop has written every applied op to the segments and the offset files.
             if self.options.stopped_cleanly {
                 found.redundant_files.push(CHECKPOINTS_FILE);
@@ -92,7 +92,7 @@ impl Folder<'_> {
             && (starts_empty || !is_empty)
             && checkpoint.is_position()
             && checkpoint.generation == found.applied_generation
-            && checkpoint.next_offset >= first.max(found.ledger.synced.next);
+            && checkpoint.next_offset >= first.max(found.manifest.synced.next);
         if !is_valid {
             return Ok(());
         }
@@ -122,7 +122,7 @@ impl Folder<'_> {
     fn undo_early_roll(&self, found: &mut Recovered) {
         if let [.., before, last] = &mut found.segments[..]
             && last.size == 0
-            && last.start > found.ledger.synced.start
+            && last.start > found.manifest.synced.start
             && (1..self.spec.options.segment_size).contains(&before.size)
             && !found.faults.affects(before.start)
         {
@@ -143,9 +143,9 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<bool, Unreadable> {
         let count = found.segments.partition_point(|it| it.start <= next);
-        let (start, synced) = (found.segments[count - 1].start, &found.ledger.synced);
+        let (start, synced) = (found.segments[count - 1].start, &found.manifest.synced);
         let (known, known_sum) = match synced.start == start {
-            true => (synced.clone(), found.ledger.synced_sum),
+            true => (synced.clone(), found.manifest.synced_sum),
             false => (Segment::empty(start), Some(0)),
         };
         let size = found.segments[count - 1].size;
@@ -171,7 +171,7 @@ impl Folder<'_> {
             false,
         ));
         cuts.push(removal::trim(index, last.index_size));
-        cuts.push(Reason::BeyondCheckpoint.cut(log, last.size));
+        cuts.push(Reason::BeyondCheckpoint.truncate(log, last.size));
         found.sums.set(&last, sums::join(known_sum, added));
         found.segments[count - 1] = last;
         found.faults.retain(|it| it <= start);

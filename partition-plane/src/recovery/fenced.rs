@@ -37,12 +37,12 @@ pub(super) fn partition_of(name: &str) -> Option<u32> {
 /// Finds the quarantine folders of many partitions. It caches the last directory listing, which
 /// consecutive partitions of one topic share.
 #[derive(Default)]
-pub(crate) struct Survey {
+pub(crate) struct QuarantineScanner {
     parent: Option<DiskPath>,
     folders: Vec<DiskPath>,
 }
 
-impl Survey {
+impl QuarantineScanner {
     /// Returns a partition's torn folders, including the one that its repairs will create. Logs a
     /// warning for each of its other quarantine folders.
     pub(crate) fn torn_folders(

@@ -6,10 +6,10 @@ use biplane_vsr as vsr;
 use biplane_wire::{Message, Op, View};
 
 use super::fenced::TornFolder;
-use super::ledger::{Faults, Ledger};
+use super::ledger::{Faults, SegmentManifest};
 use super::prepare_log::RecoveredLog;
-use super::scan::BatchMark;
-use super::strays::Fate;
+use super::scan::BatchId;
+use super::strays::Disposal;
 use super::tail;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::consumer_offsets::ConsumerKey;
@@ -17,7 +17,7 @@ use crate::format::gap_runs::GapRuns;
 use crate::format::owner::Owner;
 use crate::format::purge_record::Floor;
 use crate::format::segments::Segment;
-use crate::format::staged::{Notes, Staged};
+use crate::format::staged::{ProgressLog, StagedSegment};
 use crate::format::sums::Sums;
 use crate::format::tail::Record;
 
@@ -63,7 +63,7 @@ impl Views {
 
 /// What the plane may do with a folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum RecoveryOutcome {
     /// There is no folder: the partition is new on this node.
     Absent,
     /// The files are good, or will be after the repairs.
@@ -84,30 +84,30 @@ pub(crate) enum Verdict {
 /// The result of [`recover`](super::recover).
 #[derive(Debug)]
 pub struct Recovered {
-    pub(crate) verdict: Verdict,
+    pub(crate) outcome: RecoveryOutcome,
     pub(crate) superblock: LoadedSuperblock,
     pub(crate) owner: Option<Owner>,
     /// What to do with the folder if its partition is deleted before it opens.
-    pub(crate) fate: Fate,
+    pub(crate) disposal: Disposal,
     /// What to do with a folder that names no partition, if it turns out to belong to another one.
-    pub(crate) fate_if_foreign: Option<Fate>,
+    pub(crate) disposal_if_foreign: Option<Disposal>,
     /// The view state from a shared file, if it is later than the superblock's.
     pub(crate) views: Option<Views>,
     pub(crate) segments: Vec<Segment>,
     pub(crate) sums: Sums,
     /// The segments that an interrupted state transfer has pulled.
-    pub(crate) staged: Vec<Staged>,
-    pub(crate) staged_notes: Notes,
+    pub(crate) staged: Vec<StagedSegment>,
+    pub(crate) progress_log: ProgressLog,
     pub(crate) gap_runs: GapRuns,
     /// Whether `segments.table` should list the gap runs, and does not.
     pub(crate) lacks_gap_runs: bool,
     /// The ids of the last batches on disk, ascending.
-    pub(crate) marks: Vec<BatchMark>,
+    pub(crate) batch_ids: Vec<BatchId>,
     pub(crate) offsets: Vec<(ConsumerKey, u64)>,
     /// The purge generation of the files.
     pub(crate) applied_generation: u64,
     /// Whether that generation is above the one in metadata, and no checksum confirms it.
-    pub(crate) is_generation_in_doubt: bool,
+    pub(crate) is_generation_unverified: bool,
     /// The generation and op of the last purge.
     pub(crate) purged: Option<Floor>,
     /// Whether `purge.floor` says that this purge has finished.
@@ -133,9 +133,9 @@ pub struct Recovered {
     /// The disk ops that must run, in order, before the replica starts.
     pub(crate) repairs: Vec<DiskOp>,
     /// Why some files or bytes are quarantined.
-    pub(crate) cut: Option<String>,
+    pub(crate) quarantine_reason: Option<String>,
     pub(crate) torn_folders: Vec<TornFolder>,
-    pub(crate) ledger: Ledger,
+    pub(crate) manifest: SegmentManifest,
     pub(crate) faults: Faults,
     /// Whether `segments.table` lists other offset files than the folder has.
     pub(crate) has_outdated_keys: bool,
@@ -155,7 +155,7 @@ pub struct Recovered {
     pub(super) drops_wrong_entries: bool,
     /// Whether the superblock or the prepare log is discarded, which makes the replica amnesic. The
     /// segments stay.
-    pub(crate) has_forgotten: bool,
+    pub(crate) is_amnesic: bool,
     /// On a single node: messages were written at least up to this offset, and are gone.
     pub(crate) lost_through: Option<u64>,
     /// On a single node: the first offset from which polls skip messages that were lost in a power
@@ -164,27 +164,27 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    pub(crate) fn empty(verdict: Verdict) -> Self {
+    pub(crate) fn empty(outcome: RecoveryOutcome) -> Self {
         Self {
-            verdict,
+            outcome,
             superblock: LoadedSuperblock {
                 record: None,
                 sequence: 0,
             },
             owner: None,
-            fate: Fate::Remove,
-            fate_if_foreign: None,
+            disposal: Disposal::Remove,
+            disposal_if_foreign: None,
             views: None,
             segments: Vec::new(),
             sums: Sums::default(),
             staged: Vec::new(),
-            staged_notes: Notes::default(),
+            progress_log: ProgressLog::default(),
             gap_runs: GapRuns::default(),
             lacks_gap_runs: false,
-            marks: Vec::new(),
+            batch_ids: Vec::new(),
             offsets: Vec::new(),
             applied_generation: 0,
-            is_generation_in_doubt: false,
+            is_generation_unverified: false,
             purged: None,
             is_purge_finished: false,
             log: RecoveredLog::default(),
@@ -200,9 +200,9 @@ impl Recovered {
             refills: 0,
             receipts: Vec::new(),
             repairs: Vec::new(),
-            cut: None,
+            quarantine_reason: None,
             torn_folders: Vec::new(),
-            ledger: Ledger::new(),
+            manifest: SegmentManifest::new(),
             faults: Faults::default(),
             has_outdated_keys: false,
             tombstones: Vec::new(),
@@ -211,15 +211,15 @@ impl Recovered {
             redundant_files: Vec::new(),
             damaged_files: Vec::new(),
             drops_wrong_entries: false,
-            has_forgotten: false,
+            is_amnesic: false,
             lost_through: None,
             skipped: None,
         }
     }
 
     /// Adds a reason to the report of what is quarantined.
-    pub(super) fn note(&mut self, reason: String) {
-        self.cut = Some(match self.cut.take() {
+    pub(super) fn add_quarantine_reason(&mut self, reason: String) {
+        self.quarantine_reason = Some(match self.quarantine_reason.take() {
             Some(before) => format!("{before}; {reason}"),
             None => reason,
         });
@@ -227,7 +227,7 @@ impl Recovered {
 
     /// Whether the log of the last view is gone with its files.
     pub(crate) fn has_lost_log(&self) -> bool {
-        self.has_forgotten || matches!(self.verdict, Verdict::Quarantine { .. })
+        self.is_amnesic || matches!(self.outcome, RecoveryOutcome::Quarantine { .. })
     }
 
     /// Returns the op up to which the prepare log need not be applied again: the files have the
@@ -277,7 +277,8 @@ impl Recovered {
             None => {
                 let has_messages = self.segments.last().is_some_and(|segment| segment.next > 0);
                 let mut offsets = self.offsets.clone();
-                offsets.retain(|(key, offset)| has_messages || key.within(*offset, 0).is_some());
+                offsets
+                    .retain(|(key, offset)| has_messages || key.clamp_to_end(*offset, 0).is_some());
                 offsets
             }
         }
@@ -285,11 +286,13 @@ impl Recovered {
 
     /// Returns why the folder cannot be used, or why a part of it is quarantined.
     pub fn refusal(&self) -> Option<&str> {
-        match &self.verdict {
-            Verdict::Quarantine { reason, .. }
-            | Verdict::Refused { reason }
-            | Verdict::Unavailable { reason } => Some(reason),
-            Verdict::Absent | Verdict::Usable | Verdict::Stale => self.cut.as_deref(),
+        match &self.outcome {
+            RecoveryOutcome::Quarantine { reason, .. }
+            | RecoveryOutcome::Refused { reason }
+            | RecoveryOutcome::Unavailable { reason } => Some(reason),
+            RecoveryOutcome::Absent | RecoveryOutcome::Usable | RecoveryOutcome::Stale => {
+                self.quarantine_reason.as_deref()
+            }
         }
     }
 }

@@ -4,8 +4,8 @@
 use super::damage::Unreadable;
 use super::{Folder, Recovered, scan};
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
-use crate::format::gap::{self, Filler};
-use crate::format::gap_runs::Run;
+use crate::format::gap::{self, GapSegment};
+use crate::format::gap_runs::GapRun;
 
 impl Folder<'_> {
     /// Uses the runs that `segments.table` lists. An older build lists none, but may have stored
@@ -13,23 +13,24 @@ impl Folder<'_> {
     /// them. The scrub finds all other runs.
     pub(super) fn find_gaps(
         &self,
-        listed: Option<&[Run]>,
+        listed: Option<&[GapRun]>,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         for segment in found.segments.iter().filter(|segment| segment.size > 0) {
             if let Some(runs) = listed {
                 found.gap_runs.set(segment, runs);
-            } else if gap::is_bare(segment.size, segment.messages)
-                || segment.messages >= Filler::COUNT && self.may_begin_with_filler(segment.start)?
+            } else if gap::is_payload_free(segment.size, segment.messages)
+                || segment.messages >= GapSegment::COUNT
+                    && self.may_begin_with_gap_batches(segment.start)?
             {
-                found.gap_runs.suspect(segment.start);
+                found.gap_runs.mark_unmeasured(segment.start);
                 found.faults.unchecked.insert(segment.start);
             }
         }
         // Missing offsets may be a gap. Their estimated size must not make retention remove
         // messages.
         for start in &found.faults.estimated {
-            found.gap_runs.suspect(*start);
+            found.gap_runs.mark_unmeasured(*start);
         }
         found.lacks_gap_runs = listed.is_none() && found.segments.len() > 1;
         Ok(())
@@ -37,11 +38,11 @@ impl Folder<'_> {
 
     /// Whether the segment may begin with gap batches for skipped offsets. The header is not
     /// verified, so any one indication is enough.
-    fn may_begin_with_filler(&self, start: u64) -> Result<bool, Unreadable> {
+    fn may_begin_with_gap_batches(&self, start: u64) -> Result<bool, Unreadable> {
         let bytes = scan::read(self.view, &self.paths.log(start), 0, BATCH_HEADER as u64)?;
         Ok(BatchHeader::read(&bytes).is_none_or(|header| {
             gap::is_gap(&bytes)
-                || gap::is_bare(header.length, header.count.into())
+                || gap::is_payload_free(header.length, header.count.into())
                 || header.base_offset != start
         }))
     }

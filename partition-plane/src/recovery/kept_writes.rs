@@ -172,7 +172,7 @@ fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
     plan.remove_marker(&file);
     plan.steps.extend([
         match DiskPath::new(&name) {
-            Ok(fenced) => Reason::Damaged.set_aside(file, fenced),
+            Ok(fenced) => Reason::Damaged.move_away(file, fenced),
             // The name is too long, so no node can have written this file.
             Err(_) => removal::discard(file),
         },

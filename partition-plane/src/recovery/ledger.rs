@@ -9,20 +9,20 @@ use std::ops::Range;
 use biplane_wire::{GroupId, Op};
 
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::ledger::ScrubPlace;
+use crate::format::ledger::ScrubPosition;
 use crate::format::segments::{self, Segment};
 use crate::format::walk::Hole;
 
 /// The in-memory state from which `segments.end` and `segments.table` are written.
 #[derive(Debug, Clone)]
-pub(crate) struct Ledger {
+pub(crate) struct SegmentManifest {
     /// The synced part of a segment. All earlier segments are completely synced.
     pub(crate) synced: Segment,
     pub(crate) synced_sum: Option<u64>,
     /// The segments that start below this offset have a synced index. On a single node, a flush
     /// advances `synced` without syncing the index.
     pub(crate) indexed_below: u64,
-    pub(crate) scrubbed: ScrubPlace,
+    pub(crate) scrubbed: ScrubPosition,
     /// The sequence number of the last write of `segments.end`.
     pub(crate) sequence: u64,
     /// In a cluster: that write had no sync of its own, and no background sync has followed yet.
@@ -32,7 +32,7 @@ pub(crate) struct Ledger {
     /// The fingerprint of `segments.table` as it is on disk.
     pub(crate) table: u64,
     /// The start of the segment that was active when the directory was last synced.
-    pub(crate) named: Option<u64>,
+    pub(crate) dir_synced_for: Option<u64>,
     /// Whether bytes after `synced` were found at startup, or their sync failed. They may then not
     /// be on the disk, even under a policy that syncs every flush.
     pub(crate) has_unsynced: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Ledger {
     /// and would report the next sync as a success. So they must be written again.
     pub(crate) needs_rewrite: bool,
     /// The start of the last segment whose first batch was synced ahead of a sync round.
-    pub(crate) anchored: Option<u64>,
+    pub(crate) early_synced: Option<u64>,
     /// Whether startup found segments without `segments.end`, and no sync round has made that file
     /// durable since.
     pub(crate) lacks_end: bool,
@@ -56,21 +56,21 @@ pub(crate) struct Ledger {
     pub(crate) keeps_tombstones: bool,
 }
 
-impl Ledger {
+impl SegmentManifest {
     pub(crate) fn new() -> Self {
         Self {
             synced: Segment::empty(0),
             synced_sum: None,
             indexed_below: 0,
-            scrubbed: ScrubPlace::default(),
+            scrubbed: ScrubPosition::default(),
             sequence: 0,
             is_end_unsynced: false,
             written: 0,
             table: 0,
-            named: None,
+            dir_synced_for: None,
             has_unsynced: false,
             needs_rewrite: false,
-            anchored: None,
+            early_synced: None,
             lacks_end: false,
             epoch: 0,
             purged_at: Op::ZERO,
@@ -92,13 +92,13 @@ impl Ledger {
         };
     }
 
-    pub(crate) fn note_failed_sync(&mut self) {
+    pub(crate) fn on_failed_sync(&mut self) {
         (self.has_unsynced, self.needs_rewrite) = (true, true);
     }
 
     /// Records that a sync of `segments.end` has completed, which followed the write with this
     /// sequence number.
-    pub(crate) fn note_end_synced(&mut self, sequence: u64) {
+    pub(crate) fn on_end_synced(&mut self, sequence: u64) {
         self.is_end_unsynced &= self.sequence != sequence;
     }
 
@@ -115,7 +115,7 @@ impl Ledger {
 
 /// The only part of a segment that needs to be verified.
 #[derive(Debug, Clone)]
-pub(crate) struct Spot {
+pub(crate) struct SuspectRange {
     pub(crate) bytes: Range<u64>,
     /// Whether a read has failed there, and no known hole explains that yet.
     pub(crate) is_unexplained: bool,
@@ -131,7 +131,7 @@ pub(crate) struct Faults {
     pub(crate) suspects: BTreeSet<u64>,
     /// The ranges to verify, for those suspects and segments with holes that need no complete
     /// verification.
-    pub(crate) spots: BTreeMap<u64, Spot>,
+    pub(crate) suspect_ranges: BTreeMap<u64, SuspectRange>,
     /// Segments that are verified at once for another reason.
     pub(crate) unchecked: BTreeSet<u64>,
     /// Segments whose index has lost entries. The first poll that needs such an index triggers a
@@ -141,7 +141,7 @@ pub(crate) struct Faults {
     /// offsets may include those of further missing segments.
     pub(crate) estimated: BTreeSet<u64>,
     /// The segment and byte position at which a peer's request last found no batch.
-    doubted: Option<(u64, u64)>,
+    last_peer_miss: Option<(u64, u64)>,
     /// Consumer offsets whose file is damaged or missing.
     pub(crate) lost_offsets: BTreeSet<ConsumerKey>,
 }
@@ -172,7 +172,7 @@ impl Faults {
         if !self.suspects.insert(segment) {
             return;
         }
-        match self.spots.get(&segment) {
+        match self.suspect_ranges.get(&segment) {
             Some(known) => {
                 bytes = bytes.start.min(known.bytes.start)..bytes.end.max(known.bytes.end)
             }
@@ -180,9 +180,9 @@ impl Faults {
             // The segment has holes without a recorded range, so all of it is verified.
             None => return,
         }
-        self.spots.insert(
+        self.suspect_ranges.insert(
             segment,
-            Spot {
+            SuspectRange {
                 bytes,
                 is_unexplained: true,
             },
@@ -201,7 +201,7 @@ impl Faults {
             });
         let found = found.count() as u64;
         self.suspects.remove(&segment);
-        self.spots.remove(&segment);
+        self.suspect_ranges.remove(&segment);
         self.holes.retain(|hole| hole.segment != segment);
         self.holes.extend(holes);
         self.holes
@@ -215,8 +215,8 @@ impl Faults {
 
     /// Schedules a verification, because a peer's request found no batch at `position`. The peer
     /// will repeat its request, but the segment is verified only once.
-    pub(crate) fn doubt(&mut self, segment: u64, position: u64) {
-        if self.doubted.replace((segment, position)) != Some((segment, position)) {
+    pub(crate) fn on_peer_miss(&mut self, segment: u64, position: u64) {
+        if self.last_peer_miss.replace((segment, position)) != Some((segment, position)) {
             self.unchecked.insert(segment);
         }
     }
@@ -224,7 +224,7 @@ impl Faults {
     /// Forgets the faults of the segments for which `stays` is false.
     pub(crate) fn retain(&mut self, stays: impl Fn(u64) -> bool) {
         self.holes.retain(|hole| stays(hole.segment));
-        self.spots.retain(|start, _| stays(*start));
+        self.suspect_ranges.retain(|start, _| stays(*start));
         for set in [
             &mut self.suspects,
             &mut self.unchecked,

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use super::damage::Unreadable;
 use super::{Folder, RECORD_BYTES_MAX, Recovered, scan};
 use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
-use crate::format::ledger::Table;
+use crate::format::ledger::SegmentTable;
 use crate::format::paths::{CONSUMERS, GROUPS, TOMBSTONE};
 use crate::format::removal;
 
 impl Folder<'_> {
     pub(super) fn read_offsets(
         &self,
-        table: &Table,
+        table: &SegmentTable,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         let files = self.list_offsets(found)?;
@@ -31,8 +31,8 @@ impl Folder<'_> {
             found.faults.lost_offsets.extend(listed.difference(&files));
         }
         let intact = found.offsets.iter().map(|(key, _)| key);
-        found.ledger.offset_files = intact.chain(&found.faults.lost_offsets).copied().collect();
-        found.ledger.keeps_tombstones = table.has_exact_keys;
+        found.manifest.offset_files = intact.chain(&found.faults.lost_offsets).copied().collect();
+        found.manifest.keeps_tombstones = table.has_exact_keys;
         Ok(())
     }
 
@@ -72,7 +72,7 @@ impl Folder<'_> {
             let end = found.segments.last().map_or(0, |segment| segment.next);
             found
                 .offsets
-                .push((key, key.within(offset, end).unwrap_or(0)));
+                .push((key, key.clamp_to_end(offset, end).unwrap_or(0)));
         } else if bytes.is_empty() && may_be_unwritten {
             // The crash came between the creation of the file and its first write or sync.
             found.repairs.push(removal::discard(path));

@@ -79,7 +79,7 @@ impl RecoveredLog {
 
     /// Tells the recovered log that the ops up to `commit` are committed. See
     /// [`journal::Recovered::heed_commit`].
-    pub(crate) fn heed_commit(&mut self, commit: Op) {
+    pub(crate) fn set_commit_point(&mut self, commit: Op) {
         if let Some(found) = &mut self.found {
             found.heed_commit(commit);
         }

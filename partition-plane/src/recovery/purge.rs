@@ -80,19 +80,19 @@ impl Folder<'_> {
         if found.purged.is_none() {
             self.find_floor_in_log(found)?;
         }
-        found.ledger.purged_at = found.purged.map_or(Op::ZERO, |floor| floor.op);
+        found.manifest.purged_at = found.purged.map_or(Op::ZERO, |floor| floor.op);
         if let Some(checkpoint) = checkpoint.filter(|_| data == Data::Goes) {
             // The crash may have come before `purge.floor` was written.
-            found.ledger.purged_at = checkpoint.op;
+            found.manifest.purged_at = checkpoint.op;
         }
-        let (generation, op) = (found.applied_generation, found.ledger.purged_at);
+        let (generation, op) = (found.applied_generation, found.manifest.purged_at);
         let [record, proof] = self.paths.record_purge(generation, op, revision);
         let is_proven = of_floor == Some(generation) && found.is_purge_finished;
         let needs_proof = generation > 0 || found.redundant_files.contains(&FLOOR_NAME);
         found
             .repairs
             .extend((generation != stored).then_some(record));
-        if needs_proof && !is_proven && !found.is_generation_in_doubt {
+        if needs_proof && !is_proven && !found.is_generation_unverified {
             found.repairs.push(proof);
         }
         Ok(data)
@@ -107,7 +107,7 @@ impl Folder<'_> {
             && found.superblock.sequence == 1
             && (found.superblock.record).is_some_and(|record| record.offset_frontier > 0);
         found.applied_generation = stored;
-        found.is_generation_in_doubt = stored > committed;
+        found.is_generation_unverified = stored > committed;
         if stored < committed && (is_damaged || is_just_restored) {
             // Purging again could remove later messages. But if the last purge was still due, its
             // messages now stay, so the operator has to be told.
@@ -132,7 +132,7 @@ impl Folder<'_> {
             return Ok(finished_if(checkpoint.next_offset > 0));
         }
         // Until its checkpoint passes the purge, the prepare log has every later op.
-        if let Some(floor) = floor.filter(|_| self.has_log() && !found.has_forgotten) {
+        if let Some(floor) = floor.filter(|_| self.has_log() && !found.is_amnesic) {
             return Ok(finished_if(found.applied() > floor.op));
         }
         // A purge empties `segments.end` before it removes anything.
@@ -160,7 +160,7 @@ impl Folder<'_> {
                 self.remove_offsets(found)?;
             }
             Progress::Unknown => {
-                found.note(format!(
+                found.add_quarantine_reason(format!(
                     "{FILE_NAME} does not say if the messages are purged"
                 ));
                 found.lost_files.push(FILE_NAME);

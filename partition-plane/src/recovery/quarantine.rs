@@ -34,7 +34,7 @@ impl Folder<'_> {
                 && let Ok(to) = target.insert(self.fenced(found)).join(&name)
             {
                 let from = self.paths.file(&name);
-                found.repairs.push(reason.set_aside(from, to));
+                found.repairs.push(reason.move_away(from, to));
             }
         }
         if let Some(target) = target {

@@ -79,7 +79,7 @@ impl Recovered {
     /// purge has discarded or a sync has covered, because their stores may be older than the offset
     /// files.
     fn newest_chain<'a>(&self, records: &'a [Record]) -> Vec<&'a Record> {
-        let covered = self.ledger.purged_at.max(self.ledger.checkpoint_op);
+        let covered = self.manifest.purged_at.max(self.manifest.checkpoint_op);
         let by_op = BTreeMap::from_iter(records.iter().map(|it| (it.header().op(), it)));
         let parent_of = |child: &&Record| {
             let parent = *by_op.get(&child.header().op().previous()?)?;
@@ -127,6 +127,6 @@ impl Recovered {
             paths::write(index, index_position, vec![Chunk::from(entries)], false),
         ]);
         self.sums.set(segment, sum);
-        self.ledger.has_unsynced = true;
+        self.manifest.has_unsynced = true;
     }
 }

@@ -11,11 +11,11 @@ use crate::format::walk::Walk;
 
 /// The base offset and the checksum of a batch. The checksum tells it from another batch at the
 /// same offset.
-pub(crate) type BatchMark = (u64, u64);
+pub(crate) type BatchId = (u64, u64);
 
 /// The number of batch ids that a restarted replica keeps: as many batches as a peer may still send
 /// again.
-pub(crate) const MARKS_MAX: usize = 4096;
+pub(crate) const BATCH_IDS_MAX: usize = 4096;
 
 /// The size of one read.
 pub(super) const WINDOW: usize = 1 << 20;
@@ -25,17 +25,17 @@ const SECTOR: u64 = 512;
 pub(crate) const BLOCK: u64 = 4096;
 
 /// Appends `more`, and keeps only the newest ids.
-pub(crate) fn extend_marks(marks: &mut Vec<BatchMark>, more: &[BatchMark]) {
-    marks.extend_from_slice(more);
-    marks.drain(..marks.len().saturating_sub(MARKS_MAX));
+pub(crate) fn extend_batch_ids(ids: &mut Vec<BatchId>, more: &[BatchId]) {
+    ids.extend_from_slice(more);
+    ids.drain(..ids.len().saturating_sub(BATCH_IDS_MAX));
 }
 
 /// Appends the id of the next batch. The oldest ids are dropped only at twice the limit, to
 /// amortise the cost.
-pub(crate) fn push_mark(marks: &mut Vec<BatchMark>, mark: BatchMark) {
-    marks.push(mark);
-    if marks.len() >= 2 * MARKS_MAX {
-        marks.drain(..MARKS_MAX);
+pub(crate) fn push_batch_id(ids: &mut Vec<BatchId>, id: BatchId) {
+    ids.push(id);
+    if ids.len() >= 2 * BATCH_IDS_MAX {
+        ids.drain(..BATCH_IDS_MAX);
     }
 }
 
@@ -85,7 +85,7 @@ pub(super) fn run(
     walk: &mut Walk,
     mut on_batch: impl FnMut(u64, &BatchHeader),
 ) -> Result<(), DiskError> {
-    while let Some((at, len)) = walk.want(WINDOW) {
+    while let Some((at, len)) = walk.next_read(WINDOW) {
         walk.feed(&read(view, path, at, len)?, len, &mut on_batch);
     }
     Ok(())
@@ -100,12 +100,13 @@ pub(super) fn looks_unwritten(
     is_at_end: bool,
 ) -> Result<bool, DiskError> {
     /// A valid header may begin with zeros, but has a timestamp within this many bytes.
-    const TELLING: usize = 24;
+    const NONZERO_WITHIN: usize = 24;
     let len = (bytes.end - bytes.start).min(16 * WINDOW as u64);
     let found = read(view, path, bytes.start, len)?;
     let head = (SECTOR - bytes.start % SECTOR) as usize;
     let (head, rest) = found.split_at(head.min(found.len()));
-    let is_blank = |sector: &[u8]| sector.len() >= TELLING && sector.iter().all(|it| *it == 0);
+    let is_blank =
+        |sector: &[u8]| sector.len() >= NONZERO_WITHIN && sector.iter().all(|it| *it == 0);
     Ok(
         is_at_end && batch::verify_first(&found) == Err(BatchError::Incomplete)
             || is_blank(head)

@@ -8,17 +8,17 @@ use super::damage::Unreadable;
 use super::{Folder, Recovered, scan};
 use crate::format::paths::STAGING;
 use crate::format::removal;
-use crate::format::staged::{NOTES_BYTES_MAX, NOTES_NAME, Notes};
+use crate::format::staged::{PROGRESS_LOG_BYTES_MAX, PROGRESS_LOG_NAME, ProgressLog};
 
 impl Folder<'_> {
     pub(super) fn sweep_staging(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         let mut entries = self.view.list(self.paths.dir())?;
         entries.retain(|entry| entry.name.ends_with(STAGING) || entry.name.ends_with(".tmp"));
-        let has_notes = entries
+        let has_progress_log = entries
             .iter()
-            .any(|entry| entry.name == NOTES_NAME && !entry.is_dir);
-        let kept = match has_notes && self.node.replica_count > 1 {
-            true => self.read_notes(found)?,
+            .any(|entry| entry.name == PROGRESS_LOG_NAME && !entry.is_dir);
+        let kept = match has_progress_log && self.node.replica_count > 1 {
+            true => self.read_progress_log(found)?,
             false => BTreeSet::new(),
         };
         for entry in entries.iter().filter(|entry| !kept.contains(&entry.name)) {
@@ -28,7 +28,7 @@ impl Folder<'_> {
                 false => removal::discard(path),
             });
         }
-        if has_notes {
+        if has_progress_log {
             // Make the removals durable. A progress log that reappeared after a crash would wrongly
             // describe new files with the same names.
             found.repairs.push(self.paths.sync_dir());
@@ -38,31 +38,34 @@ impl Folder<'_> {
 
     /// Restores the staged segments from the progress log, and returns the names of the files to
     /// keep. Bytes beyond the recorded length may be unsynced, so they are truncated.
-    fn read_notes(&self, found: &mut Recovered) -> Result<BTreeSet<String>, Unreadable> {
-        let path = self.paths.file(NOTES_NAME);
-        let bytes = scan::read(self.view, &path, 0, NOTES_BYTES_MAX)?;
-        let (notes, noted) = Notes::decode(&bytes, self.spec.created_revision);
+    fn read_progress_log(&self, found: &mut Recovered) -> Result<BTreeSet<String>, Unreadable> {
+        let path = self.paths.file(PROGRESS_LOG_NAME);
+        let bytes = scan::read(self.view, &path, 0, PROGRESS_LOG_BYTES_MAX)?;
+        let (progress_log, recorded) = ProgressLog::decode(&bytes, self.spec.created_revision);
         let mut kept = BTreeSet::new();
-        let mut cuts = vec![removal::trim(path, notes.bytes())];
-        for staged in noted {
+        let mut cuts = vec![removal::trim(path, progress_log.bytes())];
+        for staged in recorded {
             let [log, index] = self.paths.staged(staged.segment.start);
             let files = [
                 (self.view.len(&log)?, staged.log_bytes(), log),
                 (self.view.len(&index)?, staged.segment.index_size, index),
             ];
-            if files.iter().any(|(len, noted, _)| *len < Some(*noted)) {
+            if files
+                .iter()
+                .any(|(len, recorded, _)| *len < Some(*recorded))
+            {
                 continue;
             }
-            for (len, noted, file) in files {
+            for (len, recorded, file) in files {
                 kept.insert(file.name().to_owned());
-                cuts.extend((len > Some(noted)).then(|| removal::trim(file, noted)));
+                cuts.extend((len > Some(recorded)).then(|| removal::trim(file, recorded)));
             }
             found.staged.push(staged);
         }
         if !kept.is_empty() {
-            kept.insert(NOTES_NAME.to_owned());
+            kept.insert(PROGRESS_LOG_NAME.to_owned());
             found.repairs.extend(cuts);
-            found.staged_notes = notes;
+            found.progress_log = progress_log;
         }
         Ok(kept)
     }

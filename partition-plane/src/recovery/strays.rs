@@ -9,7 +9,7 @@ use biplane_journal::{DiskError, DiskPath, DiskView, SuperblockRecord, load_supe
 use biplane_wire::GroupId;
 
 use super::quarantine::fence_number;
-use super::{Folder, NodeIdentity, Recovered, SUPERBLOCKS, Verdict, fenced, scan};
+use super::{Folder, NodeIdentity, Recovered, RecoveryOutcome, SUPERBLOCKS, fenced, scan};
 use crate::config::history::Kinship;
 use crate::format::owner::{self, Owner};
 use crate::format::paths::Paths;
@@ -18,21 +18,21 @@ use crate::format::{ledger, purge_record};
 
 /// What to do with a folder that belongs to no current partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Disposal {
     Remove,
     /// Move it to the quarantine folder with this number.
-    SetAside(u64),
+    Quarantine(u64),
 }
 
 /// A folder for whose ids metadata has no partition.
 #[derive(Debug)]
-pub(crate) struct Stray {
+pub(crate) struct OrphanFolder {
     pub(crate) group: GroupId,
     pub(crate) revision: Option<u64>,
-    pub(crate) fate: Fate,
+    pub(crate) disposal: Disposal,
 }
 
-impl Stray {
+impl OrphanFolder {
     /// Reads a folder and decides its disposal, given the history and revision of the metadata.
     /// Returns `None` if the folder is empty or cannot be read.
     pub(crate) fn read(
@@ -46,17 +46,17 @@ impl Stray {
         let superblock = load_superblock(view, paths.dir(), &node.journal());
         let marked = superblock
             .ok()
-            .and_then(|loaded| marked_revision(loaded.record));
+            .and_then(|loaded| superblock_revision(loaded.record));
         let is_empty = view.list(paths.dir()).ok()?.is_empty();
-        let may_go = was_deleted(owner, history_id, revision)
+        let may_remove = was_deleted(owner, history_id, revision)
             || owner.is_none() && !may_hold_data(paths.dir(), view);
         (!is_empty).then(|| Self {
             group,
             revision: owner.map(|owner| owner.revision).or(marked),
-            fate: if may_go {
-                Fate::Remove
+            disposal: if may_remove {
+                Disposal::Remove
             } else {
-                Fate::SetAside(fence_number(&paths, view))
+                Disposal::Quarantine(fence_number(&paths, view))
             },
         })
     }
@@ -66,7 +66,7 @@ impl Stray {
 /// must be of the same history, and newer than the owner's creation.
 fn was_deleted(owner: Option<Owner>, history_id: Option<u64>, revision: u64) -> bool {
     owner.is_some_and(|owner| {
-        owner.revision < revision && owner.kinship(history_id) == Kinship::Same
+        owner.revision < revision && owner.compare_history(history_id) == Kinship::Same
     })
 }
 
@@ -166,7 +166,7 @@ pub(super) fn read_owner(paths: &Paths, view: &dyn DiskView) -> Result<Option<Ow
 
 /// Returns the created revision that a partition's superblock records. It is kept in a field that
 /// otherwise only the metadata group uses.
-pub(super) fn marked_revision(record: Option<SuperblockRecord>) -> Option<u64> {
+pub(super) fn superblock_revision(record: Option<SuperblockRecord>) -> Option<u64> {
     let mark = record?.checkpoint_checksum;
     (!mark.is_zero()).then_some(mark.0 as u64)
 }
@@ -175,7 +175,7 @@ impl Folder<'_> {
     /// Returns the result that replaces `found` if the folder belongs to another partition.
     pub(super) fn of_another(&self, found: &Recovered) -> Option<Recovered> {
         let revision = self.spec.created_revision;
-        let marked = marked_revision(found.superblock.record);
+        let marked = superblock_revision(found.superblock.record);
         let predates_owners = || self.view.len(&self.paths.file(owner::FILE_NAME)) == Ok(None);
         let is_owner = match (self.owner, found.owner) {
             (Some(own), Some(stored)) => own.is_same_partition(stored),
@@ -191,40 +191,45 @@ impl Folder<'_> {
             Some(own) => was_deleted(found.owner, own.history_id, revision),
             None => marked.or(found.owner.map(|owner| owner.revision)) < Some(revision),
         };
-        Some(Recovered::stale(&self.paths, self.fate(is_deleted)))
+        Some(Recovered::stale(&self.paths, self.disposal(is_deleted)))
     }
 
     /// For a folder with neither an `owner` file nor a superblock, returns the disposal that
     /// applies if it belongs to another partition. Only the partition registry can tell whether it
     /// is this partition's folder, and has lost both.
-    pub(super) fn fate_if_unnamed(&self, found: &Recovered) -> Option<Fate> {
+    pub(super) fn disposal_if_unnamed(&self, found: &Recovered) -> Option<Disposal> {
         let is_absent = |name: &&str| self.view.len(&self.paths.file(name)) == Ok(None);
         let is_unnamed = found.owner.is_none()
-            && !matches!(found.verdict, Verdict::Absent | Verdict::Stale)
+            && !matches!(
+                found.outcome,
+                RecoveryOutcome::Absent | RecoveryOutcome::Stale
+            )
             && SUPERBLOCKS.iter().all(is_absent)
             && read_owner(&self.paths, self.view) == Ok(None)
             && (self.view.list(self.paths.dir())).is_ok_and(|entries| !entries.is_empty());
-        is_unnamed.then(|| self.fate(!may_hold_data(self.paths.dir(), self.view)))
+        is_unnamed.then(|| self.disposal(!may_hold_data(self.paths.dir(), self.view)))
     }
 
-    fn fate(&self, may_go: bool) -> Fate {
-        if may_go {
-            Fate::Remove
+    fn disposal(&self, may_remove: bool) -> Disposal {
+        if may_remove {
+            Disposal::Remove
         } else {
-            Fate::SetAside(self.fence_number())
+            Disposal::Quarantine(self.fence_number())
         }
     }
 }
 
 impl Recovered {
     /// Returns the result for a folder that belongs to another partition.
-    pub(crate) fn stale(paths: &Paths, fate: Fate) -> Self {
-        let mut stale = Self::empty(Verdict::Stale);
-        stale.fate = fate;
-        if let Fate::SetAside(number) = fate {
-            let rename = Reason::Foreign.set_aside(paths.dir().clone(), paths.fenced(number));
+    pub(crate) fn stale(paths: &Paths, disposal: Disposal) -> Self {
+        let mut stale = Self::empty(RecoveryOutcome::Stale);
+        stale.disposal = disposal;
+        if let Disposal::Quarantine(number) = disposal {
+            let rename = Reason::Foreign.move_away(paths.dir().clone(), paths.fenced(number));
             stale.repairs.push(rename);
-            stale.note("the folder is of a partition that metadata does not know".to_owned());
+            stale.add_quarantine_reason(
+                "the folder is of a partition that metadata does not know".to_owned(),
+            );
         }
         stale
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use biplane_journal::{DiskError, DiskPath, DiskView};
 use biplane_vsr::mutated;
 
-use super::{Recovered, Verdict, scan};
+use super::{Recovered, RecoveryOutcome, scan};
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::checkpoint::Checkpoint;
@@ -76,12 +76,12 @@ pub(crate) fn stranded(
     (records, chain): (&[Record], &[Record]),
     is_log_damaged: bool,
 ) -> Vec<Record> {
-    let is_unread = matches!(found.verdict, Verdict::Quarantine { .. });
+    let is_unread = matches!(found.outcome, RecoveryOutcome::Quarantine { .. });
     let has_lost_checkpoint = is_unread || found.checkpoint.is_none();
     // A purge or an install makes all records obsolete, even before it is finished.
     let is_purged = spec.purge_generation > found.applied_generation && !is_unread;
     let checkpoint = found.checkpoint.clone().unwrap_or_default();
-    let is_replaced = is_purged || found.is_partial || checkpoint.voids_records;
+    let is_replaced = is_purged || found.is_partial || checkpoint.invalidates_records;
     if is_replaced || !(has_lost_checkpoint || is_log_damaged) {
         return Vec::new();
     }
@@ -92,14 +92,14 @@ pub(crate) fn stranded(
     // A record of the next op can be missing from the chain only because it is obsolete. Then so
     // are its successors.
     let next = records.iter().rfind(|it| it.header().op() == op.next());
-    let void_view = next.map(|record| record.views.log_view);
+    let obsolete_view = next.map(|record| record.views.log_view);
     let purged = found.purged.map(|floor| floor.op);
     let is_stranded = |record: &&Record| {
         let is_in_segments = BatchHeader::of_prepare(&record.prepare)
-            .is_some_and(|batch| batch.base_offset < found.ledger.synced.next);
+            .is_some_and(|batch| batch.base_offset < found.manifest.synced.next);
         Some(record.header().op()) > purged.max(Some(op))
             && record.views.log_view >= views.view
-            && Some(record.views.log_view) > void_view
+            && Some(record.views.log_view) > obsolete_view
             && !is_in_segments
     };
     records.iter().filter(is_stranded).cloned().collect()
@@ -121,10 +121,10 @@ pub(crate) fn continuing(checkpoint: &Checkpoint, records: &[Record]) -> Vec<Rec
         let batch = BatchHeader::of_prepare(&record.prepare);
         // The view of the position began at or below the current op. So that view does not contain
         // later ops from any earlier view.
-        let is_void = identity != Some(record.header().parent())
+        let is_obsolete = identity != Some(record.header().parent())
             || record.views.log_view < views.view
             || batch.is_some_and(|batch| batch.base_offset != end);
-        if is_void && !mutated!(VoidRecordReplayed) {
+        if is_obsolete && !mutated!(VoidRecordReplayed) {
             break;
         }
         op = op.next();
@@ -182,7 +182,7 @@ mod tests {
         let mut records = vec![record(5, 40, 50, 1), record(6, 50, 60, 1)];
         assert!(identities(|at| at.identity = Checksum(41), &records).is_empty());
         assert!(identities(|at| at.view = View(2), &records).is_empty());
-        assert!(identities(|at| at.voids_records = true, &records).is_empty());
+        assert!(identities(|at| at.invalidates_records = true, &records).is_empty());
         records.push(record(5, 40, 50, 2));
         assert_eq!(identities(|_| {}, &records), [50]);
         records.push(record(5, 40, 51, 1));

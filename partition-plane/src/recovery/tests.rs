@@ -65,7 +65,7 @@ fn repaired(disk: &mut MemoryDisk) -> Recovered {
         assert!(done.result.is_ok(), "{done:?}");
     }
     let again = recover_as(3, disk);
-    assert_eq!(again.verdict, Verdict::Usable);
+    assert_eq!(again.outcome, RecoveryOutcome::Usable);
     assert!(again.repairs.is_empty(), "{:?}", again.repairs);
     again
 }
@@ -94,10 +94,10 @@ fn assert_damaged(disk: &MemoryDisk, offsets: std::ops::Range<u64>) {
     ] {
         spec.options.durability = policy;
         let found = recover(node(count), &Limits::tiny(), &spec, disk);
-        assert!(found.faults.is_damaged() && !found.has_forgotten);
-        let takes_bytes = |op: &DiskOp| op.path().name().ends_with(".log");
+        assert!(found.faults.is_damaged() && !found.is_amnesic);
+        let changes_log = |op: &DiskOp| op.path().name().ends_with(".log");
         assert!(
-            !found.repairs.iter().any(takes_bytes),
+            !found.repairs.iter().any(changes_log),
             "{:?}",
             found.repairs
         );
@@ -113,7 +113,7 @@ fn assert_quarantined(log: &[u8], kept: usize) {
     let mut disk = with_log(log);
     let mut spec = spec();
     spec.options.consumer_offset_durability = Persisted;
-    assert!(recover(node(3), &Limits::tiny(), &spec, &disk).has_forgotten);
+    assert!(recover(node(3), &Limits::tiny(), &spec, &disk).is_amnesic);
     assert!(recover_as(3, &disk).refusal().is_some());
     assert_eq!(repaired(&mut disk).segments[0].size, kept as u64);
     let copy = format!("{DIR}.fenced.1/00000000000000000000.log.{kept}");
@@ -125,7 +125,10 @@ fn assert_quarantined(log: &[u8], kept: usize) {
 
 #[test]
 fn absent_folder_is_new() {
-    assert_eq!(recover_as(3, &MemoryDisk::new()).verdict, Verdict::Absent);
+    assert_eq!(
+        recover_as(3, &MemoryDisk::new()).outcome,
+        RecoveryOutcome::Absent
+    );
 }
 
 #[test]
@@ -137,7 +140,7 @@ fn whole_segment_and_its_index_need_no_repair() {
         &index(&[(0, T + 100, 0), (2, T + 200, 363)]),
     );
     let found = recover_as(3, &disk);
-    assert_eq!(found.verdict, Verdict::Usable);
+    assert_eq!(found.outcome, RecoveryOutcome::Usable);
     assert!(found.repairs.is_empty(), "{:?}", found.repairs);
     let segment = &found.segments[0];
     assert_eq!((segment.size, segment.next, segment.messages), (672, 3, 3));
@@ -250,7 +253,7 @@ fn index_is_a_hint_and_is_rebuilt_when_it_disagrees() {
 }
 
 #[test]
-fn an_index_tells_of_lost_synced_data() {
+fn an_index_reveals_lost_synced_data() {
     let mut spec = spec();
     spec.options.durability = Persisted;
     let mut disk = with_log(&segment_of_two()[..363]);
@@ -263,12 +266,12 @@ fn an_index_tells_of_lost_synced_data() {
         );
         let recover = |count| recover(node(count), &Limits::tiny(), &spec, &disk);
         assert_eq!(recover(1).lost_through, Some(count as u64 + 1));
-        assert_eq!(recover(3).has_forgotten, is_forgotten);
+        assert_eq!(recover(3).is_amnesic, is_forgotten);
     }
 }
 
 #[test]
-fn offsets_are_clamped_and_damaged_ones_noted() {
+fn offsets_are_clamped_and_damaged_ones_recorded() {
     let mut disk = with_log(&segment_of_two());
     put(&mut disk, "offsets/consumers/1", &encode_file(1));
     put(&mut disk, "offsets/consumers/2", &encode_file(99));
@@ -302,7 +305,7 @@ fn leftovers_of_a_transfer_are_swept() {
 fn files_of_another_incarnation_are_stale() {
     let mut disk = with_log(&segment_of_two());
     let record = biplane_journal::SuperblockRecord {
-        checkpoint_checksum: incarnation_mark(6),
+        checkpoint_checksum: encode_incarnation(6),
         ..biplane_journal::SuperblockRecord::fresh(node(3).journal())
     };
     put(
@@ -310,10 +313,10 @@ fn files_of_another_incarnation_are_stale() {
         "superblock.a",
         &biplane_journal::encode_superblock(&record, 1),
     );
-    assert_eq!(recover_as(3, &disk).verdict, Verdict::Stale);
+    assert_eq!(recover_as(3, &disk).outcome, RecoveryOutcome::Stale);
     let other = recover_as(1, &disk);
     assert!(
-        matches!(other.verdict, Verdict::Refused { .. }),
+        matches!(other.outcome, RecoveryOutcome::Refused { .. }),
         "another replica count"
     );
 }
@@ -355,7 +358,7 @@ fn files_of_the_captured_peer_are_read() {
         ..spec()
     };
     let found = recover(node(3), &Limits::tiny(), &spec, &disk);
-    assert_eq!(found.verdict, Verdict::Usable);
+    assert_eq!(found.outcome, RecoveryOutcome::Usable);
     assert!(found.repairs.is_empty(), "{:?}", found.repairs);
     assert_eq!(
         (found.segments[0].size, found.segments[0].messages),

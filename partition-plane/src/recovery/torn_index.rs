@@ -22,7 +22,7 @@ impl Folder<'_> {
         has_all_writes: bool,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
-        let synced = &mut found.ledger.synced;
+        let synced = &mut found.manifest.synced;
         let path = self.paths.index(synced.start);
         let file_len = self.view.len(&path)?;
         let counted = synced.index_size.min(INDEX_BYTES_MAX);
@@ -66,7 +66,7 @@ impl Folder<'_> {
         synced.index_size = position + bytes.len() as u64;
         if synced.lacks_index() {
             found.faults.coarse.insert(synced.start);
-            found.ledger.scrubbed.below = found.ledger.scrubbed.below.min(synced.start);
+            found.manifest.scrubbed.below = found.manifest.scrubbed.below.min(synced.start);
         }
         found
             .damaged_files

@@ -4,7 +4,7 @@
 use biplane_journal::{DiskError, DiskOp, DiskView};
 
 use super::ledger::Damage;
-use super::{NodeIdentity, Recovered, Verdict, recover, scan};
+use super::{NodeIdentity, Recovered, RecoveryOutcome, recover, scan};
 use crate::config::limits::Limits;
 use crate::config::spec::GroupSpec;
 use crate::format::paths::Paths;
@@ -34,9 +34,9 @@ pub(crate) fn verify_found(
     view: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
-    if let Verdict::Quarantine { reason, .. }
-    | Verdict::Refused { reason }
-    | Verdict::Unavailable { reason } = &found.verdict
+    if let RecoveryOutcome::Quarantine { reason, .. }
+    | RecoveryOutcome::Refused { reason }
+    | RecoveryOutcome::Unavailable { reason } = &found.outcome
     {
         return Err(reason.clone());
     }
@@ -92,17 +92,18 @@ fn verify_segment(
     })?;
     progress(segment.size - done);
     let (good, mut holes) = walk.finish();
-    holes.extend(Hole::behind(&good, segment));
+    holes.extend(Hole::after(&good, segment));
     let mut damage: Vec<_> = holes
         .iter()
         .map(|it| Damage::of_hole(spec.group, it))
         .collect();
     // An index is synced only once its segment is sealed, so an incomplete one is not damage before
     // that.
-    let is_torn = segment.start >= found.ledger.synced.start
+    let is_torn = segment.start >= found.manifest.synced.start
         && check.is_good_as_far_as_written()
         && view.len(&index)?.is_some();
-    let has_wrong_entries = found.drops_wrong_entries && segment.start == found.ledger.synced.start;
+    let has_wrong_entries =
+        found.drops_wrong_entries && segment.start == found.manifest.synced.start;
     let is_unusable = !is_torn
         && check.good_bytes() != Some(entries.len().max(segment.index_size as usize) as u64)
         && !found.repairs.iter().any(is_rebuilt);

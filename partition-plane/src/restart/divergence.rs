@@ -19,18 +19,21 @@ use crate::recovery::Recovered;
 
 /// Remembers which ops the next view must contain, for a replica with a prepare log.
 #[derive(Debug)]
-pub(crate) struct Inheritance {
+pub(crate) struct ForkDetector {
     /// The highest op that was committed before this start, or before the current view change.
     committed: Op,
 }
 
-impl Inheritance {
+impl ForkDetector {
     /// Computes the committed op after a restart. No later prepare records that the last batches
     /// were committed, but their presence in a segment proves it.
     pub(crate) fn recovered(found: &Recovered, part: &Partition) -> Self {
         let recorded = part.replica.commit_max();
-        let is_stored =
-            |batch: BatchHeader| found.marks.contains(&(batch.base_offset, batch.checksum));
+        let is_stored = |batch: BatchHeader| {
+            found
+                .batch_ids
+                .contains(&(batch.base_offset, batch.checksum))
+        };
         let prepares = found.log.prepares_above(recorded);
         let stored =
             prepares.filter(|prepare| BatchHeader::of_prepare(prepare).is_some_and(is_stored));

@@ -6,7 +6,7 @@
 use crate::config::options::LossCause;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::node::rows::Known;
+use crate::node::rows::RegistryRow;
 
 /// What the registry says about one replica.
 #[derive(Debug)]
@@ -20,15 +20,15 @@ enum Stage {
     Refilled,
     /// The replica is a member, and the first row is durable. On a single node the second may be
     /// being written, to change the reserved offsets.
-    Member(Known, Option<Known>),
+    Member(RegistryRow, Option<RegistryRow>),
 }
 
 impl Membership {
-    pub(crate) fn new(known: Known) -> Self {
-        Self(if known.is_amnesic {
+    pub(crate) fn new(row: RegistryRow) -> Self {
+        Self(if row.is_amnesic {
             Stage::Amnesic
         } else {
-            Stage::Member(known, None)
+            Stage::Member(row, None)
         })
     }
 
@@ -44,7 +44,7 @@ impl Membership {
     /// a pending write completes.
     pub(crate) fn reserved(&self) -> u64 {
         match self.0 {
-            Stage::Member(known, next) => known.reserved.min(next.unwrap_or(known).reserved),
+            Stage::Member(row, next) => row.reserved.min(next.unwrap_or(row).reserved),
             Stage::Amnesic | Stage::Refilled => u64::MAX,
         }
     }
@@ -66,7 +66,7 @@ impl Membership {
             ),
             false => Some(part.state.next_offset),
         };
-        let mut wanted = Known::member(&part.spec, next_offset, &cx.options);
+        let mut wanted = RegistryRow::member(&part.spec, next_offset, &cx.options);
         self.0 = match self.0 {
             Stage::Amnesic if is_refilled => {
                 // Report the loss now: as a member, the replica would hide it from the next
@@ -75,15 +75,15 @@ impl Membership {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }
                 // In a cluster, `reserved` is the number of refills, which the new row must keep.
-                let known = cx.files.registry.row(part.id(), part.spec.created_revision);
-                wanted.reserved = known.map_or(0, Known::refills);
+                let row = cx.files.registry.row(part.id(), part.spec.created_revision);
+                wanted.reserved = row.map_or(0, RegistryRow::refills);
                 Stage::Refilled
             }
-            Stage::Member(known, None)
-                if known.is_outdated(next_offset, &cx.options)
-                    && (!is_purging || wanted.reserved > known.reserved) =>
+            Stage::Member(row, None)
+                if row.is_outdated(next_offset, &cx.options)
+                    && (!is_purging || wanted.reserved > row.reserved) =>
             {
-                Stage::Member(known, Some(wanted))
+                Stage::Member(row, Some(wanted))
             }
             _ => return,
         };
@@ -91,10 +91,10 @@ impl Membership {
     }
 
     /// Records that a member's row is durable. Returns whether that ends the amnesia.
-    pub(crate) fn on_registered(&mut self, known: Known) -> bool {
+    pub(crate) fn on_registered(&mut self, row: RegistryRow) -> bool {
         let ends = self.0 == Stage::Refilled;
-        if ends || matches!(self.0, Stage::Member(_, Some(asked)) if asked == known) {
-            self.0 = Stage::Member(known, None);
+        if ends || matches!(self.0, Stage::Member(_, Some(asked)) if asked == row) {
+            self.0 = Stage::Member(row, None);
         }
         ends
     }
@@ -108,9 +108,9 @@ mod tests {
     #[test]
     fn amnesia_ends_only_when_the_refill_is_registered() {
         let ((part, mut cx), mut entry) = (partition(3), Membership(Stage::Amnesic));
-        let known = Known::member(&part.spec, None, &cx.options);
-        assert!(!entry.on_registered(known));
+        let row = RegistryRow::member(&part.spec, None, &cx.options);
+        assert!(!entry.on_registered(row));
         entry.maintain((true, false), &part, &mut cx);
-        assert!(!entry.is_member() && entry.on_registered(known) && entry.is_member());
+        assert!(!entry.is_member() && entry.on_registered(row) && entry.is_member());
     }
 }

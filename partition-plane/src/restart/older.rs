@@ -17,7 +17,7 @@ const RETRY_TICKS: u64 = ticks_from_secs(1);
 
 /// A backup's query to a primary that may be an older one.
 #[derive(Debug)]
-pub(crate) struct Older {
+pub(crate) struct OlderPrimaryProbe {
     /// Whether the replica started at op 0 in a group that ran before, and no primary has since
     /// confirmed that the state at op 0 is empty.
     may_lack_base: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Older {
 
 /// What the group has to do after an answer.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ProbeAction {
     Nothing,
     /// Fetch the primary's state.
     Pull,
@@ -37,7 +37,7 @@ pub(crate) enum Verdict {
     Attach,
 }
 
-impl Older {
+impl OlderPrimaryProbe {
     pub(crate) fn new(may_lack_base: bool) -> Self {
         Self {
             may_lack_base,
@@ -51,7 +51,7 @@ impl Older {
     }
 
     /// Records that the replica lacks no base: it is the primary, or has a primary's state.
-    pub(crate) fn note_base(&mut self) {
+    pub(crate) fn on_base_known(&mut self) {
         self.may_lack_base = false;
     }
 
@@ -62,7 +62,8 @@ impl Older {
 
     /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
-        let may_ask = self.may_lack_base || part.replica.is_detached() || part.state.owes_purge;
+        let may_ask =
+            self.may_lack_base || part.replica.is_detached() || part.state.has_pending_purge;
         if may_ask && part.replica.is_normal() {
             self.due
         } else {
@@ -82,7 +83,7 @@ impl Older {
         let is_needed = match replica.is_detached() {
             // The query also tells a current primary that even an empty state is worth offering.
             true => replica.commit_max() == Op::ZERO,
-            false => self.may_lack_base || part.state.owes_purge && !is_known,
+            false => self.may_lack_base || part.state.has_pending_purge && !is_known,
         };
         self.due = cx.now + RETRY_TICKS;
         if is_needed {
@@ -96,29 +97,29 @@ impl Older {
     }
 
     /// Handles the primary's answer. Returns `None` if the frame does not answer this query.
-    pub(crate) fn take_answer(
+    pub(crate) fn on_answer(
         &mut self,
         header: &StateTransferTargetHeader,
         part: &Partition,
-    ) -> Option<Verdict> {
+    ) -> Option<ProbeAction> {
         let replica = &part.replica;
-        let standing = self.asked.as_ref()?.read(replica.config(), header)?;
+        let status = self.asked.as_ref()?.read(replica.config(), header)?;
         self.asked = None;
-        let is_in_view = standing.is_normal && standing.view == replica.view();
+        let is_in_view = status.is_normal && status.view == replica.view();
         Some(match replica.is_detached() {
-            _ if !replica.is_normal() => Verdict::Nothing,
-            true if standing.has_positions => Verdict::Pull,
-            false if standing.has_positions || !self.may_lack_base => {
+            _ if !replica.is_normal() => ProbeAction::Nothing,
+            true if status.has_positions => ProbeAction::Pull,
+            false if status.has_positions || !self.may_lack_base => {
                 self.may_lack_base = false;
-                Verdict::Nothing
+                ProbeAction::Nothing
             }
-            _ if !is_in_view => Verdict::Nothing,
-            _ => self.compare(&standing, header.available(), part),
+            _ if !is_in_view => ProbeAction::Nothing,
+            _ => self.compare(&status, header.available(), part),
         })
     }
 
     /// Compares the messages of an older primary with the local ones.
-    fn compare(&mut self, older: &Standing, has_offered: bool, part: &Partition) -> Verdict {
+    fn compare(&mut self, older: &Standing, has_offered: bool, part: &Partition) -> ProbeAction {
         let has_log = older.commit_max > Op::ZERO;
         let own = if has_log {
             0
@@ -128,14 +129,14 @@ impl Older {
         // Apache Iggy does not report its last offset, and offers no messages without a log.
         let has_more = older.extent.map_or(has_offered, |extent| extent > own);
         let is_detached = part.replica.is_detached();
-        if has_more || is_detached && (has_log || part.state.history.is_incomplete()) {
-            return Verdict::Pull;
+        if has_more || is_detached && (has_log || part.state.message_status.is_incomplete()) {
+            return ProbeAction::Pull;
         }
         self.may_lack_base &= has_log && older.extent.is_none();
         if is_detached {
-            Verdict::Attach
+            ProbeAction::Attach
         } else {
-            Verdict::Nothing
+            ProbeAction::Nothing
         }
     }
 }

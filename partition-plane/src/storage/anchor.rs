@@ -20,7 +20,7 @@ const SMALL_SHARE: u64 = 8;
 pub(super) enum RollNeed {
     Nothing,
     /// Its first batch must be synced.
-    Anchor,
+    EarlySync,
     /// All of it must be synced. A single node could not fill a hole between two segments from a
     /// peer. A replica also does not rely on an earlier sync while its segment manifest is
     /// uncertain.
@@ -29,21 +29,21 @@ pub(super) enum RollNeed {
 
 impl RollNeed {
     pub(super) fn of(start: u64, part: &Partition) -> Self {
-        let ledger = &part.ledger;
+        let ledger = &part.manifest;
         let has_synced_batch = ledger.synced.start == start && ledger.synced.size > 0;
         if !part.state.is_in_memory() || ledger.has_unsynced || ledger.lacks_end {
             Self::WholeSync
-        } else if has_synced_batch || ledger.anchored == Some(start) {
+        } else if has_synced_batch || ledger.early_synced == Some(start) {
             Self::Nothing
         } else {
-            Self::Anchor
+            Self::EarlySync
         }
     }
 }
 
 /// The early sync that is in flight, if any.
 #[derive(Debug, Default)]
-pub(super) struct Anchor(Option<Request>);
+pub(super) struct EarlySync(Option<Request>);
 
 #[derive(Debug)]
 struct Request {
@@ -52,27 +52,27 @@ struct Request {
     epoch: u64,
 }
 
-impl Anchor {
+impl EarlySync {
     pub(super) fn token(&self) -> Option<u64> {
         self.0.as_ref().map(|request| request.token)
     }
 
     /// Syncs the active segment, if it has messages and needs an early sync.
-    pub(super) fn follow(&mut self, part: &Partition, cx: &mut Context) {
+    pub(super) fn start_if_needed(&mut self, part: &Partition, cx: &mut Context) {
         let active = part.segments.active();
-        let left_bytes = match active.start {
+        let exempt_bytes = match active.start {
             0 => SMALL_BYTES.min(part.spec.options.segment_size / SMALL_SHARE),
             _ => 0,
         };
         if self.0.is_none()
-            && active.size > left_bytes
-            && RollNeed::of(active.start, part) == RollNeed::Anchor
+            && active.size > exempt_bytes
+            && RollNeed::of(active.start, part) == RollNeed::EarlySync
         {
             let path = part.paths.log(active.start);
             self.0 = Some(Request {
-                token: cx.submit(part.queues.anchor(), DiskOp::Sync { path }),
+                token: cx.submit(part.queues.early_sync(), DiskOp::Sync { path }),
                 start: active.start,
-                epoch: part.ledger.epoch,
+                epoch: part.manifest.epoch,
             });
         }
     }
@@ -86,10 +86,12 @@ impl Anchor {
             // A missing file is harmless here: a restart does not read it as skipped offsets.
             Err(error) if error.kind != DiskErrorKind::NotFound => {
                 tracing::warn!(group = %part.id(), %error, "background sync failed");
-                part.ledger.note_failed_sync();
+                part.manifest.on_failed_sync();
             }
             // After a purge or an install, the same start offset may name another segment.
-            _ if request.epoch == part.ledger.epoch => part.ledger.anchored = Some(request.start),
+            _ if request.epoch == part.manifest.epoch => {
+                part.manifest.early_synced = Some(request.start)
+            }
             _ => {}
         }
     }

@@ -18,7 +18,7 @@ use self::file::{Condition, File};
 use crate::format::checkpoint::{Checkpoint, OpViews};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::marker::Marker;
-use crate::format::paths::INSTALL_MARK;
+use crate::format::paths::INSTALL_MARKER;
 use crate::format::removal;
 use crate::log::partition::Partition;
 use crate::log::resident::Resident;
@@ -31,8 +31,8 @@ const SURPLUS_BYTES: u64 = 4 << 10;
 /// While this many groups of a plane have unsynced messages, a busy group lets its file grow by
 /// another one to two times `BUSY_GROWTH_BYTES`. A new file costs more than the rest of a small
 /// round.
-const CROWD_GROUPS: u64 = 16;
-const CROWD_BYTES: u64 = 64 << 10;
+const BUSY_GROUPS: u64 = 16;
+const BUSY_GROWTH_BYTES: u64 = 64 << 10;
 /// The size of one consumer offset in an entry.
 const OFFSET_BYTES: u64 = 16;
 
@@ -45,7 +45,7 @@ pub(crate) struct Checkpoints {
     /// last entry.
     unwritten: Option<BTreeSet<ConsumerKey>>,
     /// The entry that was written ahead of a flush, until the state reaches its op.
-    announced: Option<(Op, Chunk)>,
+    written_ahead: Option<(Op, Chunk)>,
     /// The views of the tail log records above the checkpoint, each with the first op that has
     /// them.
     recorded: Vec<(Op, OpViews)>,
@@ -53,7 +53,7 @@ pub(crate) struct Checkpoints {
     /// Whether the state has a new position, which makes an interrupted install final.
     ends_install: bool,
     /// Whether the node is stopping and has yet to save the log above the checkpoint.
-    owes_stop: bool,
+    needs_stop_entry: bool,
     /// Whether the next state that replaces this one must invalidate the group's tail log records.
     voids_records: bool,
 }
@@ -98,7 +98,8 @@ impl Checkpoints {
     /// checkpoints, which would then appear to be lost.
     pub(super) fn op_to_record(&self, part: &Partition, cx: &Context) -> Option<Op> {
         let op = self.state.as_ref()?.op;
-        ((cx.has_file_records || cx.has_tail_log) && op != part.ledger.checkpoint_op).then_some(op)
+        ((cx.has_file_records || cx.has_tail_log) && op != part.manifest.checkpoint_op)
+            .then_some(op)
     }
 
     /// Whether the file has the state on which a restart could replay a tail log record of this op.
@@ -124,7 +125,7 @@ impl Checkpoints {
         views
     }
 
-    pub(super) fn note_record(&mut self, op: Op, views: OpViews) {
+    pub(super) fn on_tail_record(&mut self, op: Op, views: OpViews) {
         if self.recorded.last().is_none_or(|(_, last)| *last != views) {
             self.recorded.push((op, views));
         }
@@ -133,14 +134,19 @@ impl Checkpoints {
     /// Flags the checkpoint once the group's ops qualify for the tail log, so that a copy of the
     /// folder shows that it is incomplete. An op that is not deferred gets an entry anyway, so only
     /// a deferred one costs an extra write.
-    pub(super) fn on_tail_log_use(&mut self, is_held: bool, part: &Partition, cx: &mut Context) {
+    pub(super) fn on_tail_log_use(
+        &mut self,
+        is_deferred: bool,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
         if let Some(state) = &mut self.state
             && !state.uses_tail_log
             && cx.has_file_records
             && !cx.is_closed
         {
             state.uses_tail_log = true;
-            if is_held {
+            if is_deferred {
                 self.unwritten.get_or_insert_default();
                 self.append(part, cx);
             }
@@ -159,7 +165,7 @@ impl Checkpoints {
     }
 
     /// Whether flushes must wait, because the file is being replaced and cannot get their entries.
-    pub(super) fn holds_flush(&self) -> bool {
+    pub(super) fn blocks_flush(&self) -> bool {
         self.file.is(Condition::Replacing)
     }
 
@@ -183,18 +189,18 @@ impl Checkpoints {
         self.file.is_unsynced() || self.unwritten.is_some()
     }
 
-    pub(super) fn owes_stop(&self) -> bool {
-        self.owes_stop
+    pub(super) fn needs_stop_entry(&self) -> bool {
+        self.needs_stop_entry
     }
 
     /// Schedules the entry that saves the log, because the node is about to stop.
     pub(crate) fn begin_stop(&mut self) {
-        self.owes_stop = self.state.is_some();
+        self.needs_stop_entry = self.state.is_some();
     }
 
     /// Advances the checkpoint to the last op whose messages are in the segments. Returns whether
     /// it appended an entry.
-    pub(super) fn follow(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
+    pub(super) fn advance(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
         let written = part.resident_on_disk().checked_sub(1);
         let newest = written.map(|at| &part.state.resident[at]);
         if let (Some(state), Some(newest)) = (&mut self.state, newest)
@@ -204,20 +210,20 @@ impl Checkpoints {
             state.dropped_below = applied_drop(newest, part);
             state.next_offset = part.segments.next_offset();
             (state.prepares, state.is_member) = (Vec::new(), false);
-            note_views(state, &self.recorded, part);
+            update_views(state, &self.recorded, part);
             self.recorded.retain(|(from, _)| *from > state.op);
             let (changes, keys) = (
                 &mut part.state.offset_changes,
                 self.unwritten.get_or_insert_default(),
             );
             for change in changes.drain(..changes.partition_point(|it| it.op <= state.op)) {
-                fold(&change, state, keys);
+                apply_offset_change(&change, state, keys);
             }
         }
         // An entry that was written ahead of the flush already has this state.
         let reached = self.state.as_ref().map(|state| state.op);
         let is_in_file = |(op, _): &mut (Op, Chunk)| Some(*op) == reached;
-        if self.file.is(Condition::Intact) && self.announced.take_if(is_in_file).is_some() {
+        if self.file.is(Condition::Intact) && self.written_ahead.take_if(is_in_file).is_some() {
             self.unwritten = None;
         }
         self.append(part, cx)
@@ -225,8 +231,8 @@ impl Checkpoints {
 
     /// Appends the entry for a flush that will end at offset `end`. A restart uses the entry only
     /// if the segments reach that far.
-    pub(super) fn announce(&mut self, end: u64, part: &mut Partition, cx: &mut Context) {
-        self.follow(part, cx);
+    pub(super) fn write_ahead(&mut self, end: u64, part: &mut Partition, cx: &mut Context) {
+        self.advance(part, cx);
         let Some(state) = self
             .state
             .as_ref()
@@ -239,7 +245,7 @@ impl Checkpoints {
         // Append only once for each flush: a full disk fails every retry, and the entries would use
         // up its reserve.
         if self
-            .announced
+            .written_ahead
             .as_ref()
             .is_some_and(|(op, _)| *op == last.op)
         {
@@ -254,20 +260,20 @@ impl Checkpoints {
         };
         next.set_prepare(last.message.header());
         next.dropped_below = applied_drop(last, part);
-        note_views(&mut next, &self.recorded, part);
+        update_views(&mut next, &self.recorded, part);
         let (changes, mut keys) = (part.state.offset_changes.iter(), BTreeSet::new());
         changes
             .take_while(|it| it.op <= last.op)
-            .for_each(|it| fold(it, &mut next, &mut keys));
+            .for_each(|it| apply_offset_change(it, &mut next, &mut keys));
         let entry = Chunk::from(next.encode_changes(keys.iter(), part.spec.created_revision));
         self.file.append(entry.clone(), part, cx);
-        self.announced = Some((next.op, entry));
+        self.written_ahead = Some((next.op, entry));
     }
 
     /// Saves the log above the checkpoint for a stop. All applied ops must be written already.
     pub(super) fn stop(&mut self, part: &mut Partition, cx: &mut Context) {
-        self.owes_stop = false;
-        self.follow(part, cx);
+        self.needs_stop_entry = false;
+        self.advance(part, cx);
         let (Some(state), mut log) = (&mut self.state, part.replica.suspend()) else {
             return;
         };
@@ -281,7 +287,7 @@ impl Checkpoints {
             (state.view, state.log_view) = (log.view, log.log_view);
             (state.prepares, state.is_member) = (log.prepares, log.is_member);
             self.unwritten.get_or_insert_default();
-            self.announced = None;
+            self.written_ahead = None;
             self.append(part, cx);
         }
     }
@@ -292,7 +298,7 @@ impl Checkpoints {
             return false;
         };
         let entry = state.encode_changes(keys.iter(), part.spec.created_revision);
-        self.announced = None;
+        self.written_ahead = None;
         self.file.append(Chunk::from(entry), part, cx);
         true
     }
@@ -323,8 +329,8 @@ impl Checkpoints {
     /// round replaces the file.
     pub(crate) fn rebase(&mut self, generation: u64, part: &mut Partition) {
         self.take_state(part.replica.commit_min(), None, generation, part);
-        self.file.give_up();
-        part.ledger.checkpoint_op = Op::ZERO;
+        self.file.mark_broken();
+        part.manifest.checkpoint_op = Op::ZERO;
         self.ends_install = true;
     }
 
@@ -348,10 +354,10 @@ impl Checkpoints {
         if let Some(header) = prepare.or(part.replica.suspend().applied.as_ref()) {
             state.set_prepare(header);
         }
-        note_views(&mut state, &std::mem::take(&mut self.recorded), part);
-        state.voids_records = std::mem::take(&mut self.voids_records);
+        update_views(&mut state, &std::mem::take(&mut self.recorded), part);
+        state.invalidates_records = std::mem::take(&mut self.voids_records);
         part.state.offset_changes.clear();
-        (self.unwritten, self.announced) = (None, None);
+        (self.unwritten, self.written_ahead) = (None, None);
         let state = self.state.insert(Box::new(state));
         state.encode_full(part.spec.created_revision)
     }
@@ -374,9 +380,9 @@ impl Checkpoints {
 
     /// Whether the file is too long, but a busy group may leave its replacement to a later round.
     pub(super) fn may_grow(&self, part: &Partition, cx: &Context) -> bool {
-        cx.disk.debts.groups() >= CROWD_GROUPS
+        cx.disk.backlog.groups() >= BUSY_GROUPS
             && !self.is_broken()
-            && (1..CROWD_BYTES + part.jitter(CROWD_BYTES)).contains(&self.excess())
+            && (1..BUSY_GROWTH_BYTES + part.jitter(BUSY_GROWTH_BYTES)).contains(&self.excess())
     }
 
     /// Begins to make the entries durable, once the round has synced its messages. The round waits
@@ -394,7 +400,7 @@ impl Checkpoints {
             (Some(_), None) => self.file.sync(part, cx),
             (Some(state), Some(mut entries)) if self.is_broken() => {
                 entries.extend(entry_beyond(&entries, state, part).unwrap_or_default());
-                (self.unwritten, self.announced) = (None, None);
+                (self.unwritten, self.written_ahead) = (None, None);
                 self.file.replace(entries, part, cx)
             }
             (Some(_), Some(base)) => self.file.draft(base, part, cx),
@@ -405,7 +411,7 @@ impl Checkpoints {
         let beyond = |base: &[u8]| {
             let state = self.state.as_ref();
             let newest = state.and_then(|state| entry_beyond(base, state, part));
-            let ahead = self.announced.iter().map(|(_, entry)| entry.clone());
+            let ahead = self.written_ahead.iter().map(|(_, entry)| entry.clone());
             newest.map(Chunk::from).into_iter().chain(ahead).collect()
         };
         self.file.continue_sync(beyond, part, cx)
@@ -415,14 +421,14 @@ impl Checkpoints {
     /// the mark of an interrupted install.
     pub(super) fn closing_steps(&self, part: &Partition) -> Vec<DiskOp> {
         let steps = [
-            removal::discard(part.paths.file(INSTALL_MARK)),
+            removal::discard(part.paths.file(INSTALL_MARKER)),
             part.paths.sync_dir(),
         ];
         steps.into_iter().filter(|_| self.ends_install).collect()
     }
 
     /// Records that the operations of [`Self::closing_steps`] are done.
-    pub(super) fn on_round_closed(&mut self) {
+    pub(super) fn on_round_completed(&mut self) {
         self.ends_install &= !self.file.is(Condition::Intact);
     }
 
@@ -439,7 +445,11 @@ fn entry_beyond(base: &[u8], state: &Checkpoint, part: &Partition) -> Option<Vec
 }
 
 /// Applies the change of a consumer offset to `state`, and adds its key to the changed `keys`.
-fn fold(change: &OffsetChange, state: &mut Checkpoint, keys: &mut BTreeSet<ConsumerKey>) {
+fn apply_offset_change(
+    change: &OffsetChange,
+    state: &mut Checkpoint,
+    keys: &mut BTreeSet<ConsumerKey>,
+) {
     keys.insert(change.key);
     match change.offset {
         Some(offset) => state.offsets.insert(change.key, offset),
@@ -450,7 +460,7 @@ fn fold(change: &OffsetChange, state: &mut Checkpoint, keys: &mut BTreeSet<Consu
 /// Sets the views of a checkpoint to at least those of its op's tail log record. Otherwise the
 /// replica's position would drop when the record is removed, and a replica with fewer messages
 /// could win an election.
-fn note_views(state: &mut Checkpoint, recorded: &[(Op, OpViews)], part: &Partition) {
+fn update_views(state: &mut Checkpoint, recorded: &[(Op, OpViews)], part: &Partition) {
     let of_record = recorded.iter().rfind(|(from, _)| *from <= state.op);
     let of_record = of_record.map_or(OpViews::default(), |(_, views)| *views);
     let views = views_at(state.op, state.view, part).at_least(of_record);

@@ -26,9 +26,9 @@ use crate::node::context::{Context, NEVER};
 use crate::node::queues;
 
 /// Divides a group's cache of written prepares while all groups together exceed the memory limit.
-const CROWDED_SHARE: usize = 16;
+const MEMORY_PRESSURE_CACHE_DIVISOR: usize = 16;
 /// Divides a group's limit on unflushed bytes while all groups together exceed the memory limit.
-const CROWDED_UNFLUSHED: u64 = 256;
+const MEMORY_PRESSURE_UNFLUSHED_DIVISOR: u64 = 256;
 
 /// Decides when one group flushes, and tracks the flush in flight.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ pub(crate) struct Flusher {
     rest_since: Option<u64>,
     last_log: LastLog,
     /// The start offset of a full segment whose roll waits for its early sync.
-    unrolled: Option<u64>,
+    postponed_roll: Option<u64>,
     /// The start offsets of the segments that failed flushes may have created. The partition does
     /// not list them until a flush succeeds.
     unfinished: BTreeSet<u64>,
@@ -74,7 +74,7 @@ enum Stage {
         waiting: Vec<u64>,
         error: Option<DiskError>,
         /// Whether the flush must also sync `segments.end` after these writes, before it counts.
-        needs_witness: bool,
+        needs_end_sync: bool,
     },
 }
 
@@ -141,7 +141,7 @@ impl Flusher {
         }
     }
 
-    pub(crate) fn note_committed(&mut self, bytes: u64, now: u64) {
+    pub(crate) fn on_committed(&mut self, bytes: u64, now: u64) {
         if bytes > 0 {
             self.bytes += bytes;
             self.since.get_or_insert(now);
@@ -151,22 +151,23 @@ impl Flusher {
 
     /// Starts the flush deadline for an op that follows deferred batches. The tail log lacks that
     /// op, and the checkpoint cannot include it before those batches are written.
-    pub(crate) fn note_op_behind_held(&mut self, now: u64) {
+    pub(crate) fn on_op_after_deferred(&mut self, now: u64) {
         self.since.get_or_insert(now);
         self.rest_since.get_or_insert(now);
     }
 
     /// Counts a deferred batch towards the size thresholds, without starting the flush deadline.
-    pub(crate) fn note_held(&mut self, bytes: u64) {
+    pub(crate) fn on_deferred(&mut self, bytes: u64) {
         self.bytes += bytes;
     }
 
     /// Whether the disk is so far behind that the group must accept nothing more into memory. While
     /// all groups together exceed the memory limit, each may keep only a small amount.
     pub(crate) fn is_overfull(&self, cx: &Context) -> bool {
-        let crowded = cx.resident_total > cx.limits.resident_bytes_max;
+        let is_memory_short = cx.resident_total > cx.limits.resident_bytes_max;
         let most = cx.limits.unflushed_bytes_max;
-        self.bytes > most || crowded && self.bytes > most / CROWDED_UNFLUSHED
+        self.bytes > most
+            || is_memory_short && self.bytes > most / MEMORY_PRESSURE_UNFLUSHED_DIVISOR
     }
 
     /// Whether a flush can start and is needed: a threshold is reached, or a reply waits for it
@@ -189,11 +190,11 @@ impl Flusher {
 
     /// Whether a postponed roll can happen now, because the full segment has had its early sync.
     fn may_roll(&self, part: &Partition) -> bool {
-        self.unrolled.is_some_and(|start| {
+        self.postponed_roll.is_some_and(|start| {
             let active = part.segments.active();
             active.start == start
                 && active.size >= part.spec.options.segment_size
-                && RollNeed::of(start, part) != RollNeed::Anchor
+                && RollNeed::of(start, part) != RollNeed::EarlySync
         })
     }
 
@@ -210,9 +211,9 @@ impl Flusher {
         // sync.
         if let [.., full, successor] = &plan.parts[..]
             && successor.batches.is_empty()
-            && RollNeed::of(full.start, part) == RollNeed::Anchor
+            && RollNeed::of(full.start, part) == RollNeed::EarlySync
         {
-            self.unrolled = Some(full.start);
+            self.postponed_roll = Some(full.start);
             plan.parts.pop();
         }
         let headers = batches
@@ -226,7 +227,7 @@ impl Flusher {
         self.rest_since = self.since.filter(|_| end < part.state.committed_next);
         let sync = part.spec.options.needs_prepare_log();
         let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
-        let needs_witness = part.witnesses_flushes(cx);
+        let needs_end_sync = part.syncs_end_file_on_flush(cx);
         // A flush may be a single small batch, so not each one gets an index entry. `segments.end`
         // or a checkpoint records each anyway.
         if !sync {
@@ -237,7 +238,7 @@ impl Flusher {
         let needs_sync = |start| jump.is_some() || RollNeed::of(start, part) != RollNeed::Nothing;
         let active = part.segments.active().start;
         // The queue runs in order, so the old segment is synced before its successor is created.
-        if plan.parts[0].creates && (!sync || part.ledger.has_unsynced) && needs_sync(active) {
+        if plan.parts[0].creates && (!sync || part.manifest.has_unsynced) && needs_sync(active) {
             let path = part.paths.log(active);
             submit(DiskOp::Sync { path });
         }
@@ -269,13 +270,13 @@ impl Flusher {
         }
         let last = plan.parts.last().map(|piece| piece.start);
         // A synced message is durable only if the name of its segment is too.
-        if sync && part.ledger.named != last {
+        if sync && part.manifest.dir_synced_for != last {
             submit(part.paths.sync_dir());
         }
-        if !cx.is_replicated() && !needs_witness {
+        if !cx.is_replicated() && !needs_end_sync {
             // If the end of the segment is lost, `segments.end` still shows which offsets were
             // used.
-            part.ledger.written = end;
+            part.manifest.written = end;
             let write = part.write_end(false, cx);
             waiting.push(cx.submit(queue, write));
         }
@@ -283,13 +284,13 @@ impl Flusher {
             plan,
             waiting,
             error: None,
-            needs_witness,
+            needs_end_sync,
         };
     }
 
     /// Consumes the completion of a successful write that is not the last of its flush, and returns
     /// whether it did. The caller has nothing to do for such a completion.
-    pub(crate) fn takes_early(&mut self, done: &DiskCompletion) -> bool {
+    pub(crate) fn try_complete_early(&mut self, done: &DiskCompletion) -> bool {
         let Stage::Writing { waiting, .. } = &mut self.stage else {
             return false;
         };
@@ -308,7 +309,7 @@ impl Flusher {
             plan,
             waiting,
             error,
-            needs_witness,
+            needs_end_sync,
         } = &mut self.stage
         else {
             return None;
@@ -319,13 +320,13 @@ impl Flusher {
             // The failed sync also covered earlier bytes, and the retry writes only those of this
             // flush.
             let is_synced = part.spec.options.needs_prepare_log();
-            if failure.verb == DiskVerb::Sync || is_synced && part.ledger.has_unsynced {
-                part.ledger.note_failed_sync();
+            if failure.verb == DiskVerb::Sync || is_synced && part.manifest.has_unsynced {
+                part.manifest.on_failed_sync();
             }
             error.get_or_insert_with(|| failure.clone());
         }
-        if waiting.is_empty() && error.is_none() && std::mem::take(needs_witness) {
-            witness(plan, waiting, part, cx);
+        if waiting.is_empty() && error.is_none() && std::mem::take(needs_end_sync) {
+            sync_end_file(plan, waiting, part, cx);
         }
         if !waiting.is_empty() {
             return None;
@@ -350,7 +351,7 @@ impl Flusher {
         };
         part.segments.apply(plan);
         if part.spec.options.needs_prepare_log() {
-            part.ledger.named = Some(part.segments.active().start);
+            part.manifest.dir_synced_for = Some(part.segments.active().start);
         }
         if self.failures() > 0 {
             let active = part.segments.active().start;
@@ -393,12 +394,12 @@ fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
 
 /// Writes and syncs `segments.end` for a flush whose writes are synced. On a single node nothing
 /// else distinguishes an acknowledged message from a torn write.
-fn witness(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &mut Context) {
+fn sync_end_file(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &mut Context) {
     let (end, sum) = part.segments.end_after(plan);
-    part.ledger.written = end.next;
-    if !part.ledger.has_unsynced {
-        part.ledger.synced = end;
-        part.ledger.synced_sum = sum;
+    part.manifest.written = end.next;
+    if !part.manifest.has_unsynced {
+        part.manifest.synced = end;
+        part.manifest.synced_sum = sum;
     }
     let write = part.write_end(true, cx);
     waiting.push(cx.submit(part.queues.files(), write));
@@ -414,10 +415,10 @@ pub(crate) fn evict(part: &mut Partition, is_peer_behind: bool, cx: &mut Context
         } else {
             1
         };
-        let crowded = cx.resident_total > limits.resident_bytes_max;
+        let is_memory_short = cx.resident_total > limits.resident_bytes_max;
         state.resident.len() > limits.ring_entries * stretch
             || bytes > limits.ring_bytes * stretch
-            || crowded && bytes > limits.ring_bytes / CROWDED_SHARE
+            || is_memory_short && bytes > limits.ring_bytes / MEMORY_PRESSURE_CACHE_DIVISOR
     };
     let mut through = Op::ZERO;
     // The last request always stays, together with its roll marker.
@@ -445,7 +446,7 @@ mod tests {
     #[test]
     fn a_failed_flush_moves_nothing_and_is_repeated_after_a_pause() {
         let ((mut part, mut cx), mut flusher) = (partition(1), Flusher::default());
-        flusher.note_committed(commit_batch(&mut part, &mut cx), 0);
+        flusher.on_committed(commit_batch(&mut part, &mut cx), 0);
         for error in [Some(biplane_journal::DiskErrorKind::NoSpace), None] {
             assert!(flusher.wake(&part, &cx) <= 2 && flusher.is_due(&part, true, &cx));
             flusher.start(&mut part, &mut cx);

@@ -93,11 +93,11 @@ const PREPARE_BYTES_MAX: usize = 16 << 10;
 
 /// The deferred ops of one group, if it has any.
 #[derive(Debug, Default)]
-pub(crate) struct Held(Option<Box<Hold>>);
+pub(crate) struct DeferredOps(Option<Box<Deferral>>);
 
 /// One deferral, from its first op until the files have all of its ops.
 #[derive(Debug)]
-struct Hold {
+struct Deferral {
     /// The tick at which the group's cohort flushes. `None` for ops that a restart has replayed.
     due: Option<u64>,
     /// An earlier tick at which the deferral is released.
@@ -112,7 +112,7 @@ struct Hold {
     bytes: usize,
     /// Bytes of the deferred prepares before the first batch. The partition could evict them, but
     /// the tail log keeps them in memory.
-    recorded_bytes: usize,
+    tail_log_bytes: usize,
     /// The bytes that this deferral uses of the budget that all groups of the plane share.
     charged: usize,
     /// Whether the flush may start. A released deferral accepts no more ops.
@@ -126,7 +126,7 @@ struct Applied {
     tick: u64,
 }
 
-impl Hold {
+impl Deferral {
     fn new(due: Option<u64>, newest: Applied) -> Box<Self> {
         Box::new(Self {
             due,
@@ -135,7 +135,7 @@ impl Hold {
             unsynced: None,
             record_at: NEVER,
             bytes: 0,
-            recorded_bytes: 0,
+            tail_log_bytes: 0,
             charged: 0,
             is_released: due.is_none(),
         })
@@ -144,9 +144,9 @@ impl Hold {
     /// Returns the tick at which the deferral is released. A slow prepare log gets a quarter of the
     /// sync delay to sync an op, which leaves the rest for a flush in its place.
     fn deadline(&self, cx: &Context) -> u64 {
-        let patience = cx.options.sync_delay_ticks.div_ceil(4);
-        let given_up = self.unsynced.map(|oldest| oldest.tick + patience);
-        earlier(self.due, given_up).map_or(self.release_at, |tick| tick.min(self.release_at))
+        let timeout = cx.options.sync_delay_ticks.div_ceil(4);
+        let timeout_at = self.unsynced.map(|oldest| oldest.tick + timeout);
+        earlier(self.due, timeout_at).map_or(self.release_at, |tick| tick.min(self.release_at))
     }
 }
 
@@ -167,29 +167,31 @@ fn files_charge(prepare: &Message, part: &Partition) -> Option<usize> {
             // A consumer's first offset creates a file.
             offsets.committed(key)?;
             // Each additional offset file delays a stop about as much as an additional partition.
-            let is_further = offsets.is_dirty() && !offsets.is_behind(key);
-            Some(if is_further { MEAN_BYTES_MAX } else { 0 })
+            let is_additional = offsets.is_dirty() && !offsets.is_behind(key);
+            Some(if is_additional { MEAN_BYTES_MAX } else { 0 })
         }
         // A marker, or the deletion of a consumer offset.
         _ => None,
     }
 }
 
-impl Held {
+impl DeferredOps {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
     /// Whether the flush is still deferred. In that case, every op that the files lack is deferred.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.0.as_ref().is_some_and(|hold| !hold.is_released)
+        self.0
+            .as_ref()
+            .is_some_and(|deferral| !deferral.is_released)
     }
 
     /// Whether the segments lack deferred messages.
     pub(crate) fn has_messages(&self, part: &Partition) -> bool {
-        self.0.as_ref().is_some_and(|hold| {
+        self.0.as_ref().is_some_and(|deferral| {
             let oldest = part.unwritten_ops().next();
-            oldest.is_some_and(|entry| entry.op <= hold.newest.op)
+            oldest.is_some_and(|entry| entry.op <= deferral.newest.op)
         })
     }
 
@@ -201,17 +203,19 @@ impl Held {
     /// Returns the memory used by the deferred prepares that cannot be evicted. After a partial
     /// flush this is an upper bound.
     pub(crate) fn bytes(&self, part: &Partition) -> usize {
-        let hold = self
+        let deferral = self
             .0
             .as_ref()
             .filter(|_| self.is_waiting() || self.has_messages(part));
-        hold.map_or(0, |hold| hold.bytes)
+        deferral.map_or(0, |deferral| deferral.bytes)
     }
 
     /// Returns the additional memory that the tail log uses for these ops. Eviction does not free
     /// it.
-    pub(crate) fn recorded_bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, |hold| hold.recorded_bytes)
+    pub(crate) fn tail_log_bytes(&self) -> usize {
+        self.0
+            .as_ref()
+            .map_or(0, |deferral| deferral.tail_log_bytes)
     }
 
     /// Whether a log has every op that the files lack, so that a crash during the flush loses
@@ -230,14 +234,19 @@ impl Held {
     pub(super) fn wake(&self, cx: &Context) -> u64 {
         match &self.0 {
             None => NEVER,
-            Some(hold) if hold.is_released => 0,
-            Some(hold) => hold.deadline(cx).min(hold.record_at),
+            Some(deferral) if deferral.is_released => 0,
+            Some(deferral) => deferral.deadline(cx).min(deferral.record_at),
         }
     }
 
     /// Tries to defer the op that is applied next, and returns whether it did. Begins a deferral if
     /// the group has none.
-    pub(crate) fn admit(&mut self, prepare: &Message, part: &Partition, cx: &mut Context) -> bool {
+    pub(crate) fn try_add(
+        &mut self,
+        prepare: &Message,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> bool {
         let header = prepare.header::<PrepareHeader>();
         let Some(files_bytes) = files_charge(prepare, part) else {
             return false;
@@ -246,19 +255,19 @@ impl Held {
         // memory.
         let is_kept = part.is_new_batch(prepare) || !part.is_flushed();
         let bytes = if is_kept { prepare.size() } else { 0 };
-        let recorded_bytes = match part.state.is_in_memory() {
+        let tail_log_bytes = match part.state.is_in_memory() {
             true => prepare.size() - bytes,
             false => 0,
         };
-        let charge = bytes + recorded_bytes + files_bytes;
-        let total = self.0.as_ref().map_or(0, |hold| hold.bytes) + bytes;
+        let charge = bytes + tail_log_bytes + files_bytes;
+        let total = self.0.as_ref().map_or(0, |deferral| deferral.bytes) + bytes;
         // Stay well below the limit on unflushed bytes: deferred ops must never cause a send to be
         // refused.
         let is_small = bytes <= PREPARE_BYTES_MAX
-            && (total + self.recorded_bytes()) as u64
+            && (total + self.tail_log_bytes()) as u64
                 <= BYTES_MAX.min(cx.limits.unflushed_bytes_max / 4);
         // A stop or a freeze releases all deferrals only once, so no new one may begin afterwards.
-        if !is_small || !cx.holders.fits(charge) || cx.is_closed {
+        if !is_small || !cx.deferrals.fits(charge) || cx.is_closed {
             return false;
         }
         let newest = Applied {
@@ -268,53 +277,55 @@ impl Held {
         if self.is_empty()
             && part.is_flushed()
             && !part.state.offsets.is_dirty()
-            && let Some(due) = cx.holders.join(part.id(), cx.now)
+            && let Some(due) = cx.deferrals.join(part.id(), cx.now)
         {
-            self.0 = Some(Hold::new(Some(due), newest));
+            self.0 = Some(Deferral::new(Some(due), newest));
         }
-        let Some(hold) = self.0.as_mut().filter(|hold| !hold.is_released) else {
+        let Some(deferral) = self.0.as_mut().filter(|deferral| !deferral.is_released) else {
             return false;
         };
-        hold.newest = newest;
+        deferral.newest = newest;
         if part.state.is_persisted() {
-            hold.unsynced.get_or_insert(newest);
+            deferral.unsynced.get_or_insert(newest);
             if header.operation() == Operation::SendMessages {
-                hold.record_at = hold.record_at.min(next_record(cx));
+                deferral.record_at = deferral.record_at.min(next_record(cx));
             }
         }
-        hold.recorded_bytes += recorded_bytes;
-        hold.bytes = total;
-        hold.charged += charge;
-        cx.holders.add_bytes(charge);
+        deferral.tail_log_bytes += tail_log_bytes;
+        deferral.bytes = total;
+        deferral.charged += charge;
+        cx.deferrals.add_bytes(charge);
         true
     }
 
     /// Returns the deferral of the ops that a restart has replayed. It is already released.
     pub(super) fn replayed(part: &Partition, now: u64) -> Self {
         let op = part.replica.commit_min();
-        let mut hold = Hold::new(None, Applied { op, tick: now });
-        hold.bytes = part.unwritten_ops().map(|entry| entry.message.size()).sum();
-        Self(Some(hold))
+        let mut deferral = Deferral::new(None, Applied { op, tick: now });
+        deferral.bytes = part.unwritten_ops().map(|entry| entry.message.size()).sum();
+        Self(Some(deferral))
     }
 
     /// Lets the deferred ops be flushed without further delay.
     pub(crate) fn release(&mut self) {
-        if let Some(hold) = &mut self.0 {
-            hold.is_released = true;
+        if let Some(deferral) = &mut self.0 {
+            deferral.is_released = true;
         }
     }
 
     /// Releases the deferral on the next tick, whose conditions say whether the disk has space for
     /// it.
     pub(crate) fn release_soon(&mut self, now: u64) {
-        if let Some(hold) = &mut self.0 {
-            hold.release_at = hold.release_at.min(now + 1);
+        if let Some(deferral) = &mut self.0 {
+            deferral.release_at = deferral.release_at.min(now + 1);
         }
     }
 
     /// Whether a restart has read the deferred ops from the tail log.
     pub(super) fn is_replayed(&self) -> bool {
-        self.0.as_ref().is_some_and(|hold| hold.due.is_none())
+        self.0
+            .as_ref()
+            .is_some_and(|deferral| deferral.due.is_none())
     }
 
     /// Whether a send or a consumer offset was applied after the deferred ops.
@@ -326,39 +337,39 @@ impl Held {
 
     /// Tracks the syncs of the prepare log, and releases the deferral at its deadline. `is_synced`
     /// says whether the log has synced an op. Returns a commit point if one has to be recorded now.
-    pub(super) fn follow_log(
+    pub(super) fn poll_deadlines(
         &mut self,
         is_synced: impl Fn(Op) -> bool,
         cx: &Context,
     ) -> Option<Op> {
-        let hold = self.0.as_mut()?;
-        if hold.unsynced.is_some_and(|oldest| is_synced(oldest.op)) {
-            hold.unsynced = Some(hold.newest).filter(|newest| !is_synced(newest.op));
+        let deferral = self.0.as_mut()?;
+        if deferral.unsynced.is_some_and(|oldest| is_synced(oldest.op)) {
+            deferral.unsynced = Some(deferral.newest).filter(|newest| !is_synced(newest.op));
         }
-        hold.is_released |= cx.now >= hold.deadline(cx);
-        if hold.is_released || cx.now < hold.record_at {
+        deferral.is_released |= cx.now >= deferral.deadline(cx);
+        if deferral.is_released || cx.now < deferral.record_at {
             return None;
         }
         // Only a synced op may be recorded, or a restart would find the log too short. The rest
         // needs another write.
-        hold.record_at = hold.unsynced.map_or(NEVER, |_| next_record(cx));
-        (1..=hold.newest.op.0)
+        deferral.record_at = deferral.unsynced.map_or(NEVER, |_| next_record(cx));
+        (1..=deferral.newest.op.0)
             .rev()
             .map(Op)
             .find(|op| is_synced(*op))
     }
 
     pub(super) fn newest_op(&self) -> Option<Op> {
-        self.0.as_ref().map(|hold| hold.newest.op)
+        self.0.as_ref().map(|deferral| deferral.newest.op)
     }
 
     /// Ends the deferral and returns its budget, because the files have the ops or no longer need
     /// them.
     pub(crate) fn end(&mut self, part: &Partition, cx: &mut Context) {
-        if let Some(hold) = self.0.take()
-            && let Some(due) = hold.due
+        if let Some(deferral) = self.0.take()
+            && let Some(due) = deferral.due
         {
-            cx.holders.leave(part.id(), due, hold.charged);
+            cx.deferrals.leave(part.id(), due, deferral.charged);
         }
     }
 

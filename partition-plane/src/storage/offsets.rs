@@ -82,14 +82,14 @@ impl OffsetWriter {
         let sync = part.spec.options.needs_prepare_log();
         let op = match value {
             Some(offset) => part.paths.write_offset(key, offset, sync),
-            None if part.ledger.keeps_tombstones => {
-                Reason::Deleted.set_aside(part.paths.offset(key), part.paths.tombstone(key))
+            None if part.manifest.keeps_tombstones => {
+                Reason::Deleted.move_away(part.paths.offset(key), part.paths.tombstone(key))
             }
             None => removal::discard(part.paths.offset(key)),
         };
         let kind = value.map_or(Kind::Delete, |_| Kind::Store);
         if kind == Kind::Delete {
-            part.ledger.offset_files.remove(&key);
+            part.manifest.offset_files.remove(&key);
             self.tombstones.remove(&key);
         }
         // Sync the folder after a deletion. The prepare log may soon drop the op, and a file that
@@ -151,7 +151,7 @@ impl OffsetWriter {
         if self.in_flight.iter().any(is_deletion) {
             return;
         }
-        let ledger = &mut part.ledger;
+        let ledger = &mut part.manifest;
         if kind == Kind::Store && is_done {
             ledger.offset_files.insert(key);
         } else if kind == Kind::Delete && is_done && ledger.keeps_tombstones {
@@ -161,7 +161,7 @@ impl OffsetWriter {
 
     /// Makes the segment table list the offset files exactly, and schedules the sync round after
     /// which each tombstone can be removed.
-    pub(super) fn follow_table(
+    pub(super) fn update_table(
         &mut self,
         syncer: &mut Syncer,
         part: &mut Partition,
@@ -169,9 +169,9 @@ impl OffsetWriter {
     ) {
         // A partition with a checkpoint needs no tombstones, because a restart writes a missing
         // file again.
-        if !part.ledger.keeps_tombstones && cx.has_file_records && !part.state.is_in_memory() {
-            part.ledger.keeps_tombstones = true;
-            if !part.ledger.offset_files.is_empty() {
+        if !part.manifest.keeps_tombstones && cx.has_file_records && !part.state.is_in_memory() {
+            part.manifest.keeps_tombstones = true;
+            if !part.manifest.offset_files.is_empty() {
                 syncer.schedule(part, cx);
             }
         }
@@ -192,7 +192,7 @@ impl OffsetWriter {
         cx: &mut Context,
     ) {
         self.tombstones.retain(|&key, round| {
-            let is_needed = !round.is_some_and(|round| syncer.has_closed(round));
+            let is_needed = !round.is_some_and(|round| syncer.has_completed(round));
             if !is_needed {
                 let remove = removal::discard(part.paths.tombstone(key));
                 let token = cx.submit(part.queues.offsets(), remove);
@@ -210,7 +210,7 @@ mod tests {
     use crate::log::testing::{commit_batch, complete, partition};
 
     #[test]
-    fn an_op_is_written_although_later_offsets_are_behind() {
+    fn an_op_counts_as_written_although_later_offsets_are_not() {
         let ((mut part, mut cx), mut writer) = (partition(1), OffsetWriter::default());
         commit_batch(&mut part, &mut cx);
         part.state.offsets.store(ConsumerKey::Group(2), 0);

@@ -20,9 +20,9 @@ use crate::format::segments::Segment;
 use crate::node::context::Context;
 use crate::node::queues::Queues;
 use crate::node::rows::DormantViews;
-use crate::node::script::{Progress, Script};
-use crate::recovery::strays::Fate;
-use crate::recovery::{Recovered, Verdict, without_data};
+use crate::node::script::{IoSequence, Progress};
+use crate::recovery::strays::Disposal;
+use crate::recovery::{Recovered, RecoveryOutcome, without_data};
 
 /// How the replica of an opened group starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(crate) struct Opening {
     pub(crate) row: Option<DormantViews>,
     /// The tick at which the disk work began.
     pub(crate) began: u64,
-    script: Script,
+    sequence: IoSequence,
 }
 
 impl Opening {
@@ -60,15 +60,15 @@ impl Opening {
         let paths = Paths::new(spec.group.unpack()?);
         // Untouched means that the disk has nothing of the group, or only the remains of an attempt
         // to create its files.
-        let (is_untouched, is_absent) = match recovered.verdict {
-            Verdict::Refused { .. } | Verdict::Unavailable { .. } => return None,
-            Verdict::Absent => (recovered.offset_floor == 0, true),
-            Verdict::Stale => (false, true),
-            Verdict::Usable => (
+        let (is_untouched, is_absent) = match recovered.outcome {
+            RecoveryOutcome::Refused { .. } | RecoveryOutcome::Unavailable { .. } => return None,
+            RecoveryOutcome::Absent => (recovered.offset_floor == 0, true),
+            RecoveryOutcome::Stale => (false, true),
+            RecoveryOutcome::Usable => (
                 row.is_some() && recovered.superblock.record.is_none(),
                 false,
             ),
-            Verdict::Quarantine { .. } => (false, false),
+            RecoveryOutcome::Quarantine { .. } => (false, false),
         };
         let is_dormant = is_untouched
             && !spec.options.needs_prepare_log()
@@ -86,7 +86,7 @@ impl Opening {
             spec.purge_generation
         };
         let (steps, loaded) = if is_dormant {
-            recovered = Recovered::empty(Verdict::Absent);
+            recovered = Recovered::empty(RecoveryOutcome::Absent);
             recovered.applied_generation = generation;
             recovered.segments.push(Segment::empty(0));
             recovered.superblock.record = row.map(|_| first);
@@ -99,7 +99,7 @@ impl Opening {
             )
         } else {
             if awaits_owner(&recovered) {
-                cx.lineage.unnamed.push_back(spec.group);
+                cx.owners.awaiting_owner_file.push_back(spec.group);
             }
             let records = (cx.files.tail.inherited).get((spec.group, spec.created_revision));
             recovered.salvage(records, &paths);
@@ -108,7 +108,7 @@ impl Opening {
         Some(Self {
             superblock: SuperblockFile::open(paths.dir(), queues.superblock(), &loaded).ok()?,
             began: cx.now,
-            script: Script::start(queues, steps, cx),
+            sequence: IoSequence::start(queues, steps, cx),
             row: is_dormant.then(|| DormantViews::of(spec.created_revision, &first)),
             spec,
             recovered,
@@ -119,12 +119,12 @@ impl Opening {
 
     /// Whether a disk operation has failed and awaits its retry.
     pub(crate) fn is_failing(&self) -> bool {
-        self.script.is_failing() || self.superblock.failures() > 0
+        self.sequence.is_failing() || self.superblock.failures() > 0
     }
 
     /// Retries the failed disk operations.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
-        self.script.tick(cx);
+        self.sequence.tick(cx);
         self.superblock.tick(&mut cx.scratch.disk);
         cx.pass_disk();
     }
@@ -138,7 +138,7 @@ impl Opening {
                 .superblock
                 .complete(done, &mut cx.scratch.disk)
                 .is_some();
-        } else if self.script.complete(done, "opening a partition", cx) == Progress::Done {
+        } else if self.sequence.complete(done, "opening a partition", cx) == Progress::Done {
             is_ready = self.superblock.durable().is_some();
             if !is_ready {
                 let record = first_record(&self.spec, self.begin, None, cx);
@@ -153,7 +153,7 @@ impl Opening {
 /// Whether the folder lacks its `owner` file. That file is written later, once the disk is known to
 /// have free space: after an upgrade all folders lack it, and would use up a full disk's reserve.
 fn awaits_owner(recovered: &Recovered) -> bool {
-    recovered.verdict == Verdict::Usable && recovered.owner.is_none()
+    recovered.outcome == RecoveryOutcome::Usable && recovered.owner.is_none()
 }
 
 /// Returns the disk operations that make a folder usable, and the superblock that results. Updates
@@ -165,22 +165,24 @@ fn repair_steps(
     of_row: Option<SuperblockRecord>,
     cx: &Context,
 ) -> (Vec<DiskOp>, LoadedSuperblock) {
-    let is_named_later = awaits_owner(recovered);
+    let writes_owner_later = awaits_owner(recovered);
     let mut steps = std::mem::take(&mut recovered.repairs);
-    if recovered.verdict == Verdict::Stale {
-        match recovered.fate {
-            Fate::Remove => steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number())),
-            Fate::SetAside(_) => steps.push(paths::sync_dir(paths.parent())),
+    if recovered.outcome == RecoveryOutcome::Stale {
+        match recovered.disposal {
+            Disposal::Remove => {
+                steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number()))
+            }
+            Disposal::Quarantine(_) => steps.push(paths::sync_dir(paths.parent())),
         }
     }
     let loaded = &mut recovered.superblock;
-    if let Verdict::Quarantine { number, .. } = recovered.verdict {
+    if let RecoveryOutcome::Quarantine { number, .. } = recovered.outcome {
         loaded.record = loaded.record.map(without_data);
         loaded.sequence = u64::from(loaded.record.is_some());
         steps.extend(quarantine_steps(paths, number, loaded.record));
     }
     steps.extend(folder_steps(paths));
-    if let Some(mut owner) = cx.lineage.owner(spec).filter(|_| !is_named_later) {
+    if let Some(mut owner) = cx.owners.owner(spec).filter(|_| !writes_owner_later) {
         // A node that does not know its history id yet keeps the one in the folder.
         owner.history_id = (owner.history_id).or_else(|| recovered.owner?.history_id);
         steps.extend((recovered.owner != Some(owner)).then(|| owner.write(paths)));
@@ -195,7 +197,7 @@ fn repair_steps(
         steps.push(paths::superblock_write(paths.dir(), &record, 1));
         (loaded.record, loaded.sequence) = (Some(record), 1);
     }
-    if recovered.verdict != Verdict::Usable && !cx.is_replicated() {
+    if recovered.outcome != RecoveryOutcome::Usable && !cx.is_replicated() {
         recovered.applied_generation = spec.purge_generation;
         steps.extend(generation_step(
             paths,
@@ -288,7 +290,7 @@ pub(crate) fn first_record(
     SuperblockRecord {
         view: row.map_or(created, |row| row.view),
         log_view: row.map_or(created, |row| row.log_view),
-        checkpoint_checksum: crate::recovery::incarnation_mark(spec.created_revision),
+        checkpoint_checksum: crate::recovery::encode_incarnation(spec.created_revision),
         ..SuperblockRecord::fresh(cx.identity.journal())
     }
 }
@@ -305,7 +307,7 @@ fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>
     steps.extend(record.map(|record| paths::superblock_write(&next, &record, 1)));
     steps.extend([
         sync(),
-        Reason::Damaged.set_aside(dir.clone(), paths.fenced(number)),
+        Reason::Damaged.move_away(dir.clone(), paths.fenced(number)),
         sync(),
     ]);
     steps.extend([removal::put_in_place(next, dir), sync()]);

@@ -32,7 +32,7 @@ pub(crate) struct Traffic {
 
 impl Traffic {
     /// Counts the op that is applied next, and returns whether the tail log would accept it.
-    pub(crate) fn note(&mut self, bytes: usize, cx: &mut Context) -> bool {
+    pub(crate) fn count_op(&mut self, bytes: usize, cx: &mut Context) -> bool {
         if cx.now >= self.ends_at {
             self.bytes = 0;
             self.ends_at = cx.now.saturating_add(cx.limits.flush_delay_ticks);
@@ -46,7 +46,7 @@ impl Traffic {
         }
         if cx.now >= self.counted_until {
             self.counted_until = (cx.now + 1).next_multiple_of(cx.options.sync_delay_ticks.max(1));
-            cx.files.tail.note_quiet_partition();
+            cx.files.tail.count_quiet_partition();
         }
         cx.files.tail.intake() == Intake::Open
     }
@@ -68,7 +68,7 @@ struct Cover {
 
 /// The records of one group that are not covered yet.
 #[derive(Debug, Default)]
-pub(crate) struct Recorder {
+pub(crate) struct TailRecords {
     /// The last record of the current deferral.
     newest: Option<Recorded>,
     /// The record of that deferral whose sync `biplane backup` last asked for.
@@ -76,7 +76,7 @@ pub(crate) struct Recorder {
     covers: VecDeque<Cover>,
 }
 
-impl Recorder {
+impl TailRecords {
     /// Whether the tail log needs to keep no record of the group.
     pub(crate) fn is_empty(&self) -> bool {
         self.newest.is_none() && self.covers.is_empty()
@@ -94,10 +94,10 @@ impl Recorder {
             .files
             .tail
             .append(prepare.clone(), revision, views, cx.now);
-        self.note_record(prepare.header::<PrepareHeader>().op(), serial);
+        self.on_record(prepare.header::<PrepareHeader>().op(), serial);
     }
 
-    pub(super) fn note_record(&mut self, op: Op, serial: u64) {
+    pub(super) fn on_record(&mut self, op: Op, serial: u64) {
         self.newest = Some(Recorded { op, serial });
     }
 
@@ -122,13 +122,13 @@ impl Recorder {
 
     /// Schedules the sync round that covers the records, now that the group's files have the
     /// deferred ops.
-    pub(super) fn end_hold(&mut self, syncer: &mut Syncer, part: &Partition, cx: &Context) {
+    pub(super) fn end_deferral(&mut self, syncer: &mut Syncer, part: &Partition, cx: &Context) {
         self.awaited = None;
         let Some(Recorded { serial, .. }) = self.newest.take() else {
             return;
         };
         let round = match cx.is_closed || cx.files.tail.intake() == Intake::Failed {
-            true => syncer.ask_for_round(cx),
+            true => syncer.request_round_now(cx),
             false => syncer.schedule_round(part, cx),
         };
         self.covers.retain(|earlier| earlier.round < round);
@@ -136,9 +136,9 @@ impl Recorder {
     }
 
     /// Tells the tail log which records the completed sync rounds have covered.
-    pub(super) fn follow_rounds(&mut self, syncer: &Syncer, part: &Partition, cx: &mut Context) {
+    pub(super) fn cover_synced(&mut self, syncer: &Syncer, part: &Partition, cx: &mut Context) {
         while let Some(cover) = self.covers.front()
-            && (syncer.has_closed(cover.round) || mutated!(RecordGoesUnsynced))
+            && (syncer.has_completed(cover.round) || mutated!(RecordGoesUnsynced))
         {
             cx.files.tail.cover(part.incarnation(), cover.serial);
             self.covers.pop_front();
@@ -148,8 +148,8 @@ impl Recorder {
     /// Covers all records at once, because the partition is deleted.
     pub(crate) fn close(&mut self, part: &Partition, cx: &mut Context) {
         let Self { newest, covers, .. } = std::mem::take(self);
-        let of_hold = newest.map(|record| record.serial);
-        if let Some(serial) = of_hold.or(covers.back().map(|cover| cover.serial)) {
+        let newest_serial = newest.map(|record| record.serial);
+        if let Some(serial) = newest_serial.or(covers.back().map(|cover| cover.serial)) {
             cx.files.tail.cover(part.incarnation(), serial);
         }
     }

@@ -23,28 +23,28 @@ pub(crate) struct Reservation {
     /// The start offsets of earlier segments that may still have reserved space.
     closed: Vec<u64>,
     /// The tokens of the truncations in flight.
-    cuts: Vec<u64>,
+    truncations: Vec<u64>,
 }
 
 impl Reservation {
     pub(super) fn is_idle(&self) -> bool {
-        self.cuts.is_empty()
+        self.truncations.is_empty()
     }
 
     /// Reserves the space of a new active segment, and frees the unused space of earlier ones.
-    pub(super) fn follow(&mut self, part: &Partition, cx: &mut Context) {
+    pub(super) fn advance(&mut self, part: &Partition, cx: &mut Context) {
         let start = part.segments.active().start;
-        let active = (part.ledger.epoch, start);
+        let active = (part.manifest.epoch, start);
         let earlier = self.active.replace(active);
         match earlier {
-            Some(earlier) if earlier == active => return self.give_back(part, cx),
+            Some(earlier) if earlier == active => return self.free_unused(part, cx),
             Some((_, closed)) => self.closed.push(closed),
             None => {
                 let last = part.segments.iter().rev().skip(1).take(INHERITED);
                 self.closed.extend(last.map(|segment| segment.start));
             }
         }
-        self.give_back(part, cx);
+        self.free_unused(part, cx);
         let size = part.spec.options.segment_size;
         let reserve = paths::write(part.paths.log(start), size, Vec::new(), false);
         cx.submit(part.queues.files(), reserve);
@@ -52,12 +52,12 @@ impl Reservation {
 
     /// Truncates sealed segments to their size. A truncation includes a sync, which could consume
     /// an error that a sync round must see. So it waits until the segment is synced.
-    fn give_back(&mut self, part: &Partition, cx: &mut Context) {
-        if part.ledger.has_unsynced || part.faults.is_damaged() {
+    fn free_unused(&mut self, part: &Partition, cx: &mut Context) {
+        if part.manifest.has_unsynced || part.faults.is_damaged() {
             return;
         }
         let is_synced =
-            |start: &mut u64| !part.state.is_in_memory() || *start < part.ledger.synced.start;
+            |start: &mut u64| !part.state.is_in_memory() || *start < part.manifest.synced.start;
         for segment in self
             .closed
             .extract_if(.., is_synced)
@@ -66,19 +66,19 @@ impl Reservation {
             if segment.start < part.segments.active().start
                 && segment.size < part.spec.options.segment_size
             {
-                let cut = Reason::Unused.cut(part.paths.log(segment.start), segment.size);
-                self.cuts.push(cx.submit(part.queues.removal(), cut));
+                let cut = Reason::Unused.truncate(part.paths.log(segment.start), segment.size);
+                self.truncations.push(cx.submit(part.queues.removal(), cut));
             }
         }
     }
 
     pub(crate) fn complete(&mut self, done: &DiskCompletion, part: &mut Partition) {
-        if queues::take_token(&mut self.cuts, done.token)
+        if queues::take_token(&mut self.truncations, done.token)
             && let Err(error) = &done.result
             && error.kind != DiskErrorKind::NotFound
         {
             tracing::warn!(group = %part.id(), %error, "freeing reserved space failed");
-            part.ledger.note_failed_sync();
+            part.manifest.on_failed_sync();
         }
     }
 }
@@ -92,14 +92,14 @@ mod tests {
     fn a_cut_waits_for_unsynced_bytes_and_its_failure_is_a_failed_sync() {
         let ((mut part, mut cx), mut reservation) = (partition(3), Reservation::default());
         part.segments.begin_at(9);
-        part.ledger.synced = part.segments.active().summary();
+        part.manifest.synced = part.segments.active().summary();
         for has_unsynced in [true, false] {
-            part.ledger.has_unsynced = has_unsynced;
-            reservation.follow(&part, &mut cx);
+            part.manifest.has_unsynced = has_unsynced;
+            reservation.advance(&part, &mut cx);
             for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
                 reservation.complete(&done, &mut part);
             }
-            assert_eq!(part.ledger.needs_rewrite, !has_unsynced);
+            assert_eq!(part.manifest.needs_rewrite, !has_unsynced);
         }
     }
 }

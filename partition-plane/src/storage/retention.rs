@@ -40,7 +40,7 @@ pub(crate) struct Retention {
     stuck_since: Option<u64>,
     /// Whether to log the last drop marker again, because a peer may have restarted between
     /// applying it and removing the segments.
-    owes_repetition: bool,
+    must_repeat_marker: bool,
     pub(crate) remover: Remover,
 }
 
@@ -70,7 +70,7 @@ impl Retention {
             seen: BTreeMap::new(),
             candidate: None,
             stuck_since: None,
-            owes_repetition: false,
+            must_repeat_marker: false,
             remover: Remover::default(),
         }
     }
@@ -87,8 +87,8 @@ impl Retention {
             && Pass::of(part, cx).depends_on_unwritten(part)
     }
 
-    pub(crate) fn note_peer_connected(&mut self) {
-        self.owes_repetition = true;
+    pub(crate) fn on_peer_connected(&mut self) {
+        self.must_repeat_marker = true;
     }
 
     /// Carries out applied drop markers, and runs a pass if one is due. No flush may be in flight.
@@ -124,7 +124,7 @@ impl Retention {
             return awaits_sync;
         }
         let mut below = match generation {
-            Generation::Current => unheld(rule::requested_below(part), part),
+            Generation::Current => unretained_below(rule::requested_below(part), part),
             Generation::Changing => 0,
         };
         if is_pass && cx.limits.retention_enabled {
@@ -169,15 +169,15 @@ impl Retention {
     /// confirmed the topic's options.
     fn pass(&mut self, part: &Partition, cx: &mut Context) -> u64 {
         let mut pass = Pass::of(part, cx);
-        pass.outlived = self.count_outlived(part, pass.now_micros, cx.now);
-        let mut below = unheld(pass.due_below(&part.segments), part);
+        pass.expired_count = self.count_expired(part, pass.now_micros, cx.now);
+        let mut below = unretained_below(pass.due_below(&part.segments), part);
         if cx.disk.is_full && cx.rolls_early(part.id()) {
             let end = pass.expired_end(part);
             below = end
                 .filter(|end| *end <= part.unread_from())
                 .unwrap_or(below);
         }
-        let epoch = part.ledger.epoch;
+        let epoch = part.manifest.epoch;
         self.candidate.take_if(|earlier| {
             let is_done = rule::count_below(&part.segments, earlier.below) == 0;
             below == 0 || earlier.epoch != epoch || is_done
@@ -211,7 +211,7 @@ impl Retention {
             let requested = part.spec.deleted_up_to.saturating_add(1);
             below = below.max(requested.min(part.segments.start()));
         }
-        let repeats = is_pass && self.owes_repetition && drops.applied > 0;
+        let repeats = is_pass && self.must_repeat_marker && drops.applied > 0;
         if below <= drops.highest() && !repeats {
             return;
         }
@@ -224,7 +224,7 @@ impl Retention {
             Admission::Refused { .. } => self.retry(cx),
             _ => {
                 part.state.drops.proposed = below;
-                self.owes_repetition = false;
+                self.must_repeat_marker = false;
             }
         }
     }
@@ -243,7 +243,7 @@ impl Retention {
 
     /// Counts the oldest segments that have expired, either by their timestamps or by the ticks
     /// since a pass first saw them. So a clock that was once ahead cannot keep them for ever.
-    fn count_outlived(&mut self, part: &Partition, now_micros: u64, now: u64) -> usize {
+    fn count_expired(&mut self, part: &Partition, now_micros: u64, now: u64) -> usize {
         let earlier = std::mem::take(&mut self.seen);
         let Some(expiry) = rule::expiry(&part.spec.options) else {
             return 0;
@@ -254,9 +254,10 @@ impl Retention {
             let future = (segment.max_timestamp > now_micros).then_some(now);
             let since = earlier.get(&key).copied().or(future);
             self.seen.extend(since.map(|since| (key, since)));
-            let watched = since.map_or(0, |since| (now - since) * TICK_MICROS);
-            let is_dated = segment.max_timestamp != 0;
-            watched.max(now_micros.saturating_sub(segment.max_timestamp) * u64::from(is_dated))
+            let observed_age = since.map_or(0, |since| (now - since) * TICK_MICROS);
+            let has_timestamp = segment.max_timestamp != 0;
+            observed_age
+                .max(now_micros.saturating_sub(segment.max_timestamp) * u64::from(has_timestamp))
         });
         let outlived = ages.by_ref().take_while(|age| *age >= expiry).count();
         if !is_all_past {
@@ -268,7 +269,7 @@ impl Retention {
 }
 
 /// Returns the end of the whole segments below `offset` that no consumer offset retains.
-fn unheld(offset: u64, part: &Partition) -> u64 {
+fn unretained_below(offset: u64, part: &Partition) -> u64 {
     // This runs after every input, so skip the expensive search for the lowest consumer offset
     // where possible.
     match rule::boundary_below(&part.segments, offset) {
@@ -298,8 +299,9 @@ fn remove_below(
     }
     // Remove only synced segments: a restart could not go back to a checkpoint whose messages are
     // gone.
-    let is_covered =
-        |segment: &&Segment| !part.state.is_in_memory() || segment.next <= part.ledger.synced.next;
+    let is_covered = |segment: &&Segment| {
+        !part.state.is_in_memory() || segment.next <= part.manifest.synced.next
+    };
     let count = part
         .segments
         .iter()

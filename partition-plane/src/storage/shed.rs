@@ -18,29 +18,29 @@ use std::collections::VecDeque;
 use biplane_journal::{DiskCompletion, DiskOp, DiskReply};
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
-use self::split::{Split, Taken};
+use self::split::{ReadOutcome, Split};
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
-use crate::node::script::{Progress, Script};
+use crate::node::script::{IoSequence, Progress};
 
 /// The least time between two checks of whether a group with gap batches can begin a split.
-const LOOK_TICKS: u64 = ticks_from_millis(500);
+const CHECK_TICKS: u64 = ticks_from_millis(500);
 /// The delay after a failed attempt.
 const RETRY_TICKS: u64 = ticks_from_secs(60);
 
 /// What the group's other state machines are doing to its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Files {
+pub(crate) enum FileActivity {
     Idle,
     /// A flush, a sync round or a removal is in flight.
-    Written,
+    Busy,
     /// The files are being replaced, or closed for a stop.
-    Taken,
+    Unavailable,
 }
 
 /// The effect of a disk completion on a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shed {
+pub(crate) enum SplitProgress {
     NotMine,
     Step,
     /// Messages have moved to another file, so the results of reads in flight are invalid.
@@ -49,9 +49,9 @@ pub(crate) enum Shed {
 
 /// Runs one split at a time for a group.
 #[derive(Default)]
-pub(crate) struct Shedder {
+pub(crate) struct SegmentSplitter {
     job: Option<Box<Job>>,
-    rest_until: u64,
+    next_check_at: u64,
 }
 
 struct Job {
@@ -71,18 +71,18 @@ enum Stage {
     /// The segment is removed from the segment manifest.
     Unlisting,
     /// The new segments are renamed into place. This cannot be undone, and needs no free space.
-    Naming(Script),
+    Renaming(IoSequence),
     /// The old segment is truncated to its head.
-    Cutting(Script),
+    Truncating(IoSequence),
     /// The split has succeeded or failed. The segment manifest may be out of date.
     Ended,
 }
 
-impl Shedder {
+impl SegmentSplitter {
     pub(super) fn wake(&self, part: &Partition) -> u64 {
         match &self.job {
             Some(_) => 0,
-            None if Split::is_wanted(part) => self.rest_until,
+            None if Split::is_wanted(part) => self.next_check_at,
             None => NEVER,
         }
     }
@@ -92,7 +92,7 @@ impl Shedder {
     }
 
     /// Whether the group's other state machines must not write.
-    pub(crate) fn holds_files(&self) -> bool {
+    pub(crate) fn locks_files(&self) -> bool {
         self.job
             .as_ref()
             .is_some_and(|job| !matches!(job.stage, Stage::Copying | Stage::Ended))
@@ -100,12 +100,18 @@ impl Shedder {
 
     /// Takes the next step. Returns whether a split has ended, so that the segment manifest must be
     /// written now.
-    pub(super) fn advance(&mut self, files: Files, part: &mut Partition, cx: &mut Context) -> bool {
-        let may_copy = cx.peers.know_jumps && !cx.disk.is_full && files != Files::Taken;
+    pub(super) fn advance(
+        &mut self,
+        files: FileActivity,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) -> bool {
+        let may_copy =
+            cx.peers.know_jumps && !cx.disk.is_full && files != FileActivity::Unavailable;
         if self.job.is_none() {
-            self.rest_until = cx.now + LOOK_TICKS + part.jitter(LOOK_TICKS);
+            self.next_check_at = cx.now + CHECK_TICKS + part.jitter(CHECK_TICKS);
             let split =
-                Split::next(part).filter(|_| may_copy && cx.budgets.may_begin_shedding(cx.now));
+                Split::next(part).filter(|_| may_copy && cx.budgets.may_begin_split(cx.now));
             self.job = split.map(|split| {
                 let steps = split.discards(&part.paths).into();
                 Box::new(Job {
@@ -119,10 +125,10 @@ impl Shedder {
         let Some(job) = &mut self.job else {
             return false;
         };
-        cx.budgets.keep_shedding(cx.now);
+        cx.budgets.extend_split(cx.now);
         match &mut job.stage {
             _ if job.waiting.is_some() => return false,
-            Stage::Naming(script) | Stage::Cutting(script) => script.tick(cx),
+            Stage::Renaming(sequence) | Stage::Truncating(sequence) => sequence.tick(cx),
             Stage::Copying if !may_copy || !job.split.is_possible(part) => job.give_up(part, cx),
             Stage::Ended => {}
             _ => job.submit_next(files, part, cx),
@@ -130,7 +136,7 @@ impl Shedder {
         let has_ended = matches!(job.stage, Stage::Ended);
         if has_ended {
             self.job = None;
-            cx.budgets.end_shedding();
+            cx.budgets.end_split();
         }
         has_ended
     }
@@ -140,41 +146,41 @@ impl Shedder {
         done: &DiskCompletion,
         part: &mut Partition,
         cx: &mut Context,
-    ) -> Shed {
+    ) -> SplitProgress {
         let Some(job) = &mut self.job else {
-            return Shed::NotMine;
+            return SplitProgress::NotMine;
         };
-        if let Stage::Naming(script) | Stage::Cutting(script) = &mut job.stage {
-            return match script.complete(done, "shedding gap batches", cx) {
-                Progress::NotMine => Shed::NotMine,
-                Progress::Running => Shed::Step,
-                Progress::Done => job.on_script_done(part, cx),
+        if let Stage::Renaming(sequence) | Stage::Truncating(sequence) = &mut job.stage {
+            return match sequence.complete(done, "shedding gap batches", cx) {
+                Progress::NotMine => SplitProgress::NotMine,
+                Progress::Running => SplitProgress::Step,
+                Progress::Done => job.on_sequence_done(part, cx),
             };
         }
         if job.waiting.take_if(|token| *token == done.token).is_none() {
-            return Shed::NotMine;
+            return SplitProgress::NotMine;
         }
-        let taken = match &done.result {
-            Ok(DiskReply::Data(bytes)) => job.split.take(bytes.as_bytes(), part),
-            Ok(DiskReply::Done) => Taken::Good(None),
+        let verified = match &done.result {
+            Ok(DiskReply::Data(bytes)) => job.split.verify_and_copy(bytes.as_bytes(), part),
+            Ok(DiskReply::Done) => ReadOutcome::Good(None),
             Err(error) => {
                 tracing::warn!(group = %part.id(), %error, "shedding gap batches failed");
-                Taken::Bad
+                ReadOutcome::Bad
             }
         };
-        match taken {
-            Taken::Good(write) => job.steps.extend(write),
-            Taken::Bad => {
+        match verified {
+            ReadOutcome::Good(write) => job.steps.extend(write),
+            ReadOutcome::Bad => {
                 job.give_up(part, cx);
-                self.rest_until = cx.now + RETRY_TICKS;
+                self.next_check_at = cx.now + RETRY_TICKS;
             }
         }
-        Shed::Step
+        SplitProgress::Step
     }
 }
 
 impl Job {
-    fn submit_next(&mut self, files: Files, part: &mut Partition, cx: &mut Context) {
+    fn submit_next(&mut self, files: FileActivity, part: &mut Partition, cx: &mut Context) {
         if self.steps.is_empty() {
             self.plan(files, part, cx);
         }
@@ -187,11 +193,11 @@ impl Job {
     }
 
     /// Queues the next disk operations, and moves to the next stage when the current one is done.
-    fn plan(&mut self, files: Files, part: &mut Partition, cx: &mut Context) {
+    fn plan(&mut self, files: FileActivity, part: &mut Partition, cx: &mut Context) {
         let chunk = cx.limits.read_chunk_bytes as u64;
         let left = self.split.bytes_left(part);
         if matches!(self.stage, Stage::Copying) && left <= chunk {
-            if files != Files::Idle || !self.split.is_synced(part) {
+            if files != FileActivity::Idle || !self.split.is_synced(part) {
                 return;
             }
             self.stage = Stage::CopyingRest;
@@ -204,19 +210,19 @@ impl Job {
             self.steps.extend(part.unlist(self.split.start(), cx));
         } else {
             let steps = self.split.renames(&part.paths);
-            self.stage = Stage::Naming(Script::start(part.queues, steps, cx));
+            self.stage = Stage::Renaming(IoSequence::start(part.queues, steps, cx));
         }
     }
 
-    fn on_script_done(&mut self, part: &mut Partition, cx: &mut Context) -> Shed {
-        if matches!(self.stage, Stage::Cutting(_)) {
+    fn on_sequence_done(&mut self, part: &mut Partition, cx: &mut Context) -> SplitProgress {
+        if matches!(self.stage, Stage::Truncating(_)) {
             self.stage = Stage::Ended;
-            return Shed::Step;
+            return SplitProgress::Step;
         }
         let cuts = self.split.apply(part);
         cx.provider.forget(part.id());
-        self.stage = Stage::Cutting(Script::start_removal(part.queues, cuts, cx));
-        Shed::Moved
+        self.stage = Stage::Truncating(IoSequence::start_removal(part.queues, cuts, cx));
+        SplitProgress::Moved
     }
 
     fn give_up(&mut self, part: &Partition, cx: &mut Context) {

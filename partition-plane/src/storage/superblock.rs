@@ -22,7 +22,7 @@ use crate::format::{ledger, paths};
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER, while_busy};
 use crate::node::rows::DormantViews;
-use crate::node::script::{Progress, Script};
+use crate::node::script::{IoSequence, Progress};
 use crate::recovery::{self, Recovered, Views};
 
 /// Where the views are stored.
@@ -31,7 +31,7 @@ enum Location {
     /// In the group's row of `dormant.superblocks`. This is the row that was last requested.
     Dormant(DormantViews),
     /// The files are being created, with this record in the superblock.
-    Creating(Box<(Script, SuperblockRecord)>),
+    Creating(Box<(IoSequence, SuperblockRecord)>),
     /// The files exist, and the row is being removed.
     Releasing,
     /// In the group's own superblock.
@@ -47,7 +47,7 @@ pub(crate) struct Superblock {
     file: SuperblockFile,
     /// A record that was requested while the group moves to its own superblock, and is written
     /// afterwards.
-    held: Option<SuperblockRecord>,
+    pending: Option<SuperblockRecord>,
     /// The views that went to `views.superblocks`, and have not been submitted to the superblock
     /// yet.
     views: Option<Views>,
@@ -70,7 +70,7 @@ impl Superblock {
             location: row.map_or(Location::Own, Location::Dormant),
             late_from: NEVER,
             file,
-            held: None,
+            pending: None,
             views: found.views,
             frontier: record.map_or(0, |record| record.offset_frontier),
             checkpoint,
@@ -128,8 +128,8 @@ impl Superblock {
     /// Returns the record that was requested last, wherever it is stored.
     pub(crate) fn latest(&self) -> Option<SuperblockRecord> {
         match &self.location {
-            Location::Creating(creating) => self.held.or(Some(creating.1)),
-            _ => self.held.or(self.newest_in_file()),
+            Location::Creating(creating) => self.pending.or(Some(creating.1)),
+            _ => self.pending.or(self.newest_in_file()),
         }
     }
 
@@ -149,7 +149,7 @@ impl Superblock {
             log_view,
             commit_max,
             checkpoint_op: self.checkpoint,
-            checkpoint_checksum: recovery::incarnation_mark(part.spec.created_revision),
+            checkpoint_checksum: recovery::encode_incarnation(part.spec.created_revision),
             offset_frontier: self.frontier,
             ..SuperblockRecord::fresh(cx.identity.journal())
         }
@@ -193,10 +193,10 @@ impl Superblock {
             return true;
         }
         let status = part.replica.status();
-        let is_settled = part.replica.is_normal()
+        let is_view_stable = part.replica.is_normal()
             && part.replica.is_member()
             && [latest.view, latest.log_view, status.log_view_durable] == [status.view; 3];
-        if !(is_settled && cx.files.is_loaded() && self.has_files()) {
+        if !(is_view_stable && cx.files.is_loaded() && self.has_files()) {
             return false;
         }
         let views = Views {
@@ -241,7 +241,7 @@ impl Superblock {
                 *row = DormantViews::of(row.revision, &record);
                 cx.files.dormant.put(part.id(), *row);
             }
-            Location::Creating(_) | Location::Releasing => self.held = Some(record),
+            Location::Creating(_) | Location::Releasing => self.pending = Some(record),
             Location::Own => {
                 let persist = self.file.persist(record, &mut cx.scratch.disk);
                 cx.pass_disk();
@@ -270,7 +270,7 @@ impl Superblock {
         };
         let record = self.record((row.view, row.log_view, Op::ZERO), part, cx);
         let mut steps = Vec::from(opening::folder_steps(&part.paths));
-        let owner = cx.lineage.owner(&part.spec);
+        let owner = cx.owners.owner(&part.spec);
         steps.extend(owner.map(|owner| owner.write(&part.paths)));
         steps.extend(opening::generation_step(
             &part.paths,
@@ -288,8 +288,8 @@ impl Superblock {
                 .then(|| create(part.paths.file(CHECKPOINTS_FILE))),
         );
         steps.push(paths::superblock_write(part.paths.dir(), &record, 1));
-        let script = Script::start(part.queues, steps, cx);
-        self.location = Location::Creating(Box::new((script, record)));
+        let sequence = IoSequence::start(part.queues, steps, cx);
+        self.location = Location::Creating(Box::new((sequence, record)));
         self.late_from = cx.now + u64::from(cx.timers.heartbeat);
     }
 
@@ -317,7 +317,7 @@ impl Superblock {
             return false;
         }
         self.location = Location::Own;
-        if let Some(record) = self.held.take() {
+        if let Some(record) = self.pending.take() {
             self.persist(record, part, cx);
         }
         true
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn a_view_waits_while_a_dormant_group_moves_to_its_own_files() {
         let (mut part, mut cx) = partition(3);
-        let found = Recovered::empty(recovery::Verdict::Absent);
+        let found = Recovered::empty(recovery::RecoveryOutcome::Absent);
         let file = SuperblockFile::open(
             part.paths.dir(),
             part.queues.superblock(),

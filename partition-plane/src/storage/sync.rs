@@ -12,7 +12,7 @@ use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Op, View};
 
-use super::anchor::Anchor;
+use super::anchor::EarlySync;
 use super::checkpoints::Checkpoints;
 use super::superblock::Superblock;
 use super::table::{self, TableWriter};
@@ -48,17 +48,17 @@ impl Unsynced {
 
 /// The op that the files had reached when a round began.
 #[derive(Debug, Clone, Copy)]
-struct Reach {
+struct Coverage {
     view: View,
     epoch: u64,
     op: Op,
 }
 
-impl Reach {
+impl Coverage {
     /// Whether the round covers `op`. In another view, or after an install, the same number may
     /// name another op.
     fn includes(self, op: Op, part: &Partition) -> bool {
-        (self.view, self.epoch) == (part.replica.view(), part.ledger.epoch) && self.op >= op
+        (self.view, self.epoch) == (part.replica.view(), part.manifest.epoch) && self.op >= op
     }
 }
 
@@ -70,18 +70,18 @@ pub(crate) struct Syncer {
     /// Bytes flushed to the segments since the last round began.
     bytes: u64,
     /// The acknowledged data that the next round has to make durable.
-    owed: Unsynced,
+    backlog: Unsynced,
     /// Whether the segments have changed, so that `segments.end` is out of date.
     has_segment: bool,
     offsets: BTreeSet<ConsumerKey>,
     table: TableWriter,
-    anchor: Anchor,
+    early_sync: EarlySync,
     round: Option<Box<Round>>,
     /// The numbers of the last round that has begun, and of the last one that has succeeded.
     begun: u64,
-    closed: u64,
+    completed: u64,
     /// The op that the last successful round has made durable.
-    durable: Option<Reach>,
+    durable: Option<Coverage>,
     backoff: Backoff,
     /// Whether the node is about to stop, so that rounds begin without their delay.
     is_forced: bool,
@@ -93,7 +93,7 @@ struct Round {
     stage: Stage,
     /// The file position of the bytes that are being read for a rewrite.
     position: u64,
-    reach: Reach,
+    coverage: Coverage,
     waiting: Vec<u64>,
     has_failed: bool,
     /// The active segment when the round began, if `segments.end` is out of date.
@@ -109,7 +109,7 @@ struct Round {
     /// steady stream of consumer offsets costs no additional sync.
     defers_end_sync: bool,
     offsets: BTreeSet<ConsumerKey>,
-    owed: Unsynced,
+    backlog: Unsynced,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,14 +148,19 @@ impl Syncer {
     }
 
     /// Whether a stop still waits for a sync.
-    pub(super) fn holds_stop(&self, superblock: &Superblock) -> bool {
+    pub(super) fn blocks_stop(&self, superblock: &Superblock) -> bool {
         let is_busy = self.round.is_some() || !superblock.is_idle();
         self.is_forced && (self.due.is_some() || is_busy)
     }
 
     /// Schedules a round after a write of the file of consumer `offset`, or with `None` after a
     /// change of the segments.
-    pub(crate) fn note(&mut self, offset: Option<ConsumerKey>, part: &Partition, cx: &Context) {
+    pub(crate) fn on_written(
+        &mut self,
+        offset: Option<ConsumerKey>,
+        part: &Partition,
+        cx: &Context,
+    ) {
         self.has_segment |= offset.is_none();
         if !part.spec.options.needs_prepare_log() {
             self.offsets.extend(offset);
@@ -164,48 +169,52 @@ impl Syncer {
     }
 
     /// Counts a written consumer offset as unsynced data, unless its write was synced.
-    pub(crate) fn owe_offset(&mut self, part: &Partition, cx: &Context) {
+    pub(crate) fn on_offset_written(&mut self, part: &Partition, cx: &Context) {
         if !part.spec.options.needs_prepare_log() {
-            self.owed.since.get_or_insert(cx.now);
+            self.backlog.since.get_or_insert(cx.now);
         }
     }
 
     /// Schedules a round after a flush, at once if the partition or the node has much unsynced
     /// data.
-    pub(crate) fn note_flush(&mut self, written: Unsynced, part: &Partition, cx: &Context) {
-        self.note(None, part, cx);
+    pub(crate) fn on_flush(&mut self, written: Unsynced, part: &Partition, cx: &Context) {
+        self.on_written(None, part, cx);
         self.bytes += written.bytes;
-        self.table.note_flush(written.bytes);
+        self.table.on_flush(written.bytes);
         if !part.spec.options.needs_prepare_log() {
-            self.owed = self.owed.plus(written);
+            self.backlog = self.backlog.plus(written);
         }
         let is_node_full = cx.disk.is_loaded(cx.budgets.planes());
-        if self.bytes >= ROUND_BYTES || is_node_full && self.owed.bytes > 0 {
-            self.hasten(cx);
+        if self.bytes >= ROUND_BYTES || is_node_full && self.backlog.bytes > 0 {
+            self.schedule_now(cx);
         }
     }
 
     /// Returns the acknowledged data that a power cut could still lose.
     pub(super) fn unsynced(&self) -> Unsynced {
         // In the last stage the data is durable, even though `segments.end` does not say so yet.
-        let owes = |round: &&Round| !matches!(round.stage, Stage::Closing(_));
-        let running = self.round.as_deref().filter(owes).map(|round| round.owed);
-        self.owed.plus(running.unwrap_or_default())
+        let is_pending = |round: &&Round| !matches!(round.stage, Stage::Closing(_));
+        let running = self
+            .round
+            .as_deref()
+            .filter(is_pending)
+            .map(|round| round.backlog);
+        self.backlog.plus(running.unwrap_or_default())
     }
 
     /// Returns the bytes of acknowledged messages that the running round is syncing.
     pub(super) fn syncing_bytes(&self) -> u64 {
-        self.round.as_ref().map_or(0, |round| round.owed.bytes)
+        self.round.as_ref().map_or(0, |round| round.backlog.bytes)
     }
 
     /// Schedules a round that syncs and records the segments without delay.
-    pub(crate) fn hasten(&mut self, cx: &Context) {
+    pub(crate) fn schedule_now(&mut self, cx: &Context) {
         (self.has_segment, self.due) = (true, Some(cx.now));
     }
 
     /// Schedules a round now. Returns the number of the first round that covers what is written.
-    pub(super) fn ask_for_round(&mut self, cx: &Context) -> u64 {
-        self.hasten(cx);
+    pub(super) fn request_round_now(&mut self, cx: &Context) -> u64 {
+        self.schedule_now(cx);
         self.begun + 1
     }
 
@@ -216,21 +225,21 @@ impl Syncer {
         self.begun + 1
     }
 
-    pub(super) fn has_closed(&self, round: u64) -> bool {
-        self.closed >= round
+    pub(super) fn has_completed(&self, round: u64) -> bool {
+        self.completed >= round
     }
 
     /// Whether the effect of `op`, which must be written already, is synced too.
     pub(super) fn has_synced(&self, op: Op, part: &Partition) -> bool {
-        let owes_nothing = self.due.is_none() && self.round.is_none();
-        owes_nothing || self.durable.is_some_and(|reach| reach.includes(op, part))
+        let is_all_synced = self.due.is_none() && self.round.is_none();
+        is_all_synced || self.durable.is_some_and(|reach| reach.includes(op, part))
     }
 
     /// Schedules a round now for the written `op`, unless the running round covers it.
-    pub(super) fn hasten_for(&mut self, op: Op, part: &Partition, cx: &Context) {
+    pub(super) fn schedule_now_for(&mut self, op: Op, part: &Partition, cx: &Context) {
         let running = self.round.as_ref();
-        if !running.is_some_and(|round| round.reach.includes(op, part)) {
-            self.hasten(cx);
+        if !running.is_some_and(|round| round.coverage.includes(op, part)) {
+            self.schedule_now(cx);
         }
     }
 
@@ -259,11 +268,11 @@ impl Syncer {
         is_stopping: bool,
         cx: &mut Context,
     ) -> bool {
-        self.anchor.follow(part, cx);
-        if part.ledger.needs_rewrite {
-            self.hasten(cx);
+        self.early_sync.start_if_needed(part, cx);
+        if part.manifest.needs_rewrite {
+            self.schedule_now(cx);
         }
-        if is_stopping && !self.holds_stop(superblock) {
+        if is_stopping && !self.blocks_stop(superblock) {
             self.is_forced = false;
         }
         let is_due = self.due.is_some_and(|due| due <= cx.now || is_stopping);
@@ -271,16 +280,16 @@ impl Syncer {
             return false;
         }
         (self.due, self.bytes) = (None, 0);
-        let table = match self.table.judge(part, is_stopping, cx.now) {
-            table::Verdict::Replace(bytes, fingerprint) => Some((bytes, fingerprint)),
-            table::Verdict::Current => None,
-            table::Verdict::Later => {
+        let table = match self.table.decide(part, is_stopping, cx.now) {
+            table::TableAction::Replace(bytes, fingerprint) => Some((bytes, fingerprint)),
+            table::TableAction::Current => None,
+            table::TableAction::Later => {
                 self.schedule(part, cx);
                 None
             }
         };
-        let is_put_off = !is_stopping && self.owed.bytes > 0 && checkpoints.may_grow(part, cx);
-        if is_put_off {
+        let is_postponed = !is_stopping && self.backlog.bytes > 0 && checkpoints.may_grow(part, cx);
+        if is_postponed {
             // A round without new messages will replace the checkpoint file, so that an idle
             // partition has a short one.
             self.schedule(part, cx);
@@ -295,9 +304,9 @@ impl Syncer {
         let mut round = Box::new(Round {
             stage: Stage::Syncing,
             position: 0,
-            reach: Reach {
+            coverage: Coverage {
                 view: part.replica.view(),
-                epoch: part.ledger.epoch,
+                epoch: part.manifest.epoch,
                 op: checkpoints.written_op(part),
             },
             waiting: Vec::new(),
@@ -305,13 +314,13 @@ impl Syncer {
             end: records_end.then(|| part.segments.active().summary()),
             end_sum: part.segments.sums.of(part.segments.active()),
             table,
-            checkpoint: checkpoints.base(part).filter(|_| !is_put_off),
+            checkpoint: checkpoints.base(part).filter(|_| !is_postponed),
             checkpoint_op,
             defers_end_sync,
             offsets: std::mem::take(&mut self.offsets),
-            owed: std::mem::take(&mut self.owed),
+            backlog: std::mem::take(&mut self.backlog),
         });
-        match std::mem::take(&mut part.ledger.needs_rewrite) {
+        match std::mem::take(&mut part.manifest.needs_rewrite) {
             true => round.rewrite(0, 0, part, cx),
             false => round.sync(part, cx),
         }
@@ -331,7 +340,7 @@ impl Syncer {
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
-        self.anchor.complete(done, part);
+        self.early_sync.complete(done, part);
         let Some(round) = &mut self.round else {
             return false;
         };
@@ -347,11 +356,13 @@ impl Syncer {
                     tracing::warn!(group = %part.id(), %error, "background sync failed");
                 }
                 round.has_failed = true;
-                if round.is_of_data() {
-                    part.ledger.note_failed_sync();
+                if round.is_syncing_data() {
+                    part.manifest.on_failed_sync();
                 }
             }
-            Ok(DiskReply::Data(bytes)) if !is_locked && round.reach.epoch == part.ledger.epoch => {
+            Ok(DiskReply::Data(bytes))
+                if !is_locked && round.coverage.epoch == part.manifest.epoch =>
+            {
                 round.write_back(bytes.as_bytes(), part, cx);
             }
             _ => {}
@@ -370,10 +381,11 @@ impl Syncer {
                 }
             }
             // A failed sync is reported only once, so a flush may have received this round's error.
-            let is_void = round.reach.epoch != part.ledger.epoch || part.ledger.needs_rewrite;
+            let is_invalid =
+                round.coverage.epoch != part.manifest.epoch || part.manifest.needs_rewrite;
             let lacks_checkpoint = matches!(round.stage, Stage::Checkpointing | Stage::Drafting)
                 && checkpoints.is_broken();
-            if round.has_failed || is_void || lacks_checkpoint {
+            if round.has_failed || is_invalid || lacks_checkpoint {
                 return self.repeat(&round, part, cx);
             }
             match round.stage {
@@ -382,23 +394,23 @@ impl Syncer {
                     round.stage = Stage::Checkpointing;
                     // The messages are synced now. Counting their bytes until the round ends would
                     // make the disk seem slower than it is. Their age still counts.
-                    round.owed.bytes = 0;
+                    round.backlog.bytes = 0;
                     round.waiting = checkpoints.begin_sync(round.checkpoint.take(), part, cx);
                     // Wait for a running early sync too: it may receive this round's error.
-                    round.waiting.extend(self.anchor.token());
+                    round.waiting.extend(self.early_sync.token());
                 }
                 Stage::Checkpointing => round.draft(part, cx),
                 Stage::Drafting => round.record(checkpoints.closing_steps(part), part, cx),
                 Stage::Recording(sequence) => round.close(sequence, part, cx),
                 Stage::Closing(sequence) => {
                     if let Some(sequence) = sequence {
-                        part.ledger.note_end_synced(sequence);
-                        part.ledger.lacks_end = false;
+                        part.manifest.on_end_synced(sequence);
+                        part.manifest.lacks_end = false;
                     }
-                    checkpoints.on_round_closed();
-                    self.closed = self.begun;
-                    self.durable = Some(round.reach);
-                    part.ledger.table = round.table.map_or(part.ledger.table, |table| table.1);
+                    checkpoints.on_round_completed();
+                    self.completed = self.begun;
+                    self.durable = Some(round.coverage);
+                    part.manifest.table = round.table.map_or(part.manifest.table, |table| table.1);
                     return self.backoff = Backoff::default();
                 }
             }
@@ -408,26 +420,26 @@ impl Syncer {
 
     /// Returns the work of a failed round to the next one, which begins after a backoff.
     fn repeat(&mut self, round: &Round, part: &mut Partition, cx: &Context) {
-        if round.reach.epoch == part.ledger.epoch {
-            part.ledger.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
+        if round.coverage.epoch == part.manifest.epoch {
+            part.manifest.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
             if round.table.is_some() {
                 // No table has this fingerprint: the rename may or may not have happened.
-                part.ledger.table = u64::MAX;
+                part.manifest.table = u64::MAX;
             }
             // The offset files are written again, and synced by the round after that.
-            for key in round.offsets.iter().filter(|_| round.is_of_data()) {
+            for key in round.offsets.iter().filter(|_| round.is_syncing_data()) {
                 part.state.offsets.mark_dirty(*key);
             }
         }
-        self.owed = self.owed.plus(round.owed);
+        self.backlog = self.backlog.plus(round.backlog);
         self.backoff.fail(cx.now, cx.limits.disk_pause());
-        self.hasten(cx);
+        self.schedule_now(cx);
     }
 }
 
 impl Round {
     /// Whether a failure in this stage makes it uncertain that messages or offsets are on disk.
-    fn is_of_data(&self) -> bool {
+    fn is_syncing_data(&self) -> bool {
         matches!(self.stage, Stage::Rewriting(..) | Stage::Syncing)
     }
 
@@ -438,7 +450,7 @@ impl Round {
         let last = self.end.as_ref().map_or(0, |end| end.start);
         let segments = part.segments.iter();
         for segment in segments.filter(|it| (start..=last).contains(&it.start)) {
-            let (unsynced, start_of) = (part.ledger.unsynced(segment), segment.start);
+            let (unsynced, start_of) = (part.manifest.unsynced(segment), segment.start);
             let size = self.end.as_ref().filter(|_| start_of == last);
             let size = size.map_or(segment.size, |end| end.size);
             let offset = unsynced
@@ -477,7 +489,7 @@ impl Round {
         let mut files: Vec<_> = offsets.map(|key| part.paths.offset(*key)).collect();
         let mut folders: BTreeSet<_> = files.iter().filter_map(|path| path.parent()).collect();
         if let Some(end) = &self.end {
-            let ledger = &part.ledger;
+            let ledger = &part.manifest;
             let is_dirty = ledger.has_unsynced || !part.spec.options.needs_prepare_log();
             let recent = part.segments.iter().rev();
             let first = ledger.synced.start.min(ledger.indexed_below);
@@ -491,7 +503,9 @@ impl Round {
                 // The active segment's index needs no sync: a restart rebuilds it if it is lost.
                 files.extend((segment.start < end.start).then_some(index));
             }
-            folders.extend((ledger.named != Some(end.start)).then(|| part.paths.dir().clone()));
+            folders.extend(
+                (ledger.dir_synced_for != Some(end.start)).then(|| part.paths.dir().clone()),
+            );
         }
         let files = files.into_iter().map(|path| DiskOp::Sync { path });
         for (turn, op) in (0..).zip(files.chain(folders.into_iter().map(paths::sync_dir))) {
@@ -518,7 +532,7 @@ impl Round {
             self.waiting.push(cx.submit(part.queues.files(), rename));
         }
         if let Some(op) = self.checkpoint_op {
-            part.ledger.checkpoint_op = op;
+            part.manifest.checkpoint_op = op;
         }
         let Some(end) = self.end.take() else {
             if self.checkpoint_op.is_some() {
@@ -527,8 +541,9 @@ impl Round {
             }
             return;
         };
-        let ledger = &mut part.ledger;
-        (ledger.has_unsynced, ledger.named) = (false, ledger.named.max(Some(end.start)));
+        let ledger = &mut part.manifest;
+        (ledger.has_unsynced, ledger.dir_synced_for) =
+            (false, ledger.dir_synced_for.max(Some(end.start)));
         ledger.indexed_below = end.start;
         if (end.start, end.size) >= (ledger.synced.start, ledger.synced.size) {
             ledger.synced = end;
@@ -538,8 +553,8 @@ impl Round {
         // no durable record. A single node otherwise never syncs the file, which must know of every
         // sealed segment.
         let is_new_table = self.table.is_some() && !cx.is_replicated();
-        let write = part.write_end(part.witnesses_flushes(cx) || is_new_table, cx);
-        self.stage = Stage::Recording(Some(part.ledger.sequence));
+        let write = part.write_end(part.syncs_end_file_on_flush(cx) || is_new_table, cx);
+        self.stage = Stage::Recording(Some(part.manifest.sequence));
         self.waiting.push(cx.submit(part.queues.files(), write));
     }
 
@@ -547,11 +562,11 @@ impl Round {
     /// durable end, and so would lose the good batches that follow the defect.
     fn close(&mut self, sequence: Option<u64>, part: &Partition, cx: &mut Context) {
         self.stage = Stage::Closing(sequence);
-        if self.table.is_some() || part.ledger.lacks_end {
+        if self.table.is_some() || part.manifest.lacks_end {
             let sync = part.paths.sync_dir();
             self.waiting.push(cx.submit(part.queues.syncs(0), sync));
         }
-        if part.ledger.is_end_unsynced && !self.defers_end_sync {
+        if part.manifest.is_end_unsynced && !self.defers_end_sync {
             let path = part.paths.end();
             self.waiting
                 .push(cx.submit(part.queues.spool(), DiskOp::Sync { path }));
@@ -568,12 +583,15 @@ mod tests {
     use crate::format::segments::BatchMeta;
     use crate::log::testing::{complete, partition};
     use crate::node::io::Output;
-    use crate::recovery::{Recovered, Verdict};
+    use crate::recovery::{Recovered, RecoveryOutcome};
 
     #[test]
     fn after_a_failed_sync_nothing_is_recorded_and_the_bytes_are_read_back() {
         let ((mut part, mut cx), mut syncer) = (partition(3), Syncer::default());
-        let (found, mut checkpoints) = (Recovered::empty(Verdict::Absent), Checkpoints::default());
+        let (found, mut checkpoints) = (
+            Recovered::empty(RecoveryOutcome::Absent),
+            Checkpoints::default(),
+        );
         let file = SuperblockFile::open(part.paths.dir(), part.queues.files(), &found.superblock);
         let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
         let batch = BatchMeta {
@@ -587,12 +605,12 @@ mod tests {
             since: Some(0),
             bytes: ROUND_BYTES,
         };
-        syncer.note_flush(written, &part, &cx);
+        syncer.on_flush(written, &part, &cx);
         assert!(syncer.start(&mut part, &superblock, &mut checkpoints, false, &mut cx));
         for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
             assert!(syncer.complete(&done, false, &mut checkpoints, &mut part, &mut cx));
         }
-        assert!(cx.out.is_empty() && part.ledger.synced.size == 0);
+        assert!(cx.out.is_empty() && part.manifest.synced.size == 0);
         assert_eq!(syncer.unsynced().since, Some(0));
         cx.now += 2;
         assert!(syncer.start(&mut part, &superblock, &mut checkpoints, false, &mut cx));

@@ -24,7 +24,7 @@ const WAIT_TICKS: u64 = ticks_from_secs(60);
 
 /// What a sync round does with the table.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum TableAction {
     /// The file is up to date.
     Current,
     /// The rewrite is postponed, so another round must follow.
@@ -47,39 +47,39 @@ pub(super) struct TableWriter {
 }
 
 impl TableWriter {
-    pub(super) fn note_flush(&mut self, bytes: u64) {
+    pub(super) fn on_flush(&mut self, bytes: u64) {
         self.flushed += bytes;
     }
 
     /// Decides whether the round that begins now rewrites the table. Only a change to the list of
     /// segments can be postponed.
-    pub(super) fn judge(&mut self, part: &Partition, is_stopping: bool, now: u64) -> Verdict {
+    pub(super) fn decide(&mut self, part: &Partition, is_stopping: bool, now: u64) -> TableAction {
         let revision = part.spec.created_revision;
-        let notes = xxh3(&part.table_notes().encode(revision));
-        if self.basis == Some([part.ledger.table, part.ledger.epoch, notes]) {
+        let rest_hash = xxh3(&part.table_without_segments().encode(revision));
+        if self.basis == Some([part.manifest.table, part.manifest.epoch, rest_hash]) {
             if self.changes == part.segments.changes() {
-                return Verdict::Current;
+                return TableAction::Current;
             }
-            let is_worth = self.bytes < LARGE_BYTES
+            let is_worthwhile = self.bytes < LARGE_BYTES
                 || self.flushed >= FLUSHED_FACTOR * self.bytes
                 || now >= self.at_tick + WAIT_TICKS;
-            if !is_worth && !is_stopping {
-                return Verdict::Later;
+            if !is_worthwhile && !is_stopping {
+                return TableAction::Later;
             }
         }
         let table = part.table();
         let bytes = table.encode(revision);
         let fingerprint = table.fingerprint(&bytes);
         *self = Self {
-            basis: Some([fingerprint, part.ledger.epoch, notes]),
+            basis: Some([fingerprint, part.manifest.epoch, rest_hash]),
             changes: part.segments.changes(),
             bytes: bytes.len() as u64,
             at_tick: now,
             flushed: 0,
         };
-        match fingerprint == part.ledger.table {
-            true => Verdict::Current,
-            false => Verdict::Replace(bytes, fingerprint),
+        match fingerprint == part.manifest.table {
+            true => TableAction::Current,
+            false => TableAction::Replace(bytes, fingerprint),
         }
     }
 }
@@ -109,22 +109,23 @@ mod tests {
         let mut writer = TableWriter::default();
         (1..4_000).for_each(|start| part.segments.begin_at(start));
         for cause in ["start", "messages", "damage", "stop", "time"] {
-            writer.note_flush(if cause == "messages" { 4 << 20 } else { 0 });
+            writer.on_flush(if cause == "messages" { 4 << 20 } else { 0 });
             part.faults
                 .suspects
                 .extend((cause == "damage").then_some(1));
             let now = if cause == "time" { WAIT_TICKS } else { 0 };
-            let Verdict::Replace(_, fingerprint) = writer.judge(&part, cause == "stop", now) else {
+            let TableAction::Replace(_, fingerprint) = writer.decide(&part, cause == "stop", now)
+            else {
                 panic!("{cause}");
             };
             assert!(
-                matches!(writer.judge(&part, false, now), Verdict::Replace(..)),
+                matches!(writer.decide(&part, false, now), TableAction::Replace(..)),
                 "until it is written"
             );
-            part.ledger.table = fingerprint;
-            assert_eq!(writer.judge(&part, true, now), Verdict::Current);
+            part.manifest.table = fingerprint;
+            assert_eq!(writer.decide(&part, true, now), TableAction::Current);
             part.segments.begin_at(part.segments.next_offset() + 1);
-            assert_eq!(writer.judge(&part, false, now), Verdict::Later);
+            assert_eq!(writer.decide(&part, false, now), TableAction::Later);
         }
     }
 }

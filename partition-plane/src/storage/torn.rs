@@ -52,7 +52,7 @@ impl TornFolders {
         }
         let is_passed = |folder: &mut TornFolder| {
             let last = folder.offsets.last();
-            last.is_none_or(|offsets| offsets.end <= part.ledger.synced.next)
+            last.is_none_or(|offsets| offsets.end <= part.manifest.synced.next)
         };
         for TornFolder { path, offsets } in self.waiting.extract_if(.., is_passed) {
             if offsets.iter().all(|range| has_messages(range, part)) {
@@ -69,8 +69,8 @@ impl TornFolders {
     /// Handles a disk completion that may belong to a removal. The next start repeats a failed
     /// removal.
     pub(crate) fn complete(&mut self, done: &DiskCompletion) {
-        let is_answered = |(token, _): &mut (u64, DiskPath)| *token == done.token;
-        for (_, path) in self.removing.extract_if(.., is_answered) {
+        let is_completed = |(token, _): &mut (u64, DiskPath)| *token == done.token;
+        for (_, path) in self.removing.extract_if(.., is_completed) {
             match &done.result {
                 Ok(_) => tracing::info!(%path, "removed segments that peers have replaced"),
                 Err(error) => tracing::warn!(%path, %error, "cannot remove a quarantined folder"),

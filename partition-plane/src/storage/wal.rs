@@ -11,11 +11,11 @@ use biplane_journal::{AppendRefusal, DiskCompletion, DiskError, Wal, WalOutput};
 use biplane_vsr as vsr;
 use biplane_wire::{Message, Op, PrepareHeader};
 
-use self::tidying::{Mark, Motive, Tidying};
+use self::tidying::{CheckpointTarget, Compaction, CompactionReason};
 use super::offsets::OffsetWriter;
 use super::superblock::Superblock;
 use super::sync::Syncer;
-use crate::log::acks::Obstacle;
+use crate::log::acks::WithholdReason;
 use crate::log::admission::LogSpace;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
@@ -30,15 +30,15 @@ pub(crate) struct PrepareLog {
     wal: Option<Wal>,
     /// The op through which the log was last drained.
     drained: Op,
-    tidying: Tidying,
-    early: Option<Early>,
+    compaction: Compaction,
+    early: Option<EarlyCheckpoint>,
 }
 
 /// A checkpoint in progress that compaction has started before the log is half full.
 #[derive(Debug, Clone, Copy)]
-struct Early {
-    motive: Motive,
-    mark: Mark,
+struct EarlyCheckpoint {
+    reason: CompactionReason,
+    mark: CheckpointTarget,
     /// The sync round that records the checkpoint's messages as synced. The checkpoint waits for
     /// it: a restart truncates the segments at a defect after the recorded end, and needs the log
     /// for the rest.
@@ -47,17 +47,17 @@ struct Early {
 
 impl PrepareLog {
     pub(crate) fn new(wal: Option<Wal>, part: &Partition) -> Self {
-        let tidying = wal.as_ref().map(|wal| Tidying::open(wal, part));
+        let tidying = wal.as_ref().map(|wal| Compaction::open(wal, part));
         Self {
             wal,
             drained: Op::ZERO,
-            tidying: tidying.unwrap_or_default(),
+            compaction: tidying.unwrap_or_default(),
             early: None,
         }
     }
 
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.needs_tick()).min(self.tidying.wake())
+        while_busy(self.needs_tick()).min(self.compaction.wake())
     }
 
     /// Returns the bytes of memory that a checkpoint would free.
@@ -68,7 +68,7 @@ impl PrepareLog {
     }
 
     pub(crate) fn want_memory(&mut self) {
-        self.tidying.want_memory();
+        self.compaction.want_memory();
     }
 
     fn needs_tick(&self) -> bool {
@@ -76,7 +76,7 @@ impl PrepareLog {
     }
 
     /// Returns the failed request while the log waits for free disk space.
-    pub(crate) fn no_room(&self) -> Option<&DiskError> {
+    pub(crate) fn no_space_error(&self) -> Option<&DiskError> {
         self.wal.as_ref().and_then(Wal::no_room)
     }
 
@@ -128,7 +128,7 @@ impl PrepareLog {
         let result = call(wal, &mut outputs);
         part.state
             .acks
-            .hold_if(Obstacle::OpeningLog, !wal.is_open());
+            .withhold_if(WithholdReason::OpeningLog, !wal.is_open());
         for output in outputs {
             match output {
                 WalOutput::Disk(request) => cx.out.push(Output::Disk(request)),
@@ -180,7 +180,7 @@ impl PrepareLog {
             // The file is rewritten only if it has at least `dead_min` bytes of drained records.
             let usual = cx.limits.wal_bytes_max / 4;
             let mut dead_min = early.map_or(usual, |early| {
-                self.tidying.finish(early.motive, early.mark, wal, part)
+                self.compaction.finish(early.reason, early.mark, wal, part)
             });
             if self.is_half_full(cx) {
                 dead_min = dead_min.min(usual);
@@ -261,21 +261,24 @@ impl PrepareLog {
         let checkpoint = superblock.checkpoint();
         // A purge or an install cancels an early checkpoint.
         self.early
-            .take_if(|early| early.mark.epoch != Some(part.ledger.epoch));
+            .take_if(|early| early.mark.epoch != Some(part.manifest.epoch));
         if self.early.is_none()
-            && let Some(motive) = self.tidying.motive(wal, part, cx)
+            && let Some(reason) = self.compaction.reason(wal, part, cx)
         {
-            let mark = Mark::newest(part).unwrap_or_else(|| Mark::unmoved(checkpoint, part));
-            let round = syncer.ask_for_round(cx);
-            self.early = Some(Early {
-                motive,
+            let mark = CheckpointTarget::newest(part)
+                .unwrap_or_else(|| CheckpointTarget::initial(checkpoint, part));
+            let round = syncer.request_round_now(cx);
+            self.early = Some(EarlyCheckpoint {
+                reason,
                 mark,
                 round,
             });
         }
         let through = match self.early {
-            _ if self.is_half_full(cx) => Mark::newest(part).map_or(checkpoint, |mark| mark.op),
-            Some(early) if syncer.has_closed(early.round) => early.mark.op,
+            _ if self.is_half_full(cx) => {
+                CheckpointTarget::newest(part).map_or(checkpoint, |mark| mark.op)
+            }
+            Some(early) if syncer.has_completed(early.round) => early.mark.op,
             _ => return,
         };
         if self.drained < checkpoint || self.early.is_some_and(|early| early.mark.op <= checkpoint)
@@ -293,7 +296,7 @@ impl PrepareLog {
             && through > checkpoint
             && offsets.has_written(through, part)
             && self.may_restart_at(through)
-            && !part.ledger.has_unsynced
+            && !part.manifest.has_unsynced
         {
             superblock.advance_checkpoint(through);
             superblock.write(superblock.frontier(), part, cx);
@@ -313,14 +316,14 @@ mod tests {
     use biplane_journal::DiskErrorKind;
 
     use super::*;
-    use crate::log::state::Keeping;
+    use crate::log::state::LogStorage;
     use crate::log::testing::{batch_request, complete, partition};
     use crate::recovery::prepare_log::{self, RecoveredLog};
 
     /// Returns a primary's new log, whose files are still being created.
     fn opened(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
         let ((mut part, mut cx), mut out) = (partition(3), Vec::new());
-        part.state.keeping = Keeping::PrepareLog;
+        part.state.log_storage = LogStorage::PrepareLog;
         cx.options.has_group_commit = has_group_commit;
         let queue = part.queues.prepare_log();
         let config = prepare_log::config(cx.identity, &cx.limits, &part.spec, queue).unwrap();
@@ -387,11 +390,11 @@ mod tests {
     fn a_full_disk_is_waited_out() {
         let (mut log, mut part, mut cx) = appending(true);
         answer(&mut log, Some(DiskErrorKind::NoSpace), &mut part, &mut cx);
-        assert!(log.no_room().is_some() && log.wake() == 0 && cx.out.is_empty());
+        assert!(log.no_space_error().is_some() && log.wake() == 0 && cx.out.is_empty());
         assert!(!part.replica.log().is_durable(Op(1)));
         (0..10).for_each(|_| log.tick(&mut part, &mut cx));
         assert_eq!(answer(&mut log, None, &mut part, &mut cx), 2);
-        assert!(log.no_room().is_none() && part.replica.log().is_durable(Op(1)));
+        assert!(log.no_space_error().is_none() && part.replica.log().is_durable(Op(1)));
     }
 
     #[test]

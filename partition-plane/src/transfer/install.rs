@@ -15,23 +15,23 @@ use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
 use super::kept::{self, Source};
 use super::last_batch::LastBatch;
-use super::tail::Tail;
+use super::tail::TailCopy;
 use crate::config::options::LossCause;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::gap_runs::GapRuns;
-use crate::format::paths::{self, INSTALL_MARK};
+use crate::format::paths::{self, INSTALL_MARKER};
 use crate::format::purge_record::FLOOR_NAME;
 use crate::format::removal::{self, Reason};
 use crate::format::segments::{Segment, Segments};
-use crate::format::staged::NOTES_NAME;
+use crate::format::staged::PROGRESS_LOG_NAME;
 use crate::format::sums::Sums;
 use crate::log::dedup::{self, Dedup};
 use crate::log::history::Replay;
 use crate::log::partition::Partition;
 use crate::log::stats::PartitionStats;
 use crate::node::context::Context;
-use crate::node::script::{Progress, Script};
-use crate::recovery::scan::{self, BatchMark};
+use crate::node::script::{IoSequence, Progress};
+use crate::recovery::scan::{self, BatchId};
 use crate::storage::Storage;
 use crate::storage::superblock::Superblock;
 
@@ -48,11 +48,11 @@ pub(crate) struct Install {
     /// The starts of the local segments that stay in place.
     kept: BTreeSet<u64>,
     /// The staged bytes that are yet to be appended to those segments, in order.
-    tails: VecDeque<Tail>,
+    tails: VecDeque<TailCopy>,
     /// Whether a pulled segment contradicts the replica's own batches.
     differs: bool,
     /// The ids of the last batches of the new state, as far back as they are known without a gap.
-    marks: Vec<BatchMark>,
+    batch_ids: Vec<BatchId>,
     /// The purge generation of the files before the install.
     purged: u64,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Install {
 enum Stage {
     /// The next step may begin.
     Ready,
-    Files(Script),
+    Files(IoSequence),
     /// The superblock is being written with this offset frontier.
     Superblock(u64),
     /// The prepare log is replacing its record at the installed op.
@@ -95,7 +95,7 @@ impl Install {
         purged: u64,
         part: &Partition,
     ) -> Self {
-        let (mut segments, mut kept, mut marks) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let (mut segments, mut kept, mut batch_ids) = (Vec::new(), BTreeSet::new(), Vec::new());
         let mut tails = VecDeque::new();
         let mut differs = false;
         let mut sums = Sums::default();
@@ -104,10 +104,10 @@ impl Install {
             let pulled = match source {
                 Source::Pulled(pulled) => pulled,
                 Source::Own(own) => {
-                    gap_runs.adopt(own, &part.segments.gap_runs);
+                    gap_runs.copy_from(own, &part.segments.gap_runs);
                     sums.set(own, part.segments.sums.of(own));
                     kept.insert(own.start);
-                    marks.clear();
+                    batch_ids.clear();
                     segments.push(own.summary());
                     continue;
                 }
@@ -119,20 +119,20 @@ impl Install {
             if let Some(own) = part
                 .segments
                 .get(segment.start)
-                .filter(|_| staged.skipped() > 0)
+                .filter(|_| staged.local_bytes() > 0)
             {
-                tails.extend(Tail::both(own, staged, &part.paths));
+                tails.extend(TailCopy::both(own, staged, &part.paths));
                 segment.index_size += own.index_size;
                 kept.insert(own.start);
             }
             if pulled
-                .marks
+                .batch_ids
                 .first()
                 .is_none_or(|(offset, _)| *offset > segment.start)
             {
-                marks.clear();
+                batch_ids.clear();
             }
-            scan::extend_marks(&mut marks, &pulled.marks);
+            scan::extend_batch_ids(&mut batch_ids, &pulled.batch_ids);
             differs |= pulled.contradicts(part);
             segments.push(segment);
         }
@@ -155,16 +155,16 @@ impl Install {
             tails,
             sums,
             differs,
-            marks,
+            batch_ids,
         }
     }
 
     /// Handles a completion of the file queue. Returns whether the install can now continue.
     pub(crate) fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) -> bool {
-        let Stage::Files(script) = &mut self.stage else {
+        let Stage::Files(sequence) = &mut self.stage else {
             return false;
         };
-        let is_done = script.complete(done, "install", cx) == Progress::Done;
+        let is_done = sequence.complete(done, "install", cx) == Progress::Done;
         if let Some(tail) = self.tails.front_mut().filter(|_| is_done) {
             tail.on_success(done);
         }
@@ -186,7 +186,7 @@ impl Install {
 
     /// Makes disk work the current step; [`Self::advance`] submits it.
     fn write(&mut self, ops: impl IntoIterator<Item = DiskOp>, part: &Partition) {
-        self.stage = Stage::Files(Script::new(part.queues, ops.into_iter().collect()));
+        self.stage = Stage::Files(IoSequence::new(part.queues, ops.into_iter().collect()));
     }
 
     /// Runs steps, or retries one that failed, until it has to wait or has an event.
@@ -200,8 +200,8 @@ impl Install {
             match &mut self.stage {
                 Stage::Ready => {}
                 Stage::Superblock(_) => return None,
-                Stage::Files(script) => {
-                    script.tick(cx);
+                Stage::Files(sequence) => {
+                    sequence.tick(cx);
                     return None;
                 }
                 Stage::Log => {
@@ -217,7 +217,7 @@ impl Install {
             let Some(step) = self.steps.pop_front() else {
                 return Some(InstallEvent::Done(self.end()));
             };
-            if let Some(event) = self.take_step(step, part, storage, cx) {
+            if let Some(event) = self.run_step(step, part, storage, cx) {
                 return Some(event);
             }
         }
@@ -246,7 +246,7 @@ impl Install {
         self.offsets.purge_generation.max(passed)
     }
 
-    fn take_step(
+    fn run_step(
         &mut self,
         step: InstallStep,
         part: &mut Partition,
@@ -274,22 +274,25 @@ impl Install {
                 let mut steps = Vec::new();
                 if generation < self.purged {
                     steps.push(removal::discard(paths.file(FLOOR_NAME)));
-                    part.ledger.purged_at = Op::ZERO;
+                    part.manifest.purged_at = Op::ZERO;
                 }
-                let (op, revision) = (part.ledger.purged_at, part.spec.created_revision);
+                let (op, revision) = (part.manifest.purged_at, part.spec.created_revision);
                 steps.extend(paths.record_purge(generation, op, revision));
                 self.write(steps, part);
             }
             // The prepare log needs no backup, because it stays valid for a replica that is behind.
             // A marker file tells a restart that the install did not finish, as the backup would.
             InstallStep::BackUpPrepareLog => {
-                let (path, data) = (paths.file(INSTALL_MARK), Vec::new());
+                let (path, data) = (paths.file(INSTALL_MARKER), Vec::new());
                 self.write([DiskOp::Replace { path, data }], part);
             }
             InstallStep::RemoveBackup => {
-                let unmark = [removal::discard(paths.file(INSTALL_MARK)), paths.sync_dir()];
+                let unmark = [
+                    removal::discard(paths.file(INSTALL_MARKER)),
+                    paths.sync_dir(),
+                ];
                 part.replica.set_partial(false);
-                part.state.history.confirm();
+                part.state.message_status.confirm();
                 let (end, generation) = (self.end(), self.generation(part));
                 let header = end.prepare.as_ref().map(Message::header);
                 let checkpoint = part.state.is_in_memory().then(|| {
@@ -308,13 +311,14 @@ impl Install {
                 self.write_frontier(superblock.frontier(), superblock, part, cx)
             }
             InstallStep::RemoveSegments => {
-                let before = part.ledger.clone();
-                let reset = part.reset_ledger(|start| self.kept.contains(&start));
-                part.ledger.needs_rewrite = before.needs_rewrite;
-                let front = self.kept_front(part);
-                let removal = self.removal(front, part, cx);
-                let relisted =
-                    front.and_then(|front| kept::relist(front, before, &self.gap_runs, part, cx));
+                let before = part.manifest.clone();
+                let reset = part.reset_manifest(|start| self.kept.contains(&start));
+                part.manifest.needs_rewrite = before.needs_rewrite;
+                let prefix = self.kept_prefix(part);
+                let removal = self.removal(prefix, part, cx);
+                let relisted = prefix.and_then(|prefix| {
+                    kept::rewrite_manifest(prefix, before, &self.gap_runs, part, cx)
+                });
                 self.write(relisted.unwrap_or(reset).into_iter().chain(removal), part);
                 cx.provider.forget(part.id());
                 storage.flusher.abandon();
@@ -346,12 +350,12 @@ impl Install {
                 // again yet. Those ops will commit here too, and must not be stored twice.
                 part.state.replay = match part.segments.bytes() {
                     0 => Replay::Over,
-                    _ => Replay::Against(std::mem::take(&mut self.marks)),
+                    _ => Replay::Against(std::mem::take(&mut self.batch_ids)),
                 };
                 part.state.reset(next_offset, self.plan.commit_op());
                 part.state.receipts.forget(cx.now);
                 if self.plan.commit_op() == Op::ZERO && next_offset > 0 {
-                    part.state.history.note_base();
+                    part.state.message_status.record_base();
                 }
                 part.stats = PartitionStats::of(&part.segments);
                 return Some(InstallEvent::Published(self.generation(part)));
@@ -397,7 +401,7 @@ impl Install {
 
     /// Returns the starts of the first and the last of the kept local segments with which the new
     /// state begins.
-    fn kept_front(&self, part: &Partition) -> Option<(u64, u64)> {
+    fn kept_prefix(&self, part: &Partition) -> Option<(u64, u64)> {
         let first = self.segments.first()?.start;
         let own = part.stored_segments().skip_while(|own| own.start < first);
         let pairs = self.segments.iter().zip(own);
@@ -410,34 +414,38 @@ impl Install {
     /// they may contain messages that the group has lost.
     fn removal(
         &self,
-        front: Option<(u64, u64)>,
+        prefix: Option<(u64, u64)>,
         part: &Partition,
         cx: &mut Context,
     ) -> Vec<DiskOp> {
         // The empty segments that begin gaps within that kept range stay too.
         let begins_gap = |start: u64| {
-            front.is_some_and(|(first, last)| (first..last).contains(&start))
+            prefix.is_some_and(|(first, last)| (first..last).contains(&start))
                 && self
                     .segment_before(start)
                     .is_some_and(|before| before.next == start)
         };
-        let goes =
+        let is_removed =
             |segment: &&Segment| !self.kept.contains(&segment.start) && !begins_gap(segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());
-        if (part.state.history.is_diverged() || self.is_of_fork(part))
-            && part.stored_segments().any(|it| goes(&it))
+        if (part.state.message_status.is_diverged() || self.is_of_fork(part))
+            && part.stored_segments().any(|it| is_removed(&it))
         {
             part.report_loss(LossCause::Diverged, cx);
             let path = paths.fenced(cx.wall_micros.max(cx.now));
             steps.push(DiskOp::CreateDirs { path: path.clone() });
-            steps.extend(part.stored_segments().filter(goes).filter_map(|segment| {
-                let from = paths.log(segment.start);
-                let to = path.join(from.name()).ok()?;
-                Some(Reason::Diverged.set_aside(from, to))
-            }));
+            steps.extend(
+                part.stored_segments()
+                    .filter(is_removed)
+                    .filter_map(|segment| {
+                        let from = paths.log(segment.start);
+                        let to = path.join(from.name()).ok()?;
+                        Some(Reason::Diverged.move_away(from, to))
+                    }),
+            );
             steps.push(DiskOp::SyncDir { path });
         }
-        let gone = part.segments.iter().filter(goes);
+        let gone = part.segments.iter().filter(is_removed);
         steps.extend(
             gone.flat_map(|segment| Reason::Installed.remove_segment(paths, segment.start)),
         );
@@ -448,7 +456,8 @@ impl Install {
     /// Whether the new state lacks messages that the replica has committed. A replica that was far
     /// behind learns only here that it has diverged.
     pub(super) fn is_of_fork(&self, part: &Partition) -> bool {
-        if self.offsets.purge_generation != self.purged || part.state.history.is_incomplete() {
+        if self.offsets.purge_generation != self.purged || part.state.message_status.is_incomplete()
+        {
             return false;
         }
         let is_short = match part.state.is_in_memory() {
@@ -496,7 +505,7 @@ impl Install {
         }
         let empty = list.iter().filter(|segment| segment.size == 0);
         let named = [
-            removal::discard(part.paths.file(NOTES_NAME)),
+            removal::discard(part.paths.file(PROGRESS_LOG_NAME)),
             part.paths.sync_dir(),
         ];
         let created = empty.flat_map(|segment| part.paths.create_segment(segment.start));
@@ -515,7 +524,7 @@ impl Install {
         let consumers = consumers.map(|row| (ConsumerKey::Consumer(row.id), row.offset));
         let groups = groups.map(|row| (ConsumerKey::Group(row.id), row.offset));
         let end = self.plan.next_offset();
-        let clamp = |(key, offset): (ConsumerKey, u64)| Some((key, key.within(offset, end)?));
+        let clamp = |(key, offset): (ConsumerKey, u64)| Some((key, key.clamp_to_end(offset, end)?));
         let rows: Vec<_> = consumers.chain(groups).filter_map(clamp).collect();
         let mut gone = part.take_offset_files();
         let (paths, state) = (&part.paths, &mut part.state);
@@ -526,7 +535,7 @@ impl Install {
         for (key, offset) in rows {
             steps.push(paths.write_offset(key, offset, state.is_persisted()));
             state.offsets.restore(key, offset);
-            part.ledger.offset_files.insert(key);
+            part.manifest.offset_files.insert(key);
         }
         steps.extend(paths.offset_folders().map(paths::sync_dir));
         self.write(steps, part);

@@ -11,13 +11,13 @@ use biplane_wire::ManifestEntry;
 use super::naming;
 use super::pulled::Pulled;
 use crate::format::gap_runs::GapRuns;
-use crate::format::ledger::{END_NAME, End, TABLE_NAME, Table};
+use crate::format::ledger::{END_NAME, EndRecord, SegmentTable, TABLE_NAME};
 use crate::format::paths;
 use crate::format::segments::Segment;
-use crate::format::staged::{Front, Relation, Staged};
+use crate::format::staged::{Prefix, Relation, StagedSegment};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::recovery::ledger::Ledger;
+use crate::recovery::ledger::SegmentManifest;
 
 /// Where the bytes of an offered segment are.
 #[derive(Clone, Copy)]
@@ -44,35 +44,35 @@ impl Source<'_> {
 
 /// Whether a local segment can be kept. Bytes whose sync failed are pulled again, like damaged
 /// ones.
-pub(super) fn is_sound(segment: &Segment, part: &Partition) -> bool {
+pub(super) fn is_intact(segment: &Segment, part: &Partition) -> bool {
     !part.faults.affects(segment.start)
-        && (!part.ledger.needs_rewrite || part.ledger.unsynced(segment).is_empty())
+        && (!part.manifest.needs_rewrite || part.manifest.unsynced(segment).is_empty())
 }
 
 /// Returns the local segment that has the start, length and checksum of an offered one.
-pub(super) fn named_by<'a>(entry: &ManifestEntry, part: &'a Partition) -> Option<&'a Segment> {
+pub(super) fn matching<'a>(entry: &ManifestEntry, part: &'a Partition) -> Option<&'a Segment> {
     let own = part
         .segments
         .get(entry.frontier)
         .filter(|own| own.size > 0)?;
-    naming::names(entry, own, part.segments.sums.of(own)).then_some(own)
+    naming::matches_entry(entry, own, part.segments.sums.of(own)).then_some(own)
 }
 
 /// Describes the last local segment as a staged one that a pull can continue. Returns `None` if it
 /// is not intact, or has no sum.
-pub(super) fn last(part: &Partition) -> Option<Staged> {
+pub(super) fn last(part: &Partition) -> Option<StagedSegment> {
     let own = part
         .stored_segments()
         .next_back()
-        .filter(|own| is_sound(own, part))?;
+        .filter(|own| is_intact(own, part))?;
     let sum = part.segments.sums.of(own)?;
-    Some(Staged {
+    Some(StagedSegment {
         segment: Segment {
             index_size: 0,
             ..own.summary()
         },
         sum,
-        relation: Relation::Continues(Front {
+        relation: Relation::Continues(Prefix {
             size: own.size,
             sum,
         }),
@@ -106,9 +106,9 @@ pub(super) fn awaits_sums(offer: &Offer, part: &mut Partition) -> bool {
 /// They keep what it said `before` about the local segments `first..=last`, with which the new
 /// state begins. Otherwise the next sync round would sync them all, and a restart before the end of
 /// that round would read them all.
-pub(super) fn relist(
+pub(super) fn rewrite_manifest(
     (first, last): (u64, u64),
-    before: Ledger,
+    before: SegmentManifest,
     gap_runs: &GapRuns,
     part: &mut Partition,
     cx: &Context,
@@ -126,27 +126,27 @@ pub(super) fn relist(
         .stored_segments()
         .flat_map(|own| [own.start, own.next])
         .collect();
-    let table = Table {
+    let table = SegmentTable {
         gap_runs: gap_runs.complete().filter(Vec::is_empty),
         keys: Vec::new(),
         ..part.table_of(|start| (first..synced.start).contains(&start) && ends.contains(&start))
     };
     let revision = part.spec.created_revision;
     let bytes = table.encode(revision);
-    let ledger = &mut part.ledger;
-    ledger.table = table.fingerprint(&bytes);
-    ledger.synced = synced.clone();
-    ledger.synced_sum = sum;
-    ledger.indexed_below = before.indexed_below.min(synced.start);
-    let end = End {
-        sequence: ledger.sequence,
+    let manifest = &mut part.manifest;
+    manifest.table = table.fingerprint(&bytes);
+    manifest.synced = synced.clone();
+    manifest.synced_sum = sum;
+    manifest.indexed_below = before.indexed_below.min(synced.start);
+    let end = EndRecord {
+        sequence: manifest.sequence,
         page_cache_id: cx.options.page_cache_id,
         first,
         written: synced.next,
         synced,
         sum,
-        scrubbed: ledger.scrubbed,
-        checkpoint_op: ledger.checkpoint_op,
+        scrubbed: manifest.scrubbed,
+        checkpoint_op: manifest.checkpoint_op,
     };
     Some([
         paths::replace(part.paths.file(END_NAME), end.encode(revision)),

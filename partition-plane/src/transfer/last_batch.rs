@@ -7,7 +7,7 @@
 
 use biplane_state_transfer::WalkedBatch;
 
-use crate::format::gap_runs::Run;
+use crate::format::gap_runs::GapRun;
 use crate::log::partition::Partition;
 
 /// The last batch that a replica has applied.
@@ -48,7 +48,7 @@ impl LastBatch {
     }
 
     /// Whether the batch's last offset lies in a run of gap batches.
-    pub(super) fn ends_in(self, gap_runs: &[Run]) -> bool {
+    pub(super) fn ends_in(self, gap_runs: &[GapRun]) -> bool {
         gap_runs
             .iter()
             .any(|run| run.offsets.start < self.end && self.end <= run.offsets.end)

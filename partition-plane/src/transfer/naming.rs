@@ -13,18 +13,18 @@ use crate::node::context::Context;
 
 /// The kind of checksum that an offer lists for each segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Naming {
+pub(crate) enum ChecksumScheme {
     Digests,
     Sums,
 }
 
-impl Naming {
+impl ChecksumScheme {
     /// Returns the scheme that needs less reading here. That is sums, unless the scrub has yet to
     /// compute them for more data (from an older release) than lacks a digest.
     pub(super) fn preferred(part: &Partition, cx: &Context) -> Self {
-        let unread = |naming: Self| {
-            naming
-                .unnamed(part)
+        let unread = |scheme: Self| {
+            scheme
+                .without_checksum(part)
                 .map(|segment| segment.size)
                 .sum::<u64>()
         };
@@ -46,8 +46,8 @@ impl Naming {
         cx: &Context,
     ) -> Self {
         // An older peer needs generated gap batches for skipped offsets, which have no sums.
-        let needs_fillers = !cx.peers.know_jumps && part.segments.gaps().next().is_some();
-        match cx.peers.know_sums && asks_for_sums(request) && !needs_fillers {
+        let needs_gap_segments = !cx.peers.know_jumps && part.segments.gaps().next().is_some();
+        match cx.peers.know_sums && asks_for_sums(request) && !needs_gap_segments {
             true => Self::preferred(part, cx),
             false => Self::Digests,
         }
@@ -68,7 +68,7 @@ impl Naming {
     }
 
     /// Returns the segments that have to be read to get their checksum.
-    fn unnamed(self, part: &Partition) -> impl Iterator<Item = &Segment> {
+    fn without_checksum(self, part: &Partition) -> impl Iterator<Item = &Segment> {
         part.stored_segments()
             .filter(move |segment| self.checksum(segment, part).is_none())
     }
@@ -76,7 +76,7 @@ impl Naming {
     /// Whether all segments can be offered. Leaving one out would look like retention to the peer.
     /// The provider computes missing digests itself, but not those of damaged segments.
     pub(crate) fn can_offer(self, part: &Partition) -> bool {
-        self.unnamed(part)
+        self.without_checksum(part)
             .all(|segment| self == Self::Digests && !part.faults.affects(segment.start))
     }
 
@@ -84,17 +84,17 @@ impl Naming {
     /// repair.
     pub(crate) fn prepare(self, part: &mut Partition) {
         if self == Self::Sums {
-            let starts = self.unnamed(part).map(|segment| segment.start);
-            let sound: Vec<_> = starts
+            let starts = self.without_checksum(part).map(|segment| segment.start);
+            let intact: Vec<_> = starts
                 .filter(|start| !part.faults.affects(*start))
                 .collect();
-            part.faults.unchecked.extend(sound);
+            part.faults.unchecked.extend(intact);
         }
     }
 }
 
 /// Whether a manifest entry has the length and the checksum of this segment, whose sum is `sum`.
-pub(super) fn names(entry: &ManifestEntry, segment: &Segment, sum: Option<u64>) -> bool {
+pub(super) fn matches_entry(entry: &ManifestEntry, segment: &Segment, sum: Option<u64>) -> bool {
     let checksum = if is_summed(entry) {
         sum
     } else {

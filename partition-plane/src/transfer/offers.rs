@@ -19,8 +19,8 @@ use biplane_wire::{
     ClientId, FrameBuffer, Op, ReplicaId, RequestStateChunkHeader, RequestStateTransferHeader,
 };
 
-use super::naming::Naming;
-use crate::format::gap::Filler;
+use super::naming::ChecksumScheme;
+use crate::format::gap::GapSegment;
 use crate::format::marker::Marker;
 use crate::format::segments::Segment;
 use crate::format::walk::Hole;
@@ -34,7 +34,7 @@ use crate::recovery::scan;
 pub(crate) struct Offers {
     stage: Stage,
     /// The tick before which client requests are not queued again.
-    rest_until: u64,
+    cooldown_until: u64,
     /// The tick until which a lagging peer may need prepares that would otherwise be evicted.
     behind_until: u64,
     /// The segment reads for peers. The provider receives their results in this order.
@@ -61,9 +61,9 @@ const WALKS_MAX: usize = 32;
 #[derive(Debug)]
 struct Read {
     /// The token of the disk request.
-    ours: u64,
+    disk_token: u64,
     /// The token by which the provider knows the read.
-    theirs: u64,
+    provider_token: u64,
     segment: u64,
     bytes: Range<u64>,
     result: Option<Result<DiskReply, DiskError>>,
@@ -74,12 +74,12 @@ enum Stage {
     #[default]
     Open,
     /// Peers wait for a flush, at most until this tick. Client requests are queued meanwhile.
-    Holding(u64, Box<Held>),
+    Queueing(u64, Box<Queued>),
 }
 
 /// The peers that wait for an offer, and the client requests that are queued because of them.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct Queued {
     pub(crate) peers: BTreeMap<ReplicaId, RequestStateTransferHeader>,
     /// Each request with its token and its preconditions.
     pub(crate) requests: Vec<(u64, FrameBuffer, Terms)>,
@@ -87,56 +87,56 @@ pub(crate) struct Held {
 
 impl Offers {
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.is_holding())
+        while_busy(self.is_queueing())
     }
 
-    pub(crate) fn is_holding(&self) -> bool {
-        matches!(self.stage, Stage::Holding(..))
+    pub(crate) fn is_queueing(&self) -> bool {
+        matches!(self.stage, Stage::Queueing(..))
     }
 
     /// Returns the queue for client requests, if they have to wait now.
-    pub(crate) fn held(&mut self) -> Option<&mut Held> {
+    pub(crate) fn queued(&mut self) -> Option<&mut Queued> {
         match &mut self.stage {
-            Stage::Holding(_, held) => Some(held),
+            Stage::Queueing(_, queued) => Some(queued),
             Stage::Open => None,
         }
     }
 
     /// Makes a peer wait for the flush. Returns `false` if client requests were queued too
     /// recently.
-    pub(crate) fn hold(
+    pub(crate) fn queue_peer(
         &mut self,
         from: ReplicaId,
         request: &RequestStateTransferHeader,
         cx: &Context,
     ) -> bool {
-        if !self.is_holding() && self.rest_until <= cx.now {
-            self.stage = Stage::Holding(cx.now + cx.limits.offer_wait_ticks, Box::default());
+        if !self.is_queueing() && self.cooldown_until <= cx.now {
+            self.stage = Stage::Queueing(cx.now + cx.limits.offer_wait_ticks, Box::default());
         }
-        self.held()
+        self.queued()
             .map(|it| it.peers.insert(from, *request))
             .is_some()
     }
 
     /// Ends the wait once everything is in segments, or after the timeout. Returns what was queued.
-    pub(crate) fn release(&mut self, part: &Partition, cx: &Context) -> Option<Held> {
-        let Stage::Holding(until, held) = &mut self.stage else {
+    pub(crate) fn release(&mut self, part: &Partition, cx: &Context) -> Option<Queued> {
+        let Stage::Queueing(until, queued) = &mut self.stage else {
             return None;
         };
         let is_flushed = part.is_flushed() && part.replica.op_head() == part.replica.commit_min();
         if cx.now >= *until {
-            self.rest_until = cx.now + cx.limits.offer_rest_ticks;
+            self.cooldown_until = cx.now + cx.limits.offer_rest_ticks;
         } else if !is_flushed && part.replica.is_primary() {
             return None;
         }
-        let held = std::mem::take(&mut **held);
+        let queued = std::mem::take(&mut **queued);
         self.stage = Stage::Open;
-        Some(held)
+        Some(queued)
     }
 
     /// Records that a peer is behind, so that the prepares it will request next stay in memory
     /// longer.
-    pub(crate) fn note_peer_behind(&mut self, cx: &Context) {
+    pub(crate) fn on_peer_behind(&mut self, cx: &Context) {
         self.behind_until = cx.now + cx.limits.peer_behind_ticks;
     }
 
@@ -160,7 +160,12 @@ impl Offers {
             let last = part.stored_segments().next_back();
             self.offered_end =
                 last.and_then(|last| Some((last.start, last.size, part.segments.sums.of(last)?)));
-            match offer(Naming::for_peer(request, part, cx), part, purged, cx) {
+            match offer(
+                ChecksumScheme::for_peer(request, part, cx),
+                part,
+                purged,
+                cx,
+            ) {
                 Some(spec) => cx.provider.offer(ticket, spec, &mut out),
                 None => cx.provider.refuse(&ticket, false, &mut out),
             }
@@ -176,7 +181,7 @@ impl Offers {
         part: &Partition,
         cx: &mut Context,
     ) {
-        self.note_peer_behind(cx);
+        self.on_peer_behind(cx);
         let (view, commit_max) = (part.replica.view(), part.replica.commit_max());
         let (view, mut out) = (ProviderView { view, commit_max }, Vec::new());
         cx.provider.on_chunk_request(from, request, view, &mut out);
@@ -186,7 +191,7 @@ impl Offers {
     /// Computes the missing digests of the segments before a peer asks for them.
     pub(crate) fn hash_ahead(&mut self, part: &Partition, cx: &mut Context) {
         let mut out = Vec::new();
-        let artifacts = stored_artifacts(Naming::Digests, part);
+        let artifacts = stored_artifacts(ChecksumScheme::Digests, part);
         cx.provider.hash_ahead(part.id(), &artifacts, &mut out);
         self.carry_out(out, part, cx);
     }
@@ -214,10 +219,10 @@ impl Offers {
                         Lane::Digests => part.queues.reads(0),
                         Lane::Chunks => part.queues.reads(token),
                     };
-                    let ours = cx.submit(queue, DiskOp::Read { path, offset, len });
+                    let disk_token = cx.submit(queue, DiskOp::Read { path, offset, len });
                     self.reads.push_back(Read {
-                        ours,
-                        theirs: token,
+                        disk_token,
+                        provider_token: token,
                         segment: frontier,
                         bytes: offset..offset + u64::from(len),
                         result: None,
@@ -234,7 +239,11 @@ impl Offers {
         part: &mut Partition,
         cx: &mut Context,
     ) {
-        if let Some(read) = self.reads.iter_mut().find(|read| read.ours == done.token) {
+        if let Some(read) = self
+            .reads
+            .iter_mut()
+            .find(|read| read.disk_token == done.token)
+        {
             read.result = Some(done.result.clone());
         }
         while self.reads.front().is_some_and(|read| read.result.is_some())
@@ -246,17 +255,19 @@ impl Offers {
                 Some(Err(error)) if scan::is_medium_error(error) => Ok(&[][..]),
                 _ => Err(ReadError::Failed),
             };
-            let filler = match part.segments.get(read.segment) {
+            let gap_segment = match part.segments.get(read.segment) {
                 Some(segment) if segment.size > 0 => None,
-                _ => fillers(part).find(|filler| filler.offsets.start == read.segment),
+                _ => {
+                    gap_segments(part).find(|gap_segment| gap_segment.offsets.start == read.segment)
+                }
             };
-            let filled = filler.map(|filler| filler.read(read.bytes.clone()));
+            let filled = gap_segment.map(|gap_segment| gap_segment.read(read.bytes.clone()));
             let bytes = match &filled {
                 Some(filled) => Ok(filled.as_slice()),
                 None => bytes.and_then(|bytes| self.verify(&read, bytes, part)),
             };
             let mut out = Vec::new();
-            cx.provider.on_read(read.theirs, bytes, &mut out);
+            cx.provider.on_read(read.provider_token, bytes, &mut out);
             self.carry_out(out, part, cx);
         }
     }
@@ -297,7 +308,7 @@ impl Offers {
             Some((segment, offered, sum)) if (segment, offered) == (read.segment, end) => Some(sum),
             _ => None,
         };
-        let is_sound = check.as_mut().is_none_or(|check| {
+        let is_intact = check.as_mut().is_none_or(|check| {
             check.position = end;
             let fed = check.walk.feed(bytes, |batch| {
                 check.sum = check.sum.wrapping_add(batch.checksum)
@@ -306,8 +317,8 @@ impl Offers {
         });
         // A segment must end at a batch boundary.
         let is_whole = |check: Check| check.walk.finish().is_ok();
-        let is_sound = is_sound && check.take_if(|_| end == size).is_none_or(is_whole);
-        if !is_sound || bytes.len() as u64 != end - start {
+        let is_intact = is_intact && check.take_if(|_| end == size).is_none_or(is_whole);
+        if !is_intact || bytes.len() as u64 != end - start {
             part.faults.unchecked.insert(read.segment);
             return Err(ReadError::Changed);
         }
@@ -318,19 +329,19 @@ impl Offers {
     }
 }
 
-fn stored_artifacts(naming: Naming, part: &Partition) -> Vec<ArtifactSpec> {
+fn stored_artifacts(scheme: ChecksumScheme, part: &Partition) -> Vec<ArtifactSpec> {
     part.stored_segments()
-        .map(|segment| artifact(naming, part, segment))
+        .map(|segment| artifact(scheme, part, segment))
         .collect()
 }
 
-fn artifact(naming: Naming, part: &Partition, segment: &Segment) -> ArtifactSpec {
+fn artifact(scheme: ChecksumScheme, part: &Partition, segment: &Segment) -> ArtifactSpec {
     ArtifactSpec {
-        kind: naming.kind(),
+        kind: scheme.kind(),
         frontier: segment.start,
         source: ArtifactSource::Stored {
             len: segment.size,
-            checksum: naming.checksum(segment, part),
+            checksum: scheme.checksum(segment, part),
         },
     }
 }
@@ -338,15 +349,15 @@ fn artifact(naming: Naming, part: &Partition, segment: &Segment) -> ArtifactSpec
 /// Returns the virtual segments of gap batches that can stand for the skipped offsets after the
 /// oldest message. Each has the name of an empty or absent segment, and the disk reads of that file
 /// limit how fast it is generated.
-fn fillers(part: &Partition) -> impl Iterator<Item = Filler> {
+fn gap_segments(part: &Partition) -> impl Iterator<Item = GapSegment> {
     let pieces = part.segments.gaps().flat_map(|gap| {
-        let starts = gap.clone().step_by(Filler::OFFSETS_MAX as usize);
-        starts.map(move |start| start..gap.end.min(start.saturating_add(Filler::OFFSETS_MAX)))
+        let starts = gap.clone().step_by(GapSegment::OFFSETS_MAX as usize);
+        starts.map(move |start| start..gap.end.min(start.saturating_add(GapSegment::OFFSETS_MAX)))
     });
     pieces.filter_map(|offsets| {
         let mut stored = part.stored_segments().rev();
         let before = stored.find(|segment| segment.start < offsets.start)?;
-        Some(Filler {
+        Some(GapSegment {
             partition: part.key.partition,
             offsets,
             timestamp: before.max_timestamp,
@@ -356,16 +367,16 @@ fn fillers(part: &Partition) -> impl Iterator<Item = Filler> {
 
 /// Returns the segments to offer. An older peer accepts only contiguous ones, so its gaps are
 /// filled.
-fn artifacts(naming: Naming, part: &Partition, cx: &Context) -> Vec<ArtifactSpec> {
-    let mut artifacts = stored_artifacts(naming, part);
+fn artifacts(scheme: ChecksumScheme, part: &Partition, cx: &Context) -> Vec<ArtifactSpec> {
+    let mut artifacts = stored_artifacts(scheme, part);
     if !cx.peers.know_jumps {
-        artifacts.extend(fillers(part).map(|filler| {
+        artifacts.extend(gap_segments(part).map(|gap_segment| {
             artifact(
-                naming,
+                scheme,
                 part,
                 &Segment {
-                    size: filler.len(),
-                    ..Segment::empty(filler.offsets.start)
+                    size: gap_segment.len(),
+                    ..Segment::empty(gap_segment.offsets.start)
                 },
             )
         }));
@@ -396,7 +407,7 @@ pub(crate) fn consumer_offsets(
 
 /// Builds the offer: the segments, and the consumer offsets with the deduplication table.
 fn offer(
-    naming: Naming,
+    scheme: ChecksumScheme,
     part: &Partition,
     purge_generation: u64,
     cx: &Context,
@@ -427,7 +438,7 @@ fn offer(
         ..consumer_offsets(part, purge_generation, checkpoint)
     };
     let (bytes, checksum) = (offsets.encode().ok()?.into(), None);
-    let mut artifacts = artifacts(naming, part, cx);
+    let mut artifacts = artifacts(scheme, part, cx);
     artifacts.push(ArtifactSpec {
         kind: artifact_kind::CONSUMER_OFFSETS,
         frontier: commit_op.0,
@@ -447,13 +458,15 @@ mod tests {
     use crate::log::testing::{commit_batch, partition};
 
     #[test]
-    fn clients_are_held_for_a_bounded_time_and_not_again_at_once() {
+    fn requests_are_queued_for_a_bounded_time_and_not_again_at_once() {
         let ((mut part, mut cx), mut offers) = (partition(1), Offers::default());
         let request = RequestStateTransferHeader::new(biplane_wire::Command::RequestStateTransfer);
         commit_batch(&mut part, &mut cx);
-        assert!(offers.hold(ReplicaId(1), &request, &cx) && offers.release(&part, &cx).is_none());
+        assert!(
+            offers.queue_peer(ReplicaId(1), &request, &cx) && offers.release(&part, &cx).is_none()
+        );
         cx.now += cx.limits.offer_wait_ticks;
         assert_eq!(offers.release(&part, &cx).unwrap().peers.len(), 1);
-        assert!(!offers.hold(ReplicaId(1), &request, &cx));
+        assert!(!offers.queue_peer(ReplicaId(1), &request, &cx));
     }
 }

@@ -20,7 +20,7 @@ use biplane_wire::{
 
 use super::install::Install;
 use super::kept::{self, Source};
-use super::naming::{self, Naming};
+use super::naming::{self, ChecksumScheme};
 use super::pulled::SpoolError;
 use super::spool::Spool;
 use crate::log::partition::Partition;
@@ -125,8 +125,8 @@ impl Transfer {
 
     /// Adopts the segments that the last process has staged, so that a transfer can continue them.
     pub(crate) fn resume(mut self, found: &mut Recovered) -> Self {
-        let notes = std::mem::take(&mut found.staged_notes);
-        self.spool = Spool::recovered(std::mem::take(&mut found.staged), notes);
+        let progress_log = std::mem::take(&mut found.progress_log);
+        self.spool = Spool::recovered(std::mem::take(&mut found.staged), progress_log);
         self
     }
 
@@ -145,10 +145,10 @@ impl Transfer {
             && replica.is_normal()
             && replica.is_member();
         self.unused_since = is_unused.then(|| self.unused_since.unwrap_or(cx.now));
-        let patience = UNUSED_RETRIES * u64::from(cx.limits.repair_retry_ticks);
+        let timeout = UNUSED_RETRIES * u64::from(cx.limits.repair_retry_ticks);
         let is_due = self
             .unused_since
-            .is_some_and(|since| cx.now - since >= patience);
+            .is_some_and(|since| cx.now - since >= timeout);
         if is_due && replica.commit_min() == replica.commit_max() {
             self.spool.clear(part, cx);
         }
@@ -196,22 +196,22 @@ impl Transfer {
         };
         let mut out = Vec::new();
         let is_summed = offer.entries.iter().any(naming::is_summed);
-        if is_summed && (!self.spool.is_settled() || kept::awaits_sums(offer, part)) {
+        if is_summed && (!self.spool.is_idle() || kept::awaits_sums(offer, part)) {
             return;
         }
         self.stage = Stage::Pulling;
         self.spool.remove_unlisted(offer, part, cx);
         if is_summed {
-            self.spool.note_prefix(part);
+            self.spool.refresh_prefix(part);
             self.puller
-                .plan(|entry| self.spool.bytes_held(entry, part), &mut out);
+                .plan(|entry| self.spool.bytes_present(entry, part), &mut out);
         }
         self.carry_out(out, part, cx);
     }
 
-    fn choose_naming(&mut self, part: &Partition, cx: &Context) {
+    fn choose_checksum_scheme(&mut self, part: &Partition, cx: &Context) {
         self.puller
-            .ask_for_sums(Naming::preferred(part, cx) == Naming::Sums);
+            .ask_for_sums(ChecksumScheme::preferred(part, cx) == ChecksumScheme::Sums);
     }
 
     fn command(
@@ -232,18 +232,18 @@ impl Transfer {
             .heed_delays(&cx.peers.delays.behind(part.replica.primary()));
         match command {
             Pull::Start(from) => {
-                self.choose_naming(part, cx);
+                self.choose_checksum_scheme(part, cx);
                 self.puller.start(from, &mut cx.budgets.pulls, out);
             }
             Pull::Cancel => self.puller.cancel(out),
             Pull::Tick => {
-                cx.budgets.unwritten.note(self.spool.unwritten_bytes());
+                cx.budgets.unwritten.add(self.spool.unwritten_bytes());
                 self.puller.tick(&view, &mut cx.budgets.pulls, out);
             }
             Pull::Target(from, target) => {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
-                    self.spool.hold_digests(&mut self.puller, part);
+                    self.spool.announce_digests(&mut self.puller, part);
                     let is_eager = cx.peers.eager.contains(from);
                     self.puller.allow_several_artifacts(is_eager);
                 }
@@ -253,10 +253,10 @@ impl Transfer {
             Pull::Chunk(from, chunk) => ignored = self.puller.on_chunk(from, chunk, out).err(),
             Pull::Staged(done) => match self.spool.complete(done, part, cx) {
                 Ok(()) => {}
-                Err(SpoolError::Misfit(entry)) if naming::is_summed(&entry) => {
+                Err(SpoolError::PrefixMismatch(entry)) if naming::is_summed(&entry) => {
                     self.puller.pull_whole(&entry, out)
                 }
-                Err(SpoolError::Misfit(entry) | SpoolError::NoSegment(entry)) => {
+                Err(SpoolError::PrefixMismatch(entry) | SpoolError::NoSegment(entry)) => {
                     self.puller.disprove(&entry, out)
                 }
                 Err(SpoolError::Disk) => self.puller.reject(None, out),
@@ -315,7 +315,7 @@ impl Transfer {
             } => {
                 if self
                     .spool
-                    .take_chunk(&entry, offset, chunk, part, cx)
+                    .on_chunk(&entry, offset, chunk, part, cx)
                     .is_none()
                 {
                     self.puller.reject(Some(index), more);
@@ -336,7 +336,7 @@ impl Transfer {
             } => {
                 self.forget_offer();
                 self.spool.interrupt(part, cx);
-                self.choose_naming(part, cx);
+                self.choose_checksum_scheme(part, cx);
                 self.ended.push_back((outcome, repair_from));
             }
         }
@@ -350,9 +350,14 @@ impl Transfer {
 
     /// Once everything is staged, checks the state as a whole, and either begins the install or
     /// ends the attempt. `purged` is the purge generation of the local files.
-    pub(crate) fn judge(&mut self, purged: u64, part: &mut Partition, cx: &mut Context) {
+    pub(crate) fn check_and_install(
+        &mut self,
+        purged: u64,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
         let offer = match &self.stage {
-            Stage::Fetched(offer) if self.spool.is_settled() && self.puller.is_fetched() => offer,
+            Stage::Fetched(offer) if self.spool.is_idle() && self.puller.is_fetched() => offer,
             _ => return,
         };
         let (checked, mut out) = (self.check(offer, purged, part, cx), Vec::new());
@@ -391,7 +396,7 @@ impl Transfer {
         }
         let bytes = self.spool.offsets(offer).ok_or(OfferRefusal::NoOffsets)?;
         let offsets = ConsumerOffsets::decode(bytes)?;
-        if !self.goes_on_from(offer.commit_op, &offsets.checkpoint, &part.replica) {
+        if !self.preserves_committed_ops(offer.commit_op, &offsets.checkpoint, &part.replica) {
             return Err(OfferRefusal::Disconnected);
         }
         let listed = self
@@ -431,7 +436,12 @@ impl Transfer {
     /// Whether an install that ends at `commit_op` preserves every op that was known to be
     /// committed when the offer arrived. Either it reaches that far, or the local log continues
     /// from it and stays.
-    fn goes_on_from(&self, commit_op: Op, checkpoint: &Checkpoint, replica: &vsr::Replica) -> bool {
+    fn preserves_committed_ops(
+        &self,
+        commit_op: Op,
+        checkpoint: &Checkpoint,
+        replica: &vsr::Replica,
+    ) -> bool {
         let above = replica.log().header(commit_op.next());
         match checkpoint {
             _ if commit_op >= self.known_at_offer => true,
@@ -476,10 +486,10 @@ fn lowest_offer(replica: &vsr::Replica) -> Op {
     let mut above = log.header(lowest.next());
     while lowest > replica.commit_min()
         && !log.is_unsure(lowest)
-        && let Some(held) = log.header(lowest)
-        && above.is_none_or(|above| above.parent() == held.frame.checksum())
+        && let Some(header) = log.header(lowest)
+        && above.is_none_or(|above| above.parent() == header.frame.checksum())
     {
-        above = Some(held);
+        above = Some(header);
         lowest = lowest.previous().unwrap_or_default();
     }
     lowest

@@ -8,12 +8,12 @@ use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
 use super::last_batch::LastBatch;
 use super::naming;
-use crate::format::gap_runs::Finder;
+use crate::format::gap_runs::GapRunFinder;
 use crate::format::paths::{self, Paths};
 use crate::format::segments::{BatchMeta, INDEX_ENTRY_BYTES};
-use crate::format::staged::{Relation, Staged};
+use crate::format::staged::{Relation, StagedSegment};
 use crate::log::partition::Partition;
-use crate::recovery::scan::{self, BatchMark};
+use crate::recovery::scan::{self, BatchId};
 
 /// The number of bytes that are written to a staging file between two syncs.
 const SYNC_BYTES: u64 = 32 << 20;
@@ -23,9 +23,9 @@ pub(super) type Chunks = Vec<Typed<StateChunkHeader>>;
 /// A segment in staging files, complete or not.
 #[derive(Debug)]
 pub(super) struct Pulled {
-    pub(super) staged: Staged,
+    pub(super) staged: StagedSegment,
     /// The ids of its last batches, as far as they are still kept.
-    pub(super) marks: Vec<BatchMark>,
+    pub(super) batch_ids: Vec<BatchId>,
     /// The number of its latest pull. Disk requests of earlier pulls may still be in progress.
     pub(super) number: u64,
     /// The replica's last batch, if the pulled segment has a different batch at that offset.
@@ -44,7 +44,7 @@ struct Work {
     /// The byte position of the next chunk.
     received: u64,
     walk: SegmentWalk,
-    gaps: Finder,
+    gaps: GapRunFinder,
     /// The chunks that wait to be written.
     gathered: Chunks,
     /// The byte position at which those chunks begin.
@@ -79,7 +79,7 @@ pub(super) enum SpoolError {
     NoSegment(ManifestEntry),
     /// The same, for a pull that continued bytes that were already here. Those may be the wrong
     /// ones.
-    Misfit(ManifestEntry),
+    PrefixMismatch(ManifestEntry),
     /// A write failed.
     Disk,
 }
@@ -88,16 +88,16 @@ impl Work {
     fn defect(&self) -> SpoolError {
         match self.first {
             0 => SpoolError::NoSegment(self.entry),
-            _ => SpoolError::Misfit(self.entry),
+            _ => SpoolError::PrefixMismatch(self.entry),
         }
     }
 }
 
 impl Pulled {
-    pub(super) fn new(staged: Staged) -> Self {
+    pub(super) fn new(staged: StagedSegment) -> Self {
         Self {
             staged,
-            marks: Vec::new(),
+            batch_ids: Vec::new(),
             number: 0,
             displaced: None,
             unwritten_index: Vec::new(),
@@ -114,7 +114,7 @@ impl Pulled {
             first: segment.size,
             received: segment.size,
             walk: SegmentWalk::new(segment.next, batch_bytes_max),
-            gaps: Finder::behind(segment.size, &self.staged.gap_runs),
+            gaps: GapRunFinder::resume(segment.size, &self.staged.gap_runs),
             gathered: Vec::new(),
             written: segment.size,
             unwalked: 0,
@@ -136,8 +136,8 @@ impl Pulled {
         let own = part.segments.get(self.staged.segment.start);
         self.work.is_none()
             && match self.staged.relation {
-                Relation::Continues(front) => own.is_some_and(|own| {
-                    own.size == front.size && part.segments.sums.of(own) == Some(front.sum)
+                Relation::Continues(prefix) => own.is_some_and(|own| {
+                    own.size == prefix.size && part.segments.sums.of(own) == Some(prefix.sum)
                 }),
                 Relation::Replaces | Relation::Contradicts(_) => true,
             }
@@ -147,12 +147,12 @@ impl Pulled {
     /// nothing, because they replace damage on individual replicas.
     pub(super) fn contradicts(&self, part: &Partition) -> bool {
         let gap_runs = &self.staged.gap_runs;
-        let has_other_front = match (
+        let has_other_prefix = match (
             self.staged.relation,
             part.segments.get(self.staged.segment.start),
         ) {
-            (Relation::Contradicts(front), Some(own)) => {
-                part.segments.sums.of(own) == Some(front.sum)
+            (Relation::Contradicts(prefix), Some(own)) => {
+                part.segments.sums.of(own) == Some(prefix.sum)
                     && part.segments.gap_runs.of(own).is_empty()
                     && gap_runs.is_empty()
             }
@@ -161,11 +161,11 @@ impl Pulled {
         // A purge may have removed the local messages since the pull.
         let is_current =
             |own: LastBatch| LastBatch::of(part) == Some(own) && !own.ends_in(gap_runs);
-        has_other_front || self.displaced.is_some_and(is_current)
+        has_other_prefix || self.displaced.is_some_and(is_current)
     }
 
-    pub(super) fn is_named_by(&self, entry: &ManifestEntry) -> bool {
-        naming::names(entry, &self.staged.segment, Some(self.staged.sum))
+    pub(super) fn matches_entry(&self, entry: &ManifestEntry) -> bool {
+        naming::matches_entry(entry, &self.staged.segment, Some(self.staged.sum))
     }
 
     /// Adds the next chunk, and returns the number of bytes that wait to be written.
@@ -184,7 +184,8 @@ impl Pulled {
             .as_mut()
             .filter(|work| !work.gathered.is_empty())?;
         let chunks = std::mem::take(&mut work.gathered);
-        let position = std::mem::replace(&mut work.written, work.received) - self.staged.skipped();
+        let position =
+            std::mem::replace(&mut work.written, work.received) - self.staged.local_bytes();
         work.unwalked += 1;
         let [log, _] = paths.staged(self.staged.segment.start);
         let data = chunks
@@ -224,17 +225,17 @@ impl Pulled {
         for chunk in chunks {
             work.unsynced += chunk.body().len() as u64;
             work.gaps.feed(chunk.body());
-            let take = |batch: WalkedBatch| {
+            let on_batch = |batch: WalkedBatch| {
                 append(&mut self.staged, &batch, &mut self.unwritten_index);
                 if own.is_some_and(|own| {
                     own.is_displaced_by(&batch, self.staged.segment.max_timestamp)
                 }) {
                     self.displaced = own;
                 }
-                scan::push_mark(&mut self.marks, (batch.base_offset, batch.checksum));
+                scan::push_batch_id(&mut self.batch_ids, (batch.base_offset, batch.checksum));
             };
             work.walk
-                .feed(chunk.body(), take)
+                .feed(chunk.body(), on_batch)
                 .map_err(|_| work.defect())?;
         }
         self.staged.segment = self.staged.segment.summary();
@@ -259,7 +260,7 @@ impl Pulled {
                 self.staged.sum = work.entry.checksum;
             }
             return self
-                .is_named_by(&work.entry)
+                .matches_entry(&work.entry)
                 .then_some(Need::Save(Ending::Whole))
                 .ok_or(work.defect());
         }
@@ -275,7 +276,7 @@ impl Pulled {
 }
 
 /// Adds a verified batch to the staged segment, and its index entry, if it gets one, to `index`.
-fn append(staged: &mut Staged, batch: &WalkedBatch, index: &mut Vec<u8>) {
+fn append(staged: &mut StagedSegment, batch: &WalkedBatch, index: &mut Vec<u8>) {
     let segment = &mut staged.segment;
     let position = segment.size;
     segment.append(&BatchMeta {
@@ -294,7 +295,7 @@ fn append(staged: &mut Staged, batch: &WalkedBatch, index: &mut Vec<u8>) {
     }
     staged.sum = staged.sum.wrapping_add(batch.checksum);
     // The pulled bytes begin with the local segment after all.
-    if staged.relation == Relation::Contradicts(staged.front()) {
+    if staged.relation == Relation::Contradicts(staged.prefix()) {
         staged.relation = Relation::Replaces;
     }
 }

@@ -20,11 +20,11 @@ use super::naming;
 use super::pulled::{Chunks, Ending, Need, Pulled, SpoolError};
 use crate::format::removal;
 use crate::format::segments::Segment;
-use crate::format::staged::{Notes, Relation, Staged};
+use crate::format::staged::{ProgressLog, Relation, StagedSegment};
 use crate::log::partition::Partition;
 use crate::node::budgets::Budgets;
 use crate::node::context::Context;
-use crate::recovery::scan::MARKS_MAX;
+use crate::recovery::scan::BATCH_IDS_MAX;
 
 /// The number of disk requests in progress at which no further chunk is requested.
 const WRITES_MAX: usize = 28;
@@ -38,7 +38,7 @@ type Attempt = (u64, u64);
 #[derive(Debug)]
 enum Purpose {
     Segment(Attempt, Step),
-    Notes,
+    ProgressLog,
     /// A removal. It may fail, because the next startup removes what is left.
     Removal,
 }
@@ -48,9 +48,9 @@ enum Step {
     /// A write of these chunks, which are verified afterwards.
     Chunks(Chunks),
     /// An intermediate sync, which makes this much of the segment durable.
-    SyncAhead(Box<Staged>),
+    SyncAhead(Box<StagedSegment>),
     /// The last step before the progress log may record this much of the segment.
-    Saved(Box<Staged>),
+    Saved(Box<StagedSegment>),
     Other,
 }
 
@@ -58,28 +58,28 @@ enum Step {
 #[derive(Debug, Default)]
 pub(super) struct Spool {
     segments: BTreeMap<u64, Pulled>,
-    notes: Notes,
+    progress_log: ProgressLog,
     offsets: MemorySpool,
     /// The entries that the puller believes to be here already, identified by their digests.
-    held: Vec<ManifestEntry>,
+    known_digests: Vec<ManifestEntry>,
     /// The last local segment when the offer arrived. The puller may request only its tail.
-    prefix: Option<Box<Staged>>,
+    prefix: Option<Box<StagedSegment>>,
     /// The start of the segment that a pulled tail did not match. It is pulled whole from then on.
-    misfit: Option<u64>,
+    mismatch: Option<u64>,
     /// The start of each recently saved segment, with the number of its batch ids.
-    marked: VecDeque<(u64, usize)>,
+    id_counts: VecDeque<(u64, usize)>,
     /// The total of those numbers.
-    marks: usize,
+    id_total: usize,
     requests: BTreeMap<u64, Purpose>,
     numbers: u64,
 }
 
 impl Spool {
-    pub(super) fn recovered(staged: Vec<Staged>, notes: Notes) -> Self {
-        let keyed = |staged: Staged| (staged.segment.start, Pulled::new(staged));
+    pub(super) fn recovered(staged: Vec<StagedSegment>, progress_log: ProgressLog) -> Self {
+        let keyed = |staged: StagedSegment| (staged.segment.start, Pulled::new(staged));
         Self {
             segments: staged.into_iter().map(keyed).collect(),
-            notes,
+            progress_log,
             ..Self::default()
         }
     }
@@ -103,12 +103,12 @@ impl Spool {
     }
 
     /// Whether no disk request is in progress.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.requests.is_empty()
     }
 
     pub(super) fn has_files(&self) -> bool {
-        !self.segments.is_empty() || self.notes.bytes() > 0
+        !self.segments.is_empty() || self.progress_log.bytes() > 0
     }
 
     pub(super) fn awaits(&self, token: u64) -> bool {
@@ -123,10 +123,10 @@ impl Spool {
         part: &'a Partition,
     ) -> Option<Vec<Source<'a>>> {
         let source = |entry: &ManifestEntry| match self.segments.get(&entry.frontier) {
-            Some(pulled) if pulled.is_usable(part) && pulled.is_named_by(entry) => {
+            Some(pulled) if pulled.is_usable(part) && pulled.matches_entry(entry) => {
                 Some(Source::Pulled(pulled))
             }
-            _ => kept::named_by(entry, part).map(Source::Own),
+            _ => kept::matching(entry, part).map(Source::Own),
         };
         segments_of(offer).map(source).collect()
     }
@@ -141,18 +141,18 @@ impl Spool {
     pub(super) fn hand_over(&mut self, offer: &Offer, part: &Partition, cx: &mut Context) {
         for entry in segments_of(offer) {
             let pulled = self.segments.get(&entry.frontier);
-            if pulled.is_some_and(|pulled| pulled.is_usable(part) && pulled.is_named_by(entry)) {
+            if pulled.is_some_and(|pulled| pulled.is_usable(part) && pulled.matches_entry(entry)) {
                 self.segments.remove(&entry.frontier);
             }
         }
-        self.notes = Notes::default();
+        self.progress_log = ProgressLog::default();
         self.clear(part, cx);
     }
 
     /// Removes everything that is staged.
     pub(super) fn clear(&mut self, part: &Partition, cx: &mut Context) {
-        if self.notes.bytes() > 0 {
-            self.remove_notes(part, cx);
+        if self.progress_log.bytes() > 0 {
+            self.remove_progress_log(part, cx);
         }
         self.retain(|_| false, part, cx);
         *self = Self {
@@ -162,8 +162,8 @@ impl Spool {
         };
     }
 
-    fn remove_notes(&mut self, part: &Partition, cx: &mut Context) {
-        for op in self.notes.remove(&part.paths) {
+    fn remove_progress_log(&mut self, part: &Partition, cx: &mut Context) {
+        for op in self.progress_log.remove(&part.paths) {
             self.submit(op, Purpose::Removal, part, cx);
         }
     }
@@ -194,38 +194,39 @@ impl Spool {
     }
 
     /// Updates `prefix` from the last local segment.
-    pub(super) fn note_prefix(&mut self, part: &Partition) {
+    pub(super) fn refresh_prefix(&mut self, part: &Partition) {
         self.prefix = kept::last(part).map(Box::new);
     }
 
     /// Returns that segment, unless a pulled tail did not match it.
     fn fitting_prefix(&self) -> Option<&Segment> {
-        Some(&self.prefix.as_ref()?.segment).filter(|own| self.misfit != Some(own.start))
+        Some(&self.prefix.as_ref()?.segment).filter(|own| self.mismatch != Some(own.start))
     }
 
     /// Whether a staged segment can be reused or continued.
-    fn is_sound(pulled: &Pulled, part: &Partition) -> bool {
+    fn is_reusable(pulled: &Pulled, part: &Partition) -> bool {
         let own = part.segments.get(pulled.staged.segment.start);
         pulled.is_usable(part)
-            && (pulled.staged.skipped() == 0 || own.is_some_and(|own| kept::is_sound(own, part)))
+            && (pulled.staged.local_bytes() == 0
+                || own.is_some_and(|own| kept::is_intact(own, part)))
     }
 
     /// Tells the puller which segments it need not pull, for an offer that uses digests.
-    pub(super) fn hold_digests(&mut self, puller: &mut Puller, part: &Partition) {
-        for entry in &self.held {
+    pub(super) fn announce_digests(&mut self, puller: &mut Puller, part: &Partition) {
+        for entry in &self.known_digests {
             // Withdraw the previous entries. No offer lists them yet, so the outputs need no
             // action.
             puller.disprove(entry, &mut Vec::new());
         }
-        self.note_prefix(part);
+        self.refresh_prefix(part);
         puller.hold_prefix(self.fitting_prefix().and(part.current_prefix()).cloned());
         let own = part
             .stored_segments()
-            .filter(|own| kept::is_sound(own, part));
+            .filter(|own| kept::is_intact(own, part));
         let staged = self
             .segments
             .values()
-            .filter(|pulled| Self::is_sound(pulled, part));
+            .filter(|pulled| Self::is_reusable(pulled, part));
         let entry = |segment: &Segment| {
             Some(ManifestEntry {
                 kind: artifact_kind::SEGMENT_LOG,
@@ -234,35 +235,36 @@ impl Spool {
                 checksum: segment.digest?,
             })
         };
-        self.held = own
+        self.known_digests = own
             .chain(staged.map(|pulled| &pulled.staged.segment))
             .filter_map(entry)
             .collect();
-        puller.hold(self.held.iter().copied());
+        puller.hold(self.known_digests.iter().copied());
     }
 
     /// Returns how many leading bytes of an offered segment are already here. For a partial match
     /// this is an assumption, which the sum confirms once the rest has arrived.
-    pub(super) fn bytes_held(&self, entry: &ManifestEntry, part: &Partition) -> u64 {
+    pub(super) fn bytes_present(&self, entry: &ManifestEntry, part: &Partition) -> u64 {
         let pulled = self
             .segments
             .get(&entry.frontier)
-            .filter(|pulled| Self::is_sound(pulled, part));
-        if pulled.is_some_and(|pulled| pulled.is_named_by(entry))
-            || kept::named_by(entry, part).is_some_and(|own| kept::is_sound(own, part))
+            .filter(|pulled| Self::is_reusable(pulled, part));
+        if pulled.is_some_and(|pulled| pulled.matches_entry(entry))
+            || kept::matching(entry, part).is_some_and(|own| kept::is_intact(own, part))
         {
             return entry.length;
         }
-        let fronts = [
+        let prefixes = [
             pulled.map(|pulled| &pulled.staged.segment),
             self.fitting_prefix(),
         ];
-        let begins = |front: &&Segment| front.start == entry.frontier && front.size < entry.length;
-        fronts
+        let begins =
+            |prefix: &&Segment| prefix.start == entry.frontier && prefix.size < entry.length;
+        prefixes
             .into_iter()
             .flatten()
             .find(begins)
-            .map_or(0, |front| front.size)
+            .map_or(0, |prefix| prefix.size)
     }
 
     fn submit(&mut self, op: DiskOp, purpose: Purpose, part: &Partition, cx: &mut Context) {
@@ -275,7 +277,7 @@ impl Spool {
     }
 
     /// Handles the next chunk of an artifact. Returns `None` if it continues no known bytes.
-    pub(super) fn take_chunk(
+    pub(super) fn on_chunk(
         &mut self,
         entry: &ManifestEntry,
         offset: u64,
@@ -294,7 +296,7 @@ impl Spool {
             .and_then(|pulled| pulled.position_in(entry));
         if position != Some(offset) {
             // The puller starts over when a pulled tail has led to the wrong digest.
-            self.misfit = position.map(|_| start).or(self.misfit);
+            self.mismatch = position.map(|_| start).or(self.mismatch);
             self.begin(entry, offset, part, cx)?;
         }
         if self.segments.get_mut(&start)?.gather(chunk)?
@@ -342,13 +344,13 @@ impl Spool {
     }
 
     fn retract(&mut self, start: u64, part: &Partition, cx: &mut Context) {
-        if let Some(retraction) = self.notes.retract(start, &part.paths) {
-            self.submit(retraction, Purpose::Notes, part, cx);
+        if let Some(retraction) = self.progress_log.retract(start, &part.paths) {
+            self.submit(retraction, Purpose::ProgressLog, part, cx);
         }
     }
 
     /// Returns the state of a segment before byte `offset`, if nothing of it is staged.
-    fn unstaged(&self, entry: &ManifestEntry, offset: u64) -> Option<Staged> {
+    fn unstaged(&self, entry: &ManifestEntry, offset: u64) -> Option<StagedSegment> {
         let own = self.prefix.as_deref();
         let own = own
             .filter(|own| own.segment.start == entry.frontier && own.segment.size < entry.length);
@@ -356,11 +358,13 @@ impl Spool {
             return own.filter(|own| own.segment.size == offset).cloned();
         }
         // A mismatch does not prove a fork yet: the peer's copy of the tail may have been damaged.
-        let doubted = own.filter(|_| self.misfit == Some(entry.frontier));
-        Some(Staged {
+        let contradicted = own.filter(|_| self.mismatch == Some(entry.frontier));
+        Some(StagedSegment {
             segment: Segment::empty(entry.frontier),
             sum: 0,
-            relation: doubted.map_or(Relation::Replaces, |own| Relation::Contradicts(own.front())),
+            relation: contradicted.map_or(Relation::Replaces, |own| {
+                Relation::Contradicts(own.prefix())
+            }),
             gap_runs: Vec::new(),
         })
     }
@@ -381,7 +385,7 @@ impl Spool {
         part: &Partition,
         cx: &mut Context,
     ) -> bool {
-        self.held
+        self.known_digests
             .extend((!naming::is_summed(entry)).then_some(*entry));
         self.write_gathered(entry.frontier, part, cx);
         self.segments
@@ -415,8 +419,8 @@ impl Spool {
     ) -> Result<(), SpoolError> {
         let ((start, number), step) = match self.requests.remove(&done.token) {
             Some(Purpose::Segment(attempt, step)) => (attempt, step),
-            Some(Purpose::Notes) if done.result.is_err() => {
-                self.remove_notes(part, cx);
+            Some(Purpose::ProgressLog) if done.result.is_err() => {
+                self.remove_progress_log(part, cx);
                 return Ok(());
             }
             _ => return Ok(()),
@@ -424,10 +428,10 @@ impl Spool {
         let Some(pulled) = self.segments.get(&start) else {
             return Ok(());
         };
-        let is_tail = pulled.staged.skipped() > 0;
+        let is_tail = pulled.staged.local_bytes() > 0;
         let result = match &done.result {
             Ok(_) if pulled.number != number => Ok(()),
-            Ok(_) => self.take_step(start, step, part, cx),
+            Ok(_) => self.on_step_done(start, step, part, cx),
             // A failure of an earlier pull counts too: its sync may have received this pull's
             // error.
             Err(error) => {
@@ -436,8 +440,8 @@ impl Spool {
                 Err(SpoolError::Disk)
             }
         };
-        if is_tail && matches!(result, Err(SpoolError::Misfit(_))) {
-            self.misfit = Some(start);
+        if is_tail && matches!(result, Err(SpoolError::PrefixMismatch(_))) {
+            self.mismatch = Some(start);
         }
         result.inspect_err(|_| self.remove(start, part, cx))
     }
@@ -448,7 +452,7 @@ impl Spool {
             .expect("the caller has found it")
     }
 
-    fn take_step(
+    fn on_step_done(
         &mut self,
         start: u64,
         step: Step,
@@ -467,10 +471,10 @@ impl Spool {
             // is detected again.
             Step::Saved(_) if self.pulled(start).displaced.is_some() => {}
             Step::Saved(staged) => {
-                let note = self
-                    .notes
-                    .append(&staged, &part.paths, part.spec.created_revision);
-                self.submit(note, Purpose::Notes, part, cx);
+                let append =
+                    self.progress_log
+                        .append(&staged, &part.paths, part.spec.created_revision);
+                self.submit(append, Purpose::ProgressLog, part, cx);
             }
             Step::SyncAhead(_) | Step::Other => {}
         }
@@ -506,14 +510,14 @@ impl Spool {
                     self.submit(step, Purpose::Segment(attempt, Step::Other), part, cx);
                 }
                 self.save(staged, part, cx);
-                self.forget_old_marks(start);
+                self.forget_old_batch_ids(start);
             }
         }
         Ok(())
     }
 
     /// Makes the index and the file names durable. This follows the sync of the log file.
-    fn save(&mut self, staged: Box<Staged>, part: &Partition, cx: &mut Context) {
+    fn save(&mut self, staged: Box<StagedSegment>, part: &Partition, cx: &mut Context) {
         let pulled = self.pulled(staged.segment.start);
         let attempt = (staged.segment.start, pulled.number);
         let index = pulled.write_index(&part.paths);
@@ -527,21 +531,25 @@ impl Spool {
     }
 
     /// Drops the batch ids of older segments, because an install needs only the last ones.
-    fn forget_old_marks(&mut self, saved: u64) {
-        let count = self.pulled(saved).marks.len();
-        let at = self.marked.partition_point(|(start, _)| *start < saved);
-        match self.marked.get_mut(at).filter(|(start, _)| *start == saved) {
-            Some((_, before)) => self.marks -= std::mem::replace(before, count),
-            None => self.marked.insert(at, (saved, count)),
-        }
-        self.marks += count;
-        while let Some(&(start, oldest)) = self.marked.front()
-            && self.marks - oldest >= MARKS_MAX
+    fn forget_old_batch_ids(&mut self, saved: u64) {
+        let count = self.pulled(saved).batch_ids.len();
+        let at = self.id_counts.partition_point(|(start, _)| *start < saved);
+        match self
+            .id_counts
+            .get_mut(at)
+            .filter(|(start, _)| *start == saved)
         {
-            self.marked.pop_front();
-            self.marks -= oldest;
+            Some((_, before)) => self.id_total -= std::mem::replace(before, count),
+            None => self.id_counts.insert(at, (saved, count)),
+        }
+        self.id_total += count;
+        while let Some(&(start, oldest)) = self.id_counts.front()
+            && self.id_total - oldest >= BATCH_IDS_MAX
+        {
+            self.id_counts.pop_front();
+            self.id_total -= oldest;
             if let Some(pulled) = self.segments.get_mut(&start) {
-                pulled.marks = Vec::new();
+                pulled.batch_ids = Vec::new();
             }
         }
     }
@@ -582,9 +590,9 @@ mod tests {
                 .set(&part.segments.active().clone(), checksum);
             part.faults.suspects.extend(is_suspect.then_some(0));
             let mut spool = Spool::default();
-            spool.hold_digests(&mut puller, &part);
-            assert_eq!(spool.held.len(), usize::from(is_kept));
-            assert_eq!(spool.bytes_held(&summed, &part) > 0, is_kept);
+            spool.announce_digests(&mut puller, &part);
+            assert_eq!(spool.known_digests.len(), usize::from(is_kept));
+            assert_eq!(spool.bytes_present(&summed, &part) > 0, is_kept);
         }
     }
 }

@@ -6,14 +6,14 @@ use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply};
 
 use crate::format::paths::{self, Paths};
 use crate::format::segments::Segment;
-use crate::format::staged::Staged;
+use crate::format::staged::StagedSegment;
 
 /// The number of bytes that are copied at once.
 const BLOCK_BYTES: u64 = 8 << 20;
 
 /// The copy of one file's tail, as alternating reads and writes.
 #[derive(Debug)]
-pub(super) struct Tail {
+pub(super) struct TailCopy {
     /// The start offset of the segment.
     pub(super) base: u64,
     pub(super) from: DiskPath,
@@ -28,11 +28,11 @@ pub(super) struct Tail {
     read: Option<Vec<u8>>,
 }
 
-impl Tail {
+impl TailCopy {
     /// Returns the copies for a segment's log file and its index file.
     pub(super) fn both(
         own: &Segment,
-        staged: &Staged,
+        staged: &StagedSegment,
         paths: &Paths,
     ) -> impl Iterator<Item = Self> {
         let base = own.start;

@@ -6,7 +6,7 @@ use biplane_partition_plane::PartitionPlane;
 use biplane_wire::{GroupId, ReplicaId};
 
 use super::monitor::Planes;
-use super::network::{LinkFigures, RoundTrips};
+use super::network::{LinkStats, RoundTrips};
 use super::{ConnectionId, Core, JobOwner, MemberRow, clients, shard};
 
 impl Core {
@@ -65,8 +65,8 @@ impl Core {
         self.sessions.user_of(connection)
     }
 
-    pub(crate) fn link_figures(&self, peer: ReplicaId) -> LinkFigures {
-        self.network.figures(
+    pub(crate) fn link_figures(&self, peer: ReplicaId) -> LinkStats {
+        self.network.stats(
             peer,
             self.agreement
                 .round_trips(peer)

@@ -134,7 +134,7 @@ pub(super) use self::report::Settings;
 pub(super) use self::settings::Password;
 pub use self::settings::ROOT_FILE;
 use self::settings::SharedSettings;
-use super::clients::Gate;
+use super::clients::FeatureGate;
 use super::cluster_identity::ClusterIdentity;
 use super::level::LevelReport;
 use super::monitor::Notice;
@@ -212,7 +212,7 @@ impl Agreement {
 
     /// Returns whether the feature is usable, undecided, or ruled out by a certain node.
     #[inline]
-    pub(super) fn gate(&self, feature: Feature) -> Gate {
+    pub(super) fn gate(&self, feature: Feature) -> FeatureGate {
         self.features.gate(feature)
     }
 

@@ -81,14 +81,14 @@ impl Actor {
     }
 
     /// Marks the token as unknown, for a session that logged in at another node.
-    pub(super) fn note_foreign_login(&mut self) {
+    pub(super) fn mark_token_unknown(&mut self) {
         UNKNOWN.clone_into(&mut self.token);
     }
 }
 
 /// What a request asked for.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Deed {
+pub(crate) struct AuditEvent {
     action: String,
     object: String,
     detail: String,
@@ -96,7 +96,7 @@ pub(crate) struct Deed {
     is_unverified: bool,
 }
 
-impl Deed {
+impl AuditEvent {
     /// `action` may be the name of a variant, such as `DeleteTopic`.
     pub(crate) fn new(action: &str, object: impl Into<String>) -> Self {
         let mut words = String::new();
@@ -128,7 +128,7 @@ fn shortened(mut text: String) -> String {
 
 /// The result of an audited request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum AuditResult {
     Done,
     /// The node admitted the change, and stopped being the primary before it committed.
     Unknown,
@@ -175,10 +175,10 @@ impl Window {
             self.lines.clear();
         }
         let alike = self.lines.iter().filter(|line| **line == digest).count();
-        let has_room = self.lines.len() < LINES_MAX && alike < ALIKE_MAX;
-        self.lines.extend(has_room.then_some(digest));
-        self.period.has_omitted |= !has_room;
-        has_room
+        let has_capacity = self.lines.len() < LINES_MAX && alike < ALIKE_MAX;
+        self.lines.extend(has_capacity.then_some(digest));
+        self.period.has_omitted |= !has_capacity;
+        has_capacity
     }
 }
 
@@ -204,42 +204,48 @@ impl Audit {
     }
 
     /// Whether this op is answered for the first time.
-    pub(super) fn takes_op(&mut self, op: u64) -> bool {
+    pub(super) fn is_new_op(&mut self, op: u64) -> bool {
         let is_new = op > self.last_op;
         self.last_op = self.last_op.max(op);
         is_new
     }
 
     /// Counts an event, and logs it unless a limit is reached. Returns whether it was logged.
-    pub(super) fn note(&mut self, actor: &Actor, deed: &Deed, verdict: Verdict, now: u64) -> bool {
-        let window = match verdict {
-            Verdict::Done | Verdict::Unknown => {
-                write(actor, deed, verdict);
+    pub(super) fn record(
+        &mut self,
+        actor: &Actor,
+        event: &AuditEvent,
+        result: AuditResult,
+        now: u64,
+    ) -> bool {
+        let window = match result {
+            AuditResult::Done | AuditResult::Unknown => {
+                write(actor, event, result);
                 return true;
             }
-            Verdict::Failed(_) => &mut self.failed,
-            Verdict::LoggedIn => &mut self.logins,
-            Verdict::LoginRefused(reason) => {
+            AuditResult::Failed(_) => &mut self.failed,
+            AuditResult::LoggedIn => &mut self.logins,
+            AuditResult::LoginRefused(reason) => {
                 self.refusals[reason as usize] += 1;
                 &mut self.refused
             }
-            Verdict::Forbidden(_) => {
+            AuditResult::Forbidden(_) => {
                 self.refusals[Reason::MissingRight as usize] += 1;
                 &mut self.forbidden
             }
         };
         let host = actor.address.map(|address| address.ip());
-        let likeness = (
-            verdict,
+        let similarity_key = (
+            result,
             &actor.user,
             &actor.token,
             host,
-            &deed.action,
-            &deed.object,
+            &event.action,
+            &event.object,
         );
-        let is_admitted = window.admits(xxh3(format!("{likeness:?}").as_bytes()), now);
+        let is_admitted = window.admits(xxh3(format!("{similarity_key:?}").as_bytes()), now);
         if is_admitted {
-            write(actor, deed, verdict);
+            write(actor, event, result);
         } else {
             if self.omitted == 0 {
                 self.summary.begin(SUMMARY_TICKS, now);
@@ -272,18 +278,18 @@ impl Audit {
     }
 }
 
-fn write(actor: &Actor, deed: &Deed, verdict: Verdict) {
-    let (outcome, reason, right) = match verdict {
-        Verdict::Done | Verdict::LoggedIn => ("done", "", ""),
-        Verdict::Unknown => ("unknown", "", ""),
-        Verdict::Failed(error) => ("failed", error, ""),
-        Verdict::LoginRefused(reason) => ("refused", REASONS[reason as usize], ""),
-        Verdict::Forbidden(right) => ("refused", REASONS[Reason::MissingRight as usize], right),
+fn write(actor: &Actor, event: &AuditEvent, result: AuditResult) {
+    let (outcome, reason, right) = match result {
+        AuditResult::Done | AuditResult::LoggedIn => ("done", "", ""),
+        AuditResult::Unknown => ("unknown", "", ""),
+        AuditResult::Failed(error) => ("failed", error, ""),
+        AuditResult::LoginRefused(reason) => ("refused", REASONS[reason as usize], ""),
+        AuditResult::Forbidden(right) => ("refused", REASONS[Reason::MissingRight as usize], right),
     };
     let Actor { user, token, .. } = actor;
-    let action = deed.action.as_str();
-    let is_hidden = deed.is_unverified && verdict != Verdict::Done;
-    let object = if is_hidden { UNKNOWN } else { &deed.object };
+    let action = event.action.as_str();
+    let is_hidden = event.is_unverified && result != AuditResult::Done;
+    let object = if is_hidden { UNKNOWN } else { &event.object };
     let address = actor
         .address
         .map_or_else(String::new, |address| address.to_string());
@@ -291,7 +297,7 @@ fn write(actor: &Actor, deed: &Deed, verdict: Verdict) {
         .client
         .map_or_else(String::new, |client| format!("{:#034x}", client.0));
     if reason.is_empty() {
-        let detail = deed.detail.as_str();
+        let detail = event.detail.as_str();
         info!(target: TARGET, outcome, action, object, user, token, address, client, detail);
     } else {
         warn!(target: TARGET, outcome, action, object, user, token, address, client, reason, right);

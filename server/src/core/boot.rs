@@ -27,7 +27,7 @@ pub use self::orders::{Order, OrderKind};
 pub use super::agreement::ROOT_FILE;
 pub(crate) use super::agreement::{Origin, stored_history_id};
 use super::counters::{self, Counters};
-use super::root_order::RootOrder;
+use super::root_order::RootPasswordReset;
 use super::{Core, OpenFailure, Output, Setup, checked_json};
 
 /// The marker that exists from a stop that wrote and synced everything until the next start.
@@ -66,7 +66,7 @@ impl Core {
         let lost_files = salvage::secure_redo(folder, setup.metadata.seed)?;
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         if nodes > 1 {
-            settle_counters(folder, is_new || force_lead.covers_metadata())?;
+            reconcile_counters(folder, is_new || force_lead.covers_metadata())?;
         }
         setup.metadata_options.force_lead = force_lead.covers_metadata();
         setup.metadata_options.has_run = folder
@@ -94,7 +94,7 @@ impl Core {
         options.stopped_cleanly = read(folder, CLEAN_STOP)?.is_some();
         let mut core = Self::open(setup, folder.view(), wall_micros, out)?;
         for loss in lost_files.iter().map(Loss::of_shared_file) {
-            core.monitor.note_loss(&core.metadata, &loss, core.tick);
+            core.monitor.on_loss(&core.metadata, &loss, core.tick);
             out.push(Output::Lost(loss));
         }
         Ok(core)
@@ -104,7 +104,7 @@ impl Core {
 /// Marks the folder as amnesic if its last run found it to be an old copy. A folder that is marked,
 /// new or forced to lead then drops its progress counter, or the peers would take it for an old
 /// copy after the next crash.
-fn settle_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), FileError> {
+fn reconcile_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), FileError> {
     let stored = Counters::read(folder.view());
     if stored.must_rejoin && !starts_anew {
         rejoin(folder)?;
@@ -113,12 +113,12 @@ fn settle_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), Fil
     if !(starts_anew || is_marked) || stored.own.is_none() && !stored.must_rejoin {
         return Ok(());
     }
-    let settled = Counters {
+    let reset = Counters {
         reached: stored.reached,
         lapsed: stored.lapsed,
         ..Counters::default()
     };
-    folder::write(folder, counters::FILE, &checked_json::encode(&settled))
+    folder::write(folder, counters::FILE, &checked_json::encode(&reset))
 }
 
 /// Syncs the whole folder after an unclean stop. What a killed process has written may be only in
@@ -221,7 +221,11 @@ pub fn rejoin(folder: &mut dyn Folder) -> Result<(), FileError> {
 /// is done or no longer applies.
 pub(crate) fn order_root_password(
     folder: &mut dyn Folder,
-    order: &RootOrder,
+    order: &RootPasswordReset,
 ) -> Result<(), FileError> {
-    folder::write(folder, RootOrder::FILE, &checked_json::encode(order))
+    folder::write(
+        folder,
+        RootPasswordReset::FILE,
+        &checked_json::encode(order),
+    )
 }

@@ -85,5 +85,5 @@ pub(super) use pending::Pending;
 pub(crate) use resolve::contexts;
 pub(crate) use sends::send_target;
 pub(super) use session::Sessions;
-pub(super) use step::{Gate, Step, Work};
+pub(super) use step::{FeatureGate, Step, Work};
 pub(crate) use system::may_read_servers;

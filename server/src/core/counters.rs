@@ -64,13 +64,13 @@ impl Counters {
     }
 
     /// Records that `node` runs a build without counters.
-    pub(super) fn note_lapse(&mut self, node: ReplicaId) {
+    pub(super) fn record_lapse(&mut self, node: ReplicaId) {
         self.lapsed.extend(self.reached.remove_entry(&node.0));
     }
 
     /// Records that a build without counters has used this folder. The other nodes' counters are
     /// dropped, since they may have got new disks meanwhile.
-    pub(super) fn note_own_lapse(&mut self) {
+    pub(super) fn record_own_lapse(&mut self) {
         self.reached.clear();
         self.has_lapsed = true;
     }
@@ -107,20 +107,20 @@ mod tests {
         };
         let former = folder(50);
         let mut kept = folder(50);
-        kept.note_own_lapse();
+        kept.record_own_lapse();
         let mut replaced = folder(0);
-        let mut witness = Counters::default();
-        witness.merge(node, &former, 3);
-        let absent = witness.clone();
-        witness.note_lapse(node);
-        witness.merge(ReplicaId(1), &absent, 3);
-        let verdicts = [&former, &kept, &replaced].map(|disk| witness.has_passed(node, disk));
-        assert_eq!(verdicts, [true, false, false]);
+        let mut observer = Counters::default();
+        observer.merge(node, &former, 3);
+        let absent = observer.clone();
+        observer.record_lapse(node);
+        observer.merge(ReplicaId(1), &absent, 3);
+        let results = [&former, &kept, &replaced].map(|disk| observer.has_passed(node, disk));
+        assert_eq!(results, [true, false, false]);
 
-        replaced.merge(ReplicaId(0), &witness, 3);
+        replaced.merge(ReplicaId(0), &observer, 3);
         replaced.advance(node, 1);
-        witness.merge(node, &replaced, 3);
-        let verdicts = [&former, &kept, &replaced].map(|disk| witness.has_passed(node, disk));
-        assert_eq!(verdicts, [true, true, false]);
+        observer.merge(node, &replaced, 3);
+        let results = [&former, &kept, &replaced].map(|disk| observer.has_passed(node, disk));
+        assert_eq!(results, [true, true, false]);
     }
 }

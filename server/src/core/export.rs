@@ -14,8 +14,8 @@ use biplane_wire::{ErrorCode, GroupId, View};
 
 use super::clients::Work;
 pub(crate) use super::shard::export::{
-    Incarnation, Lead, Offsets, Query, READ_BYTES_MAX, ReadQuery, Reply, Standing, Survey,
-    SurveyQuery, SyncGoal, SyncState,
+    Incarnation, Offsets, PrimaryState, Query, READ_BYTES_MAX, ReadQuery, Reply, Survey,
+    SurveyQuery, SurveyStatus, SyncGoal, SyncState,
 };
 use super::shard::export::{TOKEN_BIT, Task};
 use super::{Account, Core, Export, Exported, Output, shard, user_of};
@@ -88,9 +88,9 @@ impl Core {
                 // A node that lags cannot tell a deleted partition from one that it does not know
                 // yet.
                 let knows = metadata.commit_min().0 >= query.op;
-                let standing = |it: &Incarnation| match knows && !exists(metadata, it) {
-                    true => Standing::Superseded,
-                    false => Standing::Unknown,
+                let status = |it: &Incarnation| match knows && !exists(metadata, it) {
+                    true => SurveyStatus::Superseded,
+                    false => SurveyStatus::Unknown,
                 };
                 let survey = Survey {
                     cluster: self.policy.identity.cluster_name.clone(),
@@ -101,8 +101,8 @@ impl Core {
                     history: self.agreement.history().id,
                     first_root: Some(xxh3(metadata.first_root().password_hash.as_bytes())),
                     freeze: self.completed_freeze(),
-                    metadata: metadata_standing(metadata),
-                    partitions: query.partitions.iter().map(standing).collect(),
+                    metadata: metadata_status(metadata),
+                    partitions: query.partitions.iter().map(status).collect(),
                     syncs: vec![SyncState::Pending; query.sync.len()],
                 };
                 Task::Survey {
@@ -161,15 +161,15 @@ fn exists(metadata: &MetadataPlane, wanted: &Incarnation) -> bool {
     incarnation_of(metadata, GroupId(wanted.group)) == Some(*wanted)
 }
 
-fn metadata_standing(metadata: &MetadataPlane) -> Standing {
+fn metadata_status(metadata: &MetadataPlane) -> SurveyStatus {
     let replica = metadata.replica();
     match replica.is_primary() {
-        true => Standing::Leads(Lead {
+        true => SurveyStatus::Leads(PrimaryState {
             view: replica.view().0,
             head: replica.op_head().0,
             applied: replica.commit_min().0,
-            ..Lead::default()
+            ..PrimaryState::default()
         }),
-        false => Standing::InView(replica.view().0),
+        false => SurveyStatus::InView(replica.view().0),
     }
 }

@@ -12,7 +12,7 @@ const FACTOR: usize = 7;
 pub(crate) struct FairShare<K> {
     capacity: usize,
     used: usize,
-    held: BTreeMap<K, usize>,
+    usage: BTreeMap<K, usize>,
 }
 
 impl<K: Ord + Copy> FairShare<K> {
@@ -20,44 +20,44 @@ impl<K: Ord + Copy> FairShare<K> {
         Self {
             capacity,
             used: 0,
-            held: BTreeMap::new(),
+            usage: BTreeMap::new(),
         }
     }
 
     /// Gives `amount` to a user if the rule allows it, and returns whether it did. An unused pool
     /// grants any amount.
-    pub(crate) fn take(&mut self, holder: K, amount: usize) -> bool {
+    pub(crate) fn take(&mut self, user: K, amount: usize) -> bool {
         let free = self.capacity.saturating_sub(self.used);
-        let held = self.held.get(&holder).copied().unwrap_or(0);
-        let fits = self.used == 0 || amount <= free && held < free.saturating_mul(FACTOR);
+        let usage = self.usage.get(&user).copied().unwrap_or(0);
+        let fits = self.used == 0 || amount <= free && usage < free.saturating_mul(FACTOR);
         if fits {
             self.used += amount;
-            self.held.insert(holder, held + amount);
+            self.usage.insert(user, usage + amount);
         }
         fits
     }
 
-    pub(crate) fn give_back(&mut self, holder: K, amount: usize) {
+    pub(crate) fn give_back(&mut self, user: K, amount: usize) {
         self.used -= amount;
-        let held = self.held.remove(&holder).unwrap_or(0);
-        self.held
-            .extend((held > amount).then(|| (holder, held - amount)));
+        let usage = self.usage.remove(&user).unwrap_or(0);
+        self.usage
+            .extend((usage > amount).then(|| (user, usage - amount)));
     }
 
     /// `taken` lists everything that the users have yet to give back.
     pub(crate) fn check_invariants(&self, taken: impl Iterator<Item = (K, usize)>) {
-        let mut held = BTreeMap::new();
-        for (holder, amount) in taken {
-            *held.entry(holder).or_insert(0) += amount;
+        let mut usage = BTreeMap::new();
+        for (user, amount) in taken {
+            *usage.entry(user).or_insert(0) += amount;
         }
-        assert!(held == self.held, "a pool counts what each holder has");
+        assert!(usage == self.usage, "a pool counts what each holder has");
         assert_eq!(
             self.used,
-            held.values().sum::<usize>(),
+            usage.values().sum::<usize>(),
             "a pool counts what all holders have"
         );
         assert!(
-            self.used <= self.capacity || held.len() == 1,
+            self.used <= self.capacity || usage.len() == 1,
             "only a sole holder exceeds a pool"
         );
     }
@@ -68,9 +68,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_holder_leaves_an_eighth_of_what_it_found() {
+    fn each_user_leaves_an_eighth_of_what_it_found() {
         let mut pool = FairShare::new(128);
-        let mut grab = |holder| (0..200).take_while(|_| pool.take(holder, 1)).count();
+        let mut grab = |user| (0..200).take_while(|_| pool.take(user, 1)).count();
         assert_eq!([1, 2, 3].map(&mut grab), [112, 14, 2]);
         pool.give_back(1, 112);
         assert!(pool.take(3, 112) && !pool.take(4, 1));

@@ -93,14 +93,14 @@ impl Record {
             true => self.repeat(view),
             false => Self {
                 since: now_micros.max(self.since + 1),
-                ..self.order(view, Phase::Closing)
+                ..self.next_command(view, Phase::Closing)
             },
         }
     }
 
     pub(super) fn thaw(self, view: View) -> Self {
         match self.is_frozen() {
-            true => self.order(view, Phase::Thawing),
+            true => self.next_command(view, Phase::Thawing),
             false => self.repeat(view),
         }
     }
@@ -108,12 +108,12 @@ impl Record {
     /// Repeats the last command in a later view, so that it outranks an unannounced opposite one.
     fn repeat(self, view: View) -> Self {
         match view.0 > self.view {
-            true => self.order(view, self.phase),
+            true => self.next_command(view, self.phase),
             false => self,
         }
     }
 
-    fn order(self, view: View, phase: Phase) -> Self {
+    fn next_command(self, view: View, phase: Phase) -> Self {
         Self {
             view: self.view.max(view.0),
             serial: self.serial.saturating_add(1),
@@ -131,7 +131,7 @@ impl Record {
         match is_revived && self != Self::default() {
             true => Self {
                 since: merged.since + 1,
-                ..merged.order(View(0), merged.phase.min(Phase::Sealed))
+                ..merged.next_command(View(0), merged.phase.min(Phase::Sealed))
             },
             false => merged,
         }

@@ -47,7 +47,7 @@ impl Core {
         self.network
             .check_invariants(metadata.replica().config(), now);
         self.backlog.check_invariants();
-        self.room.check_invariants(now);
+        self.space.check_invariants(now);
         self.monitor.check_invariants(metadata, now);
         self.orphans.check_invariants(now);
         self.stop.check_invariants(sessions, now);
@@ -62,6 +62,6 @@ impl Core {
             .or(self.clients.leftover())
             .or(self.pending.leftover())
             .or(self.shards.leftover())
-            .or(self.room.leftover())
+            .or(self.space.leftover())
     }
 }

@@ -44,7 +44,7 @@ pub(crate) struct LevelReport {
 
 /// The build that a node was last seen with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Sighting {
+struct ObservedBuild {
     /// A node that sees a different build increments this, so the later observation wins a merge.
     serial: u32,
     level: Level,
@@ -58,7 +58,7 @@ pub(super) struct Record {
     /// The nodes that have never had data. `None` once a build has taken part that does not keep
     /// this list.
     never_joined: Option<BTreeSet<u8>>,
-    builds: BTreeMap<u8, Sighting>,
+    builds: BTreeMap<u8, ObservedBuild>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) identity: Option<ClusterIdentity>,
     /// This folder was created by a build that confirms cluster identities, and has not stored a
@@ -110,15 +110,15 @@ impl Record {
             (Some(own), Some(theirs)) => own.retain(|node| theirs.contains(node)),
             (own, _) => *own = None,
         }
-        let rank = |sighting: &Sighting| (sighting.serial, Reverse(sighting.level));
+        let rank = |observed: &ObservedBuild| (observed.serial, Reverse(observed.level));
         for (node, theirs) in other.builds.range(..nodes) {
             let own = self.builds.entry(*node).or_insert(*theirs);
             *own = std::cmp::max_by_key(*own, *theirs, rank);
         }
     }
 
-    pub(super) fn note_build(&mut self, node: ReplicaId, level: Level) {
-        let first = Sighting { serial: 0, level };
+    pub(super) fn record_build(&mut self, node: ReplicaId, level: Level) {
+        let first = ObservedBuild { serial: 0, level };
         let known = self.builds.entry(node.0).or_insert(first);
         if known.level != level {
             known.serial = known.serial.saturating_add(1);
@@ -126,7 +126,7 @@ impl Record {
         }
     }
 
-    pub(super) fn note_joined(&mut self, node: ReplicaId) {
+    pub(super) fn record_joined(&mut self, node: ReplicaId) {
         if let Some(nodes) = &mut self.never_joined {
             nodes.remove(&node.0);
         }
@@ -145,7 +145,7 @@ impl Record {
     /// Returns the level of each node's build, as far as it is known.
     pub(super) fn builds(&self) -> impl Iterator<Item = (ReplicaId, Level)> {
         let builds = self.builds.iter();
-        builds.map(|(node, sighting)| (ReplicaId(*node), sighting.level))
+        builds.map(|(node, observed)| (ReplicaId(*node), observed.level))
     }
 }
 
@@ -154,13 +154,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_later_sighting_wins_in_either_order_and_an_older_build_voids_the_list() {
+    fn the_later_observation_wins_in_either_order_and_an_older_build_voids_the_list() {
         let node = ReplicaId(2);
         let mut early = Record::of_new_folder(3);
-        early.note_build(node, Level(0));
+        early.record_build(node, Level(0));
         let mut late = early.clone();
-        late.note_build(node, Level::BUILD);
-        late.note_joined(node);
+        late.record_build(node, Level::BUILD);
+        late.record_joined(node);
         for (mut own, theirs) in [(early.clone(), &late), (late.clone(), &early)] {
             own.merge(theirs, 3);
             assert_eq!(own, late);

@@ -29,14 +29,14 @@ pub(crate) use self::planes::{Planes, group_number, metadata_leader};
 pub(super) use self::readiness::Conditions;
 pub(crate) use self::warnings::Notice;
 use crate::config::Identity;
-use crate::core::audit::{Actor, Audit, Deed, Verdict};
+use crate::core::audit::{Actor, Audit, AuditEvent, AuditResult};
 use crate::core::disk::DiskReport;
 
 /// The counters and earlier observations from which reports and log lines are made.
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
     started_micros: u64,
-    health: health::Watch,
+    health: health::ReadinessTracker,
     losses: losses::Losses,
     warnings: warnings::Warnings,
     catch_ups: catch_up::CatchUps,
@@ -49,9 +49,9 @@ pub(super) struct Monitor {
     pub(super) audit: Audit,
     stalls: stalls::Stalls,
     /// Warnings about consumer offsets that block retention.
-    holds: warnings::Warnings,
+    retention_warnings: warnings::Warnings,
     /// The tick at which those offsets are checked next.
-    holds_due: u64,
+    retention_check_due: u64,
 }
 
 impl Monitor {
@@ -72,8 +72,8 @@ impl Monitor {
     }
 
     /// Replaces the current warnings by those that the latest check has found.
-    pub(super) fn note_warnings(&mut self, found: Vec<Notice>, tick: u64) {
-        self.warnings.note(found, tick);
+    pub(super) fn update_warnings(&mut self, found: Vec<Notice>, tick: u64) {
+        self.warnings.update(found, tick);
     }
 
     /// Whether the node was ready at the last check.
@@ -102,29 +102,30 @@ impl Monitor {
             self.catch_ups_due = (tick + 1).next_multiple_of(catch_up::CHECK_TICKS);
             self.catch_ups.log(planes, tick);
         }
-        if tick >= self.holds_due {
-            self.holds_due = tick + planes.ticks_between_hold_checks();
-            self.holds.note(planes.hold_warnings(), tick);
+        if tick >= self.retention_check_due {
+            self.retention_check_due = tick + planes.retention_check_interval();
+            self.retention_warnings
+                .update(planes.retention_warnings(), tick);
         }
         self.stalls.sample(planes, tick);
-        (self.views).note(GroupId::METADATA, planes.metadata.view(), View(0));
+        (self.views).record(GroupId::METADATA, planes.metadata.view(), View(0));
         self.health.check(planes, node, tick)
     }
 
     /// Counts a view change if `view` is a new view of the partition.
-    pub(super) fn note_view(&mut self, metadata: &MetadataPlane, group: GroupId, view: View) {
+    pub(super) fn on_view(&mut self, metadata: &MetadataPlane, group: GroupId, view: View) {
         if let Some((_, partition)) = metadata.state().streams().partition(group) {
-            self.views.note(group, view, View(partition.created_view));
+            self.views.record(group, view, View(partition.created_view));
         }
     }
 
     /// Drops the counters of deleted partitions and topics, since their ids may be reused.
-    pub(super) fn note_topology(&mut self, metadata: &MetadataPlane, change: &TopologyChange) {
+    pub(super) fn on_topology_change(&mut self, metadata: &MetadataPlane, change: &TopologyChange) {
         match change {
             TopologyChange::PartitionDeleted { group, .. } => {
                 self.views.last.remove(group);
                 self.traffic
-                    .note_deleted(metadata.state().streams(), *group);
+                    .on_partition_deleted(metadata.state().streams(), *group);
             }
             TopologyChange::Replaced => {
                 let streams = metadata.state().streams();
@@ -136,20 +137,20 @@ impl Monitor {
         }
     }
 
-    pub(super) fn note_fenced(&mut self, metadata: &MetadataPlane, group: GroupId, reason: &str) {
+    pub(super) fn on_fenced(&mut self, metadata: &MetadataPlane, group: GroupId, reason: &str) {
         self.fenced += 1;
         let name = planes::group_name(metadata, group);
         warn!(%group, ?name, %reason, "partition fenced");
     }
 
-    pub(super) fn note_loss(&mut self, metadata: &MetadataPlane, loss: &Loss, tick: u64) {
+    pub(super) fn on_loss(&mut self, metadata: &MetadataPlane, loss: &Loss, tick: u64) {
         let name = planes::group_name(metadata, loss.group);
-        self.losses.note(loss, &name, tick);
+        self.losses.record(loss, &name, tick);
     }
 
     /// Logs and counts a possible loss: the cluster continues from an old copy of its data.
-    pub(super) fn note_old_copies(&mut self) {
-        self.losses.note_old_copies();
+    pub(super) fn on_old_copy_used(&mut self) {
+        self.losses.record_old_copy_used();
     }
 
     /// Writes the summaries of the lines that rate limits have suppressed.
@@ -179,7 +180,7 @@ impl Monitor {
             ready: readiness.is_ready(),
             serving: readiness.for_serving().is_ready(),
             reasons: readiness.clone(),
-            warnings: [&self.warnings.lasting[..], &self.holds.lasting].concat(),
+            warnings: [&self.warnings.lasting[..], &self.retention_warnings.lasting].concat(),
             view_changes: self.views.changes,
             drained: false,
             freeze: Default::default(),
@@ -248,8 +249,8 @@ impl super::Core {
 
     /// Logs and counts an audit event for a request that the HTTP listener has executed or refused
     /// itself.
-    pub(crate) fn audit(&mut self, actor: &Actor, deed: &Deed, verdict: Verdict) {
-        self.monitor.audit.note(actor, deed, verdict, self.tick);
+    pub(crate) fn audit(&mut self, actor: &Actor, event: &AuditEvent, outcome: AuditResult) {
+        self.monitor.audit.record(actor, event, outcome, self.tick);
     }
 
     pub(crate) fn stalls(&self) -> &stalls::Stalls {

@@ -28,7 +28,7 @@ use biplane_wire::{ReplicaFrame, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 pub use self::ended::Ended;
-use self::link::{Link, Supply};
+use self::link::{Link, RingPath};
 use self::ring::Node;
 pub(super) use self::round_trip::{Echo, Moment, RoundTrips};
 pub use self::scheduler::{LinkLoad, Moved, Queued, Scheduler};
@@ -37,7 +37,7 @@ use super::monitor::Notice;
 
 const TICKS_PER_SECOND: u64 = 1_000_000 / TICK_MICROS;
 /// A peer that sends node reports counts as silent after this many intervals without a byte.
-const SILENT_BEATS: u64 = 3;
+const SILENT_REPORT_INTERVALS: u64 = 3;
 /// The half-life of the moving sum of bytes that clients have sent.
 const LOAD_HALF_LIFE_TICKS: u64 = ticks_from_millis(100);
 /// A node probes idle links only while that sum would occupy the saturated link for this many
@@ -56,7 +56,7 @@ pub(super) struct Waits {
 /// What a node reports about its link to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Outlet {
+pub(super) struct OutboundLink {
     waits: Waits,
     /// The recent peak of the time that control frames wait behind each other, in ticks.
     crowded: u32,
@@ -66,7 +66,7 @@ pub(super) struct Outlet {
 }
 
 /// The reported links by peer. Links with only default values are left out.
-pub(super) type Outlets = BTreeMap<u8, Outlet>;
+pub(super) type OutboundLinks = BTreeMap<u8, OutboundLink>;
 
 /// What the reports of a connected peer have shown.
 #[derive(Clone, Copy, Default)]
@@ -74,14 +74,14 @@ pub(super) struct Reported<'a> {
     /// The longest waits among all links of the peer.
     pub(super) waits: Waits,
     /// `None` for an older release, which does not answer bandwidth probes either.
-    pub(super) outlets: Option<&'a Outlets>,
+    pub(super) outbound_links: Option<&'a OutboundLinks>,
     pub(super) round_trip_micros: Option<u64>,
     pub(super) least_round_trip_micros: Option<u64>,
 }
 
 /// A link as operators see it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct LinkFigures {
+pub(crate) struct LinkStats {
     pub(crate) round_trip_micros: Option<u64>,
     pub(crate) sent_per_second: u64,
     pub(crate) received_per_second: u64,
@@ -113,17 +113,17 @@ impl Network {
         now: u64,
     ) {
         let link = self.links.entry(peer).or_default();
-        link.note(load, excess_micros, config.timers.heartbeat.into(), now);
+        link.record(load, excess_micros, config.timers.heartbeat.into(), now);
     }
 
     /// Records that a client sends messages to this node.
-    pub(super) fn note_send(&mut self, bytes: usize) {
+    pub(super) fn record_send(&mut self, bytes: usize) {
         self.load += bytes as u64;
     }
 
     /// Handles a frame of the metadata group if it is the padding of a bandwidth probe, or the
     /// receipt for one. Returns whether it was.
-    pub(super) fn hear(
+    pub(super) fn on_probe_frame(
         &mut self,
         from: ReplicaId,
         frame: &ReplicaFrame,
@@ -141,7 +141,7 @@ impl Network {
             }
             Some(Mark::Receipt) => {
                 if let Some(link) = self.links.get_mut(&from) {
-                    link.gauge.hear(chunk.header(), now);
+                    link.probe.on_receipt(chunk.header(), now);
                 }
             }
             _ => return false,
@@ -151,20 +151,20 @@ impl Network {
 
     /// Returns the longest waits of all links, for older peers that do not read the waits of each.
     pub(super) fn waits(&self, now: u64) -> Waits {
-        let links = self.links.values().map(|link| link.outlet(now).waits);
+        let links = self.links.values().map(|link| link.outbound(now).waits);
         links.fold(Waits::default(), |longest, waits| Waits {
             live: longest.live.max(waits.live),
             catch_up: longest.catch_up.max(waits.catch_up),
         })
     }
 
-    pub(super) fn outlets(&self, now: u64) -> Outlets {
-        let outlets = self
+    pub(super) fn outbound_links(&self, now: u64) -> OutboundLinks {
+        let outbound_links = self
             .links
             .iter()
-            .map(|(peer, link)| (peer.0, link.outlet(now)));
-        outlets
-            .filter(|(_, outlet)| *outlet != Outlet::default())
+            .map(|(peer, link)| (peer.0, link.outbound(now)));
+        outbound_links
+            .filter(|(_, outbound)| *outbound != OutboundLink::default())
             .collect()
     }
 
@@ -191,8 +191,9 @@ impl Network {
             let still = self
                 .links
                 .get(&id)
-                .map_or(0, |link| link.received.still_ticks());
-            let is_heard = reported.is_none() || still <= SILENT_BEATS * config.timers.beat();
+                .map_or(0, |link| link.received.idle_ticks());
+            let is_heard =
+                reported.is_none() || still <= SILENT_REPORT_INTERVALS * config.timers.beat();
             Node {
                 id,
                 reported: is_heard.then(|| reported.unwrap_or_default()),
@@ -202,9 +203,9 @@ impl Network {
         ring.sort_unstable_by_key(|node| node.id.0.wrapping_sub(config.replica.0));
         self.choose_shortcuts(&ring, config, now, out);
 
-        let outlets = self.outlets(now.tick);
+        let outbound_links = self.outbound_links(now.tick);
         let own = Reported {
-            outlets: Some(&outlets),
+            outbound_links: Some(&outbound_links),
             ..Reported::default()
         };
         ring.insert(
@@ -228,27 +229,29 @@ impl Network {
         now: Moment,
         out: &mut Vec<Output>,
     ) {
-        let mut supply = Supply::SOURCE;
+        let mut path = RingPath::SOURCE;
         let mut before: Option<&Node<'_>> = None;
         for node in backups {
             let link = self.links.entry(node.id).or_default();
             let relayed = before.replace(node).map(|before| match before.reported {
-                Some(_) => supply.through(before.outlet(node.id)),
-                None => Supply::Cut,
+                Some(_) => path.through(before.outbound(node.id)),
+                None => RingPath::Cut,
             });
-            let is_shortcut = link.compare(relayed.unwrap_or(Supply::SOURCE), now.tick);
-            supply = relayed
+            let is_shortcut = link.compare(relayed.unwrap_or(RingPath::SOURCE), now.tick);
+            path = relayed
                 .filter(|_| !is_shortcut)
-                .unwrap_or_else(|| Supply::SOURCE.through(link.outlet(now.tick)));
-            if let Supply::Flowing {
+                .unwrap_or_else(|| RingPath::SOURCE.through(link.outbound(now.tick)));
+            if let RingPath::Open {
                 limit: Some(limit), ..
-            } = supply
+            } = path
                 && self.load > limit / TICKS_PER_SECOND * LOAD_TICKS_MIN
                 && link.is_idle()
-                && let Some(reported) = node.reported.filter(|reported| reported.outlets.is_some())
+                && let Some(reported) = node
+                    .reported
+                    .filter(|reported| reported.outbound_links.is_some())
                 && let Some(round_trip) = reported.least_round_trip_micros
             {
-                let padding = link.gauge.pad(limit, round_trip, config, now);
+                let padding = link.probe.pad(limit, round_trip, config, now);
                 out.extend(
                     padding
                         .into_iter()
@@ -283,14 +286,14 @@ impl Network {
         })
     }
 
-    pub(super) fn figures(&self, peer: ReplicaId, round_trip_micros: Option<u64>) -> LinkFigures {
-        let figures = self.links.get(&peer).map(|link| LinkFigures {
+    pub(super) fn stats(&self, peer: ReplicaId, round_trip_micros: Option<u64>) -> LinkStats {
+        let stats = self.links.get(&peer).map(|link| LinkStats {
             round_trip_micros,
             sent_per_second: link.sent.per_second(),
             received_per_second: link.received.per_second(),
             queued_bytes: link.queued_bytes,
         });
-        figures.unwrap_or_default()
+        stats.unwrap_or_default()
     }
 
     pub(super) fn check_invariants(&self, config: &Config, now: u64) {

@@ -17,26 +17,26 @@ use super::monitor::Planes;
 const IDLE_TICKS: u64 = ticks_from_millis(100);
 
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct DiskSpace {
     /// The bytes that messages may take on the disk. Unlimited until the driver reports it.
     free: u64,
     /// An upper bound on the bytes that wait to be written.
-    owed: u64,
+    reserved: u64,
     /// The tick of the last count, and its result. A result of `u64::MAX` requests a new count.
     counted: (u64, u64),
 }
 
-impl Default for Room {
+impl Default for DiskSpace {
     fn default() -> Self {
         Self {
             free: u64::MAX,
-            owed: 0,
+            reserved: 0,
             counted: (0, 0),
         }
     }
 }
 
-impl Room {
+impl DiskSpace {
     pub(super) fn set_free(&mut self, bytes: u64) {
         self.free = bytes;
     }
@@ -47,11 +47,11 @@ impl Room {
 
     /// Reserves space for a send of this size, and returns whether it fits.
     pub(super) fn take(&mut self, bytes: usize) -> bool {
-        let owed = self.owed.saturating_add(bytes as u64);
-        let fits = owed <= self.free;
+        let reserved = self.reserved.saturating_add(bytes as u64);
+        let fits = reserved <= self.free;
         if fits {
-            self.owed = owed;
-        } else if self.owed > 0 {
+            self.reserved = reserved;
+        } else if self.reserved > 0 {
             // The sum is only an upper bound, so the send may fit after a recount.
             self.counted.1 = u64::MAX;
         }
@@ -60,52 +60,56 @@ impl Room {
 
     /// Reserves space for a prepare without a check, since a backup must accept what its primary
     /// has admitted.
-    pub(super) fn note_frame(&mut self, frame: &ReplicaFrame) {
+    pub(super) fn record_frame(&mut self, frame: &ReplicaFrame) {
         if let ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_) = frame {
-            self.owed = self.owed.saturating_add(frame.message().size() as u64);
+            self.reserved = self.reserved.saturating_add(frame.message().size() as u64);
         }
     }
 
     fn needs_count(&self, tick: u64) -> bool {
         let (at, result) = self.counted;
-        let pause = if self.owed == result { IDLE_TICKS } else { 1 };
-        (self.owed > self.free / 4 || result == u64::MAX) && tick >= at + pause
+        let pause = if self.reserved == result {
+            IDLE_TICKS
+        } else {
+            1
+        };
+        (self.reserved > self.free / 4 || result == u64::MAX) && tick >= at + pause
     }
 
     fn on_counted(&mut self, tick: u64, bytes: u64) {
-        (self.owed, self.counted) = (bytes, (tick, bytes));
+        (self.reserved, self.counted) = (bytes, (tick, bytes));
     }
 
     pub(super) fn check_invariants(&self, now: u64) {
         let (at, result) = self.counted;
         assert!(at <= now, "the last count is in the past");
         assert!(
-            result == u64::MAX || self.owed >= result,
+            result == u64::MAX || self.reserved >= result,
             "only a count frees disk space"
         );
     }
 
     /// Reports a leak only above the threshold, because a smaller sum is never recounted.
     pub(super) fn leftover(&self) -> Leftover {
-        (self.owed > self.free / 4).then_some("reserved disk space")
+        (self.reserved > self.free / 4).then_some("reserved disk space")
     }
 }
 
 impl Core {
     /// Recounts the unwritten bytes if that is due and no shard is lent. Lent shards come back for
     /// the next readiness check at the latest.
-    pub(super) fn recount_room(&mut self) {
-        if self.room.needs_count(self.tick)
+    pub(super) fn recount_disk_space(&mut self) {
+        if self.space.needs_count(self.tick)
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
         {
-            let held: u64 = planes
+            let deferred: u64 = planes
                 .partitions
                 .planes()
                 .map(PartitionPlane::held_disk_bytes)
                 .sum();
             let memory = self.memory();
-            let bytes = (memory.waiting + memory.pending) as u64 + held;
-            self.room.on_counted(self.tick, bytes);
+            let bytes = (memory.waiting + memory.pending) as u64 + deferred;
+            self.space.on_counted(self.tick, bytes);
         }
     }
 }
@@ -116,16 +120,16 @@ mod tests {
 
     #[test]
     fn sends_fit_beside_what_is_unwritten_and_a_count_frees_what_was_written() {
-        let mut room = Room {
+        let mut space = DiskSpace {
             free: 100,
-            ..Room::default()
+            ..DiskSpace::default()
         };
-        assert!(room.take(20) && !room.needs_count(1));
-        assert!(!room.take(90) && room.needs_count(1));
-        room.on_counted(1, 0);
-        assert!(room.take(90) && !room.take(11) && room.take(10));
-        assert!(!room.needs_count(1) && room.needs_count(2));
-        room.on_counted(2, 100);
-        assert!(!room.needs_count(3) && room.needs_count(2 + IDLE_TICKS));
+        assert!(space.take(20) && !space.needs_count(1));
+        assert!(!space.take(90) && space.needs_count(1));
+        space.on_counted(1, 0);
+        assert!(space.take(90) && !space.take(11) && space.take(10));
+        assert!(!space.needs_count(1) && space.needs_count(2));
+        space.on_counted(2, 100);
+        assert!(!space.needs_count(3) && space.needs_count(2 + IDLE_TICKS));
     }
 }

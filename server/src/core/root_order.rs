@@ -11,12 +11,12 @@ use super::checked_json;
 /// The old and the new hash of root's password. The command no longer applies once the old hash is
 /// gone, so a copy of the folder cannot undo a later change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RootOrder {
+pub(crate) struct RootPasswordReset {
     pub(crate) old_hash: String,
     pub(crate) new_hash: String,
 }
 
-impl RootOrder {
+impl RootPasswordReset {
     pub(crate) const FILE: &str = "root-password.order";
 
     pub(super) fn path() -> DiskPath {
@@ -25,12 +25,12 @@ impl RootOrder {
 
     pub(super) fn read(disk: &dyn DiskView) -> Option<Self> {
         let file = Self::FILE;
-        let order = checked_json::read(disk, &Self::path());
-        if order.is_some() {
+        let command = checked_json::read(disk, &Self::path());
+        if command.is_some() {
             warn!(file, "asking for the lead, to reset root's password");
         } else if matches!(disk.len(&Self::path()), Ok(Some(_))) {
             warn!(file, "ignoring an order that cannot be read; give it again");
         }
-        order
+        command
     }
 }

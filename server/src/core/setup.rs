@@ -19,7 +19,7 @@ pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
 /// Verifying this many bytes of small messages takes about as long as a hop to another thread.
 const SHARD_JOB_BYTES_MIN: usize = 64 << 10;
 /// How long a partition may defer a small flush; see [`partition::RecoveryOptions::hold_ticks`].
-const HOLD_TICKS: u64 = ticks_from_secs(120);
+const FLUSH_DEFERRAL_TICKS: u64 = ticks_from_secs(120);
 /// The shortest time for which a gap in the log must last before its repair starts.
 const GAP_DEBOUNCE_TICKS_MIN: u32 = ticks_from_millis(500) as u32;
 
@@ -147,7 +147,7 @@ impl Setup {
         setup.policy.is_encrypted = host.cipher.is_some();
         options.cipher = host.cipher;
         options.page_cache_id = host.page_cache_id;
-        options.hold_ticks = HOLD_TICKS;
+        options.hold_ticks = FLUSH_DEFERRAL_TICKS;
         options.offset_lease = config.partition.offset_reservation_lease;
         options.scrub_bytes_per_second = safety.scrub_rate.0;
         options.scrub_interval_ticks = safety.scrub_interval.ticks().into();

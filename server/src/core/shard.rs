@@ -24,8 +24,8 @@ use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 use self::export::Task;
 use self::forwards::{Forwards, is_acknowledgement};
 pub use self::job::{ShardDone, ShardJob};
-pub(super) use self::prepares::Held;
-use self::prepares::Prepares;
+use self::prepares::PrepareBudget;
+pub(super) use self::prepares::ShardMemory;
 use super::budget::Shares;
 use super::invariants::{Leftover, first_left};
 
@@ -46,7 +46,7 @@ pub(super) enum Input {
     Request {
         token: u64,
         group: GroupId,
-        terms: Terms,
+        preconditions: Terms,
         input: plane::Input,
     },
     /// The client of the writes with these tokens is gone.
@@ -117,7 +117,7 @@ pub(super) enum Output {
     Recover(Recovery),
     Lost(Loss),
     /// Retention waits for a read index round.
-    WantsRound,
+    WantsReadIndex,
 }
 
 /// A query about partitions from the rest of the node.
@@ -179,7 +179,7 @@ pub(super) struct Shard {
     count: usize,
     plane: PartitionPlane,
     /// The memory accounting, if the node has a memory budget.
-    prepares: Option<Prepares>,
+    prepares: Option<PrepareBudget>,
     /// The questions that wait while folders are read, since partitions would look empty until
     /// then.
     questions: Vec<(u64, Question)>,
@@ -209,7 +209,7 @@ impl Shard {
             index,
             count,
             plane,
-            prepares: memory.map(|shares| Prepares::new(shares, count)),
+            prepares: memory.map(|shares| PrepareBudget::new(shares, count)),
             questions: Vec::new(),
             reading: Reading::Idle,
             forwards: Forwards::default(),
@@ -228,19 +228,20 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn prepares(&self) -> Option<&Prepares> {
+    pub(super) fn prepares(&self) -> Option<&PrepareBudget> {
         self.prepares.as_ref()
     }
 
     /// Returns what the shard's groups keep in memory.
     #[inline]
-    pub(super) fn held(&self) -> Held {
-        self.prepares().map_or_else(Held::default, Prepares::held)
+    pub(super) fn memory_use(&self) -> ShardMemory {
+        self.prepares()
+            .map_or_else(ShardMemory::default, PrepareBudget::memory_use)
     }
 
     /// Sets the time for the next steps, and the memory that the other shards use meanwhile.
     #[inline]
-    pub(super) fn inform(&mut self, wall_micros: u64, elsewhere: Held) {
+    pub(super) fn set_context(&mut self, wall_micros: u64, elsewhere: ShardMemory) {
         self.wall_micros = wall_micros;
         if let Some(prepares) = &mut self.prepares {
             prepares.elsewhere = elsewhere;
@@ -260,11 +261,13 @@ impl Shard {
         let is_prepare_of_three = self.is_prepare_of_three(&input);
         match input {
             Input::Plane(input) => self.step_plane(input),
-            Input::Request { terms, input, .. } => {
-                self.plane.serve(input, terms, &mut self.plane_out)
-            }
-            Input::Watch(token, group, Some((query, terms))) => {
-                self.plane.watch(token, group, query, terms)
+            Input::Request {
+                preconditions,
+                input,
+                ..
+            } => self.plane.serve(input, preconditions, &mut self.plane_out),
+            Input::Watch(token, group, Some((query, preconditions))) => {
+                self.plane.watch(token, group, query, preconditions)
             }
             Input::Watch(token, group, None) => self.plane.unwatch(token, group),
             Input::Withdraw(group, tokens) => {
@@ -281,7 +284,7 @@ impl Shard {
             }
             Input::Tick(conditions) => {
                 self.plane.tick(&conditions, &mut self.plane_out);
-                out.extend(self.plane.wants_round().then_some(Output::WantsRound));
+                out.extend(self.plane.wants_round().then_some(Output::WantsReadIndex));
                 if self.reading == Reading::Idle && self.plane.retry_unavailable() {
                     self.reading = Reading::Wanted;
                 }
@@ -333,10 +336,10 @@ impl Shard {
             Input::ReleaseRows => self.plane.release_rows(&mut self.plane_out),
         }
         match is_prepare_of_three {
-            true => self.forwards.hold(&mut self.plane_out),
+            true => self.forwards.buffer(&mut self.plane_out),
             false => self.forwards.release(&mut self.plane_out),
         }
-        self.settle(out);
+        self.collect_outputs(out);
     }
 
     /// Whether this is a prepare for a group in which one backup completes the quorum.
@@ -372,7 +375,7 @@ impl Shard {
             Some(_) => Reading::Running,
             None => Reading::Idle,
         };
-        self.settle(out);
+        self.collect_outputs(out);
         job.map(|job| Recovery {
             shard: self.index,
             job: Box::new(job),
@@ -409,7 +412,7 @@ impl Shard {
     }
 
     /// Passes on the plane's outputs, and answers the questions that can be answered.
-    fn settle(&mut self, out: &mut Vec<Output>) {
+    fn collect_outputs(&mut self, out: &mut Vec<Output>) {
         // Acknowledgements go first: a client waits for them, but not yet for the prepares that are
         // forwarded along the ring.
         if self.plane_out.iter().skip(1).any(is_acknowledgement) {
@@ -485,7 +488,9 @@ impl Shard {
             "a question waits only while folders are read"
         );
         self.forwards.check_invariants();
-        self.prepares.iter().for_each(Prepares::check_invariants);
+        self.prepares
+            .iter()
+            .for_each(PrepareBudget::check_invariants);
     }
 
     pub(super) fn leftover(&self) -> Leftover {
@@ -496,7 +501,7 @@ impl Shard {
             ("a watch", self.plane.watch_count()),
             ("a question to a shard", self.questions.len()),
         ])
-        .or(self.prepares().and_then(Prepares::leftover))
+        .or(self.prepares().and_then(PrepareBudget::leftover))
     }
 }
 

@@ -28,12 +28,12 @@ use biplane_wire::GroupId;
 
 use self::lending::{Lending, Queue};
 use self::polls::Polls;
-use self::routing::Gathering;
+use self::routing::PartialAnswer;
 pub(crate) use self::view::Partitions;
-use self::view::Passes;
+use self::view::ScrubPasses;
 use super::budget::Shares;
 use super::invariants::{Leftover, first_left};
-use super::shard::{Held, Input, Output, Recovery, Shard, index_of};
+use super::shard::{Input, Output, Recovery, Shard, ShardMemory, index_of};
 
 /// The most shards of one node.
 pub const SHARDS_MAX: usize = 64;
@@ -48,24 +48,24 @@ struct Slot {
     shard: Option<Box<Shard>>,
     queue: Queue,
     /// The shard's memory use as of its last step.
-    held: Held,
+    memory_use: ShardMemory,
     /// The shard's write backlog as of the start of its last job.
-    arrears: Arrears,
+    write_backlog: Arrears,
     /// The progress of the shard's scrub as of the start of its last job, or of the last tick.
-    passes: Passes,
+    scrub_passes: ScrubPasses,
 }
 
 impl Slot {
-    fn arrears(&self) -> Arrears {
+    fn write_backlog(&self) -> Arrears {
         let here = self.shard.as_ref().map(|shard| shard.plane().arrears());
-        here.unwrap_or(self.arrears)
+        here.unwrap_or(self.write_backlog)
     }
 
     /// Takes the shard out, and keeps the figures that a tick needs while it is away.
     fn lend(&mut self) -> Option<Box<Shard>> {
         let shard = self.shard.take()?;
-        self.arrears = shard.plane().arrears();
-        self.passes.note(shard.plane());
+        self.write_backlog = shard.plane().arrears();
+        self.scrub_passes.update(shard.plane());
         Some(shard)
     }
 }
@@ -85,13 +85,13 @@ pub(super) struct Shards {
     /// The admission of polls, if the node has a memory budget.
     pub(super) polls: Option<Polls>,
     /// The sum of the memory use of all slots.
-    held: Held,
+    memory_use: ShardMemory,
     lending: Lending,
     start: Start,
     /// Questions that went to several shards, by token.
-    gatherings: BTreeMap<u64, Gathering>,
+    partial_answers: BTreeMap<u64, PartialAnswer>,
     /// The number of scrub passes that all shards have completed.
-    passes: u64,
+    scrub_passes: u64,
     wall_micros: u64,
     /// Inputs for one shard that result from the outputs of another. Empty between steps, like the
     /// next two fields.
@@ -115,23 +115,23 @@ impl Shards {
         let slots = planes.into_iter().enumerate().map(|(index, plane)| Slot {
             shard: Some(Box::new(Shard::new(index, count, plane, memory))),
             queue: Queue::default(),
-            held: Held::default(),
-            arrears: Arrears::default(),
-            passes: Passes::default(),
+            memory_use: ShardMemory::default(),
+            write_backlog: Arrears::default(),
+            scrub_passes: ScrubPasses::default(),
         });
         let mut disk_out = Vec::new();
         Self {
             slots: slots.collect(),
             commit: GroupCommit::open(config, replay, &mut disk_out),
             polls,
-            held: Held::default(),
+            memory_use: ShardMemory::default(),
             lending: Lending::new(job_bytes_min, memory),
             start: match count {
                 1 => Start::Done,
                 _ => Start::Unread,
             },
-            gatherings: BTreeMap::new(),
-            passes: 0,
+            partial_answers: BTreeMap::new(),
+            scrub_passes: 0,
             wall_micros: 0,
             relayed: VecDeque::new(),
             shard_out: Vec::new(),
@@ -164,8 +164,8 @@ impl Shards {
     }
 
     /// Returns the write backlog of all shards. A lent shard counts as of the start of its job.
-    pub(super) fn arrears(&self) -> Arrears {
-        let each = self.slots.iter().map(Slot::arrears);
+    pub(super) fn write_backlog(&self) -> Arrears {
+        let each = self.slots.iter().map(Slot::write_backlog);
         each.fold(Arrears::default(), Arrears::plus)
     }
 
@@ -178,7 +178,7 @@ impl Shards {
     #[inline]
     pub(super) fn step(&mut self, input: Input, out: &mut Vec<Output>) {
         self.route(input, out);
-        self.settle(out);
+        self.relay_inputs(out);
     }
 
     /// Starts the next recoveries, and one write for all that the group commit has gathered.
@@ -189,13 +189,13 @@ impl Shards {
         if self.start == Start::Reading && !self.present().any(Shard::is_reading) {
             self.start = Start::Done;
             self.run_here(0, Input::ReleaseRows, out);
-            self.settle(out);
+            self.relay_inputs(out);
         }
         self.commit.flush(&mut self.disk_out);
-        self.settle(out);
+        self.relay_inputs(out);
         // The driver reads the node's backpressure from the first shard, which needs current
         // totals.
-        self.inform(0);
+        self.update_context(0);
     }
 
     /// Returns the next folders to read. Each shard runs one recovery at a time.
@@ -206,7 +206,7 @@ impl Shards {
                 continue;
             };
             let recovery = shard.take_recovery(&self.commit, &mut self.shard_out);
-            self.absorb(index, out);
+            self.route_outputs(index, out);
             if recovery.is_some() {
                 if self.start == Start::Unread {
                     self.start = Start::Reading;
@@ -242,42 +242,42 @@ impl Shards {
             Some(_) => self.run_here(index, poll, out),
             None => self.slots[index].queue.push_front(poll),
         }
-        self.settle(out);
+        self.relay_inputs(out);
         true
     }
 
     /// Gives a shard that is not lent the time, and the memory use of the other shards.
     #[inline]
-    fn inform(&mut self, index: usize) {
+    fn update_context(&mut self, index: usize) {
         let slot = &mut self.slots[index];
         if let Some(shard) = &mut slot.shard {
-            shard.inform(self.wall_micros, self.held.minus(slot.held));
+            shard.set_context(self.wall_micros, self.memory_use.minus(slot.memory_use));
         }
     }
 
     fn run_here(&mut self, index: usize, input: Input, out: &mut Vec<Output>) {
-        self.inform(index);
+        self.update_context(index);
         let shard = self.slots[index].shard.as_deref_mut();
         let shard = shard.expect("only a shard that is here is stepped");
         match &mut self.polls {
-            Some(polls) if Polls::concern(&input) => {
-                match polls.screen(input, shard.plane(), out) {
+            Some(polls) if Polls::must_see(&input) => {
+                match polls.admit_input(input, shard.plane(), out) {
                     Some(admitted) => shard.step(admitted, &mut self.shard_out),
                     None => return,
                 }
             }
             _ => shard.step(input, &mut self.shard_out),
         }
-        self.absorb(index, out);
+        self.route_outputs(index, out);
     }
 
     /// Routes the outputs of a shard that is not lent: to the group commit, to other shards, or to
     /// `out`.
-    fn absorb(&mut self, index: usize, out: &mut Vec<Output>) {
+    fn route_outputs(&mut self, index: usize, out: &mut Vec<Output>) {
         let (count, slot) = (self.slots.len(), &mut self.slots[index]);
         if let Some(shard) = &slot.shard {
-            let before = std::mem::replace(&mut slot.held, shard.held());
-            self.held = self.held.minus(before).plus(slot.held);
+            let before = std::mem::replace(&mut slot.memory_use, shard.memory_use());
+            self.memory_use = self.memory_use.minus(before).plus(slot.memory_use);
         }
         if self.shard_out.is_empty() {
             return;
@@ -312,7 +312,7 @@ impl Shards {
 
     /// Delivers the inputs that the group commit and other shards have produced, until none is
     /// left.
-    fn settle(&mut self, out: &mut Vec<Output>) {
+    fn relay_inputs(&mut self, out: &mut Vec<Output>) {
         loop {
             if let Some(mut done) = self.commit.next_answer() {
                 let index = (done.queue.0 & QUEUE_NUMBER) / QUEUE_SPAN;
@@ -335,18 +335,25 @@ impl Shards {
     pub(super) fn check_invariants(&self, is_awaited: impl Fn(u64) -> bool) {
         assert!(self.slots[0].shard.is_some(), "the first shard stays");
         assert!(self.relayed.is_empty(), "a step relays all inputs");
-        let mut held = Held::default();
+        let mut memory_use = ShardMemory::default();
         for slot in &self.slots {
-            held = held.plus(slot.held);
+            memory_use = memory_use.plus(slot.memory_use);
             slot.queue.check_invariants();
             if let Some(shard) = &slot.shard {
-                assert_eq!(slot.held, shard.held(), "a slot knows what its shard holds");
+                assert_eq!(
+                    slot.memory_use,
+                    shard.memory_use(),
+                    "a slot knows what its shard holds"
+                );
                 shard.check_invariants();
             }
         }
-        assert_eq!(self.held, held, "the node holds what its shards hold");
+        assert_eq!(
+            self.memory_use, memory_use,
+            "the node holds what its shards hold"
+        );
         assert!(
-            self.gatherings.keys().all(|token| is_awaited(*token)),
+            self.partial_answers.keys().all(|token| is_awaited(*token)),
             "answers are gathered for a request"
         );
         if let Some(polls) = &self.polls {

@@ -46,7 +46,7 @@ const DRAIN_TICKS: u64 = ticks_from_secs(1);
 
 /// The progress of the final flush, as of the last tick at which it advanced.
 #[derive(Clone, Copy)]
-struct Saved {
+struct FlushProgress {
     tick: u64,
     unflushed_groups: usize,
     synced_bytes: u64,
@@ -60,7 +60,7 @@ pub(super) struct Stop {
     /// The ticks for the whole stop, of which the handover gets at most half. The flush continues
     /// beyond them, until it has made no progress for half of the budget.
     budget: u64,
-    saved: Option<Saved>,
+    flush_progress: Option<FlushProgress>,
     next_count: u64,
     /// A disk request has failed during the flush, so those that succeed may only be retries.
     is_retrying: bool,
@@ -80,7 +80,7 @@ impl Stop {
             phase: Phase::Running,
             began: 0,
             budget: policy.stop_ticks,
-            saved: None,
+            flush_progress: None,
             next_count: 0,
             is_retrying: false,
             is_halted: false,
@@ -150,10 +150,11 @@ impl Stop {
         tick: u64,
     ) -> Progress {
         if self.phase == Phase::Flushing && tick >= self.next_count {
-            self.note_progress(planes, tick);
+            self.update_progress(planes, tick);
         }
         let gives_up = |budget| self.is_halted || tick >= self.began + budget;
-        let all = |holds: fn(&PartitionPlane) -> bool| planes.partitions.planes().all(holds);
+        let all =
+            |predicate: fn(&PartitionPlane) -> bool| planes.partitions.planes().all(predicate);
         match self.phase {
             Phase::HandingOver => {
                 if !(planes.metadata.is_handed_over() && all(PartitionPlane::is_handed_over)) {
@@ -180,7 +181,9 @@ impl Stop {
             Phase::Flushing => {
                 let is_flushed = all(PartitionPlane::is_flushed) && !self.is_halted;
                 if !is_flushed {
-                    let moved_at = self.saved.map_or(tick, |saved| saved.tick);
+                    let moved_at = self
+                        .flush_progress
+                        .map_or(tick, |flush_progress| flush_progress.tick);
                     if !gives_up(self.budget.max(moved_at - self.began + self.budget / 2)) {
                         return Progress::Wait;
                     }
@@ -198,29 +201,29 @@ impl Stop {
 
     /// Counts each write and sync of a partition as progress, because one group may have thousands
     /// of files.
-    pub(super) fn note_completion(&mut self, done: &DiskCompletion, tick: u64) {
-        let Some(saved) = &mut self.saved else {
+    pub(super) fn on_disk_completion(&mut self, done: &DiskCompletion, tick: u64) {
+        let Some(flush_progress) = &mut self.flush_progress else {
             return;
         };
         self.is_retrying |= done.result.is_err();
         if matches!(done.result, Ok(DiskReply::Done)) && !self.is_retrying {
-            saved.tick = tick;
+            flush_progress.tick = tick;
         }
     }
 
-    fn note_progress(&mut self, planes: Planes<'_>, tick: u64) {
+    fn update_progress(&mut self, planes: Planes<'_>, tick: u64) {
         self.next_count = tick + COUNT_TICKS;
         let planes = || planes.partitions.planes();
-        let now = Saved {
+        let now = FlushProgress {
             tick,
             unflushed_groups: planes().map(PartitionPlane::unflushed_groups).sum(),
             synced_bytes: planes().map(|plane| plane.arrears().synced_bytes).sum(),
         };
-        let is_further = |before: Saved| {
+        let is_further = |before: FlushProgress| {
             now.unflushed_groups < before.unflushed_groups || now.synced_bytes > before.synced_bytes
         };
-        if self.saved.is_none_or(is_further) {
-            self.saved = Some(now);
+        if self.flush_progress.is_none_or(is_further) {
+            self.flush_progress = Some(now);
         }
     }
 
@@ -249,7 +252,7 @@ impl Stop {
             "requests are refused from the drain on"
         );
         assert!(
-            self.saved.is_none() || matches!(self.phase, Phase::Flushing | Phase::Stopped),
+            self.flush_progress.is_none() || matches!(self.phase, Phase::Flushing | Phase::Stopped),
             "saving follows the disconnect"
         );
         assert!(

@@ -48,7 +48,7 @@ pub(super) fn metadata_operation(operation: Operation, user_id: u32) -> Span {
     )
 }
 
-pub(super) fn note_outcome(span: &Span, outcome: &Outcome) {
+pub(super) fn record_outcome(span: &Span, outcome: &Outcome) {
     let Outcome::Committed { op, code, .. } = *outcome else {
         return fail(span, format_args!("{outcome:?}"));
     };
@@ -70,7 +70,7 @@ pub(super) struct Phases {
 }
 
 impl Phases {
-    pub(super) fn note(&mut self, status: Status, view: u32, is_ready: bool) {
+    pub(super) fn update(&mut self, status: Status, view: u32, is_ready: bool) {
         if let Some((_, span)) = self.status.take_if(|(known, _)| *known != status) {
             span.record("view", view);
         }
@@ -96,7 +96,7 @@ pub(super) struct Transfers(BTreeMap<(GroupId, &'static str, u8), Span>);
 impl Transfers {
     /// Starts and ends spans to match `running`, which lists the group, the kind of work, and the
     /// replica that serves it.
-    pub(super) fn note(
+    pub(super) fn update(
         &mut self,
         running: impl Iterator<Item = (GroupId, &'static str, u8)>,
         name: impl Fn(GroupId) -> String,

@@ -116,7 +116,7 @@ pub struct Node {
     full_warned: Option<u64>,
     key_watch: Option<encryption::Watch>,
     workers: workers::Workers,
-    cpus: cpus::Plan,
+    cpus: cpus::CpuPlan,
     balancer: Balancer,
     /// Shards that are on other threads.
     shards_lent: usize,

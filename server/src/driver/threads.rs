@@ -62,7 +62,7 @@ use futures::future::BoxFuture;
 use tracing::Span;
 
 pub(crate) use self::balancer::Balancer;
-use self::cpus::Plan;
+use self::cpus::CpuPlan;
 pub(crate) use self::seat::Seat;
 use crate::driver::limits::{Limits, descriptors};
 use crate::driver::os::runtime::{self, Receiver, Sender};
@@ -82,7 +82,7 @@ pub(crate) struct Threads {
     /// The inbox of each thread, starting with thread 1.
     inboxes: Vec<Sender<Work>>,
     /// The next ticket for a busy connection.
-    turns: AtomicUsize,
+    tickets: AtomicUsize,
     /// Whether the load decides how many threads are in use. It is false if the operator has
     /// dedicated CPUs: all threads are then in use.
     follows_load: bool,
@@ -95,7 +95,7 @@ impl Threads {
     ///
     /// # Errors
     /// When the operating system refuses a thread.
-    pub(crate) fn start(plan: &Plan, limits: &Arc<Limits>) -> io::Result<Arc<Self>> {
+    pub(crate) fn start(plan: &CpuPlan, limits: &Arc<Limits>) -> io::Result<Arc<Self>> {
         let start = |index| {
             let (inbox, work) = runtime::unbounded();
             let (plan, limits) = (plan.clone(), Arc::clone(limits));
@@ -108,7 +108,7 @@ impl Threads {
         };
         Ok(Arc::new(Self {
             inboxes: (1..plan.threads).map(start).collect::<io::Result<_>>()?,
-            turns: AtomicUsize::new(0),
+            tickets: AtomicUsize::new(0),
             follows_load: plan.threads > 1 && !plan.is_dedicated,
             used: AtomicUsize::new(1),
         }))
@@ -135,8 +135,8 @@ impl Threads {
 
     /// Returns a ticket for a busy connection. Its thread is the ticket modulo the threads in use,
     /// which spreads the connections round-robin.
-    fn next_turn(&self) -> usize {
-        self.turns.fetch_add(1, Ordering::Relaxed)
+    fn next_ticket(&self) -> usize {
+        self.tickets.fetch_add(1, Ordering::Relaxed)
     }
 
     fn spawn(&self, thread: usize, task: BoxFuture<'static, ()>) {

@@ -21,7 +21,7 @@ use crate::config::{Config, ConfigError, Variables, read_file};
 use crate::core::boot::orders::parse_group;
 use crate::core::boot::{self, Order, OrderKind};
 use crate::core::monitor::group_number;
-use crate::core::root_order::RootOrder;
+use crate::core::root_order::RootPasswordReset;
 use crate::driver::node::passwords;
 use crate::driver::storage::boot_folder::BootFolder;
 use crate::driver::storage::file_disk::{DataFolder, FolderError};
@@ -429,7 +429,7 @@ fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverE
     let password = password.map_err(|error| RecoverError::Password(error.to_string()))?;
     let new_hash = passwords::hash(&password)
         .ok_or_else(|| RecoverError::Password("cannot get random bytes".to_owned()))?;
-    let order = RootOrder {
+    let order = RootPasswordReset {
         old_hash: root.password_hash,
         new_hash,
     };
@@ -445,7 +445,7 @@ fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverE
         "Start the node. It sets the password of {:?}, and logs recover_root_password.\n{lead}\
          To withdraw the order, delete {}.",
         root.username,
-        folder.join(RootOrder::FILE).display()
+        folder.join(RootPasswordReset::FILE).display()
     );
     if is_given {
         return Ok(text);

@@ -113,7 +113,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     let config = Config::for_node(args.config.as_deref(), &mut variables)?;
     // Before the folder is touched: a wrong id must not delete data.
     let identity = Identity::new(&config, args.replica_id)?;
-    cpus::Plan::of(&config, identity.replica.0).confine();
+    cpus::CpuPlan::of(&config, identity.replica.0).confine();
     let path = args
         .data
         .clone()

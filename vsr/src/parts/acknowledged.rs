@@ -7,7 +7,7 @@
 
 use biplane_wire::Op;
 
-use crate::log::{Held, Log, Storage, Trust};
+use crate::log::{Log, PrepareEntry, Storage, Trust};
 
 #[derive(Debug, Default)]
 pub(crate) struct Acknowledged {
@@ -36,7 +36,7 @@ impl Acknowledged {
     }
 
     /// Records that the entries from `op` on were removed from the log.
-    pub(crate) fn cut(&mut self, op: Op) {
+    pub(crate) fn on_truncated(&mut self, op: Op) {
         self.through = self.through.min(Op(op.0 - 1));
     }
 
@@ -50,12 +50,12 @@ impl Acknowledged {
     /// up to `limit`.
     pub(crate) fn skip(&mut self, log: &Log, limit: Op) {
         let op = self.through.next();
-        let held = log.held(op);
-        self.through = held.map_or_else(|| log.last_empty(op, limit), |_| op);
-        match held {
+        let entry = log.entry(op);
+        self.through = entry.map_or_else(|| log.last_empty(op, limit), |_| op);
+        match entry {
             // The op is still being written, and may reach the disk after the ops that follow it.
-            Some(held) if held.trust == Trust::Verified => {
-                self.late_append = self.late_append.max(held.number);
+            Some(entry) if entry.trust == Trust::Verified => {
+                self.late_append = self.late_append.max(entry.number);
                 self.late_op = op;
             }
             _ => self.hole = self.through,
@@ -65,7 +65,7 @@ impl Acknowledged {
     /// Starts acknowledging above `op` on a backup, and records the highest hole at or below `op`.
     pub(crate) fn start_above(&mut self, mut op: Op, log: &Log, commit_min: Op) {
         self.through = op;
-        while op > commit_min && log.held(op).is_some() {
+        while op > commit_min && log.entry(op).is_some() {
             op = Op(op.0 - 1);
         }
         if op > commit_min {
@@ -75,13 +75,13 @@ impl Acknowledged {
 
     /// Whether the durable commit point `recorded` covers the holes below `entry`. If not,
     /// [`Self::to_record`] rises to cover them. An entry that is only in memory needs no record.
-    pub(crate) fn check_holes(&mut self, held: Option<&Held>, recorded: Op) -> bool {
+    pub(crate) fn check_holes(&mut self, entry: Option<&PrepareEntry>, recorded: Op) -> bool {
         // The journal writes in order. So a skipped op that was appended before this entry is
         // durable with it, and one that was appended later is still a hole on disk.
-        if held.is_some_and(|held| held.number < self.late_append) {
+        if entry.is_some_and(|entry| entry.number < self.late_append) {
             self.hole = self.hole.max(self.late_op);
         }
-        let is_in_memory = held.is_some_and(|held| held.storage == Storage::Memory);
+        let is_in_memory = entry.is_some_and(|entry| entry.storage == Storage::Memory);
         let is_recorded = is_in_memory || self.hole <= recorded;
         if !is_recorded {
             self.to_record = self.hole;

@@ -55,8 +55,8 @@ impl Adoption {
 
     /// Returns the lowest op above `op` that has a header here and is not verified in `log`.
     pub(crate) fn first_missing_above(&self, op: Op, log: &Log) -> Option<Op> {
-        let named = self.headers.iter().flatten().map(PrepareHeader::op);
-        named.filter(|it| *it > op && !log.is_verified(*it)).min()
+        let listed = self.headers.iter().flatten().map(PrepareHeader::op);
+        listed.filter(|it| *it > op && !log.is_verified(*it)).min()
     }
 
     /// Advances over the ops above `commit_max` that have become verified and durable in `log`.
@@ -71,7 +71,7 @@ impl Adoption {
 
     /// Frees the headers once `log` has all their prepares. Until then they are needed to verify
     /// the hash chain of the committed ops.
-    pub(crate) fn release_if_served(&mut self, log: &Log, commit_min: Op) {
+    pub(crate) fn release_if_fetched(&mut self, log: &Log, commit_min: Op) {
         let may_release = !self.headers.is_empty() && self.is_complete();
         if may_release && self.first_missing_above(commit_min, log).is_none() {
             self.release();

@@ -12,7 +12,7 @@ use crate::quorum::ReplicaSet;
 /// The size up to which sending a prepare twice is cheaper than waiting for it.
 const SMALL_BYTES_MAX: usize = 8 << 10;
 /// The number of consecutive timely acknowledgements after which a bypass ends.
-const TIMELY_RUN: u8 = 64;
+const TIMELY_STREAK: u8 = 64;
 /// An acknowledgement is timely if it arrives within twice the time that the last quorum took, plus
 /// this margin.
 const TIMELY_SLACK_MICROS: u64 = 10_000;
@@ -40,14 +40,14 @@ pub(crate) struct Bypass {
     /// The subset of `late` that all prepares bypass.
     slow: ReplicaSet,
     /// The bypassed backup that is acknowledging in time again, and how many times in a row it has.
-    run: Option<(ReplicaId, u8)>,
+    streak: Option<(ReplicaId, u8)>,
     /// The time that the last committed prepare took to reach its quorum.
     quorum_micros: u64,
 }
 
 impl Bypass {
     /// Returns the backups that prepares of this size bypass.
-    pub(crate) fn passed(&self, size: Size) -> ReplicaSet {
+    pub(crate) fn bypassed(&self, size: Size) -> ReplicaSet {
         match size {
             Size::Small => self.late,
             Size::Large => self.slow,
@@ -56,28 +56,29 @@ impl Bypass {
 
     /// Returns the backups that all prepares bypass, except one that is acknowledging in time
     /// again.
-    pub(crate) fn doubted(&self) -> ReplicaSet {
-        self.run
-            .map_or(self.slow, |(runner, _)| self.slow.without(runner))
+    pub(crate) fn unreliable(&self) -> ReplicaSet {
+        self.streak.map_or(self.slow, |(streak_owner, _)| {
+            self.slow.without(streak_owner)
+        })
     }
 
     /// Makes prepares up to this size bypass `backup` from now on.
-    pub(crate) fn pass(&mut self, backup: ReplicaId, size: Size) {
+    pub(crate) fn start(&mut self, backup: ReplicaId, size: Size) {
         self.late.insert(backup);
         if size == Size::Large {
             self.slow.insert(backup);
         }
-        self.run = None;
+        self.streak = None;
     }
 
     /// Records how long a prepare took to reach its quorum.
-    pub(crate) fn note_quorum(&mut self, age_micros: u64) {
+    pub(crate) fn record_quorum(&mut self, age_micros: u64) {
         self.quorum_micros = age_micros;
     }
 
     /// Records that `backup` acknowledged a prepare of this age, and ends its bypass after enough
     /// timely ones. Only one backup is counted at a time: the one with the lowest id.
-    pub(crate) fn note_acknowledgement(&mut self, backup: ReplicaId, age_micros: u64) {
+    pub(crate) fn record_acknowledgement(&mut self, backup: ReplicaId, age_micros: u64) {
         if !self.late.contains(backup) {
             return;
         }
@@ -85,15 +86,16 @@ impl Bypass {
             .quorum_micros
             .saturating_mul(2)
             .saturating_add(TIMELY_SLACK_MICROS);
-        let count = match self.run {
+        let count = match self.streak {
             Some((other, _)) if other < backup => return,
             Some((same, count)) if same == backup => count + 1,
             _ => 1,
         };
         if age_micros > limit {
-            self.run.take_if(|(runner, _)| *runner == backup);
-        } else if count < TIMELY_RUN {
-            self.run = Some((backup, count));
+            self.streak
+                .take_if(|(streak_owner, _)| *streak_owner == backup);
+        } else if count < TIMELY_STREAK {
+            self.streak = Some((backup, count));
         } else {
             self.forget(backup);
         }
@@ -103,7 +105,8 @@ impl Bypass {
     pub(crate) fn forget(&mut self, backup: ReplicaId) {
         self.late.remove(backup);
         self.slow.remove(backup);
-        self.run.take_if(|(runner, _)| *runner == backup);
+        self.streak
+            .take_if(|(streak_owner, _)| *streak_owner == backup);
     }
 }
 
@@ -116,21 +119,21 @@ mod tests {
     #[test]
     fn only_an_unbroken_run_of_timely_answers_ends_a_bypass() {
         let mut bypass = Bypass::default();
-        bypass.pass(BACKUP, Size::Small);
-        assert!(bypass.passed(Size::Large).is_empty());
-        bypass.note_quorum(2_000);
-        for age in [2_000; TIMELY_RUN as usize - 1]
+        bypass.start(BACKUP, Size::Small);
+        assert!(bypass.bypassed(Size::Large).is_empty());
+        bypass.record_quorum(2_000);
+        for age in [2_000; TIMELY_STREAK as usize - 1]
             .into_iter()
             .chain([100_000])
         {
-            bypass.note_acknowledgement(BACKUP, age);
+            bypass.record_acknowledgement(BACKUP, age);
         }
         // On a full link every answer takes long.
-        bypass.note_quorum(1_000_000);
-        for _ in 0..TIMELY_RUN {
-            assert!(bypass.passed(Size::Small).contains(BACKUP));
-            bypass.note_acknowledgement(BACKUP, 1_200_000);
+        bypass.record_quorum(1_000_000);
+        for _ in 0..TIMELY_STREAK {
+            assert!(bypass.bypassed(Size::Small).contains(BACKUP));
+            bypass.record_acknowledgement(BACKUP, 1_200_000);
         }
-        assert!(bypass.passed(Size::Small).is_empty());
+        assert!(bypass.bypassed(Size::Small).is_empty());
     }
 }

@@ -108,12 +108,12 @@ impl CommitPoint {
 
     /// Records that the replica has the whole log of its log view, so `commit_max` is valid for
     /// that log.
-    pub(crate) fn note_log_complete(&mut self) {
+    pub(crate) fn on_log_complete(&mut self) {
         self.logged = self.max;
     }
 
     /// Records that the log view is in the superblock, or being written to it.
-    pub(crate) fn note_log_view_recorded(&mut self) {
+    pub(crate) fn on_log_view_recorded(&mut self) {
         self.recorded = self.logged;
     }
 

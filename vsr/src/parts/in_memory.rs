@@ -40,7 +40,7 @@ pub struct ElectedByPosition {
 /// The view and applied op that a replica had when it detached. They are its position in an
 /// election.
 #[derive(Clone, Copy, Debug)]
-struct Base {
+struct DetachedState {
     view: View,
     applied: Applied,
 }
@@ -57,11 +57,11 @@ pub(crate) struct InMemory {
     /// The view of the position.
     view: View,
     /// Every op up to here is applied, or is in the log and verified in this view.
-    held: Op,
+    contiguous_op: Op,
     /// The view in which the replica restarted or detached, while it may have forgotten
     /// acknowledgements. It is `None` for a member.
     forgot_in: Option<View>,
-    detached: Option<Box<Base>>,
+    detached: Option<Box<DetachedState>>,
     disconnected: Vec<Disconnected>,
     /// The disconnected peers that may still be connected to another replica.
     linked_elsewhere: ReplicaSet,
@@ -87,7 +87,7 @@ impl InMemory {
     pub(crate) fn new(view: View, commit_min: Op) -> Self {
         Self {
             view,
-            held: commit_min,
+            contiguous_op: commit_min,
             ..Self::default()
         }
     }
@@ -108,13 +108,13 @@ impl InMemory {
     /// Detaches the replica. The plane's state stays the result of `applied` in `view`, whatever
     /// happens to the log.
     pub(crate) fn detach(&mut self, view: View, applied: Applied) {
-        self.detached = Some(Box::new(Base { view, applied }));
+        self.detached = Some(Box::new(DetachedState { view, applied }));
     }
 
     /// Resets the position after the log was dropped.
     pub(crate) fn clear_position(&mut self) {
         self.view = View(0);
-        self.held = Op::ZERO;
+        self.contiguous_op = Op::ZERO;
     }
 
     /// Ends the detachment. Returns the op that was applied when it began.
@@ -139,14 +139,14 @@ impl InMemory {
         if self.is_detached() {
             return;
         }
-        let mut held = self.held.max(applied.op);
-        while let Some(next) = log.header(held.next())
-            && (held > applied.op || applied.identity.is_none_or(|it| chains(next, it)))
+        let mut contiguous_op = self.contiguous_op.max(applied.op);
+        while let Some(next) = log.header(contiguous_op.next())
+            && (contiguous_op > applied.op || applied.identity.is_none_or(|it| chains(next, it)))
         {
-            held = held.next();
+            contiguous_op = contiguous_op.next();
         }
-        self.held = held;
-        if views.start_head().is_some_and(|head| held >= head) {
+        self.contiguous_op = contiguous_op;
+        if views.start_head().is_some_and(|head| contiguous_op >= head) {
             self.view = views.view();
             self.forgot_in = None;
             self.outranked = Default::default();
@@ -155,17 +155,17 @@ impl InMemory {
 
     /// Whether the position includes `op` of `view`, so that the replica may acknowledge it.
     pub(crate) fn covers(&self, view: View, op: Op) -> bool {
-        !self.is_detached() && self.view == view && op <= self.held
+        !self.is_detached() && self.view == view && op <= self.contiguous_op
     }
 
     /// Records that the entries from `op` on were removed from the log, or are no longer verified.
-    pub(crate) fn cut(&mut self, op: Op) {
-        self.held = self.held.min(Op(op.0 - 1));
+    pub(crate) fn on_truncated(&mut self, op: Op) {
+        self.contiguous_op = self.contiguous_op.min(Op(op.0 - 1));
     }
 
     /// Records that a view starts. It has yet to confirm the entries above `commit_min`.
     pub(crate) fn begin_normal(&mut self, commit_min: Op) {
-        self.cut(commit_min.next());
+        self.on_truncated(commit_min.next());
         self.quorum_since = None;
     }
 
@@ -176,7 +176,7 @@ impl InMemory {
         self.outranked.1 = now + comparing_ticks;
     }
 
-    pub(crate) fn note_link(&mut self, peer: ReplicaId, is_connected: bool, now: u64) {
+    pub(crate) fn record_link(&mut self, peer: ReplicaId, is_connected: bool, now: u64) {
         self.disconnected.retain(|it| it.peer != peer);
         if !is_connected {
             self.disconnected.push(Disconnected { peer, since: now });
@@ -212,7 +212,7 @@ impl InMemory {
         now.saturating_sub(self.normal_until)
     }
 
-    pub(crate) fn note_outranked(&mut self, peers: ReplicaSet, until: u64) {
+    pub(crate) fn set_outranked(&mut self, peers: ReplicaSet, until: u64) {
         self.outranked = (peers, until);
     }
 
@@ -252,7 +252,7 @@ mod tests {
         peers.insert(behind);
         let mut log = InMemory::new(View(0), Op(1));
         log.forget(View(0));
-        log.note_outranked(peers, 600);
+        log.set_outranked(peers, 600);
         log.begin_normal(Op(1));
         log.end_normal(1_000, 600);
         assert!(log.is_outranked(behind, 1_599) && !log.is_outranked(behind, 1_600));

@@ -48,7 +48,7 @@ impl Peers {
     }
 
     /// Records the state of a link. Returns whether it changed.
-    pub(crate) fn note_link(&mut self, peer: ReplicaId, is_connected: bool) -> bool {
+    pub(crate) fn record_link(&mut self, peer: ReplicaId, is_connected: bool) -> bool {
         let was_connected = self.connected.contains(peer);
         if is_connected {
             self.connected.insert(peer);
@@ -62,7 +62,7 @@ impl Peers {
 
     /// Records that a quorum has lost its links to `peer`, provided that this replica has too.
     /// Returns whether it has.
-    pub(crate) fn note_gone(&mut self, peer: ReplicaId) -> bool {
+    pub(crate) fn mark_gone(&mut self, peer: ReplicaId) -> bool {
         let agrees = peer.0 < self.replica_count && !self.connected.contains(peer);
         if agrees {
             self.gone.insert(peer);
@@ -92,9 +92,9 @@ impl Peers {
     ) -> impl Iterator<Item = ReplicaId> + '_ {
         let mut is_hop = true;
         self.ring(primary).filter(move |peer| {
-            let is_passed = primary == self.own && self.bypass.passed(size).contains(*peer);
+            let is_bypassed = primary == self.own && self.bypass.bypassed(size).contains(*peer);
             let is_shortcut = primary == self.own && self.shortcuts.contains(*peer);
-            std::mem::replace(&mut is_hop, is_passed) || is_shortcut
+            std::mem::replace(&mut is_hop, is_bypassed) || is_shortcut
         })
     }
 
@@ -107,7 +107,7 @@ impl Peers {
     /// its current routes. If too few backups are reliable, any of them may be needed, so it
     /// returns the delay of the slowest.
     pub(crate) fn quorum_delay(&self, backups: u8, delays: &Delays) -> u32 {
-        let doubted = self.bypass.doubted().union(delays.silent);
+        let unreliable = self.bypass.unreliable().union(delays.silent);
         let mut hops = self.next_hops(self.own, Size::Large).peekable();
         let mut arrivals = [u32::MAX; REPLICA_COUNT_MAX as usize];
         let mut arrival = 0;
@@ -121,7 +121,7 @@ impl Peers {
                 None => arrival + u32::from(route.relayed),
             };
             latest = latest.max(arrival);
-            if !doubted.contains(peer) {
+            if !unreliable.contains(peer) {
                 *slot = arrival;
             }
         }
@@ -131,18 +131,18 @@ impl Peers {
 
     /// Makes prepares up to this size bypass the first backup in the ring that has not acknowledged
     /// the primary's oldest, overdue prepare. Returns the backup after that one.
-    pub(crate) fn pass_silent(
+    pub(crate) fn bypass_silent_backup(
         &mut self,
         acknowledged: ReplicaSet,
         size: Size,
     ) -> Option<ReplicaId> {
-        let excused = acknowledged.union(self.bypass.passed(size));
+        let exempt = acknowledged.union(self.bypass.bypassed(size));
         // A backup whose successor has a shortcut is bypassed already.
         let (silent, behind) = self
             .ring(self.own)
             .zip(self.ring(self.own).skip(1))
-            .find(|(peer, behind)| !excused.contains(*peer) && !self.shortcuts.contains(*behind))?;
-        self.bypass.pass(silent, size);
+            .find(|(peer, behind)| !exempt.contains(*peer) && !self.shortcuts.contains(*behind))?;
+        self.bypass.start(silent, size);
         Some(behind)
     }
 

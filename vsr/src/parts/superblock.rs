@@ -26,7 +26,7 @@ impl Record {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Persist {
     /// No write is pending.
-    Settled,
+    Idle,
     /// A write was requested and has not completed.
     Requested,
     /// The write failed, and is requested again at this tick.
@@ -50,7 +50,7 @@ impl Superblock {
         Self {
             durable,
             requested: durable,
-            persist: Persist::Settled,
+            persist: Persist::Idle,
             failures: 0,
             truncations: Vec::new(),
         }
@@ -74,7 +74,7 @@ impl Superblock {
         // The superblock may already have a higher commit point, from the plane's checkpoint or
         // from before a restart. It would stay, so another write would change nothing.
         if wanted.has_views_of(&self.durable) && wanted.commit <= self.durable.commit {
-            self.persist = Persist::Settled;
+            self.persist = Persist::Idle;
             self.failures = 0;
             return false;
         }
@@ -83,7 +83,7 @@ impl Superblock {
         }
         let is_new = wanted != self.requested;
         let is_due = match self.persist {
-            Persist::Settled => true,
+            Persist::Idle => true,
             Persist::Requested => is_new,
             Persist::RetryAt(tick) => is_new || tick <= now,
         };
@@ -116,14 +116,14 @@ impl Superblock {
         self.requested.view = self.requested.view.max(done.view);
         self.requested.log_view = self.requested.log_view.max(done.log_view);
         if self.durable.has_views_of(&self.requested) {
-            (self.persist, self.failures) = (Persist::Settled, 0);
+            (self.persist, self.failures) = (Persist::Idle, 0);
         }
     }
 
     /// Records that a write failed at tick `now`. The retry comes after 1, 2, 4 ... ticks, and at
     /// most a second.
     pub(crate) fn persist_failed(&mut self, now: u64) {
-        if self.persist == Persist::Settled {
+        if self.persist == Persist::Idle {
             return;
         }
         let wait = 1_u64
@@ -149,7 +149,7 @@ impl Superblock {
     /// Whether a pending truncation removes `op`. The journal works in order, so an append that
     /// completes before the truncation belongs to the removed entry, even if an equal entry was
     /// added since.
-    pub(crate) fn is_cut(&self, op: Op) -> bool {
+    pub(crate) fn is_being_truncated(&self, op: Op) -> bool {
         self.truncations.iter().any(|from| *from <= op)
     }
 }
@@ -263,9 +263,9 @@ mod tests {
     fn completion_during_a_cut_belongs_to_the_entry_that_is_gone() {
         let mut superblock = Superblock::new(ZERO);
         superblock.truncation_started(Op(4));
-        assert!(!superblock.is_cut(Op(3)));
-        assert!(superblock.is_cut(Op(4)) && superblock.is_cut(Op(9)));
+        assert!(!superblock.is_being_truncated(Op(3)));
+        assert!(superblock.is_being_truncated(Op(4)) && superblock.is_being_truncated(Op(9)));
         superblock.truncation_done(Op(4));
-        assert!(!superblock.is_cut(Op(4)));
+        assert!(!superblock.is_being_truncated(Op(4)));
     }
 }

@@ -23,8 +23,8 @@ impl Replica {
     /// arrived early and wait for a gap to close.
     #[must_use]
     pub fn unapplied_bytes(&self) -> usize {
-        let held = self.log.iter_held().rev();
-        let open = held
+        let prepares = self.log.iter_all().rev();
+        let open = prepares
             .take_while(|it| it.header::<biplane_wire::PrepareHeader>().op() > self.commit_min());
         let early = self.role.backup().map_or(0, |it| it.early.bytes());
         open.map(|it| it.size()).sum::<usize>() + early

@@ -17,7 +17,7 @@ use crate::peer_query::{Membership, PeerQuery, Standing};
 use crate::plane::Plane;
 use crate::quorum::ReplicaSet;
 use crate::role::Role;
-use crate::role::amnesia::{Amnesia, Entry, FirstBoot};
+use crate::role::amnesia::{Amnesia, FirstBoot, JoinMode};
 use crate::status::Status;
 use crate::timeout::TimerName;
 use crate::unready::Unready;
@@ -75,11 +75,11 @@ impl Replica {
     /// Reports that the caller's amnesia marker is durable, so that the recovery may proceed.
     pub fn amnesia_marked<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
         if let Some(amnesia) = self.role.amnesia_mut() {
-            amnesia.note_marked();
+            amnesia.on_marker_durable();
         }
         let mut cx = Context { plane, out };
         self.conclude_query(&mut cx);
-        self.settle(&mut cx);
+        self.finish_call(&mut cx);
     }
 
     /// Restricts whose answers an amnesic replica counts, for a caller that first compares its
@@ -97,23 +97,27 @@ impl Replica {
             amnesia.trust(peers, may_conclude);
             let mut cx = Context { plane, out };
             self.conclude_query(&mut cx);
-            self.settle(&mut cx);
+            self.finish_call(&mut cx);
         }
     }
 
     /// Whether an amnesic replica durably has every op that it may have acknowledged.
     #[must_use]
     pub fn is_refilled(&self) -> bool {
-        if self.role.amnesia().and_then(Amnesia::vacancy).is_some() {
+        if self.role.amnesia().and_then(Amnesia::join_mode).is_some() {
             return true;
         }
         let Some(head) = self.applied_refill_head() else {
             return false;
         };
         let first = self.log.first().unwrap_or(head);
-        let is_written = |op| self.log.held(Op(op)).is_none_or(|held| held.is_durable());
+        let is_written = |op| {
+            self.log
+                .entry(Op(op))
+                .is_none_or(|entry| entry.is_durable())
+        };
         !self.is_transferring()
-            && !self.orders.is_partial
+            && !self.controls.is_partial
             && !self.is_detached()
             && self.view_is_durable()
             && self.log_view_is_durable()
@@ -126,7 +130,7 @@ impl Replica {
     #[must_use]
     pub fn may_have_lost_all(&self) -> bool {
         self.role.amnesia().is_some_and(|amnesia| {
-            amnesia.vacancy().is_some()
+            amnesia.join_mode().is_some()
                 && !amnesia.is_blank()
                 && amnesia.query().members() < self.quorums.nack
         })
@@ -149,8 +153,8 @@ impl Replica {
         if let Role::Recovering { probe, .. } = &mut self.role {
             probe.forget_attempts();
         }
-        match amnesia.vacancy() {
-            Some(Entry::FirstView) => {
+        match amnesia.join_mode() {
+            Some(JoinMode::FirstView) => {
                 self.timers.stop(TimerName::Probe);
                 self.start_normal();
                 let view = self.view();
@@ -159,11 +163,11 @@ impl Replica {
                     false => RoleChange::Backup { view },
                 }));
             }
-            Some(Entry::Election) => self.enter_view_change(self.view().next(), &mut cx),
-            Some(Entry::Probe) => self.timers.start_for(TimerName::Probe, 1),
+            Some(JoinMode::Election) => self.enter_view_change(self.view().next(), &mut cx),
+            Some(JoinMode::Probe) => self.timers.start_for(TimerName::Probe, 1),
             None => {}
         }
-        self.settle(&mut cx);
+        self.finish_call(&mut cx);
     }
 
     /// Builds the answer to a peer's query. Returns `None` if the frame requests a real transfer.
@@ -194,10 +198,10 @@ impl Replica {
     pub fn answer_query_with(
         &self,
         request: &RequestStateTransferHeader,
-        note: u64,
+        detail: u64,
     ) -> Option<Message> {
         let standing = Standing {
-            extent: Some(note),
+            extent: Some(detail),
             ..self.standing(0)
         };
         standing.answer(&self.config, request)
@@ -234,7 +238,7 @@ impl Replica {
             extent: Some(extent),
             has_positions: true,
             takes_reports: true,
-            keeps_views: !self.is_amnesic(),
+            has_durable_views: !self.is_amnesic(),
             position: None,
         }
     }
@@ -260,21 +264,21 @@ impl Replica {
         }
         let mut cx = Context { plane, out };
         if let Some(amnesia) = self.role.amnesia_mut()
-            && amnesia.take_answer(&self.config, header)
+            && amnesia.on_answer(&self.config, header)
         {
             self.conclude_query(&mut cx);
         }
-        if let Some(forced) = &mut self.orders.forced {
-            forced.take_answer(&self.config, header);
+        if let Some(forced) = &mut self.controls.forced {
+            forced.on_answer(&self.config, header);
         }
-        self.take_position(header, &mut cx);
-        self.settle(&mut cx);
+        self.on_position_answer(header, &mut cx);
+        self.finish_call(&mut cx);
     }
 
     /// Handles a `RangeEvicted` frame, which may show that an older peer has no log.
     pub fn take_range_evicted(&mut self, header: &RepairRangeReplyHeader) {
         if let Some(amnesia) = self.role.amnesia_mut() {
-            amnesia.take_range_evicted(header);
+            amnesia.on_range_evicted(header);
         }
     }
 

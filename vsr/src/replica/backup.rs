@@ -56,16 +56,16 @@ impl Replica {
         if op <= self.commit_min() {
             // A primary that was elected with a lower commit point may still need this
             // acknowledgement. If the third replica is behind, no other can give it.
-            match self.log.held(op) {
-                Some(held) if !is_equal_prepare(&held.message, &message) => {}
-                Some(held) if held.trust == Trust::Verified => self.acknowledge_again(op, cx),
+            match self.log.entry(op) {
+                Some(stored) if !is_equal_prepare(&stored.message, &message) => {}
+                Some(stored) if stored.trust == Trust::Verified => self.acknowledge_again(op, cx),
                 _ => self.acknowledge_evicted(header, cx),
             }
             return Err(Ignored::Applied);
         }
-        if let Some(held) = self.log.held(op) {
-            let is_equal = is_equal_prepare(&held.message, &message);
-            if is_equal || held.trust == Trust::Verified {
+        if let Some(stored) = self.log.entry(op) {
+            let is_equal = is_equal_prepare(&stored.message, &message);
+            if is_equal || stored.trust == Trust::Verified {
                 return self.on_prepare_again(message, is_equal, cx);
             }
         }
@@ -93,7 +93,7 @@ impl Replica {
     }
 
     /// Handles the buffered prepares that now follow the head directly.
-    pub(super) fn take_early<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+    pub(super) fn process_early_prepares<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let is_transferring = self.is_transferring();
         while let Some(backup) = self.role.backup_mut().filter(|it| !it.early.is_empty()) {
             if is_transferring {
@@ -122,7 +122,7 @@ impl Replica {
         }
         let op = message.header::<PrepareHeader>().op();
         self.log.set_trust(op, Trust::Verified);
-        self.spread_trust(op);
+        self.verify_ancestors(op);
         if Size::of(&message) == Size::Small {
             self.forward_again(message, cx);
         }
@@ -134,14 +134,14 @@ impl Replica {
     /// view with which the entry was written.
     fn forward_again<P: Plane>(&mut self, message: Message, cx: &mut Context<'_, P>) {
         let op = message.header::<PrepareHeader>().op();
-        let Some(held) = self.log.held_mut(op) else {
+        let Some(stored) = self.log.entry_mut(op) else {
             return;
         };
-        if self.config.forward == Forward::Immediately || held.is_durable() {
+        if self.config.forward == Forward::Immediately || stored.is_durable() {
             self.forward_prepare(&message, cx.out);
         } else {
-            held.message = message;
-            held.forward_due = true;
+            stored.message = message;
+            stored.forward_due = true;
         }
     }
 
@@ -154,11 +154,11 @@ impl Replica {
         if mutated!(ParentUnchecked) {
             return Ok(());
         }
-        if let Some(held) = self.log.header(below) {
-            if chains(header, held.frame.checksum()) {
+        if let Some(stored) = self.log.header(below) {
+            if chains(header, stored.frame.checksum()) {
                 return Ok(());
             }
-            if held.frame.view() == header.frame.view() && self.config.halt_on_fork {
+            if stored.frame.view() == header.frame.view() && self.config.halt_on_fork {
                 self.halt(HaltReason::ForkedLog { op: header.op() }, cx);
             }
             return Err(Ignored::Unchained);
@@ -173,7 +173,7 @@ impl Replica {
         let Some(below) = header.op().previous() else {
             return Ok(());
         };
-        let earlier = self.log.header(below).or_else(|| self.named(below));
+        let earlier = self.log.header(below).or_else(|| self.view_header(below));
         match earlier {
             // Timestamps must rise along the log, or peers could not decode a suffix with these two
             // ops.
@@ -192,8 +192,8 @@ impl Replica {
             return Err(Ignored::Gap);
         }
         let identity = header.frame.checksum();
-        match self.named(op) {
-            Some(named) if !is_same(named, header) => return Err(Ignored::Differs),
+        match self.view_header(op) {
+            Some(listed) if !is_same(listed, header) => return Err(Ignored::Differs),
             Some(_) => {}
             None => {
                 let above = self.certain_above(op).map(|above| chains(above, identity));
@@ -206,9 +206,9 @@ impl Replica {
                 }
             }
         }
-        if self.log.held(op).is_some() {
+        if self.log.entry(op).is_some() {
             // An entry of an older view is at this op, and the current view has another prepare.
-            self.cut(op, cx);
+            self.truncate_from(op, cx);
         }
         if let Err(reason) = cx.plane.accept(&message, Source::Repair) {
             tracing::warn!(group = %self.config.group, op = op.0, reason, "prepare refused");
@@ -222,11 +222,11 @@ impl Replica {
     /// Forwards the prepare of `op` to the next replica, if that is still due and durability allows
     /// it.
     pub(super) fn forward_when_allowed<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
-        let Some(held) = self.log.held(op) else {
+        let Some(stored) = self.log.entry(op) else {
             return;
         };
-        let is_ready = self.config.forward == Forward::Immediately || held.is_durable();
-        if !held.forward_due || !is_ready {
+        let is_ready = self.config.forward == Forward::Immediately || stored.is_durable();
+        if !stored.forward_due || !is_ready {
             return;
         }
         // A backup may apply an op before its own append completes, and must still forward it. The
@@ -234,22 +234,22 @@ impl Replica {
         // has a quorum.
         let is_current = self.is_normal()
             && !self.is_transferring()
-            && held.header().frame.view() == self.view()
+            && stored.header().frame.view() == self.view()
             && (op > self.commit_min() || !self.leads());
         if is_current && self.leads() && !self.view_is_durable() {
             return;
         }
         if is_current {
-            self.forward_prepare(&held.message, cx.out);
+            self.forward_prepare(&stored.message, cx.out);
         }
-        if let Some(held) = self.log.held_mut(op) {
-            held.forward_due = false;
+        if let Some(stored) = self.log.entry_mut(op) {
+            stored.forward_due = false;
         }
     }
 
     /// Acknowledges the ops that have become durable, in order. An acknowledgement promises that
     /// the replica also has every op between the commit point and the acknowledged one.
-    pub(super) fn acknowledge_held<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+    pub(super) fn acknowledge_durable<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if !self.is_normal() || self.acknowledged.through() >= self.op_head {
             return;
         }
@@ -316,8 +316,8 @@ impl Replica {
         let may =
             self.is_recorded() && self.holes_are_recorded(op, cx) && cx.plane.may_acknowledge();
         if !self.log.is_durable(op) {
-            if let Some(held) = self.log.held_mut(op) {
-                held.acknowledge_due = true;
+            if let Some(stored) = self.log.entry_mut(op) {
+                stored.acknowledge_due = true;
             }
         } else if may && self.is_acknowledgeable(op) {
             self.send_prepare_ok(op, cx.out);
@@ -344,21 +344,21 @@ impl Replica {
         checksum: Checksum,
         cx: &mut Context<'_, P>,
     ) -> Handled {
-        if self.superblock.is_cut(op) {
+        if self.superblock.is_being_truncated(op) {
             return Err(Ignored::StaleCompletion);
         }
-        let Some(held) = self
+        let Some(stored) = self
             .log
-            .held_mut(op)
-            .filter(|held| held.checksum() == checksum)
+            .entry_mut(op)
+            .filter(|stored| stored.checksum() == checksum)
         else {
             return Err(Ignored::StaleCompletion);
         };
-        if held.storage != Storage::Writing {
+        if stored.storage != Storage::Writing {
             return Err(Ignored::StaleCompletion);
         }
-        held.storage = Storage::Durable;
-        let acknowledge_due = std::mem::take(&mut held.acknowledge_due);
+        stored.storage = Storage::Durable;
+        let acknowledge_due = std::mem::take(&mut stored.acknowledge_due);
         self.forward_when_allowed(op, cx);
         let is_backup = self.role.backup().is_some();
         if acknowledge_due && is_backup && op > self.commit_min() && !self.is_transferring() {
@@ -373,21 +373,26 @@ impl Replica {
         checksum: Checksum,
         cx: &mut Context<'_, P>,
     ) -> Handled {
-        if self.superblock.is_cut(op) || self.log.checksum(op) != Some(checksum) {
+        if self.superblock.is_being_truncated(op) || self.log.checksum(op) != Some(checksum) {
             return Err(Ignored::StaleCompletion);
         }
-        let Some(held) = self.log.held(op) else {
+        let Some(stored) = self.log.entry(op) else {
             return Err(Ignored::StaleCompletion);
         };
-        let is_fresh = held.storage == Storage::Writing && op > self.commit_min();
-        if !is_fresh || self.log.top() != Some(op) || !self.take_back(op, checksum, cx) {
+        let is_fresh = stored.storage == Storage::Writing && op > self.commit_min();
+        if !is_fresh || self.log.top() != Some(op) || !self.undo_append(op, checksum, cx) {
             self.halt(HaltReason::AppendFailed { op }, cx);
         }
         Ok(())
     }
 
     /// Removes the newest entry, whose append failed. Returns whether that was possible.
-    fn take_back<P: Plane>(&mut self, op: Op, checksum: Checksum, cx: &mut Context<'_, P>) -> bool {
+    fn undo_append<P: Plane>(
+        &mut self,
+        op: Op,
+        checksum: Checksum,
+        cx: &mut Context<'_, P>,
+    ) -> bool {
         if let Some(primary) = self.role.primary_mut() {
             // A prepare that was already sent cannot be recalled, and its op must not be reused.
             if self.config.forward == Forward::Immediately || self.op_head != op {
@@ -402,10 +407,10 @@ impl Replica {
             }
         }
         let removed = self.log.remove_from(op);
-        let messages: Vec<_> = removed.into_iter().map(|held| held.message).collect();
+        let messages: Vec<_> = removed.into_iter().map(|stored| stored.message).collect();
         cx.plane.truncated(op, &messages);
-        self.acknowledged.cut(op);
-        let is_adopted = self.named(self.op_head).is_some();
+        self.acknowledged.on_truncated(op);
+        let is_adopted = self.view_header(self.op_head).is_some();
         if self.op_head == op && !is_adopted {
             self.op_head = Op(op.0 - 1);
         }
@@ -428,7 +433,7 @@ impl Replica {
                 && let Some(primary) = self.role.primary_mut()
             {
                 // The primary of an earlier view does not know of this one yet.
-                primary.owe_start_view();
+                primary.queue_start_view();
                 return Ok(());
             }
             return Err(Ignored::NotFromPrimary);
@@ -469,13 +474,13 @@ impl Replica {
 
 /// Whether two frames are the same prepare. If the header has a body checksum, the identity
 /// decides; otherwise the bodies are compared too.
-fn is_equal_prepare(held: &Message, received: &Message) -> bool {
+fn is_equal_prepare(stored: &Message, received: &Message) -> bool {
     let (one, other) = (
-        held.header::<PrepareHeader>(),
+        stored.header::<PrepareHeader>(),
         received.header::<PrepareHeader>(),
     );
     if one.frame.checksum() != other.frame.checksum() {
         return false;
     }
-    !one.frame.checksum_body().is_zero() || held.body() == received.body()
+    !one.frame.checksum_body().is_zero() || stored.body() == received.body()
 }

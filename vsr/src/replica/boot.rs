@@ -8,10 +8,10 @@
 
 use biplane_wire::{Message, Op, View};
 
-use super::{Heartbeat, Orders, Replica};
+use super::{Controls, Heartbeat, Replica};
 use crate::config::{Boot, Config, LogEntry, OpenError, Start};
 use crate::constants::VIEW_UNSURE;
-use crate::log::{Held, Log, Storage, Trust, chains};
+use crate::log::{Log, PrepareEntry, Storage, Trust, chains};
 use crate::mutation::mutated;
 use crate::parts::acknowledged::Acknowledged;
 use crate::parts::adoption::Adoption;
@@ -68,7 +68,7 @@ impl Replica {
                 view_floor,
             } => {
                 replica.open_used(await_transfer, view_floor);
-                replica.forget_unsure_marks();
+                replica.clear_unsure_views();
             }
             Start::Single => unreachable!("a cluster of one was handled"),
         }
@@ -105,7 +105,7 @@ impl Replica {
             in_memory: None,
             peers: Peers::new(&config),
             heartbeat: Heartbeat::default(),
-            orders: Orders::default(),
+            controls: Controls::default(),
             transfer_stage: TransferStage::Idle,
             timers: TimerSet::new(config.timers.intervals()),
             prng: Prng::new(config.seed),
@@ -123,16 +123,16 @@ impl Replica {
         }
         self.op_head = self.commit_max();
         let top = self.log.top().unwrap_or_default();
-        let mut op = self.first_to_judge();
+        let mut op = self.first_to_verify();
         while op <= top {
             let log_view = self.views.log_view();
-            if let Some(held) = self.log.held_mut(op) {
-                let (view, commit) = (held.header().frame.view(), held.header().commit());
+            if let Some(stored) = self.log.entry_mut(op) {
+                let (view, commit) = (stored.header().frame.view(), stored.header().commit());
                 if view == VIEW_UNSURE {
-                    held.trust = Trust::Suspect;
+                    stored.trust = Trust::Suspect;
                     self.op_head = self.op_head.max(op);
                 } else if view > log_view {
-                    held.trust = Trust::Stray;
+                    stored.trust = Trust::Stray;
                 } else {
                     self.op_head = self.op_head.max(op);
                     self.commit.raise(commit);
@@ -145,17 +145,17 @@ impl Replica {
         }
         // Committed ops are part of the log, even if the journal lacks them.
         self.op_head = self.op_head.max(self.commit_max());
-        self.commit.note_log_complete();
-        self.commit.note_log_view_recorded();
-        self.judge_restored();
-        self.name_applied_by_record();
-        self.judge_applied();
+        self.commit.on_log_complete();
+        self.commit.on_log_view_recorded();
+        self.verify_restored();
+        self.identify_applied_from_log();
+        self.verify_applied();
     }
 
     /// Returns the first op whose journal entry must be verified. That includes the applied op if
     /// its identity is unknown: its effects may have reached the disk before its entry replaced an
     /// older one.
-    fn first_to_judge(&self) -> Op {
+    fn first_to_verify(&self) -> Op {
         match self.commit.applied().identity {
             Some(_) => self.commit_min().next(),
             None => self.commit_min(),
@@ -163,10 +163,11 @@ impl Replica {
     }
 
     /// Takes the identity of the applied op from its journal entry, if that entry is verified.
-    fn name_applied_by_record(&mut self) {
-        let held = self.log.held(self.commit_min());
-        let sure = held.filter(|held| held.trust == Trust::Verified || mutated!(StaleRecordNames));
-        self.commit.identify(sure.map(Held::checksum));
+    fn identify_applied_from_log(&mut self) {
+        let stored = self.log.entry(self.commit_min());
+        let sure =
+            stored.filter(|stored| stored.trust == Trust::Verified || mutated!(StaleRecordNames));
+        self.commit.identify(sure.map(PrepareEntry::checksum));
         if self.commit.applied().identity.is_none() {
             // The entries cannot be verified. The view's log will supply the identity later.
             self.log.evict_through(self.commit_min());
@@ -176,28 +177,28 @@ impl Replica {
     /// Replaces `VIEW_UNSURE` with the current view in all entries in memory. That value is meant
     /// only for the boot that reads it. An entry may be sent to peers once it is verified, and they
     /// would take a view that no replica ever reaches for a sign of another incarnation.
-    fn forget_unsure_marks(&mut self) {
+    fn clear_unsure_views(&mut self) {
         let view = self.view();
-        let marked = |held: &&mut Held| held.header().frame.view() == VIEW_UNSURE;
-        for held in self.log.iter_held_mut().filter(marked) {
-            held.message = held.message.prepare_in_view(view);
+        let marked = |stored: &&mut PrepareEntry| stored.header().frame.view() == VIEW_UNSURE;
+        for stored in self.log.iter_entries_mut().filter(marked) {
+            stored.message = stored.message.prepare_in_view(view);
         }
     }
 
     /// Verifies the entries up to the applied op, which are kept only to serve peers. An entry
     /// counts only if the hash chain leads down to it from the applied op, because state may have
     /// been installed over a journal with other prepares.
-    fn judge_applied(&mut self) {
+    fn verify_applied(&mut self) {
         let mut expected = self.commit.applied().identity;
         let mut op = self.commit_min();
         let first = self.log.first().unwrap_or_default();
         while op >= first && op > Op::ZERO {
             let mut below = None;
-            if let Some(held) = self.log.held_mut(op) {
-                if expected == Some(held.checksum()) {
-                    below = Some(held.header().parent());
+            if let Some(stored) = self.log.entry_mut(op) {
+                if expected == Some(stored.checksum()) {
+                    below = Some(stored.header().parent());
                 } else {
-                    held.trust = Trust::Suspect;
+                    stored.trust = Trust::Suspect;
                 }
             }
             expected = below;
@@ -211,8 +212,8 @@ impl Replica {
     /// entries were truncated before that view was recorded. Below it, older entries may be left
     /// over. There an entry is verified if it was written in that view, if a verified entry above
     /// chains to it, or if a prepare further up its chain carries a commit point that covers it.
-    fn judge_restored(&mut self) {
-        let mut vouched = Op::ZERO;
+    fn verify_restored(&mut self) {
+        let mut proven_commit = Op::ZERO;
         // Below a broken link of the chain, an entry needs its own proof. A `DoViewChange` with
         // both ends of that link would not even decode.
         let mut is_unbroken = true;
@@ -220,11 +221,11 @@ impl Replica {
         // belongs to another log, even if the entries between them are gone.
         let mut sure_since = None;
         let mut op = self.log.top().unwrap_or_default().min(self.op_head);
-        let first = self.first_to_judge();
+        let first = self.first_to_verify();
         while op >= first {
             let above = self
                 .log
-                .held(op.next())
+                .entry(op.next())
                 .filter(|above| above.trust != Trust::Stray);
             let link = match (above, self.log.checksum(op)) {
                 (Some(above), Some(identity)) => Some(chains(above.header(), identity)),
@@ -233,28 +234,28 @@ impl Replica {
             is_unbroken = is_unbroken && link != Some(false);
             let is_linked = link == Some(true);
             if !is_linked {
-                vouched = Op::ZERO;
+                proven_commit = Op::ZERO;
             }
             let is_above_sure = above.is_some_and(|above| above.trust == Trust::Verified);
-            let is_named = is_linked && is_above_sure;
+            let is_verified_parent = is_linked && is_above_sure;
             // The verified entry above belongs to a later log, and has another parent.
             let is_refuted = link == Some(false) && is_above_sure;
             let (log_view, commit_max) = (self.views.log_view(), self.commit_max());
-            let held = self
+            let stored = self
                 .log
-                .held_mut(op)
-                .filter(|held| held.trust != Trust::Stray);
-            if let Some(held) = held {
-                vouched = vouched.max(held.header().commit());
-                let is_owed = held.header().frame.view() == VIEW_UNSURE;
-                let is_sure = op <= vouched
-                    || is_named
-                    || held.header().frame.view() == log_view
-                    || (op >= commit_max && is_unbroken && !is_owed);
-                let timestamp = held.header().timestamp();
+                .entry_mut(op)
+                .filter(|stored| stored.trust != Trust::Stray);
+            if let Some(stored) = stored {
+                proven_commit = proven_commit.max(stored.header().commit());
+                let is_marked_unsure = stored.header().frame.view() == VIEW_UNSURE;
+                let is_sure = op <= proven_commit
+                    || is_verified_parent
+                    || stored.header().frame.view() == log_view
+                    || (op >= commit_max && is_unbroken && !is_marked_unsure);
+                let timestamp = stored.header().timestamp();
                 let is_late = sure_since.is_some_and(|above| timestamp >= above);
                 let is_refuted = (is_refuted || is_late) && !mutated!(RefutedIsCertain);
-                held.trust = if is_sure && !is_refuted {
+                stored.trust = if is_sure && !is_refuted {
                     sure_since = Some(timestamp);
                     Trust::Verified
                 } else {
@@ -272,14 +273,14 @@ impl Replica {
         self.op_head = self.op_head.max(self.commit_max());
         let mut op = self.commit_min().next();
         while op <= self.op_head {
-            match self.log.held_mut(op) {
-                Some(held) => held.trust = Trust::Verified,
+            match self.log.entry_mut(op) {
+                Some(stored) => stored.trust = Trust::Verified,
                 None => return Err(OpenError::SingleDamaged { op }),
             }
             op = op.next();
         }
         self.commit.raise(self.op_head);
-        self.commit.note_log_complete();
+        self.commit.on_log_complete();
         self.start_normal();
         Ok(())
     }
@@ -352,7 +353,7 @@ fn load(config: &Config, boot: &Boot) -> Result<Log, OpenError> {
             LogEntry::Damaged(_) if mutated!(DamagedIsForgotten) => {}
             LogEntry::Damaged(op) => log.insert_damaged(*op),
             LogEntry::Intact(message) => {
-                log.insert(Held::restored(message.clone(), Storage::Durable))
+                log.insert(PrepareEntry::restored(message.clone(), Storage::Durable))
             }
         }
     }

@@ -61,8 +61,9 @@ impl Replica {
     /// log, verified or not. The caller sends it in place of an ordinary answer.
     #[must_use]
     pub fn answer_by_identity(&self, request: &RequestPreparesHeader) -> Option<Message> {
-        let held = self.log.held(request.from_op())?;
-        let is_named = request.from_op() == request.to_op() && held.checksum().0 == request.nonce();
-        is_named.then(|| held.message.prepare_to_repair())
+        let stored = self.log.entry(request.from_op())?;
+        let is_requested =
+            request.from_op() == request.to_op() && stored.checksum().0 == request.nonce();
+        is_requested.then(|| stored.message.prepare_to_repair())
     }
 }

@@ -68,7 +68,7 @@ use crate::parts::in_memory::{ElectedByPosition, InMemory};
 use crate::peer_query::{Membership, Standing};
 use crate::plane::Plane;
 use crate::quorum::ReplicaSet;
-use crate::role::census::{Candidate, Census, best};
+use crate::role::census::{Candidate, Census, best_candidate};
 use crate::suffix_merge::{MergedLog, Vote};
 
 /// The number of view change timeouts for which a quorum with too few members waits for the absent
@@ -160,7 +160,7 @@ impl Replica {
     }
 
     /// Handles a peer's answer to the query for positions.
-    pub(super) fn take_position<P: Plane>(
+    pub(super) fn on_position_answer<P: Plane>(
         &mut self,
         header: &StateTransferTargetHeader,
         cx: &mut Context<'_, P>,
@@ -181,13 +181,13 @@ impl Replica {
                 .election_mut()
                 .and_then(|election| election.census.as_mut())
         {
-            census.note(candidate);
+            census.record(candidate);
             let outranked = census.outranked(self.quorums.view_change);
             if compares
                 && !outranked.is_empty()
                 && let Some(in_memory) = &mut self.in_memory
             {
-                in_memory.note_outranked(outranked, until);
+                in_memory.set_outranked(outranked, until);
             }
         }
         if is_elect {
@@ -214,10 +214,10 @@ impl Replica {
             position: position.unwrap_or_default(),
             extent: position.and(standing.extent).unwrap_or(0),
             is_member: standing.membership == Membership::Member,
-            is_marked: !standing.keeps_views,
-            is_in_view: standing.keeps_views && standing.view == self.view(),
+            is_amnesic: !standing.has_durable_views,
+            is_in_view: standing.has_durable_views && standing.view == self.view(),
             is_older_and_ahead: position.is_none()
-                && standing.keeps_views
+                && standing.has_durable_views
                 && self.is_behind_older(standing, header.available(), own_extent),
         }
     }
@@ -247,7 +247,7 @@ impl Replica {
             position: self.position(),
             extent: cx.plane.extent(),
             is_member: self.is_member(),
-            is_marked: false,
+            is_amnesic: false,
             is_in_view: true,
             is_older_and_ahead: false,
         };
@@ -258,7 +258,7 @@ impl Replica {
         if counted.len() < quorum.into() || self.is_installing_in_memory() {
             return;
         }
-        let winner = best(&counted, quorum);
+        let winner = best_candidate(&counted, quorum);
         if winner != own.replica {
             return self.pass_turn_to(winner, cx);
         }
@@ -273,7 +273,7 @@ impl Replica {
             known.fold(everyone, |rest, it| rest.without(it.replica))
         };
         // An amnesic replica has nothing to contribute, so it is not waited for.
-        let missing = others(|it| it.is_in_view || it.is_marked);
+        let missing = others(|it| it.is_in_view || it.is_amnesic);
         // A nack quorum intersects every replication quorum, so one of these members has every
         // committed op.
         let has_members =
@@ -298,9 +298,10 @@ impl Replica {
             let has_waited = age >= timers.request_start_view.into();
             let is_awaited =
                 |peer| self.peers.connected().contains(peer) && self.views.awaits(peer, has_waited);
-            let unmarked: Vec<_> = all.iter().copied().filter(|it| !it.is_marked).collect();
+            let not_amnesic: Vec<_> = all.iter().copied().filter(|it| !it.is_amnesic).collect();
             !others(|_| true).iter().any(is_awaited)
-                && (best(&unmarked, quorum) == own.replica || waited >= timeouts(PROBING_TIMEOUTS))
+                && (best_candidate(&not_amnesic, quorum) == own.replica
+                    || waited >= timeouts(PROBING_TIMEOUTS))
         } else {
             true
         };
@@ -355,7 +356,7 @@ impl Replica {
             self.commit.install(applied);
         }
         if self.last_chained() == Op::ZERO && (detached.is_some() || cx.plane.extent() > 0) {
-            self.make_base(highest.next().max(BASE_OP_MIN), cx);
+            self.assign_position(highest.next().max(BASE_OP_MIN), cx);
             outcome.has_new_base = true;
         }
         let (head, mut commit) = (self.last_chained(), self.commit_min());
@@ -371,8 +372,8 @@ impl Replica {
             .map_or(Op::ZERO, PrepareHeader::commit);
         // The uncommitted ops must fit the pipeline, with one slot left for the op that follows a
         // loss. The oldest ops that do not fit count as committed.
-        let places = self.config.limits.prepare_queue - u16::from(outcome.may_have_lost);
-        let beyond_queue = head.0.saturating_sub(places.into());
+        let slots = self.config.limits.prepare_queue - u16::from(outcome.may_have_lost);
+        let beyond_queue = head.0.saturating_sub(slots.into());
         self.lower_commit_max(commit.max(proven).max(Op(beyond_queue)));
         self.elect_with_own_log(head, cx);
         if let Some(in_memory) = &mut self.in_memory {
@@ -382,7 +383,7 @@ impl Replica {
 
     /// Prepares the plane's [`Plane::after_loss`] request if this view may have lost ops. It runs
     /// before the `StartView` is sent, so that the message includes the op.
-    pub(super) fn log_loss<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+    pub(super) fn prepare_loss_marker<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let elected = self.in_memory.as_ref().and_then(|log| log.elected);
         if elected.is_some_and(|outcome| outcome.may_have_lost)
             && let Some(request) = cx.plane.after_loss(self.config.group)
@@ -394,7 +395,7 @@ impl Replica {
 
     /// Declares the plane's state to be the result of `op`. The op gets a random identity that no
     /// other state has, so every peer must fetch this state.
-    fn make_base<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
+    fn assign_position<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) {
         let parent = Checksum::of(&self.prng.next_u64().to_le_bytes());
         let header = cx.plane.no_op(self.config.group).map(|request| {
             let mut header = self.next_header(&request);
@@ -404,7 +405,7 @@ impl Replica {
             *prepare::build(request, header).header::<PrepareHeader>()
         });
         if self.log.reaches(Op(1)) {
-            self.cut(Op(1), cx);
+            self.truncate_from(Op(1), cx);
         }
         self.commit.install(Applied {
             op,

@@ -8,7 +8,7 @@ use biplane_wire::{Checksum, Message, Op};
 
 use super::{Context, Handled, Replica};
 use crate::io::{Output, TransferNotice};
-use crate::log::{Held, Trust, chains};
+use crate::log::{PrepareEntry, Trust, chains};
 use crate::mutation::mutated;
 use crate::parts::commit::Applied;
 use crate::plane::Plane;
@@ -25,9 +25,9 @@ impl Replica {
         if self.commit_min() >= self.commit_max() || self.halted.is_some() {
             return None;
         }
-        match self.log.held(self.commit_min().next()) {
-            Some(held) if held.trust == Trust::Verified || mutated!(SuspectApplied) => {
-                Some(&held.message)
+        match self.log.entry(self.commit_min().next()) {
+            Some(stored) if stored.trust == Trust::Verified || mutated!(SuspectApplied) => {
+                Some(&stored.message)
             }
             _ => None,
         }
@@ -40,10 +40,11 @@ impl Replica {
     ///
     /// When `op` is not the next one to be applied.
     pub fn applied(&mut self, op: Op) -> Option<u64> {
-        let held = self.log.held(op);
-        self.commit.apply(op, held.map(Held::checksum));
+        let stored = self.log.entry(op);
+        self.commit.apply(op, stored.map(PrepareEntry::checksum));
         assert!(
-            held.is_some_and(|held| held.trust == Trust::Verified) || mutated!(SuspectApplied),
+            stored.is_some_and(|stored| stored.trust == Trust::Verified)
+                || mutated!(SuspectApplied),
             "only a verified entry is applied"
         );
         // A primary-elect may apply committed ops of the merged log that lie above its own head.
@@ -107,14 +108,14 @@ impl Replica {
             let known = self
                 .log
                 .header(floor)
-                .or_else(|| self.named(floor))
+                .or_else(|| self.view_header(floor))
                 .copied();
-            let named = known.map(|header| header.frame.checksum());
-            let identity = head_checksum.or(named);
+            let listed = known.map(|header| header.frame.checksum());
+            let identity = head_checksum.or(listed);
             self.commit.install(Applied {
                 op: floor,
                 identity,
-                header: known.filter(|_| named == identity),
+                header: known.filter(|_| listed == identity),
             });
             let keeps_floor = identity.is_some() && self.log.checksum(floor) == identity;
             let below = if keeps_floor { Op(floor.0 - 1) } else { floor };
@@ -123,27 +124,27 @@ impl Replica {
             if let Some(primary) = self.role.primary_mut() {
                 primary.pipeline.drop_through(floor, cx.out);
             }
-            self.cut_unchained_above_floor(&mut cx);
+            self.truncate_unchained_above_floor(&mut cx);
             self.extend_head();
         }
-        self.settle(&mut cx);
+        self.finish_call(&mut cx);
     }
 
-    fn cut_unchained_above_floor<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+    fn truncate_unchained_above_floor<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let above = self.commit_min().next();
-        let stays = match self.log.held(above) {
+        let stays = match self.log.entry(above) {
             None => true,
-            Some(held) if held.trust == Trust::Verified => true,
-            Some(held) => self
+            Some(stored) if stored.trust == Trust::Verified => true,
+            Some(stored) => self
                 .commit
                 .applied()
                 .identity
-                .is_some_and(|floor| chains(held.header(), floor)),
+                .is_some_and(|floor| chains(stored.header(), floor)),
         };
         if !stays {
-            self.cut(above, cx);
+            self.truncate_from(above, cx);
             // Without an adopted log that reaches higher, the log now ends where it was truncated.
-            if self.named(self.op_head).is_none() && self.log.held(self.op_head).is_none() {
+            if self.view_header(self.op_head).is_none() && self.log.entry(self.op_head).is_none() {
                 self.op_head = self.log.top().unwrap_or_default().max(self.commit_min());
             }
         }
@@ -151,8 +152,8 @@ impl Replica {
 
     /// Advances the head over the entries that directly follow it, except strays.
     pub(super) fn extend_head(&mut self) {
-        let is_own = |held: &Held| held.trust != Trust::Stray;
-        while self.log.held(self.op_head.next()).is_some_and(is_own) {
+        let is_own = |stored: &PrepareEntry| stored.trust != Trust::Stray;
+        while self.log.entry(self.op_head.next()).is_some_and(is_own) {
             self.op_head = self.op_head.next();
         }
     }
@@ -165,7 +166,7 @@ impl Replica {
             self.adoption.advance(&self.log, self.commit_max());
         }
         self.adoption
-            .release_if_served(&self.log, self.commit_min());
+            .release_if_fetched(&self.log, self.commit_min());
     }
 
     pub(super) fn on_truncated(&mut self, from: Op) -> Handled {

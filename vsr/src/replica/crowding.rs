@@ -22,28 +22,34 @@ const ROUND_TRIPS: [(TimerName, u16); 5] = [
 
 impl Replica {
     /// Defers the timers that would expire on the next tick.
-    pub(super) fn wait_for_crowd(&mut self, delays: &Delays) {
+    pub(super) fn defer_timers_for_congestion(&mut self, delays: &Delays) {
         for (name, round_trips) in ROUND_TRIPS {
             if self.timers.is_due_next(name) {
-                let ticks = self.crowded_round_trip(delays).saturating_mul(round_trips);
+                let ticks = self
+                    .congested_round_trip(delays)
+                    .saturating_mul(round_trips);
                 self.timers.defer(name, ticks);
             }
         }
     }
 
     /// Returns the round trip time on the congested links that this replica depends on in its role.
-    fn crowded_round_trip(&self, delays: &Delays) -> u16 {
-        let quorum_of = |peers| delays.crowded_among(peers, self.quorums.view_change - 1);
+    fn congested_round_trip(&self, delays: &Delays) -> u16 {
+        let quorum_of = |peers| delays.congestion_delay_among(peers, self.quorums.view_change - 1);
         let reachable = self.peers.reachable();
         let all = self.config.replica_count;
         let views_tried = self.view().0.saturating_sub(self.views.log_view().0);
         match &self.role {
-            Role::Primary(_) | Role::Backup { .. } => delays.crowded(self.primary()),
-            Role::Recovering { .. } => delays.crowded(self.primary()).max(quorum_of(reachable)),
+            Role::Primary(_) | Role::Backup { .. } => delays.congestion_delay(self.primary()),
+            Role::Recovering { .. } => delays
+                .congestion_delay(self.primary())
+                .max(quorum_of(reachable)),
             Role::ViewChange(_) if self.peers.is_gone(self.primary()) => 0,
             // Every replica has failed as primary-elect, so the fastest quorum may lack an op that
             // a slower replica has.
-            Role::ViewChange(_) if views_tried > all.into() => delays.crowded_among(reachable, all),
+            Role::ViewChange(_) if views_tried > all.into() => {
+                delays.congestion_delay_among(reachable, all)
+            }
             Role::ViewChange(election) => quorum_of(election.peers()).max(quorum_of(reachable)),
         }
     }

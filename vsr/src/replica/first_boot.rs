@@ -18,13 +18,13 @@ impl Replica {
     #[must_use]
     pub fn cofounders(&self) -> ReplicaSet {
         let amnesia = self.role.amnesia();
-        amnesia.map_or(ReplicaSet::EMPTY, Amnesia::cofounders)
+        amnesia.map_or(ReplicaSet::EMPTY, Amnesia::blank_peers)
     }
 
     /// Counts these peers as blank even if they have become members, as long as they are empty.
     pub fn recall_cofounders(&mut self, peers: ReplicaSet) {
         if let Some(amnesia) = self.role.amnesia_mut() {
-            amnesia.recall_cofounders(peers);
+            amnesia.recall_blank_peers(peers);
         }
     }
 
@@ -32,7 +32,9 @@ impl Replica {
     /// become a member. The *founder* is replica 0, the primary of the first view.
     #[must_use]
     pub fn awaits_founder(&self) -> bool {
-        self.role.amnesia().is_some_and(Amnesia::awaits_founder)
+        self.role
+            .amnesia()
+            .is_some_and(Amnesia::awaits_first_primary)
     }
 
     /// Lets the first primary lead again, in a view above `above`, if it has followed no other
@@ -48,13 +50,13 @@ impl Replica {
     ) {
         let own = self.config.replica;
         let head = self.log.header(self.op_head);
-        let is_founder = own == ReplicaId(0)
+        let is_first_primary = own == ReplicaId(0)
             && self.views.log_view().primary(self.config.replica_count) == own
             && self.is_member()
             && self.commit_max() == Op::ZERO
             && head.is_some_and(|header| header.commit() == Op::ZERO)
             && self.intact_head() == self.op_head;
-        if !is_founder || self.is_normal() || self.halted.is_some() {
+        if !is_first_primary || self.is_normal() || self.halted.is_some() {
             return;
         }
         let Some(view) = self.next_view_of(own, above.max(self.view())) else {
@@ -64,6 +66,6 @@ impl Replica {
         let mut cx = Context { plane, out };
         self.elect_after_probing(view, &mut cx);
         self.elect_with_own_log(self.op_head, &mut cx);
-        self.settle(&mut cx);
+        self.finish_call(&mut cx);
     }
 }

@@ -23,14 +23,14 @@ const WAIT_TIMEOUTS: u64 = 2;
 
 /// A pending operator command to lead.
 #[derive(Clone, Debug)]
-pub(super) struct Forced {
+pub(super) struct ForcedLead {
     query: PeerQuery,
     /// The tick at which the replica starts to query its peers.
     due: u64,
 }
 
-impl Forced {
-    pub(super) fn take_answer(&mut self, config: &Config, header: &StateTransferTargetHeader) {
+impl ForcedLead {
+    pub(super) fn on_answer(&mut self, config: &Config, header: &StateTransferTargetHeader) {
         if let Some(standing) = self.query.read(config, header) {
             self.query.note(header.frame.replica(), standing);
         }
@@ -43,8 +43,8 @@ impl Replica {
     /// a primary.
     pub fn force_lead(&mut self) {
         let wait = WAIT_TIMEOUTS * u64::from(self.config.timers.view_change_status);
-        self.orders.forced = (!self.is_normal()).then(|| {
-            Box::new(Forced {
+        self.controls.forced = (!self.is_normal()).then(|| {
+            Box::new(ForcedLead {
                 query: PeerQuery::new(self.prng.next_u64()),
                 due: self.timers.now() + wait,
             })
@@ -54,17 +54,17 @@ impl Replica {
     /// Whether a command of [`Replica::force_lead`] is still pending.
     #[must_use]
     pub fn is_forced(&self) -> bool {
-        self.orders.forced.is_some()
+        self.controls.forced.is_some()
     }
 
     pub(super) fn forced_query(&self) -> Option<&PeerQuery> {
-        Some(&self.orders.forced.as_ref()?.query)
+        Some(&self.controls.forced.as_ref()?.query)
     }
 
     /// Queries the peers, or acts on their answers. Returns whether the replica now starts a view.
     pub(super) fn try_forced_lead<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
         let now = self.timers.now();
-        let Some(forced) = self.orders.forced.take_if(|forced| now >= forced.due) else {
+        let Some(forced) = self.controls.forced.take_if(|forced| now >= forced.due) else {
             return false;
         };
         let answered = forced.query.answered();
@@ -73,14 +73,14 @@ impl Replica {
             for to in silent.iter() {
                 self.send(to, forced.query.request(&self.config), cx.out);
             }
-            self.orders.forced = Some(forced);
+            self.controls.forced = Some(forced);
             return false;
         }
         let voters = forced.query.members() + u8::from(self.is_member());
         let may_elect = voters >= self.quorums.view_change && self.failed_round().is_none();
         if may_elect
             || forced.query.answers().any(|peer| peer.is_normal)
-            || self.orders.is_partial
+            || self.controls.is_partial
             || self.is_installing_in_memory()
         {
             // The group may still recover without a loss, or this replica's state is incomplete.
@@ -97,7 +97,7 @@ impl Replica {
                 peer = peer.0,
                 "force-lead refused: a peer knows of later commits; run it on that node"
             );
-            self.orders.accepts_loss = true;
+            self.controls.accepts_loss = true;
             return false;
         }
         // Metadata without its first op or a snapshot would be that of a new cluster.
@@ -106,20 +106,20 @@ impl Replica {
                 group = %self.config.group,
                 "force-lead refused: no node has usable metadata; restore a backup"
             );
-            self.orders.accepts_loss = true;
+            self.controls.accepts_loss = true;
             return false;
         }
         let above = forced.query.view_max().max(self.view());
         let Some(view) = self.next_view_of(self.config.replica, above) else {
             return false;
         };
-        self.lead_through(view, head, cx);
+        self.lead_with_log_up_to(view, head, cx);
         true
     }
 
     /// The commit point that this replica reports to a peer's query.
     pub(super) fn reported_commit(&self) -> Op {
-        if self.orders.accepts_loss {
+        if self.controls.accepts_loss {
             self.usable_commit()
         } else {
             self.commit_max()
@@ -129,7 +129,7 @@ impl Replica {
     /// Forgets the commits that this replica cannot supply, if the operator has accepted their loss
     /// here and the new view of `header` lacks only those.
     pub(super) fn accept_loss_for(&mut self, header: &StartViewHeader) {
-        if (self.orders.accepts_loss || self.is_forced())
+        if (self.controls.accepts_loss || self.is_forced())
             && header.frame.view() > self.views.log_view()
             && (self.usable_commit()..self.commit_max()).contains(&header.op())
         {
@@ -145,7 +145,7 @@ impl Replica {
 
     /// The group has a primary again, so the operator's command has served its purpose.
     pub(super) fn end_forced_lead(&mut self) {
-        (self.orders.forced, self.orders.accepts_loss) = (None, false);
+        (self.controls.forced, self.controls.accepts_loss) = (None, false);
     }
 
     fn usable_commit(&self) -> Op {
@@ -169,7 +169,7 @@ impl Replica {
         head
     }
 
-    fn lead_through<P: Plane>(&mut self, view: View, head: Op, cx: &mut Context<'_, P>) {
+    fn lead_with_log_up_to<P: Plane>(&mut self, view: View, head: Op, cx: &mut Context<'_, P>) {
         tracing::warn!(
             group = %self.config.group,
             view = view.0,

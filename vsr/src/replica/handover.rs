@@ -28,7 +28,7 @@ pub(super) struct Handover {
     is_final: bool,
     /// The successor that the caller chose.
     successor: Option<ReplicaId>,
-    stage: Stage,
+    stage: HandoverStage,
 }
 
 impl Handover {
@@ -39,7 +39,7 @@ impl Handover {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum HandoverStage {
     /// The replica waits until it has applied the ops up to `head`, at most until the tick `until`.
     Draining { head: Op, until: u64 },
     /// The replica has nothing to do unless it is, or becomes, the primary or primary-elect.
@@ -51,7 +51,7 @@ enum Stage {
 impl Replica {
     /// Makes a primary pass its role on. Without a quorum of connected peers it keeps the role.
     pub fn hand_over<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
-        if self.leads() && self.peers_are_quorum() && self.orders.handover.is_none() {
+        if self.leads() && self.peers_are_quorum() && self.controls.handover.is_none() {
             self.begin_handover(false, None, &mut Context { plane, out });
         }
     }
@@ -64,7 +64,7 @@ impl Replica {
         plane: &mut P,
         out: &mut Vec<Output>,
     ) {
-        if self.leads() && self.orders.handover.is_none() {
+        if self.leads() && self.controls.handover.is_none() {
             self.begin_handover(false, Some(successor), &mut Context { plane, out });
         }
     }
@@ -75,7 +75,7 @@ impl Replica {
         if self.leads() && self.halted.is_none() {
             let mut cx = Context { plane, out };
             self.enter_view_change(self.view().next(), &mut cx);
-            self.settle(&mut cx);
+            self.finish_call(&mut cx);
         }
     }
 
@@ -101,25 +101,25 @@ impl Replica {
         successor: Option<ReplicaId>,
         cx: &mut Context<'_, P>,
     ) {
-        self.orders.handover = Some(Handover {
+        self.controls.handover = Some(Handover {
             is_final,
             successor,
-            stage: Stage::Draining {
+            stage: HandoverStage::Draining {
                 head: self.op_head,
                 until: self.timers.now() + WAIT_INTERVALS * u64::from(self.config.timers.commit),
             },
         });
-        self.settle(cx);
+        self.finish_call(cx);
     }
 
     /// Whether the group still needs this replica for a handover.
     #[must_use]
     pub fn is_handing_over(&self) -> bool {
-        match self.orders.handover.map(|handover| handover.stage) {
+        match self.controls.handover.map(|handover| handover.stage) {
             _ if self.halted.is_some() => false,
-            None | Some(Stage::Drained) => false,
-            Some(Stage::Draining { .. }) => true,
-            Some(Stage::Electing { view, .. }) => {
+            None | Some(HandoverStage::Drained) => false,
+            Some(HandoverStage::Draining { .. }) => true,
+            Some(HandoverStage::Electing { view, .. }) => {
                 self.role.status() == Status::ViewChange
                     && self.view() == view
                     && self.peers_are_quorum()
@@ -130,21 +130,21 @@ impl Replica {
     /// Whether the connected peers are a view-change quorum. This replica counts too if it stays to
     /// vote for a chosen successor.
     fn peers_are_quorum(&self) -> bool {
-        let votes_too = self.orders.handover.is_some_and(Handover::is_directed);
+        let votes_too = self.controls.handover.is_some_and(Handover::is_directed);
         self.peers.reachable().len() + u8::from(votes_too) >= self.quorums.view_change
     }
 
     /// Moves a handover to its next stage, and tries another successor if the current one
     /// disconnects.
     pub(super) fn advance_handover<P>(&mut self, cx: &mut Context<'_, P>) {
-        let Some(mut handover) = self.orders.handover else {
+        let Some(mut handover) = self.controls.handover else {
             return;
         };
-        if let Stage::Draining { head, until } = handover.stage {
+        if let HandoverStage::Draining { head, until } = handover.stage {
             let is_late = self.timers.now() >= until;
             let head = if self.leads() { self.op_head } else { head };
             if is_late || !self.is_normal() || self.commit_min() >= head {
-                handover.stage = Stage::Drained;
+                handover.stage = HandoverStage::Drained;
                 if self.leads() && self.view_is_durable() {
                     self.broadcast_commit(cx.out);
                 }
@@ -153,20 +153,22 @@ impl Replica {
         let has_turn = self.is_primary_by_index() && self.role.status() != Status::Recovering;
         let is_successor_gone = !self.peers.connected().contains(self.primary());
         let tried = match handover.stage {
-            Stage::Drained if has_turn => Some(0),
-            Stage::Electing { tried, .. } if self.is_handing_over() && is_successor_gone => {
+            HandoverStage::Drained if has_turn => Some(0),
+            HandoverStage::Electing { tried, .. }
+                if self.is_handing_over() && is_successor_gone =>
+            {
                 Some(tried + 1).filter(|tried| *tried < self.config.replica_count)
             }
             _ => None,
         };
         if let Some((tried, view)) = tried.zip(self.next_view(handover)) {
-            handover.stage = Stage::Electing { view, tried };
+            handover.stage = HandoverStage::Electing { view, tried };
             self.enter_view_change(view, cx);
         }
-        self.orders.handover = Some(handover);
+        self.controls.handover = Some(handover);
         if !self.is_handing_over() {
-            self.orders.handover = self.orders.handover.filter(|handover| handover.is_final);
-        } else if let Stage::Draining { .. } = handover.stage {
+            self.controls.handover = self.controls.handover.filter(|handover| handover.is_final);
+        } else if let HandoverStage::Draining { .. } = handover.stage {
             self.timers.wake_at(self.timers.now() + 1);
         }
     }
@@ -191,7 +193,8 @@ impl Replica {
         _plane: &mut P,
         out: &mut Vec<Output>,
     ) {
-        let has_changed = std::mem::replace(&mut self.orders.is_cut_off, is_cut_off) != is_cut_off;
+        let has_changed =
+            std::mem::replace(&mut self.controls.is_cut_off, is_cut_off) != is_cut_off;
         match self.role.primary_mut().filter(|_| has_changed) {
             Some(primary) if is_cut_off => primary.release_clients(out),
             Some(_) => self.broadcast_commit_within(1),
@@ -202,6 +205,6 @@ impl Replica {
     /// Makes a primary broadcast its commit point in `ticks` at the latest. Backups that keep ops
     /// in memory write them only once they know them to be committed.
     pub fn broadcast_commit_within(&mut self, ticks: u32) {
-        self.timers.hasten_to(TimerName::Commit, ticks);
+        self.timers.shorten_to(TimerName::Commit, ticks);
     }
 }

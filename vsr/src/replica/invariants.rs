@@ -17,7 +17,7 @@ impl Replica {
     ///
     /// On the first invariant that does not hold.
     pub fn check_invariants(&self) {
-        self.check_ladder();
+        self.check_counters();
         self.check_log();
         let limits = &self.config.limits;
         match &self.role {
@@ -42,7 +42,7 @@ impl Replica {
     }
 
     /// Checks the order of the views and ops, and that the role fits the view.
-    fn check_ladder(&self) {
+    fn check_counters(&self) {
         let durable = self.superblock.durable();
         assert!(
             durable.view <= self.view(),
@@ -80,7 +80,7 @@ impl Replica {
     fn check_log(&self) {
         let entries: Vec<_> = self
             .log
-            .iter_held()
+            .iter_all()
             .map(|message| {
                 let header = message.header::<biplane_wire::PrepareHeader>();
                 assert!(
@@ -95,8 +95,8 @@ impl Replica {
             assert!(below.op() < above.op(), "entries ascend");
             let is_sure = |op| {
                 self.log
-                    .held(op)
-                    .is_some_and(|held| held.trust == Trust::Verified)
+                    .entry(op)
+                    .is_some_and(|stored| stored.trust == Trust::Verified)
             };
             let adjacent = below.op().next() == above.op();
             if adjacent && is_sure(below.op()) && is_sure(above.op()) {

@@ -19,7 +19,7 @@ use crate::role::election::Election;
 use crate::role::primary::ProbeAnswer;
 
 impl Replica {
-    fn stamp_frame(&self, frame: &mut FramePrefix) {
+    fn set_frame_origin(&self, frame: &mut FramePrefix) {
         frame.set_cluster(self.config.cluster);
         frame.set_replica(self.config.replica);
         frame.set_view(self.view());
@@ -68,14 +68,14 @@ impl Replica {
     pub(super) fn retransmit_prepare(&mut self, op: Op, to: ReplicaId, out: &mut Vec<Output>) {
         assert!(self.leads(), "only the primary sends prepares again");
         let view = self.view();
-        let Some(held) = self.log.held_mut(op) else {
+        let Some(stored) = self.log.entry_mut(op) else {
             return;
         };
-        if self.config.forward == Forward::AfterDurable && !held.is_durable() {
+        if self.config.forward == Forward::AfterDurable && !stored.is_durable() {
             return;
         }
-        held.message = held.message.prepare_in_view(view);
-        let message = held.message.clone();
+        stored.message = stored.message.prepare_in_view(view);
+        let message = stored.message.clone();
         self.assert_prepare_may_leave(&message);
         self.send(to, message, out);
     }
@@ -98,25 +98,25 @@ impl Replica {
             );
             self.assert_view_is_durable();
         }
-        let held = self
+        let stored = self
             .log
-            .held(header.op())
+            .entry(header.op())
             .expect("a prepare that is sent is in the log");
         assert!(
-            held.checksum() == header.frame.checksum(),
+            stored.checksum() == header.frame.checksum(),
             "a prepare that is sent equals the log entry"
         );
-        let is_ready = self.config.forward == Forward::Immediately || held.is_durable();
+        let is_ready = self.config.forward == Forward::Immediately || stored.is_durable();
         assert!(is_ready, "a prepare is durable before it is forwarded");
     }
 
     /// Acknowledges `op`, which is in the log.
     pub(super) fn send_prepare_ok(&mut self, op: Op, out: &mut Vec<Output>) {
         assert!(op <= self.op_head, "PrepareOk is for an op of the log");
-        let held = self.log.held(op).expect("PrepareOk is for a held op");
-        assert!(held.is_durable(), "PrepareOk is for a durable op");
+        let stored = self.log.entry(op).expect("PrepareOk is for a held op");
+        assert!(stored.is_durable(), "PrepareOk is for a durable op");
         assert!(self.log.is_verified(op), "PrepareOk is for a verified op");
-        let header = PrepareOkHeader::acknowledging(held.header());
+        let header = PrepareOkHeader::acknowledging(stored.header());
         self.send_acknowledgement(header, out);
     }
 
@@ -130,7 +130,7 @@ impl Replica {
             self.log_view_is_durable(),
             "the log view is durable before PrepareOk"
         );
-        self.stamp_frame(&mut header.frame);
+        self.set_frame_origin(&mut header.frame);
         header.set_group(self.config.group);
         header.set_commit(self.commit_max());
         let backup = self
@@ -165,7 +165,7 @@ impl Replica {
             counter: self.heartbeat.counter.saturating_add(1),
         };
         let mut header = CommitHeader::new(Command::Commit);
-        self.stamp_frame(&mut header.frame);
+        self.set_frame_origin(&mut header.frame);
         header.set_group(self.config.group);
         header.set_commit(self.commit_min());
         header.set_timestamp_monotonic(self.heartbeat.counter);
@@ -175,7 +175,7 @@ impl Replica {
     pub(super) fn broadcast_start_view_change(&self, out: &mut Vec<Output>) {
         self.assert_may_change_view();
         let mut header = StartViewChangeHeader::new(Command::StartViewChange);
-        self.stamp_frame(&mut header.frame);
+        self.set_frame_origin(&mut header.frame);
         header.set_group(self.config.group);
         self.broadcast(&Message::sealed(header, &[]), out);
     }
@@ -187,7 +187,7 @@ impl Replica {
             "DoViewChange needs enough StartViewChange messages"
         );
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);
-        self.stamp_frame(&mut header.frame);
+        self.set_frame_origin(&mut header.frame);
         header.set_group(self.config.group);
         header.set_log_view(self.log_view_to_send());
         header.set_commit(self.commit_to_send());
@@ -200,7 +200,7 @@ impl Replica {
     pub(super) fn send_empty_vote(&self, out: &mut Vec<Output>) {
         self.assert_may_change_view();
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);
-        self.stamp_frame(&mut header.frame);
+        self.set_frame_origin(&mut header.frame);
         header.set_group(self.config.group);
         let message = SuffixBuilder::new(Op::ZERO).do_view_change(header);
         self.send(self.primary(), message, out);
@@ -226,7 +226,7 @@ impl Replica {
         );
         self.assert_view_is_durable();
         let mut header = StartViewHeader::new(Command::StartView);
-        self.stamp_frame(&mut header.frame);
+        self.set_frame_origin(&mut header.frame);
         header.set_group(self.config.group);
         header.set_commit(self.commit_to_send().min(head));
         header.set_incarnation(incarnation);
@@ -238,7 +238,7 @@ impl Replica {
     pub(super) fn broadcast_request_start_view(&self, out: &mut Vec<Output>) {
         assert!(!self.is_normal(), "a normal replica does not probe");
         let mut header = RequestStartViewHeader::new(Command::RequestStartView);
-        self.stamp_frame(&mut header.frame);
+        self.set_frame_origin(&mut header.frame);
         header.set_group(self.config.group);
         header.set_incarnation(self.config.incarnation);
         self.broadcast(&Message::sealed(header, &[]), out);

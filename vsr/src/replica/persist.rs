@@ -30,7 +30,7 @@ impl Replica {
     /// write, which must complete before `op` is acknowledged: see [`crate::parts::acknowledged`].
     pub(super) fn holes_are_recorded<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) -> bool {
         let recorded = self.superblock.durable().commit;
-        let is_recorded = self.acknowledged.check_holes(self.log.held(op), recorded);
+        let is_recorded = self.acknowledged.check_holes(self.log.entry(op), recorded);
         if !is_recorded {
             self.request_persist(cx);
         }
@@ -57,10 +57,10 @@ impl Replica {
         // A durable or requested record with the same views suffices if its commit point covers the
         // holes. That avoids a write for every commit.
         let known = [self.superblock.durable(), recorded];
-        let will_do = |known: &Record| {
+        let suffices = |known: &Record| {
             known.has_views_of(&wanted) && self.acknowledged.to_record() <= known.commit
         };
-        known.into_iter().find(will_do).unwrap_or(wanted)
+        known.into_iter().find(suffices).unwrap_or(wanted)
     }
 
     /// Requests a superblock write if one is due.

@@ -8,7 +8,7 @@ use biplane_wire::{Message, Op, PrepareHeader, StartViewHeader, View};
 
 use super::{Context, Replica};
 use crate::io::Output;
-use crate::log::{Held, Log, Storage, chains};
+use crate::log::{Log, PrepareEntry, Storage, chains};
 use crate::parts::adoption::Adoption;
 use crate::parts::commit::Applied;
 use crate::parts::in_memory::InMemory;
@@ -71,7 +71,8 @@ impl Replica {
         self.last_timestamp = times.fold(self.last_timestamp, u64::max);
         for message in resume.prepares {
             self.op_head = message.header::<PrepareHeader>().op();
-            self.log.insert(Held::restored(message, Storage::Memory));
+            self.log
+                .insert(PrepareEntry::restored(message, Storage::Memory));
         }
     }
 
@@ -79,12 +80,12 @@ impl Replica {
     #[must_use]
     pub fn suspend(&self) -> Resume {
         let ops = self.commit_min().0 + 1..=self.last_chained().0;
-        let held = ops.filter_map(|op| self.log.held(Op(op)));
+        let stored = ops.filter_map(|op| self.log.entry(Op(op)));
         Resume {
             view: self.position().view,
             log_view: self.views.log_view(),
             applied: self.applied_with_header().header,
-            prepares: held.map(|held| held.message.clone()).collect(),
+            prepares: stored.map(|stored| stored.message.clone()).collect(),
             is_member: self.is_member(),
             is_detached: self.is_detached(),
         }
@@ -149,7 +150,7 @@ impl Replica {
             if was_primary {
                 self.enter_view_change(self.view().next(), &mut cx);
             }
-            self.settle(&mut cx);
+            self.finish_call(&mut cx);
         }
     }
 
@@ -181,7 +182,7 @@ impl Replica {
             Role::Recovering { .. } | Role::Backup { .. } => {}
         }
         let removed = self.log.remove_from(self.commit_min().next()).into_iter();
-        let removed: Vec<_> = removed.map(|held| held.message).collect();
+        let removed: Vec<_> = removed.map(|stored| stored.message).collect();
         cx.plane.truncated(Op(1), &removed);
         self.log = Log::new(Op(1));
         self.commit.install(Applied::NOTHING);
@@ -241,9 +242,9 @@ impl Replica {
     pub(super) fn lacks_applied(&self, adoption: &Adoption, head: Op) -> bool {
         let applied = self.commit_min();
         let differs = self.applied_identity().is_some_and(|identity| {
-            let named = adoption.at(applied).map(|it| it.frame.checksum());
+            let listed = adoption.at(applied).map(|it| it.frame.checksum());
             let child = adoption.at(applied.next());
-            named.is_some_and(|named| !named.is_zero() && named != identity)
+            listed.is_some_and(|listed| !listed.is_zero() && listed != identity)
                 || child.is_some_and(|child| !chains(child, identity))
         });
         self.in_memory.is_some() && (head < applied || differs)

@@ -34,7 +34,7 @@ impl Replica {
         let timers = &self.config.timers;
         if self.leads() {
             let ticks = 1 + seed % u64::from(timers.commit_idle);
-            self.timers.cut_postponement(TimerName::Commit, ticks);
+            self.timers.shorten_postponement(TimerName::Commit, ticks);
         } else if self.awaits_heartbeats() && !self.views.is_behind() {
             let left = timers.heartbeat.saturating_sub(age).max(1);
             self.timers.extend_to(TimerName::Heartbeat, left);
@@ -49,8 +49,8 @@ impl Replica {
     /// on the next tick.
     pub(super) fn end_postponement_if_behind(&mut self) {
         if self.views.is_behind() {
-            self.timers.cut_postponement(TimerName::Commit, 1);
-            self.timers.cut_postponement(TimerName::Heartbeat, 1);
+            self.timers.shorten_postponement(TimerName::Commit, 1);
+            self.timers.shorten_postponement(TimerName::Heartbeat, 1);
         }
     }
 }

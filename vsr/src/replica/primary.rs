@@ -16,7 +16,7 @@ use crate::parts::bypass::Size;
 use crate::plane::{Plane, Promotion};
 use crate::quorum::ReplicaSet;
 use crate::role::pipeline::{Counted, InFlight};
-use crate::role::primary::{Primary, Waiting};
+use crate::role::primary::{Primary, QueuedRequest};
 use crate::status::Ignored;
 use crate::timeout::TimerName;
 
@@ -50,7 +50,7 @@ impl Replica {
                 op: self.prepare_request(request, Some(token), &mut cx),
             }
         };
-        self.settle(&mut cx);
+        self.finish_call(&mut cx);
         admission
     }
 
@@ -64,8 +64,8 @@ impl Replica {
     }
 
     fn refusal(&self, request: &FrameBuffer) -> Option<Refusal> {
-        let gives_way = self.orders.is_cut_off || self.orders.handover.is_some();
-        let may_admit = self.halted.is_none() && !gives_way;
+        let is_stepping_down = self.controls.is_cut_off || self.controls.handover.is_some();
+        let may_admit = self.halted.is_none() && !is_stepping_down;
         let Some(primary) = self.role.primary().filter(|_| may_admit) else {
             return Some(Refusal::NotPrimary);
         };
@@ -82,12 +82,12 @@ impl Replica {
     /// Keeps fewer prepares in flight than [`Limits::prepare_queue`](crate::Limits), so that a peer
     /// with that lower limit can take them over in a view change.
     pub fn limit_pipeline(&mut self, depth: u16) {
-        self.orders.depth_max = Some(depth.max(1));
+        self.controls.depth_max = Some(depth.max(1));
     }
 
     fn depth(&self) -> u16 {
         let own = self.config.limits.prepare_queue;
-        self.orders.depth_max.map_or(own, |depth| depth.min(own))
+        self.controls.depth_max.map_or(own, |depth| depth.min(own))
     }
 
     #[inline]
@@ -97,7 +97,7 @@ impl Replica {
 
     fn enqueue(&mut self, request: FrameBuffer, token: u64) -> Admission {
         let primary = self.role.primary_mut().expect("only the primary admits");
-        let admission = primary.enqueue(Waiting { request, token }, &self.config.limits);
+        let admission = primary.enqueue(QueuedRequest { request, token }, &self.config.limits);
         if matches!(admission, Admission::Queued) {
             self.timers.wake_at(self.timers.now() + 1);
         }
@@ -112,7 +112,7 @@ impl Replica {
         }
         let mut cx = Context { plane, out };
         let promoted = self.promote_waiting(&mut cx);
-        self.settle(&mut cx);
+        self.finish_call(&mut cx);
         promoted
     }
 
@@ -122,15 +122,15 @@ impl Replica {
         while self.is_primary()
             && let Some(primary) = self.role.primary_mut()
         {
-            let mut verdict = Promotion::Wait;
+            let mut decision = Promotion::Wait;
             let waiting = primary.dequeue_if(depth, |request| {
-                verdict = cx.plane.promote(request);
-                verdict != Promotion::Wait
+                decision = cx.plane.promote(request);
+                decision != Promotion::Wait
             });
-            let Some(Waiting { request, token }) = waiting else {
+            let Some(QueuedRequest { request, token }) = waiting else {
                 break;
             };
-            match verdict {
+            match decision {
                 Promotion::Prepare => {
                     let op = self.prepare_request(request, Some(token), cx);
                     cx.out.push(Output::Promoted { token, op });
@@ -171,7 +171,7 @@ impl Replica {
         if !self.timers.is_running(TimerName::Prepare) {
             self.timers.start(TimerName::Prepare);
         }
-        self.hasten_heartbeat();
+        self.end_idle_heartbeats();
         self.journal(message, Trust::Verified, true, cx);
         op
     }
@@ -229,9 +229,9 @@ impl Replica {
         let committed = self.commit_max();
         let counted = self.count_acknowledgement(header.op(), header.prepare_checksum(), backup);
         if self.commit_max() > committed {
-            self.peers.bypass.note_quorum(age);
+            self.peers.bypass.record_quorum(age);
         }
-        self.peers.bypass.note_acknowledgement(backup, age);
+        self.peers.bypass.record_acknowledgement(backup, age);
         counted
     }
 
@@ -285,7 +285,7 @@ impl Replica {
         self.views.set_awaited(delays.awaited);
         let opened = self.peers.set_shortcuts(delays.shortcuts);
         if self.timers.is_running(TimerName::Prepare) {
-            self.orders.patience = self
+            self.controls.retransmit_delay = self
                 .peers
                 .quorum_delay(self.quorums.replication - 1, delays);
             if !opened.is_empty() && self.leads() && self.may_retransmit() {
@@ -294,33 +294,33 @@ impl Replica {
         }
         if self.role.backup().is_some() && delays.occupied.contains(self.primary()) {
             // The primary's heartbeats wait behind a long frame, so their absence proves nothing.
-            self.timers.hold(TimerName::Heartbeat);
+            self.timers.suppress_next_tick(TimerName::Heartbeat);
         }
-        if delays.is_crowded() && !self.config.group.is_metadata() {
-            self.wait_for_crowd(delays);
+        if delays.is_congested() && !self.config.group.is_metadata() {
+            self.defer_timers_for_congestion(delays);
         }
         if let Some(expected) = delays.nearest_quorum {
-            let rounds = 1 + u64::from(self.peers.bypass.passed(Size::Small).len());
+            let rounds = 1 + u64::from(self.peers.bypass.bypassed(Size::Small).len());
             let waited = self.timers.elapsed(TimerName::Prepare);
             if waited.is_some_and(|ticks| ticks > rounds * u64::from(expected)) {
-                self.pass_late_backup(out);
+                self.bypass_late_backup(out);
             }
         }
     }
 
     /// Bypasses the backup that delays the oldest prepare, and sends the pending small prepares to
     /// its successor.
-    fn pass_late_backup(&mut self, out: &mut Vec<Output>) {
+    fn bypass_late_backup(&mut self, out: &mut Vec<Output>) {
         let is_small = |replica: &Self, op| replica.log.get(op).map(Size::of) == Some(Size::Small);
         let mut op = self.commit_max().next();
         let Some(acknowledged) = self.in_flight(op).map(|oldest| oldest.acknowledged) else {
             return;
         };
         // Without its own acknowledgement the primary waits for its disk, not for a backup.
-        let is_held_up = acknowledged.contains(self.config.replica) && is_small(self, op);
-        if is_held_up
+        let is_stalled = acknowledged.contains(self.config.replica) && is_small(self, op);
+        if is_stalled
             && self.may_retransmit()
-            && let Some(behind) = self.peers.pass_silent(acknowledged, Size::Small)
+            && let Some(behind) = self.peers.bypass_silent_backup(acknowledged, Size::Small)
         {
             while op <= self.op_head && is_small(self, op) {
                 self.retransmit_prepare(op, behind, out);
@@ -340,13 +340,13 @@ impl Replica {
         }
         // The prepares may still be in transit. The timer stays expired, so the next tick checks
         // again.
-        if self.timers.overdue(TimerName::Prepare) < u64::from(self.orders.patience) {
+        if self.timers.overdue(TimerName::Prepare) < u64::from(self.controls.retransmit_delay) {
             return;
         }
         if self.may_retransmit() {
             let oldest = self.in_flight(self.commit_max().next());
             let acknowledged = oldest.map_or(ReplicaSet::EMPTY, |entry| entry.acknowledged);
-            self.peers.pass_silent(acknowledged, Size::Large);
+            self.peers.bypass_silent_backup(acknowledged, Size::Large);
             self.retransmit(ReplicaSet::all(self.config.replica_count), cx.out);
         }
         self.timers.back_off(TimerName::Prepare, &mut self.prng);
@@ -370,7 +370,7 @@ impl Replica {
 
     fn may_send_heartbeat(&self) -> bool {
         self.view_is_durable()
-            && !(self.orders.is_mute || self.orders.is_cut_off || mutated!(NoHeartbeat))
+            && !(self.controls.is_mute || self.controls.is_cut_off || mutated!(NoHeartbeat))
     }
 
     /// Makes a primary broadcast its commit point now, for backups whose clients wait for it.
@@ -386,7 +386,7 @@ impl Replica {
             // A frame of a later view was seen, so this primary may have been replaced.
             return self.begin_probe(cx);
         }
-        let (is_idle, may_send) = (self.has_nothing_to_tell(), self.may_send_heartbeat());
+        let (is_idle, may_send) = (self.has_no_work(), self.may_send_heartbeat());
         let Some(primary) = self.role.primary_mut() else {
             return self.timers.stop(TimerName::Commit);
         };
@@ -408,25 +408,25 @@ impl Replica {
     /// quorum. Otherwise this primary continues when it is unmuted. To its peers the heartbeats
     /// appear lost.
     pub fn set_mute(&mut self, is_mute: bool) {
-        self.orders.is_mute = is_mute;
+        self.controls.is_mute = is_mute;
     }
 
     /// Sets whether the plane lacks part of the state that the applied ops produced. Such a replica
     /// votes and acts as a backup, since its log is complete. It starts no view, because clients of
     /// that primary would miss the data.
     pub fn set_partial(&mut self, is_partial: bool) {
-        self.orders.is_partial = is_partial;
+        self.controls.is_partial = is_partial;
     }
 
     /// See [`Replica::set_partial`].
     #[must_use]
     pub fn is_partial(&self) -> bool {
-        self.orders.is_partial
+        self.controls.is_partial
     }
 
     /// Whether every op is committed and applied and no request is queued, so that a heartbeat
     /// carries nothing new.
-    fn has_nothing_to_tell(&self) -> bool {
+    fn has_no_work(&self) -> bool {
         self.op_head == self.commit_min()
             && self.commit_min() == self.commit_max()
             && self.requests_queued() == 0
@@ -434,10 +434,10 @@ impl Replica {
 
     /// Returns the heartbeats to their normal interval, and sends the next one within it. It is
     /// called when there is a new op or a newly connected peer.
-    pub(super) fn hasten_heartbeat(&mut self) {
+    pub(super) fn end_idle_heartbeats(&mut self) {
         if let Some(primary) = self.role.primary_mut() {
             primary.end_idle();
         }
-        self.timers.hasten(TimerName::Commit);
+        self.timers.shorten(TimerName::Commit);
     }
 }

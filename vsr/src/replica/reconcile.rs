@@ -11,7 +11,7 @@ use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 use super::{Context, Replica};
 use crate::constants::{PIPELINE_MAX, VIEW_UNSURE};
 use crate::io::Output;
-use crate::log::{Held, Storage, Trust, chains};
+use crate::log::{PrepareEntry, Storage, Trust, chains};
 use crate::mutation::mutated;
 use crate::parts::commit::Applied;
 use crate::plane::{Durability, Plane, Source};
@@ -43,7 +43,7 @@ impl Replica {
             let prepare = self.journaled_form(&message, trust);
             cx.out.push(Output::Append { prepare });
         }
-        let held = Held {
+        let stored = PrepareEntry {
             message,
             number: self
                 .acknowledged
@@ -53,14 +53,14 @@ impl Replica {
             forward_due,
             acknowledge_due: false,
         };
-        self.log.insert(held);
+        self.log.insert(stored);
         if forward_due {
             self.forward_when_allowed(op, cx);
         }
         if trust == Trust::Verified {
-            self.spread_trust(op);
+            self.verify_ancestors(op);
         } else {
-            self.vouch(op);
+            self.verify_by_commit_field(op);
         }
     }
 
@@ -106,54 +106,57 @@ impl Replica {
     /// second append would lose them, and this replica would then nack ops that it acknowledged. So
     /// a wrong entry below them also stays on disk, as a stray, until the right prepare overwrites
     /// it. The log view is not recorded before that.
-    pub(super) fn cut<P: Plane>(&mut self, from: Op, cx: &mut Context<'_, P>) {
+    pub(super) fn truncate_from<P: Plane>(&mut self, from: Op, cx: &mut Context<'_, P>) {
         assert!(from > self.commit_min(), "applied ops are never taken out");
         let damaged = self.damaged_between(from, self.op_target());
-        let (kept, doubtful) = if mutated!(CutTakesWhatItKeeps) {
+        let (kept, uncertain) = if mutated!(CutTakesWhatItKeeps) {
             (None, Vec::new())
         } else {
-            (self.last_kept_on_disk(from), self.doubtful_above(from))
+            (self.last_kept_on_disk(from), self.uncertain_above(from))
         };
-        let spared = kept.max(doubtful.last().copied());
-        let cut_from = spared.map_or(from, Op::next);
-        let reached_disk = self.log.reaches_disk(cut_from);
+        let highest_kept = kept.max(uncertain.last().copied());
+        let disk_from = highest_kept.map_or(from, Op::next);
+        let reached_disk = self.log.reaches_disk(disk_from);
         let removed = self.log.remove_from(from);
-        let messages: Vec<Message> = removed.iter().map(|held| held.message.clone()).collect();
+        let messages: Vec<Message> = removed
+            .iter()
+            .map(|stored| stored.message.clone())
+            .collect();
         cx.plane.truncated(from, &messages);
         if reached_disk {
-            cx.out.push(Output::Truncate { from: cut_from });
-            self.superblock.truncation_started(cut_from);
+            cx.out.push(Output::Truncate { from: disk_from });
+            self.superblock.truncation_started(disk_from);
         }
-        self.acknowledged.cut(from);
+        self.acknowledged.on_truncated(from);
         if let Some(in_memory) = &mut self.in_memory {
-            in_memory.cut(from);
+            in_memory.on_truncated(from);
         }
-        for mut held in removed {
-            let op = held.header().op();
-            let is_right = held.trust == Trust::Verified && op <= self.op_target();
-            let is_doubtful = doubtful.contains(&op);
-            let goes_back = (is_right || is_doubtful)
-                && cx.plane.accept(&held.message, Source::Restored).is_ok();
+        for mut stored in removed {
+            let op = stored.header().op();
+            let is_right = stored.trust == Trust::Verified && op <= self.op_target();
+            let is_uncertain = uncertain.contains(&op);
+            let goes_back = (is_right || is_uncertain)
+                && cx.plane.accept(&stored.message, Source::Restored).is_ok();
             let is_kept = goes_back && is_right;
-            let is_on_disk = held.storage != Storage::Memory && op < cut_from;
+            let is_on_disk = stored.storage != Storage::Memory && op < disk_from;
             if is_on_disk && !is_kept {
                 // An entry that is or may be right must not be nacked, even if the plane refuses to
                 // take it back.
-                held.trust = if is_right || is_doubtful {
+                stored.trust = if is_right || is_uncertain {
                     Trust::Suspect
                 } else {
                     Trust::Stray
                 };
-                held.forward_due = false;
-                held.acknowledge_due = false;
+                stored.forward_due = false;
+                stored.acknowledge_due = false;
             }
             if is_kept || is_on_disk {
-                self.log.insert(held);
+                self.log.insert(stored);
             }
         }
         // An unreadable entry may have been acknowledged, so it must still not be nacked.
         for op in damaged {
-            if self.log.held(op).is_none() {
+            if self.log.entry(op).is_none() {
                 self.log.insert_damaged(op);
             }
         }
@@ -164,8 +167,8 @@ impl Replica {
         let top = self.log.top()?.min(self.op_target());
         let mut ops = (from.0..=top.0).rev().map(Op);
         ops.find(|op| {
-            let held = self.log.held(*op);
-            held.is_some_and(|it| it.trust == Trust::Verified && it.storage != Storage::Memory)
+            let stored = self.log.entry(*op);
+            stored.is_some_and(|it| it.trust == Trust::Verified && it.storage != Storage::Memory)
         })
     }
 
@@ -173,35 +176,35 @@ impl Replica {
     /// on disk. This replica may have acknowledged them, and would nack them after a restart if
     /// they were gone. Nothing shows that they are wrong too: the view's log does not contradict
     /// them, and they do not chain to a wrong entry.
-    fn doubtful_above(&self, from: Op) -> Vec<Op> {
+    fn uncertain_above(&self, from: Op) -> Vec<Op> {
         let top = self.log.top().unwrap_or_default().min(self.op_target());
         let recorded = self.superblock.durable().commit;
-        let mut doubtful = Vec::new();
+        let mut uncertain = Vec::new();
         let mut wrong = self.log.checksum(from);
         let mut op = from.next();
         while op <= top {
-            let held = self.log.held(op);
-            wrong = held.and_then(|held| {
-                let is_wrong = wrong.is_some_and(|below| chains(held.header(), below))
-                    || self.judged(held.header()) == Some(false);
-                let may_be_denied = op > recorded
-                    && held.trust == Trust::Suspect
-                    && held.storage != Storage::Memory;
-                if !is_wrong && may_be_denied {
-                    doubtful.push(op);
+            let stored = self.log.entry(op);
+            wrong = stored.and_then(|stored| {
+                let is_wrong = wrong.is_some_and(|below| chains(stored.header(), below))
+                    || self.matches_view_log(stored.header()) == Some(false);
+                let may_be_nacked = op > recorded
+                    && stored.trust == Trust::Suspect
+                    && stored.storage != Storage::Memory;
+                if !is_wrong && may_be_nacked {
+                    uncertain.push(op);
                 }
-                is_wrong.then(|| held.checksum())
+                is_wrong.then(|| stored.checksum())
             });
             op = op.next();
         }
-        doubtful
+        uncertain
     }
 
     /// Whether a header belongs to the view's log: the view lists it, or it is the parent of the
     /// verified prepare above. Returns `None` if neither is known.
-    fn judged(&self, header: &PrepareHeader) -> Option<bool> {
-        match self.named(header.op()) {
-            Some(named) => Some(is_same(header, named)),
+    fn matches_view_log(&self, header: &PrepareHeader) -> Option<bool> {
+        match self.view_header(header.op()) {
+            Some(listed) => Some(is_same(header, listed)),
             None => {
                 let child = self.certain_above(header.op())?;
                 Some(chains(child, header.frame.checksum()))
@@ -221,27 +224,27 @@ impl Replica {
     /// the commit point that this replica knew before the view. Entries up to it were verified
     /// before and need no new proof.
     pub(super) fn reconcile<P: Plane>(&mut self, commit_known: Op, cx: &mut Context<'_, P>) {
-        self.name_applied();
-        self.doubt_above(commit_known);
-        let lowest_wrong = self.judge_entries();
+        self.identify_applied_from_view();
+        self.mark_suspect_above(commit_known);
+        let lowest_wrong = self.verify_entries();
         let above = self.op_target().next();
         if self.log.reaches(above) && !mutated!(LeftoversStay) {
-            self.cut(above, cx);
+            self.truncate_from(above, cx);
         }
         if let Some(from) = lowest_wrong {
-            self.cut(from, cx);
+            self.truncate_from(from, cx);
         }
     }
 
     /// Marks every entry above `commit_known` as suspect, since the new view may have replaced it.
-    fn doubt_above(&mut self, commit_known: Op) {
+    fn mark_suspect_above(&mut self, commit_known: Op) {
         let top = self.log.top().unwrap_or_default();
         let mut op = self.commit_min().max(commit_known).next();
         while op <= top {
-            if let Some(held) = self.log.held_mut(op) {
-                held.trust = Trust::Suspect;
-                held.forward_due = false;
-                held.acknowledge_due = false;
+            if let Some(stored) = self.log.entry_mut(op) {
+                stored.trust = Trust::Suspect;
+                stored.forward_due = false;
+                stored.acknowledge_due = false;
             }
             op = op.next();
         }
@@ -249,15 +252,15 @@ impl Replica {
 
     /// Verifies, from the head down, every entry that the view lists or that the hash chain leads
     /// to. Marks the contradicted entries as suspect, and returns the lowest of their ops.
-    fn judge_entries(&mut self) -> Option<Op> {
+    fn verify_entries(&mut self) -> Option<Op> {
         let mut lowest_wrong = None;
         let mut op = self.log.top().unwrap_or_default().min(self.op_target());
         while op > self.commit_min() {
-            let held = self.log.held(op).map(Held::header);
+            let stored = self.log.entry(op).map(PrepareEntry::header);
             // The entry above was checked before this one, so its trust is final.
-            let is_right = held.and_then(|held| self.judged(held));
-            if let (Some(is_right), Some(held)) = (is_right, self.log.held_mut(op)) {
-                held.trust = if is_right {
+            let is_right = stored.and_then(|stored| self.matches_view_log(stored));
+            if let (Some(is_right), Some(stored)) = (is_right, self.log.entry_mut(op)) {
+                stored.trust = if is_right {
                     Trust::Verified
                 } else {
                     Trust::Suspect
@@ -276,28 +279,28 @@ impl Replica {
     /// when a replica restarts at an op that its journal has dropped and whose effects a purge has
     /// removed. As primary it would otherwise have no parent for its next prepare, and no backup
     /// would accept that prepare.
-    fn name_applied(&mut self) {
+    fn identify_applied_from_view(&mut self) {
         if self.commit.applied().identity.is_some() || mutated!(AppliedUnnamed) {
             return;
         }
-        if let Some(named) = self.named(self.commit_min()).copied() {
+        if let Some(listed) = self.view_header(self.commit_min()).copied() {
             self.commit.install(Applied {
                 op: self.commit_min(),
-                identity: Some(named.frame.checksum()),
-                header: Some(named),
+                identity: Some(listed.frame.checksum()),
+                header: Some(listed),
             });
         }
     }
 
     fn report_applied_disagreement(&self) {
-        let (Some(named), Some(applied)) = (
-            self.named(self.commit_min()),
+        let (Some(listed), Some(applied)) = (
+            self.view_header(self.commit_min()),
             self.commit.applied().identity,
         ) else {
             return;
         };
-        let named = named.frame.checksum();
-        if !named.is_zero() && !applied.is_zero() && named != applied {
+        let listed = listed.frame.checksum();
+        if !listed.is_zero() && !applied.is_zero() && listed != applied {
             tracing::error!(
                 node = self.config.replica.0,
                 group = %self.config.group,
@@ -308,18 +311,18 @@ impl Replica {
     }
 
     /// Verifies the entries below the newly verified `op`, as far as the hash chain is unbroken.
-    pub(super) fn spread_trust(&mut self, op: Op) {
+    pub(super) fn verify_ancestors(&mut self, op: Op) {
         let mut above = op;
         while above > self.commit_min().next() {
             let below = Op(above.0 - 1);
-            let (Some(child), Some(held)) = (self.log.held(above), self.log.held(below)) else {
+            let (Some(child), Some(stored)) = (self.log.entry(above), self.log.entry(below)) else {
                 break;
             };
-            let is_named = chains(child.header(), held.checksum());
-            if held.trust == Trust::Verified {
+            let is_parent = chains(child.header(), stored.checksum());
+            if stored.trust == Trust::Verified {
                 break;
             }
-            if !is_named {
+            if !is_parent {
                 self.log.set_trust(below, Trust::Suspect);
                 break;
             }
@@ -327,22 +330,23 @@ impl Replica {
             above = below;
         }
         if self.adoption.lacks_anchor() {
-            self.trust_what_stands_on(op);
+            self.verify_descendants(op);
         }
     }
 
     /// Verifies the committed entries above `op` that peers offered and that chain to it. It is
     /// used only if the view has no header at its commit point, so that they cannot be verified
     /// from above.
-    fn trust_what_stands_on(&mut self, op: Op) {
+    fn verify_descendants(&mut self, op: Op) {
         let mut below = op;
         while below < self.commit_max() {
             let above = below.next();
-            let (Some(parent), Some(held)) = (self.log.held(below), self.log.held(above)) else {
+            let (Some(parent), Some(stored)) = (self.log.entry(below), self.log.entry(above))
+            else {
                 break;
             };
-            let stands = chains(held.header(), parent.checksum());
-            if held.trust != Trust::Offered || !stands {
+            let is_child = chains(stored.header(), parent.checksum());
+            if stored.trust != Trust::Offered || !is_child {
                 break;
             }
             self.log.set_trust(above, Trust::Verified);
@@ -353,37 +357,39 @@ impl Replica {
     /// Verifies entries by the commit field of a later prepare. That prepare's primary knew the op
     /// to be committed, and the unbroken hash chain below the prepare is that primary's log. This
     /// searches upward from `op` for such a prepare, and then marks the entries that it proves.
-    pub(super) fn vouch(&mut self, op: Op) {
+    pub(super) fn verify_by_commit_field(&mut self, op: Op) {
         let mut commit = Op::ZERO;
         let mut at = op;
         // A prepare's commit field is at most one pipeline below its op, which bounds the search.
         for _ in 0..2 * PIPELINE_MAX {
-            let Some(held) = self.log.held(at) else { break };
-            commit = commit.max(held.header().commit());
-            let Some(above) = self.log.held(at.next()) else {
+            let Some(stored) = self.log.entry(at) else {
                 break;
             };
-            if commit >= op || !chains(above.header(), held.checksum()) {
+            commit = commit.max(stored.header().commit());
+            let Some(above) = self.log.entry(at.next()) else {
+                break;
+            };
+            if commit >= op || !chains(above.header(), stored.checksum()) {
                 break;
             }
             at = at.next();
         }
         let mut at = op;
         while at > commit {
-            let (Some(held), Some(below)) = (
-                self.log.held(at),
-                at.previous().and_then(|below| self.log.held(below)),
+            let (Some(stored), Some(below)) = (
+                self.log.entry(at),
+                at.previous().and_then(|below| self.log.entry(below)),
             ) else {
                 return;
             };
-            if !chains(held.header(), below.checksum()) {
+            if !chains(stored.header(), below.checksum()) {
                 return;
             }
             at = Op(at.0 - 1);
         }
-        if at > self.commit_min() && !self.log.is_verified(at) && self.log.held(at).is_some() {
+        if at > self.commit_min() && !self.log.is_verified(at) && self.log.entry(at).is_some() {
             self.log.set_trust(at, Trust::Verified);
-            self.spread_trust(at);
+            self.verify_ancestors(at);
         }
     }
 
@@ -394,25 +400,25 @@ impl Replica {
         if below == self.commit_min() {
             return self.commit.applied().identity;
         }
-        let held = self.log.held(below)?;
-        (held.trust == Trust::Verified).then(|| held.checksum())
+        let stored = self.log.entry(below)?;
+        (stored.trust == Trust::Verified).then(|| stored.checksum())
     }
 
     /// Returns the identity of the prepare of `op`, if the view lists it or it is applied or
     /// verified.
     pub(super) fn certain_identity(&self, op: Op) -> Option<Checksum> {
-        let named = self.named(op).map(|named| named.frame.checksum());
-        named.or_else(|| self.certain_below(op.next()))
+        let listed = self.view_header(op).map(|listed| listed.frame.checksum());
+        listed.or_else(|| self.certain_below(op.next()))
     }
 
     /// Returns the header directly above `op`, if the view lists it or it is verified.
     pub(super) fn certain_above(&self, op: Op) -> Option<&PrepareHeader> {
         let above = op.next();
-        if let Some(named) = self.named(above) {
-            return Some(named);
+        if let Some(listed) = self.view_header(above) {
+            return Some(listed);
         }
-        let held = self.log.held(above)?;
-        (held.trust == Trust::Verified).then(|| held.header())
+        let stored = self.log.entry(above)?;
+        (stored.trust == Trust::Verified).then(|| stored.header())
     }
 }
 

@@ -50,9 +50,9 @@ impl Replica {
             amnesia: None,
         } = &mut self.role
             && is_current
-            && probe.hear_primary()
+            && probe.on_primary_seen()
         {
-            self.timers.hasten_to(TimerName::Probe, 1);
+            self.timers.shorten_to(TimerName::Probe, 1);
         }
     }
 
@@ -114,7 +114,7 @@ impl Replica {
             probe,
             amnesia: None,
         } = &self.role
-            && let Some(view) = probe.dead_view()
+            && let Some(view) = probe.view_without_primary()
         {
             super::transition!(
                 self,
@@ -155,7 +155,7 @@ impl Replica {
         self.check_sender(&header.frame, header.group())?;
         let from = header.frame.replica();
         if let Role::Recovering { probe, .. } = &mut self.role {
-            probe.hear(&self.config, from, header.frame.view());
+            probe.record_probe(&self.config, from, header.frame.view());
             self.elect_if_all_probe(cx);
             return Ok(());
         }
@@ -181,7 +181,7 @@ impl Replica {
             self.enter_view_change(if is_skipped { view.next() } else { view }, cx);
             return Ok(());
         }
-        primary.owe_answer(ProbeAnswer {
+        primary.queue_answer(ProbeAnswer {
             to: from,
             incarnation: header.incarnation(),
         });

@@ -10,11 +10,11 @@ use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, ReplicaId, pre
 use super::reconcile::is_same;
 use super::{Context, Replica};
 use crate::io::{Ingest, IngestRefusal, NeedKind, Output, RepairNeed};
-use crate::log::{Held, Trust, chains};
+use crate::log::{PrepareEntry, Trust, chains};
 use crate::mutation::mutated;
 use crate::plane::{Plane, Source};
 use crate::role::Role;
-use crate::role::elect::{Elect, Fetched};
+use crate::role::elect::{Fetched, PrimaryElect};
 use crate::suffix_merge::Vote;
 
 impl Replica {
@@ -63,9 +63,9 @@ impl Replica {
 
     /// Whether `op` need not be requested: it is verified, or a peer has sent it and it only awaits
     /// proof.
-    fn is_here(&self, op: Op) -> bool {
-        let held = self.log.held(op);
-        held.is_some_and(|held| matches!(held.trust, Trust::Verified | Trust::Offered))
+    fn is_received(&self, op: Op) -> bool {
+        let stored = self.log.entry(op);
+        stored.is_some_and(|stored| matches!(stored.trust, Trust::Verified | Trust::Offered))
     }
 
     /// Returns the ops of a range that a peer must send next.
@@ -80,14 +80,14 @@ impl Replica {
     /// advance.
     fn missing_between(&self, from: Op, to: Op) -> Option<(Op, Op)> {
         let mut first = from;
-        while first <= to && self.is_here(first) {
+        while first <= to && self.is_received(first) {
             first = first.next();
         }
         if first > to {
             return None;
         }
         let mut hole = first;
-        while hole <= to && self.log.held(hole).is_some() {
+        while hole <= to && self.log.entry(hole).is_some() {
             hole = hole.next();
         }
         // An op outside the repair window could not be stored yet.
@@ -96,8 +96,8 @@ impl Replica {
         }
         let mut op = first;
         while op <= to {
-            let fits = self.log.held(op).is_some() || self.is_within_window(op);
-            if fits && !self.is_here(op) && self.certain_above(op).is_some() {
+            let fits = self.log.entry(op).is_some() || self.is_within_window(op);
+            if fits && !self.is_received(op) && self.certain_above(op).is_some() {
                 return Some((op, op));
             }
             op = op.next();
@@ -105,7 +105,7 @@ impl Replica {
         Some((first, to))
     }
 
-    fn need_of_elect(&self, elect: &Elect, votes: &[Vote]) -> Option<RepairNeed> {
+    fn need_of_elect(&self, elect: &PrimaryElect, votes: &[Vote]) -> Option<RepairNeed> {
         let low = elect.first_unchecked(self.commit_min());
         let (from, to) = self.missing_between(low, elect.merged().head)?;
         let sources = self.elect_sources(from, votes);
@@ -123,20 +123,20 @@ impl Replica {
     /// replaced prepare there, so they come last, and only if the merged log lists none. Within
     /// each class, higher log views come first.
     fn elect_sources(&self, op: Op, votes: &[Vote]) -> Vec<ReplicaId> {
-        let named = self.named(op);
+        let listed = self.view_header(op);
         let others = votes
             .iter()
             .filter(|vote| vote.replica != self.config.replica);
         let mut ranked: Vec<_> = others
             .filter_map(|vote| {
                 let entry = vote.at(op).filter(|entry| entry.present);
-                let held = entry.and_then(|entry| entry.header.as_ref());
-                let is_named =
-                    matches!((held, named), (Some(held), Some(named)) if is_same(held, named));
-                let rank = match (is_named, vote.commit >= op, held.is_some()) {
+                let stored = entry.and_then(|entry| entry.header.as_ref());
+                let is_listed =
+                    matches!((stored, listed), (Some(stored), Some(listed)) if is_same(stored, listed));
+                let rank = match (is_listed, vote.commit >= op, stored.is_some()) {
                     (true, ..) => 0,
                     (false, true, _) => 1,
-                    (false, false, true) if named.is_none() => 2,
+                    (false, false, true) if listed.is_none() => 2,
                     _ => return None,
                 };
                 Some((rank, std::cmp::Reverse(vote.log_view), vote.replica))
@@ -150,8 +150,8 @@ impl Replica {
     /// prepare above shows it.
     #[must_use]
     pub fn expected_identity(&self, op: Op) -> Option<Checksum> {
-        if let Some(named) = self.named(op) {
-            return Some(named.frame.checksum());
+        if let Some(listed) = self.view_header(op) {
+            return Some(listed.frame.checksum());
         }
         self.certain_above(op).map(PrepareHeader::parent)
     }
@@ -167,9 +167,9 @@ impl Replica {
         let mut cx = Context { plane, out };
         let was_asked =
             prepare.command() == Command::Prepare && self.has_asked_for(prepare.header());
-        let outcome = match self.examine(&prepare) {
-            Ok(Verdict::Enter(trust)) => self.enter_repaired(prepare, trust, &mut cx),
-            Ok(Verdict::Held) => {
+        let outcome = match self.check_repaired(&prepare) {
+            Ok(RepairDecision::Enter(trust)) => self.enter_repaired(prepare, trust, &mut cx),
+            Ok(RepairDecision::AlreadyInLog) => {
                 self.agree_with_peer(prepare.header::<PrepareHeader>().op());
                 Ingest::Duplicate
             }
@@ -178,11 +178,11 @@ impl Replica {
         if was_asked && outcome == Ingest::Journaled {
             self.ask_by_identity(cx.out);
         }
-        self.settle(&mut cx);
+        self.finish_call(&mut cx);
         outcome
     }
 
-    fn examine(&self, prepare: &Message) -> Result<Verdict, IngestRefusal> {
+    fn check_repaired(&self, prepare: &Message) -> Result<RepairDecision, IngestRefusal> {
         if prepare.command() != Command::Prepare {
             return Err(IngestRefusal::Corrupt);
         }
@@ -216,40 +216,45 @@ impl Replica {
         if op > top || !self.is_within_window(op) {
             return Err(IngestRefusal::OutOfScope);
         }
-        self.judge(header)
+        self.decide_trust(header)
     }
 
     /// Decides whether a repaired prepare enters the log, and with which trust.
-    fn judge(&self, header: &PrepareHeader) -> Result<Verdict, IngestRefusal> {
+    fn decide_trust(&self, header: &PrepareHeader) -> Result<RepairDecision, IngestRefusal> {
         let op = header.op();
-        if mutated!(RepairUnchecked) && self.log.held(op).is_none() {
-            return Ok(Verdict::Enter(Trust::Verified));
+        if mutated!(RepairUnchecked) && self.log.entry(op).is_none() {
+            return Ok(RepairDecision::Enter(Trust::Verified));
         }
-        if self.named(op).is_some_and(|named| !is_same(named, header)) {
+        if self
+            .view_header(op)
+            .is_some_and(|listed| !is_same(listed, header))
+        {
             return Err(IngestRefusal::NotNamed);
         }
-        let is_here = |held: &Held| held.trust == Trust::Verified || is_same(held.header(), header);
-        if self.log.held(op).is_some_and(is_here) {
-            return Ok(Verdict::Held);
+        let is_here = |stored: &PrepareEntry| {
+            stored.trust == Trust::Verified || is_same(stored.header(), header)
+        };
+        if self.log.entry(op).is_some_and(is_here) {
+            return Ok(RepairDecision::AlreadyInLog);
         }
         if self.contradicts_neighbours(header) {
             return Err(IngestRefusal::Unchained);
         }
         if self.is_certain(header) {
-            return Ok(Verdict::Enter(Trust::Verified));
+            return Ok(RepairDecision::Enter(Trust::Verified));
         }
         if op > self.commit_max() {
             return Err(IngestRefusal::NotNamed);
         }
         if self
             .log
-            .held(op)
-            .is_some_and(|held| held.trust != Trust::Stray)
+            .entry(op)
+            .is_some_and(|stored| stored.trust != Trust::Stray)
         {
             // Neither prepare is proven, so the local one stays until the hash chain decides.
             return Err(IngestRefusal::Unchained);
         }
-        Ok(Verdict::Enter(Trust::Offered))
+        Ok(RepairDecision::Enter(Trust::Offered))
     }
 
     fn contradicts_neighbours(&self, header: &PrepareHeader) -> bool {
@@ -265,7 +270,7 @@ impl Replica {
         let op = header.op();
         let is_committed = op <= self.commit_max();
         let is_of_view = self.is_normal() && header.frame.view() == self.view();
-        self.named(op).is_some()
+        self.view_header(op).is_some()
             || self.certain_above(op).is_some()
             // A primary assigns each op only once in its view, and retransmits only its own log.
             || (is_committed && is_of_view)
@@ -280,8 +285,8 @@ impl Replica {
         cx: &mut Context<'_, P>,
     ) -> Ingest {
         let op = prepare.header::<PrepareHeader>().op();
-        if self.log.held(op).is_some() {
-            self.cut(op, cx);
+        if self.log.entry(op).is_some() {
+            self.truncate_from(op, cx);
         }
         if let Err(reason) = cx.plane.accept(&prepare, Source::Repair) {
             return Ingest::Ignored(IngestRefusal::Plane(reason));
@@ -289,7 +294,7 @@ impl Replica {
         let fills_damage = self.log.is_damaged(op);
         self.journal(prepare, trust, false, cx);
         match self.role.election_mut().and_then(|it| it.elect.as_mut()) {
-            Some(elect) => elect.note_fetched(Fetched { op, fills_damage }),
+            Some(elect) => elect.record_fetched(Fetched { op, fills_damage }),
             None => self.extend_head(),
         }
         Ingest::Journaled
@@ -297,13 +302,13 @@ impl Replica {
 
     /// Raises the trust in the unverified entry at `op`, because a peer has sent the same prepare.
     fn agree_with_peer(&mut self, op: Op) {
-        let Some(held) = self.log.held(op) else {
+        let Some(stored) = self.log.entry(op) else {
             return;
         };
-        if held.trust == Trust::Verified {
+        if stored.trust == Trust::Verified {
             return;
         }
-        let header = *held.header();
+        let header = *stored.header();
         if self.contradicts_neighbours(&header) {
             return;
         }
@@ -313,18 +318,18 @@ impl Replica {
         }
         if is_certain {
             self.log.set_trust(op, Trust::Verified);
-            self.spread_trust(op);
+            self.verify_ancestors(op);
         } else {
             self.log.set_trust(op, Trust::Offered);
-            self.vouch(op);
+            self.verify_by_commit_field(op);
         }
     }
 }
 
 /// What to do with a repaired prepare.
-enum Verdict {
+enum RepairDecision {
     /// The log already has an entry for it.
-    Held,
+    AlreadyInLog,
     /// Add it to the log with this trust.
     Enter(Trust),
 }

@@ -40,7 +40,7 @@ impl Replica {
             return Err(Ignored::ViewOlder);
         }
         let amnesia = self.role.amnesia();
-        if self.answers_an_earlier_life(header)
+        if self.answers_earlier_incarnation(header)
             || amnesia.is_some_and(|it| it.may_predate(header, self.config.incarnation))
             || self.may_predate_crash(header)
         {
@@ -74,7 +74,7 @@ impl Replica {
             };
         }
         let adopts_anyway = mutated!(ViewAdoptedAgain) || mutated!(OvertakenIsAdopted);
-        if self.is_overtaken(header) && !overrules && !adopts_anyway {
+        if self.is_older_than_log(header) && !overrules && !adopts_anyway {
             return Err(Ignored::NothingNew);
         }
         let entries = suffix.iter().flat_map(Suffix::iter);
@@ -95,7 +95,7 @@ impl Replica {
 
     /// Whether the message answers a probe from before this replica restarted. Adopting it would
     /// move the head back within a view.
-    fn answers_an_earlier_life(&self, header: &StartViewHeader) -> bool {
+    fn answers_earlier_incarnation(&self, header: &StartViewHeader) -> bool {
         let own = self.config.incarnation;
         self.role.status() == Status::Recovering
             && own != 0
@@ -108,7 +108,7 @@ impl Replica {
     /// Whether the log already has a later prepare of the message's view. The replica may have
     /// acknowledged that prepare, restarted, and now receives the old `StartView` again. A
     /// primary's log never becomes shorter within its view, so the message is stale.
-    fn is_overtaken(&self, header: &StartViewHeader) -> bool {
+    fn is_older_than_log(&self, header: &StartViewHeader) -> bool {
         let view = header.frame.view();
         let last = self.log.last().filter(|last| *last > header.op());
         let last = last.and_then(|last| self.log.header(last));
@@ -126,7 +126,7 @@ impl Replica {
         self.leave_role(cx);
         self.role.follow();
         if let Some(amnesia) = self.role.amnesia_mut() {
-            amnesia.note_adopted(view, header.op());
+            amnesia.on_adopted(view, header.op());
         }
         self.end_forced_lead();
         self.views.start(view, header.op());

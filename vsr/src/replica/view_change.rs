@@ -15,7 +15,7 @@ use crate::mutation::mutated;
 use crate::parts::adoption::Adoption;
 use crate::plane::Plane;
 use crate::role::Role;
-use crate::role::elect::Elect;
+use crate::role::elect::PrimaryElect;
 use crate::role::election::{Election, FailedRound};
 use crate::role::pipeline::InFlight;
 use crate::role::primary::Primary;
@@ -94,7 +94,7 @@ impl Replica {
         let makes_progress = self.transfer_stage == TransferStage::Installing
             || elect.is_some_and(|it| it.has_fetched_committed(self.commit_max()));
         match self.role.election().filter(|_| !makes_progress) {
-            Some(election) if election.had_its_chance(&self.config, self.quorums, now) => {
+            Some(election) if election.had_quorum_and_time(&self.config, self.quorums, now) => {
                 election.after_failure(&self.config, self.is_primary_by_index(), now)
             }
             _ => Election::new(now),
@@ -142,14 +142,14 @@ impl Replica {
         let is_member = self.is_member();
         let election = self.role.election_mut().ok_or(Ignored::Status)?;
         let elect = view.primary(self.config.replica_count);
-        election.hear_start_view_change(header.frame.replica(), elect);
+        election.record_start_view_change(header.frame.replica(), elect);
         let votes_now = is_member && election.try_vote(self.quorums);
         self.on_peer_in_view(header.frame.replica(), cx);
         if votes_now {
             self.timers.start(TimerName::DoViewChange);
             if self.is_primary_by_index() {
                 self.record_own_vote();
-                self.decide(cx);
+                self.merge_votes(cx);
             }
         }
         Ok(())
@@ -176,7 +176,7 @@ impl Replica {
             self.enter_view_change(view, cx);
         }
         if let Some(election) = self.role.election_mut() {
-            election.hear_do_view_change(header.frame.replica());
+            election.record_do_view_change(header.frame.replica());
         }
         if !self.is_primary_by_index() {
             return Err(Ignored::NotPrimary);
@@ -194,7 +194,7 @@ impl Replica {
         if !election.count(Vote::of_frame(header, &suffix)) {
             return Err(Ignored::Counted);
         }
-        self.decide(cx);
+        self.merge_votes(cx);
         Ok(())
     }
 
@@ -209,7 +209,7 @@ impl Replica {
 
     /// Merges the `DoViewChange` messages once there is a quorum, and again with each further one
     /// until the merge decides. The status, head and log view change only when the view starts.
-    fn decide<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
+    fn merge_votes<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let Some(election) = self.role.election().filter(|it| it.elect.is_none()) else {
             return;
         };
@@ -247,7 +247,7 @@ impl Replica {
         }
         let commit_known = self.commit_max();
         self.commit.raise(merged.commit);
-        self.set_elect(Elect::new(merged, self.commit_min()));
+        self.set_elect(PrimaryElect::new(merged, self.commit_min()));
         self.reconcile(commit_known, cx);
         if mutated!(LogViewAtMerge) {
             self.views.claim_log();
@@ -258,13 +258,13 @@ impl Replica {
     pub(super) fn elect_with_own_log<P: Plane>(&mut self, head: Op, cx: &mut Context<'_, P>) {
         self.op_head = head;
         self.adoption.release();
-        self.set_elect(Elect::with_own_log(head, self.commit_max()));
+        self.set_elect(PrimaryElect::with_own_log(head, self.commit_max()));
         if self.log.reaches(head.next()) {
-            self.cut(head.next(), cx);
+            self.truncate_from(head.next(), cx);
         }
     }
 
-    fn set_elect(&mut self, elect: Elect) {
+    fn set_elect(&mut self, elect: PrimaryElect) {
         assert!(
             self.is_primary_by_index(),
             "only its primary decides a view"
@@ -280,7 +280,7 @@ impl Replica {
     /// or falls back to an election by position.
     pub(super) fn on_slow_election<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if self.in_memory.is_none() && self.views.hears_all_first() {
-            return self.decide(cx);
+            return self.merge_votes(cx);
         }
         let election = self.role.election();
         if election.is_some_and(|it| it.has_quorum(self.quorums)) {
@@ -319,10 +319,11 @@ impl Replica {
         let Some(election) = self.role.election_mut() else {
             return;
         };
-        let has_state = self.transfer_stage != TransferStage::Installing && !self.orders.is_partial;
+        let has_state =
+            self.transfer_stage != TransferStage::Installing && !self.controls.is_partial;
         let commit_min = self.commit.applied().op;
         let is_ready =
-            |elect: &mut Box<Elect>| has_state && elect.is_covered_by(&self.log, commit_min);
+            |elect: &mut Box<PrimaryElect>| has_state && elect.is_covered_by(&self.log, commit_min);
         if let Some(elect) = election.elect.take_if(is_ready) {
             self.start_view(elect.merged(), cx);
         }
@@ -343,7 +344,7 @@ impl Replica {
         self.stop_view_change_timers();
         self.timers.start(TimerName::Commit);
         self.become_primary();
-        self.log_loss(cx);
+        self.prepare_loss_marker(cx);
         cx.out
             .push(Output::Role(RoleChange::Primary { view: self.view() }));
         super::transition!(
@@ -361,7 +362,7 @@ impl Replica {
     /// its own acknowledgements of them once the view is durable.
     fn become_primary(&mut self) {
         let mut primary = Primary::new(&self.config.limits);
-        primary.owe_first_start_view();
+        primary.queue_first_start_view();
         self.acknowledged.continue_after(self.commit_max());
         if mutated!(SuffixForgotten) {
             self.op_head = self.commit_max();

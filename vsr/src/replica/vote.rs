@@ -28,7 +28,9 @@ impl Replica {
         if self.views.is_log_lost() && self.in_memory.is_some() {
             // It restarted with the log up to its position.
             self.position().view
-        } else if self.views.is_log_lost() || self.is_headless() && !mutated!(HeadlessClaimsView) {
+        } else if self.views.is_log_lost()
+            || self.is_head_unknown() && !mutated!(HeadlessClaimsView)
+        {
             View(0)
         } else {
             self.views.log_view()
@@ -36,13 +38,13 @@ impl Replica {
     }
 
     /// Whether the replica knows nothing about its head except that it is committed.
-    fn is_headless(&self) -> bool {
+    fn is_head_unknown(&self) -> bool {
         let head = self.op_head;
-        let held = self.log.held(head);
+        let stored = self.log.entry(head);
         head > self.commit_min()
             && head <= self.commit_max()
             && self.adoption.at(head).is_none()
-            && held.is_none_or(|held| held.trust == Trust::Stray)
+            && stored.is_none_or(|stored| stored.trust == Trust::Stray)
             && !self.log.is_damaged(head)
     }
 
@@ -59,30 +61,33 @@ impl Replica {
     ///
     /// A nack states that this replica never acknowledged the op. So an unreadable or unverified
     /// entry is neither nacked nor offered: it may have been acknowledged, and it may be wrong.
-    fn evidence(&self, op: Op) -> VoteEntry {
-        const SILENCE: VoteEntry = VoteEntry {
+    fn suffix_entry(&self, op: Op) -> VoteEntry {
+        const UNKNOWN: VoteEntry = VoteEntry {
             header: None,
             nack: false,
             present: false,
         };
-        let held = self.log.held(op).filter(|held| held.trust != Trust::Stray);
-        if let Some(held) = held {
-            return match held.storage {
-                _ if held.trust != Trust::Verified => SILENCE,
+        let stored = self
+            .log
+            .entry(op)
+            .filter(|stored| stored.trust != Trust::Stray);
+        if let Some(stored) = stored {
+            return match stored.storage {
+                _ if stored.trust != Trust::Verified => UNKNOWN,
                 Storage::Writing => VoteEntry {
-                    header: Some(*held.header()),
+                    header: Some(*stored.header()),
                     nack: false,
                     present: mutated!(WritingIsPresent),
                 },
                 Storage::Memory | Storage::Durable => VoteEntry {
-                    header: Some(*held.header()),
+                    header: Some(*stored.header()),
                     nack: false,
                     present: true,
                 },
             };
         }
         if self.log.is_damaged(op) && !mutated!(DamagedIsDenied) {
-            return SILENCE;
+            return UNKNOWN;
         }
         if let Some(header) = self
             .commit
@@ -102,12 +107,12 @@ impl Replica {
         if let Some(header) = self.adoption.at(op) {
             return VoteEntry {
                 header: Some(*header),
-                ..SILENCE
+                ..UNKNOWN
             };
         }
         VoteEntry {
             nack: op > self.commit_to_send(),
-            ..SILENCE
+            ..UNKNOWN
         }
     }
 
@@ -120,7 +125,7 @@ impl Replica {
             commit: self.commit_to_send(),
             entries: self
                 .suffix_ops(self.op_head)
-                .map(|op| self.evidence(op))
+                .map(|op| self.suffix_entry(op))
                 .collect(),
         }
     }
@@ -129,7 +134,7 @@ impl Replica {
     pub(super) fn own_suffix(&self) -> SuffixBuilder {
         let mut suffix = SuffixBuilder::new(self.op_head);
         for op in self.suffix_ops(self.op_head) {
-            let entry = self.evidence(op);
+            let entry = self.suffix_entry(op);
             suffix.push(entry.header.as_ref(), entry.nack, entry.present);
         }
         suffix

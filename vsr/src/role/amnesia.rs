@@ -82,12 +82,12 @@ pub enum FirstBoot {
 
 /// The progress of the recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum AmnesiaStage {
     /// The replica queries its peers. `blank_since` is the tick since which a majority has been
     /// blank.
     Querying { blank_since: Option<u64> },
     /// No replica has any op that this one could have acknowledged, so there is nothing to recover.
-    Vacant(Entry),
+    GroupEmpty(JoinMode),
     /// The replica follows, or probes for, a primary of the view `floor` or above.
     Following {
         floor: View,
@@ -105,7 +105,7 @@ struct Adopted {
 
 /// How a replica joins a group in which there is nothing to recover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum JoinMode {
     /// It becomes Normal in the first view at once.
     FirstView,
     /// It starts a view change, because the primary of the first view has not answered.
@@ -117,7 +117,7 @@ pub(crate) enum Entry {
 /// The recovery state of one amnesic replica.
 #[derive(Clone, Debug)]
 pub(crate) struct Amnesia {
-    stage: Stage,
+    stage: AmnesiaStage,
     query: PeerQuery,
     first_boot: FirstBoot,
     /// Whether the replica was opened without a log and without state.
@@ -129,28 +129,28 @@ pub(crate) struct Amnesia {
     /// whether it has a log.
     without_log: ReplicaSet,
     /// See [`crate::Replica::recall_cofounders`].
-    recalled: ReplicaSet,
+    recalled_blank: ReplicaSet,
     /// See [`crate::Replica::trust`].
     trusted: ReplicaSet,
     /// Whether the caller allows the query to end. See [`crate::Replica::trust`].
     may_conclude: bool,
     /// The first answer of each peer that is not trusted yet.
-    set_aside: BTreeMap<ReplicaId, Standing>,
+    untrusted_answers: BTreeMap<ReplicaId, Standing>,
 }
 
 impl Amnesia {
     pub(crate) fn new(first_boot: FirstBoot, is_empty: bool, random: u64) -> Self {
         Self {
-            stage: Stage::Querying { blank_since: None },
+            stage: AmnesiaStage::Querying { blank_since: None },
             query: PeerQuery::new(random),
             first_boot,
             is_empty,
             is_marked: false,
             without_log: ReplicaSet::EMPTY,
-            recalled: ReplicaSet::EMPTY,
+            recalled_blank: ReplicaSet::EMPTY,
             trusted: ReplicaSet::all(u32::BITS as u8),
             may_conclude: true,
-            set_aside: BTreeMap::new(),
+            untrusted_answers: BTreeMap::new(),
         }
     }
 
@@ -162,13 +162,13 @@ impl Amnesia {
     pub(crate) fn trust(&mut self, peers: ReplicaSet, may_conclude: bool) {
         (self.trusted, self.may_conclude) = (peers, may_conclude);
         for from in peers.iter() {
-            if let Some(standing) = self.set_aside.remove(&from) {
+            if let Some(standing) = self.untrusted_answers.remove(&from) {
                 self.query.note(from, standing);
             }
         }
     }
 
-    pub(crate) fn note_marked(&mut self) {
+    pub(crate) fn on_marker_durable(&mut self) {
         self.is_marked = true;
     }
 
@@ -177,17 +177,17 @@ impl Amnesia {
     }
 
     pub(crate) fn is_querying(&self) -> bool {
-        matches!(self.stage, Stage::Querying { .. })
+        matches!(self.stage, AmnesiaStage::Querying { .. })
     }
 
     pub(crate) fn is_following(&self) -> bool {
-        matches!(self.stage, Stage::Following { .. })
+        matches!(self.stage, AmnesiaStage::Following { .. })
     }
 
     /// Returns how to join the group, if there turned out to be nothing to recover.
-    pub(crate) fn vacancy(&self) -> Option<Entry> {
+    pub(crate) fn join_mode(&self) -> Option<JoinMode> {
         match self.stage {
-            Stage::Vacant(entry) => Some(entry),
+            AmnesiaStage::GroupEmpty(entry) => Some(entry),
             _ => None,
         }
     }
@@ -199,31 +199,31 @@ impl Amnesia {
     }
 
     /// Returns the peers that have answered, while they and this replica are a blank majority.
-    pub(crate) fn cofounders(&self) -> ReplicaSet {
+    pub(crate) fn blank_peers(&self) -> ReplicaSet {
         match self.stage {
-            Stage::Querying {
+            AmnesiaStage::Querying {
                 blank_since: Some(_),
             } => self.query.answered(),
             _ => ReplicaSet::EMPTY,
         }
     }
 
-    pub(crate) fn recall_cofounders(&mut self, peers: ReplicaSet) {
-        self.recalled = peers;
+    pub(crate) fn recall_blank_peers(&mut self, peers: ReplicaSet) {
+        self.recalled_blank = peers;
     }
 
     /// Whether the replica is empty in a group that may be new, and has adopted no view yet.
-    pub(crate) fn awaits_founder(&self) -> bool {
+    pub(crate) fn awaits_first_primary(&self) -> bool {
         self.is_empty
             && matches!(
                 self.first_boot,
                 FirstBoot::AllReplicas | FirstBoot::Majority
             )
-            && matches!(self.stage, Stage::Following { adopted: None, .. })
+            && matches!(self.stage, AmnesiaStage::Following { adopted: None, .. })
     }
 
     /// Records a peer's answer to the query. Returns whether the frame was such an answer.
-    pub(crate) fn take_answer(
+    pub(crate) fn on_answer(
         &mut self,
         config: &Config,
         header: &StateTransferTargetHeader,
@@ -238,18 +238,18 @@ impl Amnesia {
         if is_older && self.may_be_first_boot() && standing.commit_max == Op::ZERO {
             standing.membership = Membership::Blank;
             standing.is_empty = true;
-            standing.keeps_views = false;
+            standing.has_durable_views = false;
         } else {
             self.without_log.insert(from);
         }
         // This peer was blank before this replica restarted. Only its first answer would have
         // counted without the restart, so it still counts as blank.
         let is_empty_member = standing.is_empty && standing.membership == Membership::Member;
-        if is_empty_member && self.recalled.contains(from) {
+        if is_empty_member && self.recalled_blank.contains(from) {
             standing.membership = Membership::Blank;
         }
         if standing.takes_reports && !self.trusted.contains(from) {
-            self.set_aside.entry(from).or_insert(standing);
+            self.untrusted_answers.entry(from).or_insert(standing);
         } else {
             self.query.note(from, standing);
         }
@@ -257,7 +257,7 @@ impl Amnesia {
     }
 
     /// Records that a peer has no op 1, if the frame answers this query's `RequestPrepares`.
-    pub(crate) fn take_range_evicted(&mut self, header: &RepairRangeReplyHeader) {
+    pub(crate) fn on_range_evicted(&mut self, header: &RepairRangeReplyHeader) {
         if header.nonce() == self.query.nonce() && header.op() == Op(1) {
             self.without_log.insert(header.frame.replica());
         }
@@ -274,8 +274,8 @@ impl Amnesia {
         now: u64,
     ) -> Option<View> {
         let is_blank = self.is_blank();
-        let is_free = self.is_marked && self.may_conclude;
-        let (true, Stage::Querying { blank_since }) = (is_free, &mut self.stage) else {
+        let may_decide = self.is_marked && self.may_conclude;
+        let (true, AmnesiaStage::Querying { blank_since }) = (may_decide, &mut self.stage) else {
             return None;
         };
         let (answered, quorum) = (self.query.answered(), quorums.view_change);
@@ -284,27 +284,31 @@ impl Amnesia {
         *blank_since = (is_blank && is_majority).then(|| blank_since.unwrap_or(now));
         let wait = FIRST_BOOT_TIMEOUTS * u64::from(config.timers.view_change_status);
         let has_waited = blank_since.is_some_and(|since| now - since >= wait);
-        if !is_complete && !has_waited && self.query.view_keepers() < quorum {
+        if !is_complete && !has_waited && self.query.count_with_durable_views() < quorum {
             return None;
         }
         let floor = view.max(self.query.view_max());
         // If the group is known to have existed, only a nack quorum of replicas that kept their
         // files can confirm that it is empty.
-        let is_witnessed = self.may_be_first_boot()
-            || self.query.view_keepers() >= quorums.nack
+        let is_confirmed = self.may_be_first_boot()
+            || self.query.count_with_durable_views() >= quorums.nack
             || crate::mutated!(MissingStartsEmpty);
-        let is_vacant = self.is_empty
+        let is_group_empty = self.is_empty
             && !is_detached
-            && is_witnessed
+            && is_confirmed
             && self.query.answers().all(|peer| peer.is_empty);
         // A restored group commits nothing before its first election, so the backup is still
         // current.
         let is_unchanged = self.first_boot == FirstBoot::Restored
             && floor == View(0)
             && self.query.answers().all(|peer| !peer.is_normal);
-        self.stage = match has_waited || (is_vacant || is_unchanged) && is_complete {
-            true => Stage::Vacant(self.entry(floor, config.replica, config.replica_count)),
-            false => Stage::Following {
+        self.stage = match has_waited || (is_group_empty || is_unchanged) && is_complete {
+            true => AmnesiaStage::GroupEmpty(self.choose_join_mode(
+                floor,
+                config.replica,
+                config.replica_count,
+            )),
+            false => AmnesiaStage::Following {
                 floor,
                 adopted: None,
             },
@@ -324,15 +328,15 @@ impl Amnesia {
     /// `incarnation` identifies this boot.
     pub(crate) fn may_predate(&self, header: &StartViewHeader, incarnation: u128) -> bool {
         match self.stage {
-            Stage::Querying { .. } | Stage::Vacant(_) => true,
-            Stage::Following { floor, .. } => {
+            AmnesiaStage::Querying { .. } | AmnesiaStage::GroupEmpty(_) => true,
+            AmnesiaStage::Following { floor, .. } => {
                 header.frame.view() <= floor && header.incarnation() != incarnation
             }
         }
     }
 
-    pub(crate) fn note_adopted(&mut self, view: View, head: Op) {
-        if let Stage::Following { adopted, .. } = &mut self.stage {
+    pub(crate) fn on_adopted(&mut self, view: View, head: Op) {
+        if let AmnesiaStage::Following { adopted, .. } = &mut self.stage {
             *adopted = (*adopted).max(Some(Adopted { view, head }));
         }
     }
@@ -340,39 +344,39 @@ impl Amnesia {
     /// Returns the op up to which the replica must refill its log, once it has adopted a view.
     pub(crate) fn refill_head(&self) -> Option<Op> {
         match self.stage {
-            Stage::Following { adopted, .. } => adopted.map(|it| it.head),
+            AmnesiaStage::Following { adopted, .. } => adopted.map(|it| it.head),
             _ => None,
         }
     }
 
     pub(crate) fn unready(&self, is_normal: bool, quorums: Quorums) -> Unready {
-        let lacks_voters = self.query.view_keepers() < quorums.view_change;
+        let lacks_voters = self.query.count_with_durable_views() < quorums.view_change;
         match self.stage {
-            Stage::Querying { .. } => Unready::AwaitingPeers,
-            Stage::Following { .. } if is_normal => Unready::Refilling,
-            Stage::Following { .. } if lacks_voters => Unready::QuorumLost,
-            Stage::Following { .. } | Stage::Vacant(_) => Unready::NoPrimary,
+            AmnesiaStage::Querying { .. } => Unready::AwaitingPeers,
+            AmnesiaStage::Following { .. } if is_normal => Unready::Refilling,
+            AmnesiaStage::Following { .. } if lacks_voters => Unready::QuorumLost,
+            AmnesiaStage::Following { .. } | AmnesiaStage::GroupEmpty(_) => Unready::NoPrimary,
         }
     }
 
     /// Chooses how to join a group in which there is nothing to recover, and no replica is above
     /// `view`.
-    fn entry(&self, view: View, own: ReplicaId, replica_count: u8) -> Entry {
+    fn choose_join_mode(&self, view: View, own: ReplicaId, replica_count: u8) -> JoinMode {
         let (primary, answered) = (view.primary(replica_count), self.query.answered());
         if matches!(self.first_boot, FirstBoot::Never | FirstBoot::Restored) || view > View(0) {
-            Entry::Probe
+            JoinMode::Probe
         } else if primary == own {
             // This replica may have led view 0 before it lost its disk, and a peer may have, or
             // still receive, a prepare from then. So it leads view 0 only if every peer is blank
             // and has no log.
             match self.is_blank() && answered.minus(self.without_log).is_empty() {
-                true => Entry::FirstView,
-                false => Entry::Probe,
+                true => JoinMode::FirstView,
+                false => JoinMode::Probe,
             }
         } else if answered.contains(primary) {
-            Entry::FirstView
+            JoinMode::FirstView
         } else {
-            Entry::Election
+            JoinMode::Election
         }
     }
 }

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 
 use biplane_wire::{HEADER_SIZE, Message, PrepareOkHeader};
 
-use super::early::Early;
+use super::early::EarlyPrepares;
 use crate::constants::ACKNOWLEDGEMENT_FRAMES_MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct Backup {
-    pub(crate) early: Early,
+    pub(crate) early: EarlyPrepares,
     /// The `PrepareOk` frames that were sent, oldest first. Each is reused once all other
     /// references to it are dropped.
     sent: VecDeque<Message>,

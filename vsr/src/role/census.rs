@@ -25,7 +25,7 @@ pub(crate) struct Candidate {
     pub(crate) extent: u64,
     pub(crate) is_member: bool,
     /// Whether it is amnesic: it may have lost its durable views as well as its log.
-    pub(crate) is_marked: bool,
+    pub(crate) is_amnesic: bool,
     /// Whether it is durably in the current view and not amnesic. Only then does its answer count.
     pub(crate) is_in_view: bool,
     /// Whether it is an older peer with more data than this replica. Such a peer has no position,
@@ -57,7 +57,7 @@ impl Census {
     }
 
     /// Records a peer's answer. Only an answer that counts replaces an earlier one.
-    pub(crate) fn note(&mut self, candidate: Candidate) {
+    pub(crate) fn record(&mut self, candidate: Candidate) {
         let is_outdated = |it: &Candidate| it.replica == candidate.replica;
         if candidate.is_in_view || !self.candidates.iter().any(is_outdated) {
             self.candidates.retain(|it| !is_outdated(it));
@@ -68,12 +68,12 @@ impl Census {
     /// Returns the peers that rank below another peer. As primary-elect they would pass their turn
     /// to that peer, if they could reach it.
     pub(crate) fn outranked(&self, quorum: u8) -> ReplicaSet {
-        let voters = || self.candidates.iter().filter(|peer| !peer.is_marked);
+        let voters = || self.candidates.iter().filter(|peer| !peer.is_amnesic);
         let mut outranked = ReplicaSet::EMPTY;
         for peer in voters() {
             // The peer is added again at the end, so that it wins a tie.
             let all: Vec<_> = voters().chain([peer]).copied().collect();
-            if best(&all, quorum) != peer.replica {
+            if best_candidate(&all, quorum) != peer.replica {
                 outranked.insert(peer.replica);
             }
         }
@@ -89,17 +89,18 @@ impl Census {
 /// Returns the replica that should lead. In order of precedence, that is an older peer that is
 /// ahead, a replica without a position that has more data than all with one, or the highest
 /// position. The last candidate wins a tie.
-pub(crate) fn best(candidates: &[Candidate], quorum: u8) -> ReplicaId {
+pub(crate) fn best_candidate(candidates: &[Candidate], quorum: u8) -> ReplicaId {
     let has_position = |it: &&Candidate| it.position.op > Op::ZERO;
-    let placed = candidates.iter().filter(has_position);
-    let is_settled = placed.clone().filter(|it| it.is_member).count() >= quorum.into();
-    let most = placed.clone().map(|it| it.extent).max();
+    let with_position = candidates.iter().filter(has_position);
+    let has_member_quorum =
+        with_position.clone().filter(|it| it.is_member).count() >= quorum.into();
+    let most = with_position.clone().map(|it| it.extent).max();
     // State without a position can be compared only by its extent. It never wins against a quorum
     // of members with positions, which has every committed op.
-    let unplaced = candidates.iter().filter(|it| !has_position(it));
-    let larger = unplaced.filter(|it| !is_settled && Some(it.extent) > most);
+    let without_position = candidates.iter().filter(|it| !has_position(it));
+    let larger = without_position.filter(|it| !has_member_quorum && Some(it.extent) > most);
     let winner = (candidates.iter().find(|it| it.is_older_and_ahead))
         .or(larger.max_by_key(|it| it.extent))
-        .or(placed.max_by_key(|it| it.position));
+        .or(with_position.max_by_key(|it| it.position));
     winner.expect("a quorum is not empty").replica
 }

@@ -14,7 +14,7 @@ use crate::config::Limits;
 
 /// The buffered prepares of one view, in ascending order.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Early {
+pub(crate) struct EarlyPrepares {
     view: View,
     waiting: VecDeque<Message>,
     bytes: usize,
@@ -24,7 +24,7 @@ fn op_of(message: &Message) -> Op {
     message.header::<PrepareHeader>().op()
 }
 
-impl Early {
+impl EarlyPrepares {
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -51,8 +51,14 @@ impl Early {
             self.view = view;
         }
         let op = op_of(&message);
-        let at = self.waiting.partition_point(|held| op_of(held) < op);
-        if self.waiting.get(at).is_some_and(|held| op_of(held) == op) {
+        let at = self
+            .waiting
+            .partition_point(|buffered| op_of(buffered) < op);
+        if self
+            .waiting
+            .get(at)
+            .is_some_and(|buffered| op_of(buffered) == op)
+        {
             return;
         }
         self.bytes += message.size();
@@ -69,10 +75,17 @@ impl Early {
         if view != self.view {
             self.clear();
         }
-        while self.waiting.front().is_some_and(|held| op_of(held) < op) {
+        while self
+            .waiting
+            .front()
+            .is_some_and(|buffered| op_of(buffered) < op)
+        {
             self.drop_lowest();
         }
-        let is_next = self.waiting.front().is_some_and(|held| op_of(held) == op);
+        let is_next = self
+            .waiting
+            .front()
+            .is_some_and(|buffered| op_of(buffered) == op);
         if is_next { self.drop_lowest() } else { None }
     }
 
@@ -105,16 +118,20 @@ mod tests {
         }
     }
 
-    fn early(ops: &[u64], limits: &Limits) -> Early {
-        let mut early = Early::default();
+    fn early(ops: &[u64], limits: &Limits) -> EarlyPrepares {
+        let mut early = EarlyPrepares::default();
         for op in ops {
             early.keep(message(*op, 0), VIEW, limits);
         }
         early
     }
 
-    fn ops(early: &Early) -> Vec<u64> {
-        early.waiting.iter().map(|held| op_of(held).0).collect()
+    fn ops(early: &EarlyPrepares) -> Vec<u64> {
+        early
+            .waiting
+            .iter()
+            .map(|buffered| op_of(buffered).0)
+            .collect()
     }
 
     #[test]

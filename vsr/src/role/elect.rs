@@ -9,7 +9,7 @@ use crate::mutation::mutated;
 use crate::suffix_merge::MergedLog;
 
 #[derive(Debug)]
-pub(crate) struct Elect {
+pub(crate) struct PrimaryElect {
     merged: MergedLog,
     /// Every op up to here is in the log, verified and durable.
     covered: Op,
@@ -28,7 +28,7 @@ pub(crate) struct Fetched {
     pub(crate) fills_damage: bool,
 }
 
-impl Elect {
+impl PrimaryElect {
     /// Creates the state from the result of a merge. The replica already has the ops up to
     /// `covered`.
     pub(crate) fn new(merged: MergedLog, covered: Op) -> Self {
@@ -67,7 +67,7 @@ impl Elect {
             || log.extend_intact(&mut self.covered, commit_min, self.merged.head)
     }
 
-    pub(crate) fn note_fetched(&mut self, fetched: Fetched) {
+    pub(crate) fn record_fetched(&mut self, fetched: Fetched) {
         self.fetched.push(fetched);
     }
 

@@ -8,7 +8,7 @@
 use biplane_wire::ReplicaId;
 
 use super::census::Census;
-use super::elect::Elect;
+use super::elect::PrimaryElect;
 use crate::config::Config;
 use crate::quorum::{Quorums, ReplicaSet};
 use crate::suffix_merge::Vote;
@@ -18,7 +18,7 @@ pub(crate) struct Election {
     /// The tick at which this replica entered the view.
     since: u64,
     /// The peers that sent `StartViewChange`.
-    changers: ReplicaSet,
+    start_view_change_senders: ReplicaSet,
     /// The peers that sent `DoViewChange`.
     voters: ReplicaSet,
     /// On the primary-elect: the first `DoViewChange` of each replica.
@@ -32,7 +32,7 @@ pub(crate) struct Election {
     /// The peers' positions, once this replica has asked for them.
     pub(crate) census: Option<Box<Census>>,
     /// On the primary-elect: the log of the new view, once it is decided.
-    pub(crate) elect: Option<Box<Elect>>,
+    pub(crate) elect: Option<Box<PrimaryElect>>,
 }
 
 /// The messages to broadcast once the view is durable.
@@ -85,7 +85,7 @@ impl Election {
     }
 
     /// Whether this view had a quorum and enough time to start.
-    pub(crate) fn had_its_chance(&self, config: &Config, quorums: Quorums, now: u64) -> bool {
+    pub(crate) fn had_quorum_and_time(&self, config: &Config, quorums: Quorums, now: u64) -> bool {
         self.voters.len() + 1 >= quorums.view_change
             && now - self.since >= u64::from(config.timers.view_change_status / 2)
     }
@@ -129,18 +129,18 @@ impl Election {
 
     /// Records a peer's `StartViewChange`. A primary-elect that joins only now has dropped the
     /// earlier `DoViewChange` messages, so this replica sends its own again.
-    pub(crate) fn hear_start_view_change(&mut self, from: ReplicaId, elect: ReplicaId) {
-        let is_new = self.changers.insert(from);
+    pub(crate) fn record_start_view_change(&mut self, from: ReplicaId, elect: ReplicaId) {
+        let is_new = self.start_view_change_senders.insert(from);
         self.due.do_view_change |= is_new && from == elect && self.has_voted;
     }
 
-    pub(crate) fn hear_do_view_change(&mut self, from: ReplicaId) {
+    pub(crate) fn record_do_view_change(&mut self, from: ReplicaId) {
         self.voters.insert(from);
     }
 
     /// Returns the peers that are known to be in this view.
     pub(crate) fn peers(&self) -> ReplicaSet {
-        self.changers.union(self.voters)
+        self.start_view_change_senders.union(self.voters)
     }
 
     /// Whether a quorum is known to be in this view.
@@ -151,7 +151,8 @@ impl Election {
     /// Marks this replica's `DoViewChange` as due once enough peers have sent `StartViewChange`.
     /// Returns whether this call did so.
     pub(crate) fn try_vote(&mut self, quorums: Quorums) -> bool {
-        let votes_now = !self.has_voted && self.changers.len() >= quorums.others_before_vote;
+        let votes_now =
+            !self.has_voted && self.start_view_change_senders.len() >= quorums.others_before_vote;
         self.has_voted |= votes_now;
         self.due.do_view_change |= votes_now;
         votes_now

@@ -16,7 +16,7 @@ const RESERVED_MAX: u16 = 32;
 #[derive(Debug)]
 pub(crate) struct Primary {
     pub(crate) pipeline: Pipeline,
-    requests: VecDeque<Waiting>,
+    requests: VecDeque<QueuedRequest>,
     /// The number of consecutive heartbeats that carried nothing new.
     idle_heartbeats: u8,
     due: StartViewsDue,
@@ -24,7 +24,7 @@ pub(crate) struct Primary {
 
 /// A request that waits to be prepared, with the caller's token.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct QueuedRequest {
     pub(crate) request: FrameBuffer,
     pub(crate) token: u64,
 }
@@ -66,11 +66,12 @@ impl Primary {
 
     /// Whether a request of `client` is in flight or queued.
     pub(crate) fn has_client(&self, client: ClientId) -> bool {
-        let is_own = |it: &Waiting| it.request.header::<RoutedRequestHeader>().client() == client;
+        let is_own =
+            |it: &QueuedRequest| it.request.header::<RoutedRequestHeader>().client() == client;
         self.pipeline.has_client(client) || self.requests.iter().any(is_own)
     }
 
-    pub(crate) fn enqueue(&mut self, waiting: Waiting, limits: &Limits) -> Admission {
+    pub(crate) fn enqueue(&mut self, waiting: QueuedRequest, limits: &Limits) -> Admission {
         if self.requests.len() >= usize::from(limits.request_queue) {
             return Admission::Refused {
                 request: waiting.request,
@@ -86,7 +87,7 @@ impl Primary {
         &mut self,
         depth: u16,
         is_ready: impl FnOnce(&FrameBuffer) -> bool,
-    ) -> Option<Waiting> {
+    ) -> Option<QueuedRequest> {
         let may_go = self.has_capacity(depth) && is_ready(&self.requests.front()?.request);
         may_go.then(|| self.requests.pop_front())?
     }
@@ -94,7 +95,7 @@ impl Primary {
     /// Reports an unknown outcome for the prepares in flight, and rejects the queued requests.
     pub(crate) fn release_clients(&mut self, out: &mut Vec<Output>) {
         self.pipeline.cancel_all(out);
-        for Waiting { request, token } in self.requests.drain(..) {
+        for QueuedRequest { request, token } in self.requests.drain(..) {
             out.push(Output::Denied {
                 token,
                 request: request.freeze(),
@@ -126,18 +127,18 @@ impl Primary {
         }
     }
 
-    pub(crate) fn owe_first_start_view(&mut self) {
+    pub(crate) fn queue_first_start_view(&mut self) {
         self.due.is_first = true;
-        self.owe_start_view();
+        self.queue_start_view();
     }
 
-    pub(crate) fn owe_start_view(&mut self) {
+    pub(crate) fn queue_start_view(&mut self) {
         self.due.to_all = true;
     }
 
     /// Queues the answer to a probe. It replaces the answer to an earlier probe of the same peer.
-    pub(crate) fn owe_answer(&mut self, answer: ProbeAnswer) {
-        self.due.answers.retain(|owed| owed.to != answer.to);
+    pub(crate) fn queue_answer(&mut self, answer: ProbeAnswer) {
+        self.due.answers.retain(|earlier| earlier.to != answer.to);
         if self.due.answers.len() < PROBE_ANSWERS_MAX {
             self.due.answers.push(answer);
         }
@@ -163,8 +164,8 @@ mod tests {
             to: ReplicaId(2),
             incarnation,
         };
-        primary.owe_answer(answer(1));
-        primary.owe_answer(answer(3));
+        primary.queue_answer(answer(1));
+        primary.queue_answer(answer(3));
         assert_eq!(primary.take_messages_due().answers, [answer(3)]);
     }
 }

@@ -48,7 +48,7 @@ impl Probe {
 
     /// Records that a primary is active. Returns whether this is the first such sign and no probe
     /// was sent yet, so that the first probe need not wait.
-    pub(crate) fn hear_primary(&mut self) -> bool {
+    pub(crate) fn on_primary_seen(&mut self) -> bool {
         !std::mem::replace(&mut self.has_heard_primary, true) && self.attempts == 0
     }
 
@@ -81,7 +81,7 @@ impl Probe {
     }
 
     /// Records that the peer `from` probes in `view`.
-    pub(crate) fn hear(&mut self, config: &Config, from: ReplicaId, view: View) {
+    pub(crate) fn record_probe(&mut self, config: &Config, from: ReplicaId, view: View) {
         self.silent.remove(from);
         let primary = view.primary(config.replica_count);
         if view > self.view {
@@ -95,9 +95,9 @@ impl Probe {
 
     /// Returns the highest view once it is known to have no primary. This replica must have sent
     /// its own probe first, or its peers could not reach the same conclusion.
-    pub(crate) fn dead_view(&self) -> Option<View> {
-        let is_dead = self.attempts > 0 && self.includes_primary && self.silent.is_empty();
-        is_dead.then_some(self.view)
+    pub(crate) fn view_without_primary(&self) -> Option<View> {
+        let has_no_primary = self.attempts > 0 && self.includes_primary && self.silent.is_empty();
+        has_no_primary.then_some(self.view)
     }
 
     /// Whether to join the view change that `from` starts, because all peers have probed.

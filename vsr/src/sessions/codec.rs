@@ -203,34 +203,34 @@ impl ClientTable {
         fences: impl IntoIterator<Item = Fence>,
     ) -> Result<Self, TableDecodeError> {
         let slots: Vec<SlotSnapshot> = slots.into_iter().collect();
-        let highest = slots.iter().map(|held| held.slot).max();
+        let highest = slots.iter().map(|saved| saved.slot).max();
         if let Some(slot) = highest.filter(|slot| *slot >= SLOTS_MAX) {
             return Err(TableDecodeError::SlotOutOfRange { slot });
         }
         let mut table = Self::new(capacity.max(highest.map_or(0, |slot| slot + 1)));
-        for held in slots {
-            if held.reply.command() != Command::Reply {
+        for saved in slots {
+            if saved.reply.command() != Command::Reply {
                 return Err(TableDecodeError::Reply);
             }
-            if table.get(held.client).is_some() {
+            if table.get(saved.client).is_some() {
                 return Err(TableDecodeError::DuplicateClient {
-                    client: held.client,
+                    client: saved.client,
                 });
             }
-            if table.slots[held.slot].is_some() {
-                return Err(TableDecodeError::DuplicateSlot { slot: held.slot });
+            if table.slots[saved.slot].is_some() {
+                return Err(TableDecodeError::DuplicateSlot { slot: saved.slot });
             }
             let mut session = Session {
-                client: held.client,
-                epoch: held.epoch,
-                user_id: held.user_id,
-                watermark: held.watermark,
-                watermark_checksum: held.watermark_checksum,
-                ring: vec![held.reply],
+                client: saved.client,
+                epoch: saved.epoch,
+                user_id: saved.user_id,
+                watermark: saved.watermark,
+                watermark_checksum: saved.watermark_checksum,
+                ring: vec![saved.reply],
                 latest_commit: 0,
             };
             session.refresh_latest_commit();
-            table.place(held.slot, session);
+            table.place(saved.slot, session);
         }
         let fences: Vec<Fence> = fences.into_iter().collect();
         let mut replies = fences.iter().filter_map(|fence| fence.reply.as_ref());

@@ -55,7 +55,7 @@ fn check(table: &ClientTable, client: ClientId, epoch: u64, number: u64) -> Chec
 }
 
 #[test]
-fn register_always_moves_the_epoch_and_keeps_the_history() {
+fn register_always_moves_the_epoch_and_keeps_the_watermark() {
     let mut table = ClientTable::new(4);
     assert_eq!(register(&mut table, 1, ALICE, 1).epoch, 1);
     request(&mut table, 2, ALICE, 1);
@@ -143,7 +143,7 @@ fn late_commits_do_not_replace_newer_replies() {
 }
 
 #[test]
-fn full_table_evicts_who_was_answered_longest_ago() {
+fn full_table_evicts_the_session_with_the_oldest_reply() {
     let mut table = ClientTable::new(2);
     register(&mut table, 1, ALICE, 1);
     register(&mut table, 2, BOB, 1);
@@ -166,7 +166,7 @@ fn full_table_evicts_who_was_answered_longest_ago() {
 }
 
 #[test]
-fn fence_gives_its_user_the_history_back_and_nobody_else() {
+fn fence_restores_the_watermark_only_for_its_user() {
     let mut table = ClientTable::new(2);
     register(&mut table, 1, ALICE, 1);
     request(&mut table, 2, ALICE, 9);
@@ -342,7 +342,10 @@ fn snapshot_keeps_slots_and_the_newest_reply() {
     let mut table = sample();
     table.commit_logout(&prepare(40, ALICE, u64::MAX, 1, 0));
     let slots: Vec<SlotSnapshot> = table.snapshot().collect();
-    assert_eq!(slots.iter().map(|held| held.slot).collect::<Vec<_>>(), [1]);
+    assert_eq!(
+        slots.iter().map(|saved| saved.slot).collect::<Vec<_>>(),
+        [1]
+    );
     let fences: Vec<Fence> = table.fences().cloned().collect();
     let restored = ClientTable::restore(4, slots.clone(), fences).expect("our own");
     restored.check_invariants();

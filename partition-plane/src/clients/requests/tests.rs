@@ -10,7 +10,7 @@ fn gate(accepts: bool) -> Gate {
     Gate {
         refusal: (!accepts).then_some(status::NOT_ACCEPTED),
         space: None,
-        store: Ruling::Write,
+        store: StoreDecision::Write,
         created_after: None,
         is_unadmitted: false,
     }

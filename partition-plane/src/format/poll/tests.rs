@@ -111,7 +111,7 @@ fn nothing_above_the_ceiling_is_taken() {
 }
 
 #[test]
-fn start_below_the_oldest_message_falls_forward() {
+fn a_start_below_the_oldest_message_moves_to_it() {
     let log = segment_of_two()[363..].to_vec();
     for strategy in [Strategy::First, Strategy::Offset(0)] {
         assert_eq!(offsets(&poll_of(&log, strategy, 10, 2, None)), [2]);

@@ -140,7 +140,7 @@ fn lookups_find_a_batch_at_or_before() {
 }
 
 #[test]
-fn removal_spares_the_active_segment_and_reads_fall_forward() {
+fn removal_keeps_the_active_segment_and_reads_move_to_the_oldest() {
     let mut segments = Segments::fresh(0, 100);
     flush(&mut segments, &run(&[100, 100, 50]));
     assert_eq!(segments.remove_oldest().unwrap().start, 0);
@@ -176,9 +176,10 @@ fn a_thinned_index_has_few_entries_and_none_far_from_the_next() {
     assert_eq!(segments.count(), 2);
     for segment in segments.iter() {
         let own = entries.iter().filter(|it| it.0 == segment.start);
-        let (places, positions): (Vec<_>, Vec<_>) = own.map(|it| (it.1, it.2.position)).unzip();
+        let (entry_positions, positions): (Vec<_>, Vec<_>) =
+            own.map(|it| (it.1, it.2.position)).unzip();
         let back_to_back = (0..segment.index_size).step_by(INDEX_ENTRY_BYTES);
-        assert_eq!(places, Vec::from_iter(back_to_back));
+        assert_eq!(entry_positions, Vec::from_iter(back_to_back));
         assert_eq!(positions.len() as u64, 20 + segment.size / (8 << 10));
         assert_eq!(positions[0], 0);
         assert!(positions.windows(2).all(|it| it[1] - it[0] < 9 << 10));

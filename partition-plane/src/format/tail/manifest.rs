@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_byte_takes_only_its_entry() {
+    fn a_changed_byte_costs_only_its_entry() {
         let name = Name { number: 7, salt: 9 };
         let mut file = encode([(&name, &100), (&name, &200)]);
         file.resize(3 * ENTRY_BYTES, 0);

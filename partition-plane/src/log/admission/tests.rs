@@ -26,12 +26,12 @@ fn state(committed_next: u64) -> LogState {
     }
 }
 
-fn checked(state: &LogState, request: &FrameBuffer, room: Option<LogSpace>) -> Check {
+fn checked(state: &LogState, request: &FrameBuffer, log_space: Option<LogSpace>) -> AdmissionCheck {
     check(
         state,
         request.header::<RoutedRequestHeader>(),
         request.body(),
-        room,
+        log_space,
     )
 }
 
@@ -111,21 +111,27 @@ fn checks_come_in_the_order_of_the_chapter() {
         let body = offset_request::encode(key, PARTITION, None);
         request(Operation::DeleteConsumerOffset, number, &body)
     };
-    assert_eq!(checked(&state, &store(1, key, 9), None), Check::Admit);
+    assert_eq!(
+        checked(&state, &store(1, key, 9), None),
+        AdmissionCheck::Admit
+    );
     assert_eq!(
         checked(&state, &store(1, key, 10), None),
-        Check::Refuse(4100)
+        AdmissionCheck::Refuse(4100)
     );
-    assert_eq!(checked(&state, &delete(1), None), Check::Refuse(3021));
+    assert_eq!(
+        checked(&state, &delete(1), None),
+        AdmissionCheck::Refuse(3021)
+    );
     let broken = request(Operation::StoreConsumerOffset, 1, &[9, 9]);
-    assert_eq!(checked(&state, &broken, None), Check::Refuse(3));
+    assert_eq!(checked(&state, &broken, None), AdmissionCheck::Refuse(3));
     let narrow = LogSpace {
         frame_bytes_max: 260,
         free_bytes: 1 << 20,
     };
     assert_eq!(
         checked(&state, &store(1, key, 10), Some(narrow)),
-        Check::Refuse(4036)
+        AdmissionCheck::Refuse(4036)
     );
     let full = LogSpace {
         frame_bytes_max: 1 << 20,
@@ -133,30 +139,36 @@ fn checks_come_in_the_order_of_the_chapter() {
     };
     assert_eq!(
         checked(&state, &store(1, key, 10), Some(full)),
-        Check::Refuse(58)
+        AdmissionCheck::Refuse(58)
     );
     state.dedup.began(0x77, 1);
     assert_eq!(
         checked(&state, &store(1, key, 10), Some(full)),
-        Check::Refuse(57)
+        AdmissionCheck::Refuse(57)
     );
     state.dedup.commit(0x77, 1, 1, 1);
     assert_eq!(
         checked(&state, &store(1, key, 10), Some(full)),
-        Check::Duplicate
+        AdmissionCheck::Duplicate
     );
     state.offsets.store(key, 1);
     state.offsets.store(ConsumerKey::Consumer(2), 1);
     let third = store(2, ConsumerKey::Consumer(3), 1);
-    assert_eq!(checked(&state, &third, None), Check::Refuse(3024));
-    assert_eq!(checked(&state, &store(2, key, 1), None), Check::Admit);
-    assert_eq!(checked(&state, &delete(2), None), Check::Admit);
+    assert_eq!(checked(&state, &third, None), AdmissionCheck::Refuse(3024));
+    assert_eq!(
+        checked(&state, &store(2, key, 1), None),
+        AdmissionCheck::Admit
+    );
+    assert_eq!(checked(&state, &delete(2), None), AdmissionCheck::Admit);
 }
 
 #[test]
-fn an_empty_partition_takes_no_position() {
+fn an_empty_partition_accepts_no_consumer_offset() {
     let body = offset_request::encode(ConsumerKey::Consumer(1), PARTITION, Some(0));
     let store = request(Operation::StoreConsumerOffset, 1, &body);
-    assert_eq!(checked(&state(0), &store, None), Check::Refuse(4100));
-    assert_eq!(checked(&state(1), &store, None), Check::Admit);
+    assert_eq!(
+        checked(&state(0), &store, None),
+        AdmissionCheck::Refuse(4100)
+    );
+    assert_eq!(checked(&state(1), &store, None), AdmissionCheck::Admit);
 }

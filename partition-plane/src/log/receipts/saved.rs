@@ -25,16 +25,16 @@ use biplane_wire::v12::Producer;
 use biplane_wire::{Checksum, ClientId, Op};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{BATCHES_MAX, Content, Place, ProducerRow, Receipt, Receipts, StoredBatch};
+use super::{BATCHES_MAX, BatchLocation, Content, ProducerRow, Receipt, Receipts, StoredBatch};
 
-const NO_PLACE: Place = Place {
+const NO_LOCATION: BatchLocation = BatchLocation {
     op: Op::ZERO,
     base_offset: 0,
 };
 
-fn put_place(place: Place, bytes: &mut Vec<u8>) {
-    bytes.extend(place.op.0.to_le_bytes());
-    bytes.extend(place.base_offset.to_le_bytes());
+fn put_location(location: BatchLocation, bytes: &mut Vec<u8>) {
+    bytes.extend(location.op.0.to_le_bytes());
+    bytes.extend(location.base_offset.to_le_bytes());
 }
 
 fn put_content(content: Option<Content>, bytes: &mut Vec<u8>) {
@@ -51,8 +51,8 @@ impl Reader<'_> {
         Some(*field)
     }
 
-    fn place(&mut self) -> Option<Place> {
-        Some(Place {
+    fn location(&mut self) -> Option<BatchLocation> {
+        Some(BatchLocation {
             op: Op(u64::from_le_bytes(self.take()?)),
             base_offset: u64::from_le_bytes(self.take()?),
         })
@@ -75,7 +75,7 @@ impl Reader<'_> {
                 sequence: u32::from_le_bytes(self.take()?),
                 content: self.content()??,
                 bytes: NonZeroU32::new(u32::from_le_bytes(self.take()?)),
-                place: self.place()?,
+                location: self.location()?,
             })
         });
         batches.collect()
@@ -102,7 +102,7 @@ impl Receipts {
         for (client, receipt) in &self.sessions {
             bytes.extend(client.0.to_le_bytes());
             bytes.extend(receipt.request.to_le_bytes());
-            put_place(receipt.place, &mut bytes);
+            put_location(receipt.location, &mut bytes);
         }
         for ((_, user), row) in &self.producers {
             bytes.extend(row.producer.pack().0.to_le_bytes());
@@ -110,7 +110,7 @@ impl Receipts {
             put_content(row.first, &mut bytes);
             let last = row.recent.last();
             put_content(last.map(|batch| batch.content), &mut bytes);
-            put_place(last.map_or(NO_PLACE, |batch| batch.place), &mut bytes);
+            put_location(last.map_or(NO_LOCATION, |batch| batch.location), &mut bytes);
         }
         bytes.extend(xxh3_64_with_seed(&bytes, messages).to_le_bytes());
         if self.producers.is_empty() {
@@ -122,7 +122,7 @@ impl Receipts {
                 bytes.extend(batch.sequence.to_le_bytes());
                 put_content(Some(batch.content), &mut bytes);
                 bytes.extend(batch.bytes.map_or(0, NonZeroU32::get).to_le_bytes());
-                put_place(batch.place, &mut bytes);
+                put_location(batch.location, &mut bytes);
             }
         }
         bytes.extend(xxh3_64_with_seed(&bytes, messages).to_le_bytes());
@@ -140,7 +140,7 @@ impl Receipts {
             let client = ClientId(u128::from_le_bytes(reader.take()?));
             let receipt = Receipt {
                 request: u64::from_le_bytes(reader.take()?),
-                place: reader.place()?,
+                location: reader.location()?,
                 tick: 0,
             };
             saved.sessions.insert(client, receipt);
@@ -151,12 +151,12 @@ impl Receipts {
             let user = u32::from_le_bytes(reader.take()?);
             let first = reader.content()?;
             let last_content = reader.content()?;
-            let place = reader.place()?;
+            let location = reader.location()?;
             let last = last_content.map(|content| StoredBatch {
                 sequence: producer.sequence,
                 content,
                 bytes: None,
-                place,
+                location,
             });
             let row = ProducerRow {
                 producer,
@@ -198,7 +198,7 @@ mod tests {
                 first_id: [1; 16],
             },
             bytes: NonZeroU32::new(300),
-            place: Place {
+            location: BatchLocation {
                 op: Op(3),
                 base_offset: sequence.into(),
             },
@@ -206,7 +206,7 @@ mod tests {
         let mut receipts = Receipts::new(4);
         let receipt = Receipt {
             request: 9,
-            place: NO_PLACE,
+            location: NO_LOCATION,
             tick: 0,
         };
         receipts.sessions.insert(ClientId(5), receipt);
@@ -239,14 +239,14 @@ mod tests {
 
     #[test]
     fn only_an_intact_file_of_the_same_messages_counts() {
-        let place = Place {
+        let location = BatchLocation {
             op: Op(3),
             base_offset: 40,
         };
         let mut receipts = Receipts::new(4);
         let receipt = Receipt {
             request: 9,
-            place,
+            location,
             tick: 0,
         };
         receipts.sessions.insert(ClientId(5), receipt);
@@ -254,9 +254,9 @@ mod tests {
         let restored = |file: &[u8], messages| {
             let mut receipts = Receipts::new(4);
             receipts.restore(file, messages)?;
-            Some(receipts.sessions[&ClientId(5)].place)
+            Some(receipts.sessions[&ClientId(5)].location)
         };
-        assert_eq!(restored(&[&file[..], b"old"].concat(), 7), Some(place));
+        assert_eq!(restored(&[&file[..], b"old"].concat(), 7), Some(location));
         assert_eq!(restored(&file, 8), None);
         for at in 0..file.len() {
             let mut damaged = file.clone();

@@ -64,7 +64,7 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 
 /// Returns the number, the header and the entries of the batch at the start of `bytes`, if it is
 /// intact.
-fn whole<R: Row>(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
+fn intact_batch<R: Row>(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     if !bytes.starts_with(R::MAGIC) {
         return None;
     }
@@ -107,8 +107,9 @@ pub(super) fn decode<R: Row>(
     let (mut at, mut batch) = (0, 0);
     while at < bytes.len() {
         let damaged = FormatError::Damaged { batch, at };
-        let Some((number, head, entries)) = whole::<R>(&bytes[at..]) else {
-            let follows = (at + 1..bytes.len()).any(|next| whole::<R>(&bytes[next..]).is_some());
+        let Some((number, head, entries)) = intact_batch::<R>(&bytes[at..]) else {
+            let follows =
+                (at + 1..bytes.len()).any(|next| intact_batch::<R>(&bytes[next..]).is_some());
             // The first batch replaces the file atomically, so it cannot be torn.
             if follows || batch == 0 {
                 return Err(damaged);
@@ -166,15 +167,15 @@ mod tests {
         }
     }
 
-    fn take_back(group: u64, revision: u64) -> Change {
+    fn removal_of(group: u64, revision: u64) -> Change {
         Change::removal(GroupId(group), revision)
     }
 
     fn file() -> Vec<u8> {
         let batches = [
             vec![keep(1, 10, 2, 2), keep(2, 11, 2, 2), keep(3, 12, 2, 2)],
-            vec![keep(2, 11, 5, 2), take_back(3, 12)],
-            vec![take_back(1, 9)],
+            vec![keep(2, 11, 5, 2), removal_of(3, 12)],
+            vec![removal_of(1, 9)],
         ];
         let encoded = batches.iter().zip(0..);
         encoded
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_last_batch_does_not_count_and_nothing_else_is_forgiven() {
+    fn a_torn_last_batch_is_ignored_and_any_other_defect_is_damage() {
         let bytes = file();
         let last = bytes.len() - (HEAD + ENTRY + TAIL);
         for cut in last..bytes.len() {

@@ -16,7 +16,7 @@ pub(super) enum Role<R> {
     /// The plane writes the changes of all planes.
     Writer {
         /// Whether it must still wait until all planes have read their folders.
-        is_held: bool,
+        is_paused: bool,
         /// The changes that are durable, and not yet relayed to the other planes.
         written: Vec<Change<R>>,
     },
@@ -26,10 +26,17 @@ pub(super) enum Role<R> {
 
 impl<R: Row> Role<R> {
     pub(super) fn may_write(&self) -> bool {
-        matches!(self, Self::Alone | Self::Writer { is_held: false, .. })
+        matches!(
+            self,
+            Self::Alone
+                | Self::Writer {
+                    is_paused: false,
+                    ..
+                }
+        )
     }
 
-    pub(super) fn note_written(&mut self, changes: &[Change<R>]) {
+    pub(super) fn on_written(&mut self, changes: &[Change<R>]) {
         if let Self::Writer { written, .. } = self {
             written.extend_from_slice(changes);
         }
@@ -38,22 +45,22 @@ impl<R: Row> Role<R> {
 
 impl<R: Row> SharedFile<R> {
     /// Makes this plane the writer. It writes nothing before [`Self::allow_writes`].
-    pub(crate) fn lead(&mut self) {
+    pub(crate) fn become_writer(&mut self) {
         self.role = Role::Writer {
-            is_held: true,
+            is_paused: true,
             written: Vec::new(),
         };
     }
 
-    pub(crate) fn release(&mut self, now: u64, out: &mut Outputs) {
-        if let Role::Writer { is_held, .. } = &mut self.role {
-            *is_held = false;
+    pub(crate) fn allow_writes(&mut self, now: u64, out: &mut Outputs) {
+        if let Role::Writer { is_paused, .. } = &mut self.role {
+            *is_paused = false;
         }
         self.pump(now, out);
     }
 
     /// Makes this plane a follower, and copies the rows that the writer has read for its groups.
-    pub(crate) fn follow(&mut self, writer: &Self, is_own: impl Fn(GroupId) -> bool) {
+    pub(crate) fn become_follower(&mut self, writer: &Self, is_own: impl Fn(GroupId) -> bool) {
         let own = writer.rows.iter().filter(|(group, _)| is_own(**group));
         self.rows = own.map(|(group, row)| (*group, *row)).collect();
         self.damage.clone_from(&writer.damage);

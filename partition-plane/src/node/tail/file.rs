@@ -24,16 +24,16 @@ use crate::recovery::tail::log_quarantined;
 /// The log has three queues, so that no write waits for a sync, and neither waits for a rewrite or
 /// a removal.
 const WRITES: QueueId = Queues::SHARED.spool();
-const SYNCS: QueueId = Queues::SHARED.anchor();
-pub(super) const UPKEEP: QueueId = Queues::SHARED.removal();
-pub(super) const QUEUES: [QueueId; 3] = [WRITES, SYNCS, UPKEEP];
+const SYNCS: QueueId = Queues::SHARED.early_sync();
+pub(super) const MAINTENANCE: QueueId = Queues::SHARED.removal();
+pub(super) const QUEUES: [QueueId; 3] = [WRITES, SYNCS, MAINTENANCE];
 
 /// The length that is guaranteed while a rewrite may have replaced the file. It says only that the
 /// file begins with an intact batch.
 const ANY_LEN: u64 = 1;
 
 /// The parts of the plane's context that the tail log borrows for one call.
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct TailContext<'a> {
     pub(crate) now: u64,
     pub(crate) seed: u64,
     pub(crate) limits: &'a Limits,
@@ -47,7 +47,7 @@ pub(crate) struct Surroundings<'a> {
     pub(crate) out: &'a mut Outputs,
 }
 
-impl Surroundings<'_> {
+impl TailContext<'_> {
     pub(super) fn submit(&mut self, queue: QueueId, op: DiskOp) -> u64 {
         *self.tokens += 1;
         let token = *self.tokens;
@@ -72,7 +72,7 @@ enum Condition {
 
 /// A position in a file.
 #[derive(Debug, Clone, Copy, Default)]
-struct Mark {
+struct FilePosition {
     /// The number of records that this process had appended at that position.
     records: u64,
     len: u64,
@@ -81,9 +81,9 @@ struct Mark {
 /// A disk request other than an append. A file has at most one in flight.
 #[derive(Debug, Clone, Copy)]
 enum Task {
-    Sync(Mark),
+    Sync(FilePosition),
     /// The sync of the folder. A file's first sync counts only once its name is durable too.
-    SyncName(Mark),
+    SyncName(FilePosition),
     Rewrite {
         record_bytes: u64,
         len: u64,
@@ -114,14 +114,14 @@ pub(super) struct File {
     /// The encoded records of the next write.
     buffer: Vec<u8>,
     appended: u64,
-    written: Mark,
-    synced: Mark,
+    written: FilePosition,
+    synced: FilePosition,
     /// Whether a batch must follow, even an empty one, to name the new synced length. Until then,
     /// damage would be mistaken for a torn write.
-    owes_batch: bool,
+    needs_length_batch: bool,
     /// The tick at which the last write began.
     written_at: u64,
-    write: Option<(u64, Mark)>,
+    write: Option<(u64, FilePosition)>,
     task: Option<(u64, Task)>,
     backoff: Backoff,
 }
@@ -142,9 +142,9 @@ impl File {
             bytes: 0,
             buffer: Vec::new(),
             appended: 0,
-            written: Mark::default(),
-            synced: Mark::default(),
-            owes_batch: false,
+            written: FilePosition::default(),
+            synced: FilePosition::default(),
+            needs_length_batch: false,
             written_at: 0,
             write: None,
             task: None,
@@ -185,7 +185,7 @@ impl File {
 
     /// Returns the length that the manifest may list, or `None` if the file may not exist after a
     /// crash.
-    pub(super) fn assured_len(&self) -> Option<u64> {
+    pub(super) fn guaranteed_len(&self) -> Option<u64> {
         Some(self.synced.len).filter(|len| *len > 0 && self.is_needed())
     }
 
@@ -214,7 +214,7 @@ impl File {
 
     /// Whether a stop has nothing to wait for. A file of covered records that cannot be removed is
     /// harmless. `is_stuck` says that the manifest prevents its removal.
-    pub(super) fn is_settled(&self, is_stuck: bool) -> bool {
+    pub(super) fn is_quiescent(&self, is_stuck: bool) -> bool {
         self.is_idle() && (self.is_needed() || is_stuck || self.backoff.failures() > 0)
     }
 
@@ -277,64 +277,64 @@ impl File {
 
     /// Writes the appended records, starts a due rewrite, or removes a file whose records are all
     /// covered. `listed` is the file's length in the manifest.
-    pub(super) fn tick(&mut self, listed: Option<u64>, around: &mut Surroundings<'_>) {
-        self.since.get_or_insert(around.now);
+    pub(super) fn tick(&mut self, listed: Option<u64>, cx: &mut TailContext<'_>) {
+        self.since.get_or_insert(cx.now);
         self.is_rewrite_due &= self.has_live_records() && !self.is_pinned;
         if !self.is_needed() {
             self.seal();
             // The manifest must drop the file first, or a restart would report it as missing.
             if listed.is_none() {
-                self.remove(around);
+                self.remove(cx);
             }
         } else if !self.is_rewrite_due {
-            self.write(around);
-            self.sync_last_batch(around);
+            self.write(cx);
+            self.sync_last_batch(cx);
         } else if listed <= Some(ANY_LEN) && self.is_idle() {
-            self.rewrite(around);
+            self.rewrite(cx);
         }
     }
 
-    fn write(&mut self, around: &mut Surroundings<'_>) {
-        let has_batch = !self.buffer.is_empty() || self.owes_batch && !around.is_disk_full;
+    fn write(&mut self, cx: &mut TailContext<'_>) {
+        let has_batch = !self.buffer.is_empty() || self.needs_length_batch && !cx.is_disk_full;
         if !has_batch || self.write.is_some() || self.has_failed() {
             return;
         }
-        self.owes_batch = false;
-        self.written_at = around.now;
+        self.needs_length_batch = false;
+        self.written_at = cx.now;
         let position = self.written.len;
         let records = std::mem::take(&mut self.buffer);
         let batch = self.name.batch(position, self.synced.len, &records);
-        let end = Mark {
+        let end = FilePosition {
             records: self.appended,
             len: position + batch.len() as u64,
         };
         let write = paths::write(self.path.clone(), position, vec![Chunk::from(batch)], false);
-        self.write = Some((around.submit(WRITES, write), end));
+        self.write = Some((cx.submit(WRITES, write), end));
     }
 
     /// Syncs the written records, unless a sync is in flight.
-    pub(super) fn sync(&mut self, around: &mut Surroundings<'_>) {
+    pub(super) fn sync(&mut self, cx: &mut TailContext<'_>) {
         if !self.has_synced(self.written.records) {
-            self.begin_sync(around);
+            self.begin_sync(cx);
         }
     }
 
     /// Syncs the empty batch that follows the last sync, once the file has been idle for a sync
     /// delay. The manifest then covers every byte of an idle file.
-    fn sync_last_batch(&mut self, around: &mut Surroundings<'_>) {
-        if around.has_file_records
+    fn sync_last_batch(&mut self, cx: &mut TailContext<'_>) {
+        if cx.has_file_records
             && self.written.len > self.synced.len
-            && around.now >= self.written_at + around.options.sync_delay_ticks
+            && cx.now >= self.written_at + cx.options.sync_delay_ticks
             && !self.has_failed()
         {
-            self.begin_sync(around);
+            self.begin_sync(cx);
         }
     }
 
-    fn begin_sync(&mut self, around: &mut Surroundings<'_>) {
+    fn begin_sync(&mut self, cx: &mut TailContext<'_>) {
         if self.task.is_none() && !self.is_rewrite_due && self.condition != Condition::SyncFailed {
             let path = self.path.clone();
-            let token = around.submit(SYNCS, DiskOp::Sync { path });
+            let token = cx.submit(SYNCS, DiskOp::Sync { path });
             self.task = Some((token, Task::Sync(self.written)));
         }
     }
@@ -348,13 +348,13 @@ impl File {
     /// Lowers the guaranteed length. The rewrite starts once the manifest lists the lower length.
     pub(super) fn begin_rewrite(&mut self) {
         self.is_rewrite_due = true;
-        self.owes_batch = false;
+        self.needs_length_batch = false;
         self.synced.len = self.synced.len.min(ANY_LEN);
         self.written.len = self.synced.len;
     }
 
     /// Replaces the file with a synced one that has only the uncovered records.
-    fn rewrite(&mut self, around: &mut Surroundings<'_>) {
+    fn rewrite(&mut self, cx: &mut TailContext<'_>) {
         self.is_rewrite_due = false;
         self.buffer = Vec::new();
         let content = self.name.whole(self.live.values().flatten());
@@ -362,7 +362,10 @@ impl File {
             record_bytes: self.live_bytes,
             len: content.len() as u64,
         };
-        let token = around.submit(UPKEEP, Reason::Covered.replace(self.path.clone(), content));
+        let token = cx.submit(
+            MAINTENANCE,
+            Reason::Covered.replace(self.path.clone(), content),
+        );
         self.task = Some((token, task));
     }
 
@@ -372,24 +375,24 @@ impl File {
         !matches!(self.damage, None | Some(Damage::Missing | Damage::Cut(0)))
     }
 
-    fn remove(&mut self, around: &mut Surroundings<'_>) {
-        if self.is_idle() && self.backoff.is_over(around.now) {
+    fn remove(&mut self, cx: &mut TailContext<'_>) {
+        if self.is_idle() && self.backoff.is_over(cx.now) {
             // From here on nothing may pin the file, because the manifest must not list it again.
             self.is_inherited = false;
             // An interrupted rewrite may have left this temporary file.
             let draft = self.path.with_suffix(".tmp").expect("letters and a dot");
-            around.submit(UPKEEP, removal::discard(draft));
+            cx.submit(MAINTENANCE, removal::discard(draft));
             let removal = if self.needs_quarantine() {
-                Reason::Damaged.set_aside(self.path.clone(), self.name.fenced())
+                Reason::Damaged.move_away(self.path.clone(), self.name.fenced())
             } else {
                 Reason::Covered.remove_file(self.path.clone())
             };
-            self.task = Some((around.submit(UPKEEP, removal), Task::Remove));
+            self.task = Some((cx.submit(MAINTENANCE, removal), Task::Remove));
         }
     }
 
     /// Handles a disk completion, and ignores it unless it belongs to this file.
-    pub(super) fn complete(&mut self, done: &DiskCompletion, around: &mut Surroundings<'_>) {
+    pub(super) fn complete(&mut self, done: &DiskCompletion, cx: &mut TailContext<'_>) {
         if let Some((_, end)) = self.write.take_if(|(token, _)| *token == done.token) {
             match done.result {
                 Ok(_) => self.written = end,
@@ -398,15 +401,15 @@ impl File {
             }
         } else if let Some((_, task)) = self.task.take_if(|(token, _)| *token == done.token) {
             match &done.result {
-                Ok(_) => self.finish(task, around),
+                Ok(_) => self.finish(task, cx),
                 // The file is already gone if the rename is repeated because the sync after it has
                 // failed.
                 Err(error)
                     if matches!(task, Task::Remove) && error.kind == DiskErrorKind::NotFound =>
                 {
-                    return self.finish(task, around);
+                    return self.finish(task, cx);
                 }
-                Err(_) => self.fail(task, around),
+                Err(_) => self.fail(task, cx),
             }
         } else {
             return;
@@ -418,25 +421,25 @@ impl File {
         }
     }
 
-    fn fail(&mut self, task: Task, around: &Surroundings<'_>) {
+    fn fail(&mut self, task: Task, cx: &TailContext<'_>) {
         let is_sync = matches!(task, Task::Sync(_) | Task::SyncName(_));
         // After a failed rewrite, the path may name either the old or the new file.
         if is_sync || self.has_failed() {
             self.condition = Condition::SyncFailed;
         }
         if !is_sync {
-            self.backoff.fail(around.now, around.limits.disk_pause());
+            self.backoff.fail(cx.now, cx.limits.disk_pause());
         }
     }
 
-    fn finish(&mut self, task: Task, around: &mut Surroundings<'_>) {
-        let mut sync_folder = |queue| around.submit(queue, paths::sync_dir(tail::folder()));
+    fn finish(&mut self, task: Task, cx: &mut TailContext<'_>) {
+        let mut sync_folder = |queue| cx.submit(queue, paths::sync_dir(tail::folder()));
         match task {
             Task::Sync(end) if self.synced.len == 0 => {
                 self.task = Some((sync_folder(SYNCS), Task::SyncName(end)));
             }
             Task::Sync(end) | Task::SyncName(end) => {
-                self.owes_batch |= end.records > self.synced.records;
+                self.needs_length_batch |= end.records > self.synced.records;
                 self.synced = end;
             }
             Task::Rewrite { record_bytes, len } => {
@@ -447,7 +450,7 @@ impl File {
                 self.synced.records = self.appended;
                 self.backoff.succeed();
             }
-            Task::Remove => self.task = Some((sync_folder(UPKEEP), Task::SyncRemoval)),
+            Task::Remove => self.task = Some((sync_folder(MAINTENANCE), Task::SyncRemoval)),
             Task::SyncRemoval => {
                 self.condition = Condition::Removed;
                 if self.needs_quarantine() {

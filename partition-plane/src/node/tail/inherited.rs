@@ -95,7 +95,7 @@ impl Inherited {
         self.records.keys().copied().collect()
     }
 
-    pub(crate) fn note_gone(&mut self, incarnation: Incarnation) {
+    pub(crate) fn mark_gone(&mut self, incarnation: Incarnation) {
         if self.records.contains_key(&incarnation) {
             self.gone.insert(incarnation);
         }

@@ -7,7 +7,7 @@
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
 
-use super::file::{Surroundings, UPKEEP};
+use super::file::{MAINTENANCE, TailContext};
 use crate::format::tail::manifest::{self, Lengths};
 use crate::format::tail::{self, Name};
 use crate::format::{paths, removal};
@@ -35,7 +35,7 @@ pub(super) struct Manifest {
     sync_at: u64,
     /// Whether the manifest must be removed: it is unreadable, has nothing to list, or a write has
     /// failed. A removal needs no disk space.
-    must_go: bool,
+    must_remove: bool,
     /// The earliest tick for the next write after a failure.
     write_at: u64,
     /// The earliest tick for the next removal after a failed one.
@@ -47,7 +47,7 @@ impl Manifest {
     pub(super) fn new(found: Option<Lengths>) -> Self {
         Self {
             is_behind: found.is_some(),
-            must_go: found.as_ref().is_some_and(Lengths::is_empty),
+            must_remove: found.as_ref().is_some_and(Lengths::is_empty),
             listed: found.unwrap_or_default(),
             ..Self::default()
         }
@@ -63,47 +63,47 @@ impl Manifest {
         self.remove_at.is_some()
     }
 
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_quiescent(&self) -> bool {
         self.task.is_none() && (!self.is_behind || self.is_stuck())
     }
 
     /// Takes the next step towards a manifest that lists `wanted`.
-    pub(super) fn follow(&mut self, wanted: Lengths, around: &mut Surroundings<'_>) {
+    pub(super) fn advance(&mut self, wanted: Lengths, cx: &mut TailContext<'_>) {
         if self.task.is_some() {
             return;
         }
         // An append can only raise a length. Lowering or dropping one needs a new file.
         let is_too_much = |(name, len): (&Name, &u64)| wanted.get(name) < Some(len);
         let must_shrink = self.listed.iter().any(is_too_much);
-        self.must_go |= must_shrink && wanted.is_empty();
-        self.is_behind = self.must_go;
-        if self.must_go {
-            self.remove(around);
+        self.must_remove |= must_shrink && wanted.is_empty();
+        self.is_behind = self.must_remove;
+        if self.must_remove {
+            self.remove(cx);
         } else if must_shrink {
-            self.replace(wanted, around);
-        } else if self.is_unsynced && around.now >= self.sync_at {
+            self.replace(wanted, cx);
+        } else if self.is_unsynced && cx.now >= self.sync_at {
             // Written entries survive a killed process, so only a power cut needs this sync. Two
             // syncs in each sync delay cost less than one device write a second.
-            self.sync_at = around.now + around.options.sync_delay_ticks / 2;
+            self.sync_at = cx.now + cx.options.sync_delay_ticks / 2;
             self.is_unsynced = false;
             let path = manifest::path();
-            self.start(Task::Sync, DiskOp::Sync { path }, around);
-        } else if wanted != self.listed && around.now >= self.write_at {
-            self.append(wanted, around);
+            self.start(Task::Sync, DiskOp::Sync { path }, cx);
+        } else if wanted != self.listed && cx.now >= self.write_at {
+            self.append(wanted, cx);
         }
     }
 
-    fn start(&mut self, task: Task, op: DiskOp, around: &mut Surroundings<'_>) {
-        self.task = Some((around.submit(UPKEEP, op), task));
+    fn start(&mut self, task: Task, op: DiskOp, cx: &mut TailContext<'_>) {
+        self.task = Some((cx.submit(MAINTENANCE, op), task));
     }
 
-    fn append(&mut self, wanted: Lengths, around: &mut Surroundings<'_>) {
+    fn append(&mut self, wanted: Lengths, cx: &mut TailContext<'_>) {
         let is_new = |(name, len): &(&Name, &u64)| self.listed.get(name) != Some(len);
         let entries = manifest::encode(wanted.iter().filter(is_new));
         let position = self.free.start;
         self.free.start += entries.len() as u64;
         if self.free.start > self.free.end {
-            return self.replace(wanted, around);
+            return self.replace(wanted, cx);
         }
         self.listed = wanted;
         self.is_unsynced = true;
@@ -113,10 +113,10 @@ impl Manifest {
             vec![Chunk::from(entries)],
             false,
         );
-        self.start(Task::Append, write, around);
+        self.start(Task::Append, write, cx);
     }
 
-    fn replace(&mut self, wanted: Lengths, around: &mut Surroundings<'_>) {
+    fn replace(&mut self, wanted: Lengths, cx: &mut TailContext<'_>) {
         // Until the request completes, a crash may leave either the old or the new manifest.
         for (name, len) in &wanted {
             let listed = self.listed.entry(*name).or_default();
@@ -128,21 +128,24 @@ impl Manifest {
         content.resize(len, 0);
         self.is_unsynced = false;
         let replace = paths::replace(manifest::path(), content);
-        self.start(Task::Replace(wanted), replace, around);
+        self.start(Task::Replace(wanted), replace, cx);
     }
 
-    fn remove(&mut self, around: &mut Surroundings<'_>) {
-        if self.remove_at.is_none_or(|tick| around.now >= tick) {
+    fn remove(&mut self, cx: &mut TailContext<'_>) {
+        if self.remove_at.is_none_or(|tick| cx.now >= tick) {
             (self.free, self.is_unsynced) = (0..0, false);
             // An interrupted replacement may have left this temporary file.
             let draft = manifest::path().with_suffix(".tmp");
-            around.submit(UPKEEP, removal::discard(draft.expect("letters and a dot")));
-            self.start(Task::Remove, removal::discard(manifest::path()), around);
+            cx.submit(
+                MAINTENANCE,
+                removal::discard(draft.expect("letters and a dot")),
+            );
+            self.start(Task::Remove, removal::discard(manifest::path()), cx);
         }
     }
 
     /// Handles a disk completion, and ignores it unless it belongs to the manifest.
-    pub(super) fn complete(&mut self, done: &DiskCompletion, around: &mut Surroundings<'_>) {
+    pub(super) fn complete(&mut self, done: &DiskCompletion, cx: &mut TailContext<'_>) {
         let Some((_, task)) = self.task.take_if(|(token, _)| *token == done.token) else {
             return;
         };
@@ -150,18 +153,18 @@ impl Manifest {
             if !self.is_stuck() {
                 tracing::warn!(%error, "a request for the manifest of the tail log failed");
             }
-            self.write_at = around.now + around.options.sync_delay_ticks.max(1);
-            self.remove_at = self.must_go.then_some(self.write_at);
-            self.must_go = true;
+            self.write_at = cx.now + cx.options.sync_delay_ticks.max(1);
+            self.remove_at = self.must_remove.then_some(self.write_at);
+            self.must_remove = true;
             return;
         }
         match task {
             Task::Append | Task::Sync => {}
             Task::Replace(listed) => self.listed = listed,
-            Task::Remove => self.start(Task::SyncRemoval, paths::sync_dir(tail::folder()), around),
+            Task::Remove => self.start(Task::SyncRemoval, paths::sync_dir(tail::folder()), cx),
             Task::SyncRemoval => {
                 self.listed.clear();
-                (self.must_go, self.remove_at) = (false, None);
+                (self.must_remove, self.remove_at) = (false, None);
             }
         }
     }

@@ -6,7 +6,7 @@
 use biplane_journal::retry::Backoff;
 use biplane_journal::{DiskCompletion, DiskPath};
 
-use super::file::{Surroundings, UPKEEP};
+use super::file::{MAINTENANCE, TailContext};
 use crate::format::paths;
 use crate::format::tail::{Name, Record};
 use crate::recovery::tail::log_quarantined;
@@ -30,28 +30,28 @@ impl Quarantine {
 
     /// Whether a stop has nothing to wait for. If the disk refuses the copy, the records stay in
     /// the log.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_quiescent(&self) -> bool {
         self.write.is_none() && (self.is_empty() || self.backoff.failures() > 0)
     }
 
-    pub(super) fn tick(&mut self, around: &mut Surroundings<'_>) {
+    pub(super) fn tick(&mut self, cx: &mut TailContext<'_>) {
         if self.write.is_none()
-            && self.backoff.is_over(around.now)
+            && self.backoff.is_over(cx.now)
             && let Some(name) = Name::of_copy(&self.waiting)
         {
             let write = paths::replace(name.fenced(), name.whole(&self.waiting));
-            let token = around.submit(UPKEEP, write);
+            let token = cx.submit(MAINTENANCE, write);
             self.write = Some((token, name.fenced(), self.waiting.len()));
         }
     }
 
     /// Handles a disk completion, and ignores it unless it belongs to the copy.
-    pub(super) fn complete(&mut self, done: &DiskCompletion, around: &Surroundings<'_>) {
+    pub(super) fn complete(&mut self, done: &DiskCompletion, cx: &TailContext<'_>) {
         let Some((_, path, count)) = self.write.take_if(|(token, ..)| *token == done.token) else {
             return;
         };
         if let Err(error) = &done.result {
-            self.backoff.fail(around.now, around.limits.disk_pause());
+            self.backoff.fail(cx.now, cx.limits.disk_pause());
             if self.backoff.failures().is_power_of_two() {
                 tracing::warn!(%error, "cannot quarantine records of the tail log; will retry");
             }

@@ -11,14 +11,14 @@ use crate::format::tail::{Incarnation, Record};
 #[derive(Debug, Clone)]
 pub(crate) enum Relayed {
     /// A batch for the writer, from the plane with this index.
-    Parcel(usize, Parcel),
+    Batch(usize, TailBatch),
     /// The writer's new status, for all other planes.
     Status(Status),
 }
 
 /// What the groups of a plane have asked of the tail log in one tick.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Parcel {
+pub(crate) struct TailBatch {
     pub(super) records: Vec<Record>,
     /// The tick at which the op of the first record was applied.
     pub(super) applied_at: Option<u64>,
@@ -32,7 +32,7 @@ pub(crate) struct Parcel {
     pub(super) wants_sync: bool,
 }
 
-impl Parcel {
+impl TailBatch {
     pub(super) fn is_empty(&self) -> bool {
         self.records.is_empty()
             && self.covers.is_empty()

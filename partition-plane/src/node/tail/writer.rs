@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 use biplane_journal::DiskCompletion;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::file::{File, Surroundings};
+use super::file::{File, TailContext};
 use super::manifest::Manifest;
 use super::quarantine::Quarantine;
-use super::relay::{Intake, Parcel, Status};
+use super::relay::{Intake, Status, TailBatch};
 use crate::config::options::RecoveryOptions;
 use crate::format::tail::Name;
-use crate::node::arrears::{Debt, Debts};
+use crate::node::arrears::{GroupBacklog, PlaneBacklog};
 use crate::node::holders::MEAN_BYTES_MAX;
 use crate::recovery::tail::Found;
 
@@ -32,7 +32,7 @@ fn usual_bytes(options: &RecoveryOptions) -> u64 {
 
 /// The records of one plane's batch, which are tracked until they are synced.
 #[derive(Debug)]
-struct Owed {
+struct UnsyncedBatch {
     plane: usize,
     serial: u64,
     applied_at: u64,
@@ -43,13 +43,13 @@ struct Owed {
 
 /// Counts the partitions that had small writes, in this sync delay and in the previous one.
 #[derive(Debug, Default)]
-struct Crowd {
+struct QuietPartitions {
     period: u64,
     present: usize,
     before: usize,
 }
 
-impl Crowd {
+impl QuietPartitions {
     fn add(&mut self, partitions: usize, period: u64) {
         if std::mem::replace(&mut self.period, period) != period {
             self.before = std::mem::take(&mut self.present);
@@ -65,13 +65,13 @@ pub(super) struct Writer {
     quarantine: Quarantine,
     /// The number of the newest file.
     number: u64,
-    owed: VecDeque<Owed>,
+    unsynced: VecDeque<UnsyncedBatch>,
     wants_sync: bool,
-    crowd: Crowd,
+    quiet_partitions: QuietPartitions,
     /// The tick until which the log accepts no records, after a failure.
-    rests_until: u64,
+    paused_until: u64,
     /// The write backlog that the log last reported to the plane.
-    debt: Debt,
+    reported_backlog: GroupBacklog,
 }
 
 impl Writer {
@@ -88,13 +88,13 @@ impl Writer {
     }
 
     /// Whether the log has no work left that the disk lets it do.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_quiescent(&self) -> bool {
         let is_stuck =
             |name: &Name| self.manifest.is_stuck() && self.manifest.listed(*name).is_some();
-        let is_settled = |(name, file): (&Name, &File)| file.is_settled(is_stuck(name));
-        self.files.iter().all(is_settled)
-            && self.manifest.is_settled()
-            && self.quarantine.is_settled()
+        let is_quiescent = |(name, file): (&Name, &File)| file.is_quiescent(is_stuck(name));
+        self.files.iter().all(is_quiescent)
+            && self.manifest.is_quiescent()
+            && self.quarantine.is_quiescent()
     }
 
     fn bytes(&self) -> u64 {
@@ -102,27 +102,27 @@ impl Writer {
     }
 
     /// Accepts one tick's batch from a plane. The records are written on the writer's next tick.
-    pub(super) fn take(&mut self, plane: usize, parcel: Parcel, around: &Surroundings<'_>) {
-        let period = around.now / around.options.sync_delay_ticks.max(1);
-        self.crowd.add(parcel.quiet_partitions, period);
-        self.wants_sync |= parcel.wants_sync;
-        let serial = parcel.records.last().map(|record| record.serial);
-        if let Some((serial, applied_at)) = serial.zip(parcel.applied_at) {
-            let name = self.open_name(around.seed);
+    pub(super) fn accept(&mut self, plane: usize, batch: TailBatch, cx: &TailContext<'_>) {
+        let period = cx.now / cx.options.sync_delay_ticks.max(1);
+        self.quiet_partitions.add(batch.quiet_partitions, period);
+        self.wants_sync |= batch.wants_sync;
+        let serial = batch.records.last().map(|record| record.serial);
+        if let Some((serial, applied_at)) = serial.zip(batch.applied_at) {
+            let name = self.open_name(cx.seed);
             let file = self.files.entry(name).or_insert_with(|| File::new(name));
-            for record in parcel.records {
+            for record in batch.records {
                 file.append(record);
             }
-            self.owed.push_back(Owed {
+            self.unsynced.push_back(UnsyncedBatch {
                 plane,
                 serial,
-                applied_at: applied_at.min(around.now),
+                applied_at: applied_at.min(cx.now),
                 file: name,
                 records: file.appended(),
             });
         }
-        self.quarantine.add(parcel.stranded);
-        for (incarnation, serial) in parcel.covers {
+        self.quarantine.add(batch.stranded);
+        for (incarnation, serial) in batch.covers {
             for file in self.files.values_mut() {
                 file.cover(incarnation, serial);
             }
@@ -141,31 +141,32 @@ impl Writer {
         }
     }
 
-    pub(super) fn tick(&mut self, around: &mut Surroundings<'_>) {
-        let options = around.options;
+    pub(super) fn tick(&mut self, cx: &mut TailContext<'_>) {
+        let options = cx.options;
         // Start the sync after a quarter of the sync delay, which leaves it three quarters to
         // finish.
-        let is_late = |owed: &Owed| around.now >= owed.applied_at + options.sync_delay_ticks / 4;
+        let is_late =
+            |unsynced: &UnsyncedBatch| cx.now >= unsynced.applied_at + options.sync_delay_ticks / 4;
         let is_sync_due =
-            self.wants_sync || around.is_closed || self.owed.front().is_some_and(is_late);
-        self.quarantine.tick(around);
+            self.wants_sync || cx.is_closed || self.unsynced.front().is_some_and(is_late);
+        self.quarantine.tick(cx);
         self.pin_inherited();
         for (name, file) in &mut self.files {
             if file.bytes() >= usual_bytes(options) / FILE_BYTES_SHARE
-                || file.age(around.now) >= options.hold_ticks / FILE_TICKS_SHARE
+                || file.age(cx.now) >= options.hold_ticks / FILE_TICKS_SHARE
             {
                 file.seal();
             }
-            file.tick(self.manifest.listed(*name), around);
+            file.tick(self.manifest.listed(*name), cx);
             if is_sync_due {
-                file.sync(around);
+                file.sync(cx);
             }
         }
         // On a full disk, a rewrite would copy messages into the reserve.
-        if !around.is_disk_full && !self.files.values().any(File::is_rewriting) {
-            self.rewrite_one(around);
+        if !cx.is_disk_full && !self.files.values().any(File::is_rewriting) {
+            self.rewrite_one(cx);
         }
-        self.update_manifest(around);
+        self.update_manifest(cx);
     }
 
     /// Keeps the files of earlier processes until their stranded records are quarantined. A damaged
@@ -179,98 +180,102 @@ impl Writer {
         }
     }
 
-    fn update_manifest(&mut self, around: &mut Surroundings<'_>) {
+    fn update_manifest(&mut self, cx: &mut TailContext<'_>) {
         let entry = |(name, file): (&Name, &File)| {
-            let mut len = file.assured_len();
+            let mut len = file.guaranteed_len();
             // While the feature is off, an existing manifest stays correct but gets no new entries.
-            if !around.has_file_records {
+            if !cx.has_file_records {
                 len = len.min(self.manifest.listed(*name));
             }
             Some((*name, len?))
         };
         let wanted = self.files.iter().filter_map(entry).collect();
-        self.manifest.follow(wanted, around);
+        self.manifest.advance(wanted, cx);
     }
 
     /// Starts to rewrite one file without its covered records, if any file needs that. Otherwise
     /// one failing or closed partition would keep a whole file, with its space and with messages
     /// that were deleted long ago.
-    fn rewrite_one(&mut self, around: &mut Surroundings<'_>) {
-        let options = around.options;
-        let now = around.now;
+    fn rewrite_one(&mut self, cx: &mut TailContext<'_>) {
+        let options = cx.options;
+        let now = cx.now;
         let is_large = self.bytes() >= usual_bytes(options);
         let age_max = options.hold_ticks.saturating_add(options.hold_ticks / 2);
-        let is_worth = |file: &File| {
+        let needs_rewrite = |file: &File| {
             file.has_failed()
                 || is_large && file.covered_bytes() >= file.bytes() / 2
                 || file.covered_bytes() > 0
                     && file.age(now) >= age_max.max(options.sync_delay_ticks)
         };
         let mut files = self.files.values_mut();
-        if let Some(file) = files.find(|file| is_worth(file) && file.may_rewrite(now)) {
+        if let Some(file) = files.find(|file| needs_rewrite(file) && file.may_rewrite(now)) {
             file.begin_rewrite();
         }
     }
 
-    pub(super) fn complete(&mut self, done: &DiskCompletion, around: &mut Surroundings<'_>) {
+    pub(super) fn complete(&mut self, done: &DiskCompletion, cx: &mut TailContext<'_>) {
         self.files.retain(|_, file| {
-            file.complete(done, around);
+            file.complete(done, cx);
             !file.is_removed()
         });
-        self.manifest.complete(done, around);
-        self.quarantine.complete(done, around);
+        self.manifest.complete(done, cx);
+        self.quarantine.complete(done, cx);
         self.pin_inherited();
-        self.update_manifest(around);
+        self.update_manifest(cx);
     }
 
     /// Updates the plane's write backlog and `status`. Returns whether the status has changed.
     pub(super) fn report(
         &mut self,
         status: &mut Status,
-        around: &Surroundings<'_>,
-        debts: &mut Debts,
+        cx: &TailContext<'_>,
+        plane_backlog: &mut PlaneBacklog,
     ) -> bool {
         let mut has_changed = false;
-        while let Some(owed) = self
-            .owed
+        while let Some(unsynced) = self
+            .unsynced
             .front()
-            .filter(|owed| self.is(File::has_synced, owed))
+            .filter(|unsynced| self.check_file(File::has_synced, unsynced))
         {
-            status.synced.insert(owed.plane, owed.serial);
-            self.owed.pop_front();
+            status.synced.insert(unsynced.plane, unsynced.serial);
+            self.unsynced.pop_front();
             has_changed = true;
         }
         // A group that still needs a sync will ask for it again.
-        self.wants_sync &= !has_changed && !self.owed.is_empty();
+        self.wants_sync &= !has_changed && !self.unsynced.is_empty();
         let unwritten = self
-            .owed
+            .unsynced
             .iter()
-            .find(|owed| !self.is(File::has_written, owed));
-        let debt = Debt {
-            unwritten_since: unwritten.map(|owed| owed.applied_at),
-            unsynced_since: self.owed.front().map(|owed| owed.applied_at),
-            ..Debt::default()
+            .find(|unsynced| !self.check_file(File::has_written, unsynced));
+        let debt = GroupBacklog {
+            unwritten_since: unwritten.map(|unsynced| unsynced.applied_at),
+            unsynced_since: self.unsynced.front().map(|unsynced| unsynced.applied_at),
+            ..GroupBacklog::default()
         };
-        debts.update(&mut self.debt, debt);
+        plane_backlog.update(&mut self.reported_backlog, debt);
         if self.files.values().any(File::has_failed) {
-            self.rests_until = around.now + around.options.sync_delay_ticks.max(1);
+            self.paused_until = cx.now + cx.options.sync_delay_ticks.max(1);
         }
-        let intake = self.intake(around);
+        let intake = self.intake(cx);
         has_changed | (std::mem::replace(&mut status.intake, intake) != intake)
     }
 
     /// Applies the check `has_records` to the file of a batch. A removed file passes, because it
     /// had only covered records.
-    fn is(&self, has_records: fn(&File, u64) -> bool, owed: &Owed) -> bool {
-        let file = self.files.get(&owed.file);
-        file.is_none_or(|file| has_records(file, owed.records))
+    fn check_file(&self, has_records: fn(&File, u64) -> bool, unsynced: &UnsyncedBatch) -> bool {
+        let file = self.files.get(&unsynced.file);
+        file.is_none_or(|file| has_records(file, unsynced.records))
     }
 
-    fn intake(&self, around: &Surroundings<'_>) -> Intake {
-        let is_crowd = self.crowd.present.max(self.crowd.before) >= around.options.tail_crowd;
-        if around.now < self.rests_until {
+    fn intake(&self, cx: &TailContext<'_>) -> Intake {
+        let has_enough_partitions = self
+            .quiet_partitions
+            .present
+            .max(self.quiet_partitions.before)
+            >= cx.options.tail_crowd;
+        if cx.now < self.paused_until {
             Intake::Failed
-        } else if is_crowd && self.bytes() < 2 * usual_bytes(around.options) {
+        } else if has_enough_partitions && self.bytes() < 2 * usual_bytes(cx.options) {
             Intake::Open
         } else {
             Intake::Closed

@@ -90,7 +90,7 @@ fn deprecated_wrappers_keep_their_effects() {
     plane.set_linked_elsewhere(peers);
     assert_eq!(plane.cx.peers.linked_elsewhere, peers);
     plane.set_vouching(peers, 0);
-    assert_eq!(plane.cx.peers.vouching, peers);
+    assert_eq!(plane.cx.peers.coalescing_heartbeats, peers);
     let mut delays = Delays::default();
     delays.live = 7;
     plane.heed_delays(&delays);

@@ -16,8 +16,8 @@ fn only_a_removal_is_done_when_its_folder_is_missing() {
         let (part, mut cx) = partition(3);
         let steps = vec![paths::sync_dir(part.paths.parent())];
         let mut script = match is_removal {
-            true => Script::start_removal(part.queues, steps, &mut cx),
-            false => Script::start(part.queues, steps, &mut cx),
+            true => IoSequence::start_removal(part.queues, steps, &mut cx),
+            false => IoSequence::start(part.queues, steps, &mut cx),
         };
         let done = complete(&mut cx, Some(error)).remove(0);
         assert_eq!(script.complete(&done, "a test", &mut cx), expected);
@@ -29,7 +29,7 @@ fn only_a_removal_is_done_when_its_folder_is_missing() {
 fn a_folder_that_cannot_be_renamed_on_a_full_disk_is_removed_in_place() {
     let (part, mut cx) = partition(3);
     let steps = Reason::Deleted.remove_folder(&part.paths, 1).to_vec();
-    let mut script = Script::start(part.queues, steps, &mut cx);
+    let mut script = IoSequence::start(part.queues, steps, &mut cx);
     let done = complete(&mut cx, Some(DiskErrorKind::NoSpace)).remove(0);
     script.complete(&done, "a test", &mut cx);
     let [Output::Disk(request)] = &cx.out[..] else {

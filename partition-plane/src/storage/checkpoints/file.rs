@@ -94,7 +94,7 @@ impl File {
     }
 
     /// Marks the file for replacement, because its entries do not describe the group's state.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn mark_broken(&mut self) {
         self.condition = Condition::Broken;
     }
 

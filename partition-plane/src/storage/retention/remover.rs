@@ -95,7 +95,7 @@ impl Job {
     fn begin(removals: Vec<DiskOp>, part: &mut Partition, cx: &mut Context) -> Box<Self> {
         let token = write_end(part, cx);
         Box::new(Self {
-            stage: Stage::Writing(part.ledger.sequence),
+            stage: Stage::Writing(part.manifest.sequence),
             token,
             slots: [false; 2],
             removals,
@@ -105,7 +105,8 @@ impl Job {
 
     fn sync_end(&mut self, sequence: u64, part: &Partition, cx: &mut Context) {
         // The first remaining segment needs a durable name before the others are deleted.
-        if self.slots.contains(&true) && part.ledger.named < Some(part.segments.start()) {
+        if self.slots.contains(&true) && part.manifest.dir_synced_for < Some(part.segments.start())
+        {
             cx.submit(part.queues.removal(), part.paths.sync_dir());
         }
         let path = part.paths.end();
@@ -117,11 +118,11 @@ impl Job {
     /// by one: if a sync round writes the file meanwhile, the next write may hit the same slot
     /// again.
     fn on_end_synced(&mut self, sequence: u64, part: &mut Partition, cx: &mut Context) {
-        part.ledger.note_end_synced(sequence);
+        part.manifest.on_end_synced(sequence);
         self.slots[(sequence % 2) as usize] = true;
         if self.slots.contains(&false) {
             self.token = write_end(part, cx);
-            self.stage = Stage::Writing(part.ledger.sequence);
+            self.stage = Stage::Writing(part.manifest.sequence);
             return;
         }
         self.stage = Stage::Removing;

@@ -23,11 +23,11 @@ enum Size {
 pub(crate) struct Pass {
     pub(super) now_micros: u64,
     /// The number of oldest segments that have expired, regardless of their timestamps.
-    pub(super) outlived: usize,
+    pub(super) expired_count: usize,
     expiry: Option<u64>,
     size: Option<Size>,
     /// Whether the active segment may expire too.
-    takes_active: bool,
+    includes_active: bool,
 }
 
 impl Pass {
@@ -36,13 +36,13 @@ impl Pass {
         let is_prompt = cx.rolls_early(part.id());
         Self {
             now_micros: cx.retention.clock_or(cx.wall_micros),
-            outlived: 0,
+            expired_count: 0,
             expiry: expiry(options),
             size: match is_prompt {
                 true => share(options).map(Size::Keep),
                 false => sealed_bytes_max(options, &cx.limits).map(Size::SealedMax),
             },
-            takes_active: is_prompt && ends_active_segment(part),
+            includes_active: is_prompt && ends_active_segment(part),
         }
     }
 
@@ -50,9 +50,9 @@ impl Pass {
     /// ignored.
     pub(crate) fn due_below(&self, segments: &Segments) -> u64 {
         let active = segments.active();
-        let candidates = segments.count() - usize::from(!self.takes_active);
-        let weight = |segment| segments.gap_runs.weight(segment);
-        let mut bytes = segments.weight(segments.count());
+        let candidates = segments.count() - usize::from(!self.includes_active);
+        let weight = |segment| segments.gap_runs.counted_bytes(segment);
+        let mut bytes = segments.counted_bytes(segments.count());
         let mut below = 0;
         for (index, segment) in segments.iter().take(candidates).enumerate() {
             let is_surplus = match self.size {
@@ -60,7 +60,7 @@ impl Pass {
                 Some(Size::Keep(least)) => bytes - weight(segment) >= least.max(1),
                 None => false,
             };
-            if !(is_surplus || index < self.outlived || self.has_expired(segment)) {
+            if !(is_surplus || index < self.expired_count || self.has_expired(segment)) {
                 break;
             }
             bytes -= weight(segment);
@@ -82,7 +82,8 @@ impl Pass {
         let is_surplus = match self.size {
             Some(Size::Keep(least)) if segments.count() > 1 => {
                 let unwritten: u64 = part.unwritten().map(|batch| batch.meta().len).sum();
-                segments.weight(segments.count()) - segments.weight(1) + unwritten >= least
+                segments.counted_bytes(segments.count()) - segments.counted_bytes(1) + unwritten
+                    >= least
             }
             _ => false,
         };
@@ -122,8 +123,8 @@ pub(super) fn unwritten_end(part: &Partition) -> Option<u64> {
     let batches = part.unwritten().take_while(|batch| !batch.begins_segment);
     let bytes: u64 = batches.clone().map(|batch| batch.meta().len).sum();
     let size = part.segments.active().size;
-    let has_room = size > 0 && size + bytes < part.spec.options.segment_size;
-    Some(batches.last().filter(|_| has_room)?.next_offset)
+    let fits = size > 0 && size + bytes < part.spec.options.segment_size;
+    Some(batches.last().filter(|_| fits)?.next_offset)
 }
 
 /// Returns the value of a topic option, or `None` for the two values that mean "unlimited".
@@ -197,10 +198,10 @@ mod tests {
 
     const IDLE: Pass = Pass {
         now_micros: 0,
-        outlived: 0,
+        expired_count: 0,
         expiry: None,
         size: None,
-        takes_active: false,
+        includes_active: false,
     };
 
     #[test]
@@ -209,7 +210,7 @@ mod tests {
             Pass {
                 now_micros,
                 expiry,
-                takes_active,
+                includes_active: takes_active,
                 ..IDLE
             }
             .due_below(&segments())
@@ -225,7 +226,7 @@ mod tests {
         let due = |size| {
             Pass {
                 size: Some(size),
-                takes_active: true,
+                includes_active: true,
                 ..IDLE
             }
             .due_below(&segments())
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn bound_of_a_partition_leaves_room_for_one_segment() {
+    fn the_limit_of_a_partition_fits_at_least_one_segment() {
         let limits = Limits {
             message_bytes_max: 10,
             ..Limits::default()

@@ -8,7 +8,7 @@ use biplane_journal::{Chunk, DiskOp, DiskPath};
 
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
 use crate::format::gap;
-use crate::format::gap_runs::{self, Run};
+use crate::format::gap_runs::{self, GapRun};
 use crate::format::paths::{self, Paths, STAGING};
 use crate::format::removal::{self, Reason};
 use crate::format::segments::{INDEX_ENTRY_BYTES, Segment};
@@ -19,7 +19,7 @@ pub(super) struct Split {
     start: u64,
     /// The epoch of the segment manifest when the split began.
     epoch: u64,
-    filler: Run,
+    gap_run: GapRun,
     /// The file position and the offset up to which the segment is verified, from the gap batches
     /// on.
     position: u64,
@@ -28,13 +28,13 @@ pub(super) struct Split {
     needed: u64,
     tail: Segment,
     tail_sum: u64,
-    tail_runs: Vec<Run>,
+    tail_runs: Vec<GapRun>,
     /// `false` for a sealed segment that ends with the gap batches.
     has_tail: bool,
 }
 
 /// The result of verifying the bytes of one read.
-pub(super) enum Taken {
+pub(super) enum ReadOutcome {
     /// They are valid. The write, if any, continues the copy of the tail.
     Good(Option<DiskOp>),
     Bad,
@@ -50,32 +50,35 @@ fn staged(paths: &Paths, start: u64) -> [DiskPath; 2] {
 
 impl Split {
     pub(super) fn is_wanted(part: &Partition) -> bool {
-        part.segments.gap_runs.iter().any(Run::is_filler)
+        part.segments
+            .gap_runs
+            .iter()
+            .any(GapRun::covers_skipped_offsets)
     }
 
     /// Returns a split at the newest run of gap batches that can be removed. Going from new to old
     /// copies no message twice.
     pub(super) fn next(part: &Partition) -> Option<Self> {
-        let fillers = part
+        let gap_candidates = part
             .segments
             .gap_runs
             .iter()
             .rev()
-            .filter(|run| run.is_filler());
-        let mut splits = fillers.filter_map(|filler| {
-            let start = part.segments.locate(filler.offsets.start)?.start;
+            .filter(|run| run.covers_skipped_offsets());
+        let mut splits = gap_candidates.filter_map(|gap_run| {
+            let start = part.segments.locate(gap_run.offsets.start)?.start;
             let segment = part.segments.get(start)?;
             Some(Self {
                 start,
-                epoch: part.ledger.epoch,
-                filler: filler.clone(),
-                position: filler.bytes.start,
-                offset: filler.offsets.start,
+                epoch: part.manifest.epoch,
+                gap_run: gap_run.clone(),
+                position: gap_run.bytes.start,
+                offset: gap_run.offsets.start,
                 needed: 0,
-                tail: Segment::empty(filler.offsets.end),
+                tail: Segment::empty(gap_run.offsets.end),
                 tail_sum: 0,
                 tail_runs: Vec::new(),
-                has_tail: !segment.sealed || segment.size > filler.bytes.end,
+                has_tail: !segment.sealed || segment.size > gap_run.bytes.end,
             })
         });
         splits.find(|split| split.is_possible(part))
@@ -88,19 +91,19 @@ impl Split {
     pub(super) fn is_possible(&self, part: &Partition) -> bool {
         // A roll directly after the gap batches has created the segment that the tail would become.
         let is_overtaken = self.has_tail && part.segments.get(self.tail.start).is_some();
-        self.epoch == part.ledger.epoch
+        self.epoch == part.manifest.epoch
             && part.segments.get(self.start).is_some()
             && !is_overtaken
             && !part.faults.affects(self.start)
-            && !part.ledger.needs_rewrite
+            && !part.manifest.needs_rewrite
     }
 
     /// Whether the segments are synced so far that no restart can truncate into the gap batches, or
     /// back to their end if messages follow.
     pub(super) fn is_synced(&self, part: &Partition) -> bool {
-        let end = self.filler.offsets.end;
-        part.ledger.synced.next >= part.segments.next_offset().min(end + 1)
-            && (self.has_tail || part.ledger.synced.start > self.start)
+        let end = self.gap_run.offsets.end;
+        part.manifest.synced.next >= part.segments.next_offset().min(end + 1)
+            && (self.has_tail || part.manifest.synced.start > self.start)
     }
 
     pub(super) fn bytes_left(&self, part: &Partition) -> u64 {
@@ -119,11 +122,11 @@ impl Split {
 
     /// Verifies the bytes of a read, and copies those of the tail. The gap batches are verified
     /// too, so that a wrong segment table cannot cause messages to be deleted.
-    pub(super) fn take(&mut self, bytes: &[u8], part: &mut Partition) -> Taken {
+    pub(super) fn verify_and_copy(&mut self, bytes: &[u8], part: &mut Partition) -> ReadOutcome {
         let copied = self.tail.size;
         let mut good = 0;
         let error = loop {
-            match self.take_batch(&bytes[good..]) {
+            match self.verify_batch(&bytes[good..]) {
                 Ok(len) => good += len,
                 Err(error) => break error,
             }
@@ -132,18 +135,18 @@ impl Split {
         let advances = good > 0 || next_len > self.needed;
         if error != BatchError::Incomplete || !advances || next_len > self.bytes_left(part) {
             part.faults.unchecked.insert(self.start);
-            return Taken::Bad;
+            return ReadOutcome::Bad;
         }
         self.needed = next_len;
         let new = &bytes[good - (self.tail.size - copied) as usize..good];
         let [log, _] = staged(&part.paths, self.tail.start);
         let write = || paths::write(log, copied, vec![Chunk::from(new.to_vec())], true);
-        Taken::Good((!new.is_empty()).then(write))
+        ReadOutcome::Good((!new.is_empty()).then(write))
     }
 
-    fn take_batch(&mut self, bytes: &[u8]) -> Result<usize, BatchError> {
+    fn verify_batch(&mut self, bytes: &[u8]) -> Result<usize, BatchError> {
         let header = batch::verify_first(bytes)?;
-        let is_of_tail = self.position >= self.filler.bytes.end;
+        let is_of_tail = self.position >= self.gap_run.bytes.end;
         let fits = match is_of_tail {
             true => header.base_offset == self.tail.next,
             false => gap::is_gap(bytes),
@@ -166,7 +169,7 @@ impl Split {
     /// Returns the start of the empty segment that marks the gap. `None` if the head is empty, so
     /// that the old segment becomes that marker.
     fn marker(&self) -> Option<u64> {
-        Some(self.filler.offsets.start).filter(|start| *start > self.start)
+        Some(self.gap_run.offsets.start).filter(|start| *start > self.start)
     }
 
     /// Returns the start offsets of the new segments, newest first, because each one shortens the
@@ -214,7 +217,7 @@ impl Split {
             .get(self.start)
             .expect("the files are held")
             .clone();
-        let mut head = prefix(&old, self.filler.bytes.start, self.filler.offsets.start);
+        let mut head = prefix(&old, self.gap_run.bytes.start, self.gap_run.offsets.start);
         head.sealed = true;
         head.index_size = 0;
         // The verification rebuilds the head's index and its sum of checksums.
@@ -239,23 +242,27 @@ impl Split {
                 ..self.tail.clone()
             });
         }
-        let synced = &mut part.ledger.synced;
+        let synced = &mut part.manifest.synced;
         if synced.start == self.start {
             // Do not advance the synced end: the checkpoints of the later messages may not be
             // durable.
-            *synced =
-                prefix(&self.tail, synced.size - self.filler.bytes.end, synced.next).summary();
-            part.ledger.synced_sum = None;
+            *synced = prefix(
+                &self.tail,
+                synced.size - self.gap_run.bytes.end,
+                synced.next,
+            )
+            .summary();
+            part.manifest.synced_sum = None;
         }
-        part.ledger.epoch += 1;
-        part.stats.leave_out(&self.filler);
-        let offsets = &self.filler.offsets;
+        part.manifest.epoch += 1;
+        part.stats.leave_out(&self.gap_run);
+        let offsets = &self.gap_run.offsets;
         tracing::info!(group = %part.id(), ?offsets, "gap batches are shed");
         let [log, index] = part.paths.segment(self.start);
         // Empty the index first: an empty log with a non-empty index would count as damage.
         vec![
             removal::trim(index, 0),
-            Reason::Shed.cut(log, self.filler.bytes.start),
+            Reason::Shed.truncate(log, self.gap_run.bytes.start),
         ]
     }
 }

@@ -9,24 +9,24 @@ use biplane_wire::Op;
 
 use crate::format::batch::BatchHeader;
 use crate::log::partition::Partition;
-use crate::node::budgets::TIDY_TURN_TICKS;
+use crate::node::budgets::COMPACTION_PERIOD_TICKS;
 use crate::node::context::{Context, NEVER};
 use crate::storage::retention::rule;
 
 /// The time between two checks of a log that may be worth a rewrite.
-const REVIEW_TICKS: u64 = ticks_from_secs(5);
+const CHECK_TICKS: u64 = ticks_from_secs(5);
 /// The file sizes from which an idle log and a busy log are rewritten.
 const IDLE_BYTES: u64 = 1 << 20;
 const BUSY_BYTES: u64 = 16 << 20;
 /// The file size from which any log is rewritten while a peer is disconnected. It is larger,
 /// because a restarted replica can serve repair only from its log.
-const AWAITED_BYTES: u64 = 24 << 20;
+const PEER_ABSENT_BYTES: u64 = 24 << 20;
 /// The memory that each record needs apart from its prepare: its location, and its witness row.
 const RECORD_MEMORY: u64 = 256;
 
 /// An applied op whose messages are in the segments, so that it can become a checkpoint.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Mark {
+pub(super) struct CheckpointTarget {
     pub(super) op: Op,
     /// No batch from this op on has a lower offset.
     offset: u64,
@@ -35,7 +35,7 @@ pub(super) struct Mark {
     pub(super) epoch: Option<u64>,
 }
 
-impl Mark {
+impl CheckpointTarget {
     /// Returns the newest op whose messages are written.
     pub(super) fn newest(part: &Partition) -> Option<Self> {
         let resident = &part.state.resident;
@@ -44,24 +44,24 @@ impl Mark {
             // The newest written op was evicted from memory.
             None => (resident.front()?.op.previous()?, 0),
         };
-        let epoch = Some(part.ledger.epoch);
+        let epoch = Some(part.manifest.epoch);
         Some(Self { op, offset, epoch })
     }
 
     /// Returns the point at which a restart or an install has left the replica.
-    pub(super) fn unmoved(op: Op, part: &Partition) -> Self {
+    pub(super) fn initial(op: Op, part: &Partition) -> Self {
         let batch = part.replica.log().iter().find_map(BatchHeader::of_prepare);
         Self {
             op,
             offset: batch.map_or(part.state.committed_next, |batch| batch.base_offset),
-            epoch: Some(part.ledger.epoch),
+            epoch: Some(part.manifest.epoch),
         }
     }
 }
 
 /// Why a log is compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Motive {
+pub(super) enum CompactionReason {
     Memory,
     Size,
     /// Retention, a purge or an install has removed messages that the file may have.
@@ -70,31 +70,31 @@ pub(super) enum Motive {
 
 /// The state behind that decision, for one log.
 #[derive(Debug, Default)]
-pub(super) struct Tidying {
+pub(super) struct Compaction {
     /// The file has no record older than this point.
-    oldest: Mark,
+    oldest: CheckpointTarget,
     /// The last checkpoint that was taken to shrink the file.
     shrunk_at: Op,
     /// The tick of the next check, and the applied op at the previous check.
-    review: Option<(u64, Op)>,
+    check: Option<(u64, Op)>,
     is_memory_wanted: bool,
 }
 
-impl Tidying {
+impl Compaction {
     pub(super) fn open(wal: &Wal, part: &Partition) -> Self {
         let applied = part.replica.commit_min();
         if wal.dead_ops() > 0 || wal.first_op().is_some_and(|first| first < applied) {
             return Self::default();
         }
         Self {
-            oldest: Mark::unmoved(applied, part),
+            oldest: CheckpointTarget::initial(applied, part),
             shrunk_at: applied,
             ..Self::default()
         }
     }
 
     pub(super) fn wake(&self) -> u64 {
-        self.review.map_or(NEVER, |(tick, _)| tick)
+        self.check.map_or(NEVER, |(tick, _)| tick)
     }
 
     pub(super) fn want_memory(&mut self) {
@@ -102,51 +102,51 @@ impl Tidying {
     }
 
     /// Returns the reason to begin a compaction now, if there is one.
-    pub(super) fn motive(
+    pub(super) fn reason(
         &mut self,
         wal: &Wal,
         part: &Partition,
         cx: &mut Context,
-    ) -> Option<Motive> {
+    ) -> Option<CompactionReason> {
         let is_wanted = std::mem::take(&mut self.is_memory_wanted) && is_possible(part, cx);
-        self.review(wal, part, cx)
-            .or(is_wanted.then_some(Motive::Memory))
+        self.check(wal, part, cx)
+            .or(is_wanted.then_some(CompactionReason::Memory))
     }
 
-    fn review(&mut self, wal: &Wal, part: &Partition, cx: &mut Context) -> Option<Motive> {
-        if self.review.is_some_and(|(tick, _)| cx.now < tick) {
+    fn check(&mut self, wal: &Wal, part: &Partition, cx: &mut Context) -> Option<CompactionReason> {
+        if self.check.is_some_and(|(tick, _)| cx.now < tick) {
             return None;
         }
-        let earlier = self.review.take().map(|(_, op)| op);
+        let earlier = self.check.take().map(|(_, op)| op);
         let applied = part.replica.commit_min();
         let has_removed = applied > self.oldest.op
-            && (self.oldest.epoch != Some(part.ledger.epoch)
+            && (self.oldest.epoch != Some(part.manifest.epoch)
                 || self.oldest.offset < part.segments.start());
         let idle_bytes = IDLE_BYTES.min(cx.limits.wal_bytes_max / 4);
         if !has_removed && (wal.file_len() < idle_bytes || applied <= self.shrunk_at) {
             return None;
         }
-        self.review = Some((next_review(cx), applied));
+        self.check = Some((next_check_tick(cx), applied));
         // The first check only starts the timer. A log is idle if it applied nothing between two
         // checks.
         let is_idle = earlier? == applied;
         let bytes_min = match cx.peers.absent().is_empty() {
             true if is_idle => idle_bytes,
             true => BUSY_BYTES,
-            false => AWAITED_BYTES,
+            false => PEER_ABSENT_BYTES,
         };
-        let is_sound = part.replica.is_normal() && part.replica.is_member();
-        if !(has_removed || wal.file_len() >= bytes_min) || !is_sound || !is_possible(part, cx) {
+        let is_healthy = part.replica.is_normal() && part.replica.is_member();
+        if !(has_removed || wal.file_len() >= bytes_min) || !is_healthy || !is_possible(part, cx) {
             return None;
         }
-        if !cx.budgets.begin_tidying(cx.now) {
-            self.review = earlier.map(|op| (cx.now + TIDY_TURN_TICKS, op));
+        if !cx.budgets.try_begin_compaction(cx.now) {
+            self.check = earlier.map(|op| (cx.now + COMPACTION_PERIOD_TICKS, op));
             return None;
         }
         Some(if has_removed {
-            Motive::Removal
+            CompactionReason::Removal
         } else {
-            Motive::Size
+            CompactionReason::Size
         })
     }
 
@@ -154,18 +154,18 @@ impl Tidying {
     /// that make a rewrite of the file worthwhile.
     pub(super) fn finish(
         &mut self,
-        motive: Motive,
-        mark: Mark,
+        reason: CompactionReason,
+        mark: CheckpointTarget,
         wal: &Wal,
         part: &Partition,
     ) -> u64 {
         self.is_memory_wanted = false;
-        match motive {
-            Motive::Removal => {
+        match reason {
+            CompactionReason::Removal => {
                 self.oldest = mark;
                 1
             }
-            Motive::Size => {
+            CompactionReason::Size => {
                 self.shrunk_at = mark.op;
                 // Appends wait while the live records are copied, so a busy log must have few of
                 // them.
@@ -177,10 +177,10 @@ impl Tidying {
                 wal.file_len() - wal.file_len() / live_share
             }
             // A drain frees only the prepares. The memory of the records needs a rewrite.
-            Motive::Memory if record_memory(wal, mark.op) > memory(wal, part) / 2 => {
+            CompactionReason::Memory if record_memory(wal, mark.op) > memory(wal, part) / 2 => {
                 wal.file_len() / 2
             }
-            Motive::Memory => u64::MAX,
+            CompactionReason::Memory => u64::MAX,
         }
     }
 }
@@ -215,8 +215,8 @@ fn is_possible(part: &Partition, cx: &Context) -> bool {
 /// Returns the tick of the next check. All logs of a node check at the same ticks, so that their
 /// rewrites retire the redo file only once. Nodes that started together use different ticks, so
 /// that a quorum can keep appending.
-fn next_review(cx: &Context) -> u64 {
+fn next_check_tick(cx: &Context) -> u64 {
     let node = cx.identity;
-    let phase = REVIEW_TICKS * u64::from(node.replica.0) / u64::from(node.replica_count);
-    (cx.now + REVIEW_TICKS - phase).next_multiple_of(REVIEW_TICKS) + phase
+    let phase = CHECK_TICKS * u64::from(node.replica.0) / u64::from(node.replica_count);
+    (cx.now + CHECK_TICKS - phase).next_multiple_of(CHECK_TICKS) + phase
 }

@@ -8,10 +8,10 @@ use biplane_wire::{ReplicaId, View};
 use super::*;
 use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::segments::BatchMeta;
-use crate::log::state::Keeping;
+use crate::log::state::LogStorage;
 use crate::log::testing::{complete, partition};
 use crate::node::io::Output;
-use crate::recovery::{Recovered, Verdict};
+use crate::recovery::{Recovered, RecoveryOutcome};
 use crate::storage::wal::PrepareLog;
 
 /// Offset of the peer's next message.
@@ -38,9 +38,9 @@ impl Rig {
         };
         part.segments.apply(part.segments.plan(vec![batch]));
         part.state.committed_next = 1;
-        part.state.keeping = match persisted {
-            true => Keeping::PrepareLog,
-            false => Keeping::Memory,
+        part.state.log_storage = match persisted {
+            true => LogStorage::PrepareLog,
+            false => LogStorage::Memory,
         };
         part.state.offsets.restore(ConsumerKey::Consumer(1), 0);
         let offsets = ConsumerOffsets {
@@ -73,7 +73,7 @@ impl Rig {
             segments: &[],
             offsets: &offsets,
         });
-        let found = Recovered::empty(Verdict::Absent);
+        let found = Recovered::empty(RecoveryOutcome::Absent);
         let queue = part.queues.superblock();
         let file = SuperblockFile::open(part.paths.dir(), queue, &found.superblock);
         let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
@@ -127,7 +127,7 @@ impl Rig {
 }
 
 #[test]
-fn the_frontier_is_durable_before_a_segment_goes() {
+fn the_frontier_is_durable_before_a_segment_is_removed() {
     let rig = Rig::new(false).run(None);
     let frontier = rig.position(DiskVerb::Replace, "superblock").unwrap();
     assert!(frontier < rig.position(DiskVerb::Remove, SEGMENT).unwrap());
@@ -145,12 +145,15 @@ fn offsets_are_those_of_the_peer_and_end_with_the_messages() {
 }
 
 #[test]
-fn a_mark_encloses_an_install_and_its_checkpoint() {
+fn a_marker_file_encloses_an_install_and_its_checkpoint() {
     for persisted in [true, false] {
         let rig = Rig::new(persisted).run(None);
-        assert_eq!(rig.position(DiskVerb::Replace, INSTALL_MARK), Some(0));
+        assert_eq!(rig.position(DiskVerb::Replace, INSTALL_MARKER), Some(0));
         let last = rig.asked.len() - 1;
-        assert_eq!(rig.position(DiskVerb::Remove, INSTALL_MARK), Some(last - 1));
+        assert_eq!(
+            rig.position(DiskVerb::Remove, INSTALL_MARKER),
+            Some(last - 1)
+        );
         assert_eq!(rig.asked[last].0, DiskVerb::SyncDir);
         let checkpoint = rig.position(DiskVerb::Replace, CHECKPOINTS_FILE);
         assert_eq!(checkpoint, (!persisted).then_some(last - 2));
@@ -170,7 +173,7 @@ fn a_request_that_fails_is_repeated_before_the_next() {
 #[test]
 fn segments_of_a_diverged_replica_are_quarantined() {
     let mut rig = Rig::new(false);
-    rig.part.state.history.on_detached(true);
+    rig.part.state.message_status.on_detached(true);
     let rig = rig.run(None);
     let moved = rig.position(DiskVerb::Rename, SEGMENT).unwrap();
     assert!(moved < rig.position(DiskVerb::Remove, SEGMENT).unwrap());

@@ -18,7 +18,7 @@ use super::peers::{Peer, Peers, Support};
 use super::report::Condition;
 use super::small_file::{FileQueue, SmallFile};
 use crate::core::Output;
-use crate::core::clients::Gate;
+use crate::core::clients::FeatureGate;
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::{Level, LevelReport, Record};
 use crate::core::monitor::Notice;
@@ -76,7 +76,7 @@ pub(super) struct Features {
     record_file: SmallFile<Record>,
     jumps_file: SmallFile<bool>,
     /// The decision for each feature, cached because requests ask far more often than it changes.
-    gates: [Gate; Feature::ALL.len()],
+    gates: [FeatureGate; Feature::ALL.len()],
 }
 
 impl Features {
@@ -93,16 +93,16 @@ impl Features {
                 stored.unwrap_or_default(),
             ),
             jumps_file: SmallFile::new(jumps_path, FileQueue::Jumps, logs_jumps),
-            gates: [Gate::Undecided; Feature::ALL.len()],
+            gates: [FeatureGate::Undecided; Feature::ALL.len()],
         }
     }
 
-    pub(super) fn gate(&self, feature: Feature) -> Gate {
+    pub(super) fn gate(&self, feature: Feature) -> FeatureGate {
         self.gates[feature as usize]
     }
 
     pub(super) fn has(&self, feature: Feature) -> bool {
-        self.gate(feature) == Gate::Open
+        self.gate(feature) == FeatureGate::Open
     }
 
     /// Returns whether the process at the other end of the link to `peer` has the feature.
@@ -221,15 +221,15 @@ impl Features {
         // Direct observations come last, so that they override what peers have passed on.
         for peer in peers.iter() {
             if let Some(report) = peer.current_report() {
-                self.record.note_build(peer.id, report.build_level());
+                self.record.record_build(peer.id, report.build_level());
             } else if peer.is_older() {
                 self.record.merge(&Record::of_older_build(false), nodes);
-                self.record.note_build(peer.id, Level(0));
+                self.record.record_build(peer.id, Level(0));
             }
         }
-        self.record.note_build(config.replica, Level::BUILD);
+        self.record.record_build(config.replica, Level::BUILD);
         if own.has_data {
-            self.record.note_joined(config.replica);
+            self.record.record_joined(config.replica);
         }
     }
 
@@ -273,7 +273,7 @@ impl Features {
 
     /// Decides on one feature. It is closed if some node is known to lack it, open if its
     /// requirement is met, and otherwise undecided.
-    fn compute_gate(&self, feature: Feature, peers: &Peers, now: u64) -> Gate {
+    fn compute_gate(&self, feature: Feature, peers: &Peers, now: u64) -> FeatureGate {
         let having = |wanted| peers.matching(|peer| Self::of_peer(peer, feature) == wanted);
         let (lacking, is_decided) = match feature.row().1 {
             Requirement::Level(level) => {
@@ -294,9 +294,9 @@ impl Features {
             ),
         };
         match lacking {
-            Some(node) => Gate::ClosedBy(node),
-            None if is_decided => Gate::Open,
-            None => Gate::Undecided,
+            Some(node) => FeatureGate::ClosedBy(node),
+            None if is_decided => FeatureGate::Open,
+            None => FeatureGate::Undecided,
         }
     }
 
@@ -321,7 +321,7 @@ impl Features {
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
         let level = self.level();
         let mut warnings = Vec::new();
-        if let Gate::ClosedBy(peer) = self.gate(Feature::ClientProtocol12) {
+        if let FeatureGate::ClosedBy(peer) = self.gate(Feature::ClientProtocol12) {
             let message =
                 format!("replica {peer} does not serve client protocol 0.12, so no node does");
             warnings.push(Notice::new("older_peer", message, "upgrade that node"));

@@ -19,7 +19,7 @@ use super::report::{
 use crate::core::Output;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
-use crate::core::network::{Moment, Outlets, RoundTrips};
+use crate::core::network::{Moment, OutboundLinks, RoundTrips};
 use crate::core::used_keys::UsedKeys;
 
 /// The report intervals for which a report still describes its sender's current condition.
@@ -245,7 +245,7 @@ impl Peers {
     }
 
     /// Sets the state of this node's outgoing link queues.
-    pub(super) fn set_outlets(&mut self, outlets: Outlets) {
+    pub(super) fn set_outlets(&mut self, outlets: OutboundLinks) {
         if self.own.outlets.as_ref() != Some(&outlets) {
             self.own.outlets = Some(outlets);
             self.expedite_reports();
@@ -318,7 +318,7 @@ impl Peers {
                 if peer.unreported_since.is_some() || known.map(asked) != Some(asked(&report)) {
                     peer.due = 0;
                 }
-                peer.round_trips.hear(report.serial, report.heard, now);
+                peer.round_trips.on_report(report.serial, report.heard, now);
                 let roster = ReplicaSet::all(config.replica_count).iter();
                 let is_unlinked = |node: &ReplicaId| report.condition.unlinked >> node.0 & 1 == 1;
                 let unlinked = roster.filter(is_unlinked).collect();

@@ -22,7 +22,7 @@ pub(super) use self::history_status::{Ballot, ConfirmedId, HistoryStatus};
 pub(crate) use self::origin::Origin;
 use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
-use crate::core::network::{Echo, Outlets, Waits};
+use crate::core::network::{Echo, OutboundLinks, Waits};
 use crate::core::used_keys::UsedKeys;
 
 /// The size in bytes above which a received report is dropped.
@@ -148,7 +148,7 @@ pub(super) struct Report {
     pub(super) heard: Option<Echo>,
     /// The state of the sender's queue for each link. A node that reports this also answers padding
     /// frames, which measure a link.
-    pub(super) outlets: Option<Outlets>,
+    pub(super) outlets: Option<OutboundLinks>,
     /// The sender's uncorrected wall clock, in microseconds since the epoch.
     pub(super) clock: u64,
     /// Whether the sender serves client protocol 0.12.

@@ -37,7 +37,7 @@ impl Core {
             ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
                 let config = self.metadata.replica().config();
                 let now = self.moment();
-                if self.network.hear(from, frame, config, now, out) {
+                if self.network.on_probe_frame(from, frame, config, now, out) {
                     return false;
                 }
                 if self.agreement.peers.on_frame(from, frame, config, now) {
@@ -162,7 +162,7 @@ impl Core {
                 &self.metadata,
                 self.policy.front.as_ref(),
             ));
-            self.monitor.note_warnings(warnings, self.tick);
+            self.monitor.update_warnings(warnings, self.tick);
         }
     }
 
@@ -255,7 +255,7 @@ impl Core {
             .history
             .check_folder_age(peers, own, &it.features, replica, now, out)
         {
-            Some(StaleFolderAction::ReportLoss) => self.monitor.note_old_copies(),
+            Some(StaleFolderAction::ReportLoss) => self.monitor.on_old_copy_used(),
             Some(StaleFolderAction::Restart) if !self.stop.is_stopping() => {
                 self.stop.halt(Halt::OldCopy, out)
             }
@@ -342,13 +342,13 @@ impl Core {
     /// Exchanges with the peers which members of consumer groups are connected where. The metadata
     /// log does not show that for a member that has reconnected to another node.
     fn exchange_members(&mut self) {
-        let unplaced = self.clients.groups.unplaced();
+        let unplaced = self.clients.groups.unlocated();
         let peers = &mut self.agreement.peers;
         let interval = self.metadata.replica().config().timers.beat();
         peers.set_members(unplaced.named(interval, self.tick));
         for peer in peers.iter() {
             if let Some(report) = &peer.report {
-                unplaced.hear(peer.id, &report.members, peer.record.heard_at());
+                unplaced.on_report(peer.id, &report.members, peer.record.heard_at());
             }
         }
     }
@@ -369,7 +369,7 @@ impl Core {
     fn send_reports(&mut self, now: Moment, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
         it.condition.waits = self.network.waits(self.tick);
-        it.peers.set_outlets(self.network.outlets(self.tick));
+        it.peers.set_outlets(self.network.outbound_links(self.tick));
         it.peers.send_due(it.condition, config, now, out);
     }
 

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use biplane_metadata_plane::state::users::{User, UserStatus};
 use biplane_metadata_plane::{MetadataPlane, TokenMark};
 
-use super::{Actor, Reason, Verdict};
+use super::{Actor, AuditResult, Reason};
 use crate::core::io::{Credential, Issued};
 
 /// The credential that a refused client has presented.
-pub(crate) enum Shown {
+pub(crate) enum PresentedCredential {
     /// A password for this name.
     Password(String),
     /// An access token with this hash.
@@ -22,10 +22,10 @@ pub(crate) enum Shown {
     /// A trusted issuer's token for this user.
     Mapped(u32),
     /// The request is not a valid login in any protocol version that is served.
-    Nonsense,
+    Malformed,
 }
 
-impl Shown {
+impl PresentedCredential {
     pub(crate) fn token(text: &str) -> Self {
         Self::Token(blake3::hash(text.as_bytes()))
     }
@@ -44,7 +44,7 @@ impl Shown {
         &self,
         metadata: &MetadataPlane,
         address: Option<SocketAddr>,
-    ) -> (Actor, Verdict) {
+    ) -> (Actor, AuditResult) {
         let (user, token, reason) = self.trace(metadata);
         let is_inactive = user.is_some_and(|user| user.status == UserStatus::Inactive);
         let reason = if is_inactive {
@@ -54,7 +54,7 @@ impl Shown {
         };
         (
             Actor::new(metadata, user.map(|user| user.id), token, address),
-            Verdict::LoginRefused(reason),
+            AuditResult::LoginRefused(reason),
         )
     }
 
@@ -92,7 +92,7 @@ impl Shown {
                 (user, token.source, reason)
             }
             Self::Mapped(id) => (users.by_id().get(id), None, Reason::InvalidToken),
-            Self::Nonsense => (None, None, Reason::BadLogin),
+            Self::Malformed => (None, None, Reason::BadLogin),
         }
     }
 }

@@ -10,7 +10,7 @@ use biplane_wire::{
     SendMessages, TlvField,
 };
 
-use super::Deed;
+use super::AuditEvent;
 
 /// Returns the name of the narrowest permission that allows a request.
 pub(in crate::core) fn right_for(header: &RequestHeader) -> &'static str {
@@ -61,7 +61,7 @@ pub(in crate::core) fn describe(
     header: &RequestHeader,
     body: &[u8],
     owner: u32,
-) -> Deed {
+) -> AuditEvent {
     let names = Names(state);
     let (action, topic) = match (command_of(header), header.code()) {
         (Some(ClientCode::SendMessages), _) => {
@@ -74,8 +74,8 @@ pub(in crate::core) fn describe(
         (Some(command), _) => {
             let action = format!("{command:?}");
             return match ClientRequest::decode(command, body) {
-                Ok(request) => names.deed(&action, request, owner),
-                Err(_) => Deed::new(&action, ""),
+                Ok(request) => names.event(&action, request, owner),
+                Err(_) => AuditEvent::new(&action, ""),
             };
         }
         _ if header.operation() != Operation::NonReplicated => ("update_resource", None),
@@ -99,7 +99,7 @@ pub(in crate::core) fn describe(
         ),
     };
     let object = topic.map(|(stream, topic)| names.topic(stream, topic));
-    Deed::new(action, object.unwrap_or_default())
+    AuditEvent::new(action, object.unwrap_or_default())
 }
 
 /// Joins the names of the flags that are set with commas.
@@ -143,31 +143,31 @@ impl Names<'_> {
         }
     }
 
-    pub(in crate::core) fn on_user(self, action: &str, user: Identifier<'_>) -> Deed {
+    pub(in crate::core) fn on_user(self, action: &str, user: Identifier<'_>) -> AuditEvent {
         match self.0.users().user(&user) {
-            Some(user) => Deed::new(action, &user.username),
-            None => Deed {
+            Some(user) => AuditEvent::new(action, &user.username),
+            None => AuditEvent {
                 is_unverified: true,
-                ..Deed::new(action, user.to_string())
+                ..AuditEvent::new(action, user.to_string())
             },
         }
     }
 
-    fn on_token(self, action: &str, owner: u32, name: &str) -> Deed {
-        let mut deed = self.on_user(action, Identifier::Numeric(owner));
-        deed.object = format!("{}/{name}", deed.object);
-        deed.is_unverified |= self
+    fn on_token(self, action: &str, owner: u32, name: &str) -> AuditEvent {
+        let mut event = self.on_user(action, Identifier::Numeric(owner));
+        event.object = format!("{}/{name}", event.object);
+        event.is_unverified |= self
             .0
             .users()
             .tokens_of(owner)
             .all(|(known, _)| known != name);
-        deed
+        event
     }
 
-    fn deed(self, action: &str, request: ClientRequest<'_>, owner: u32) -> Deed {
+    fn event(self, action: &str, request: ClientRequest<'_>, owner: u32) -> AuditEvent {
         use ClientRequest as R;
         use Identifier::Named;
-        let on = |path: &[Identifier<'_>]| Deed::new(action, self.path(path));
+        let on = |path: &[Identifier<'_>]| AuditEvent::new(action, self.path(path));
         match request {
             R::CreateStream(new) => on(&[Named(new.name)]),
             R::UpdateStream(update) => {
@@ -248,20 +248,20 @@ impl Names<'_> {
             .unwrap_or_default();
         let global = granted!(all.global; manage_servers read_servers manage_users read_users
             manage_streams read_streams manage_topics read_topics poll_messages send_messages);
-        let mut places = vec![format!("global={global}")];
+        let mut scopes = vec![format!("global={global}")];
         for (id, entry) in &all.streams {
             let stream = Identifier::Numeric(*id);
             let rights = granted!(entry.flags; manage_stream read_stream manage_topics read_topics
                 poll_messages send_messages);
-            places.push(format!("{}={rights}", self.stream(stream)));
+            scopes.push(format!("{}={rights}", self.stream(stream)));
             for (id, flags) in &entry.topics {
                 let rights = granted!(flags; manage_topic read_topic poll_messages send_messages);
                 let topic = self.topic(stream, Identifier::Numeric(*id));
-                places.push(format!("{topic}={rights}"));
+                scopes.push(format!("{topic}={rights}"));
             }
         }
-        places.retain(|place| !place.ends_with('='));
-        format!("rights=[{}]", places.join(" "))
+        scopes.retain(|scope| !scope.ends_with('='));
+        format!("rights=[{}]", scopes.join(" "))
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
     }
     if Record::read(folder.view()).is_some_and(|record| record.level <= Level::FIRST) {
         let mut stale = Counters::read(folder.view());
-        stale.note_own_lapse();
+        stale.record_own_lapse();
         folder::write(folder, counters::FILE, &checked_json::encode(&stale))?;
         folder::remove(folder, &[FILE])?;
     }

@@ -41,14 +41,14 @@ pub(super) fn secure_redo(
     }
     if let Some(damage) = damage {
         error!(%damage, "this node recovers from its peers; the redo files are kept as *.fenced");
-        set_aside(&replay, folder, unique)?;
+        quarantine(&replay, folder, unique)?;
         lost.push(damage.path().clone());
     }
     Ok(lost)
 }
 
 /// Applies the intact writes of damaged redo files, and renames the files to `*.fenced`.
-fn set_aside(replay: &Replay, folder: &mut dyn Folder, unique: u64) -> Result<(), FileError> {
+fn quarantine(replay: &Replay, folder: &mut dyn Folder, unique: u64) -> Result<(), FileError> {
     // The node is marked first, so that a crash cannot remove the evidence of the damage and leave
     // the node trusting its logs.
     if !mutated!(SalvageMarksLast) {

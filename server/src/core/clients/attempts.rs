@@ -17,7 +17,7 @@ pub(super) const REFUSED_MAX: usize = 4096;
 
 /// What became of the earlier attempts of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Past {
+pub(super) enum AttemptHistory {
     /// There was no earlier attempt, or none was accepted.
     Unadmitted,
     /// An attempt may have been admitted. If so, it is in the metadata log after this op.
@@ -27,14 +27,14 @@ pub(super) enum Past {
 
 /// How a write was answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum WriteOutcome {
     NotAccepted,
     NotCommitted,
     /// The reply is a success or a permanent error, so the client will not retry.
     Final,
 }
 
-impl Ending {
+impl WriteOutcome {
     pub(super) fn of(reply: &ClientFrame) -> Self {
         let reply = match reply {
             ClientFrame::Message(reply) if reply.command() == Command::Reply => reply,
@@ -57,7 +57,7 @@ impl Ending {
 /// One transmission of a write, from its arrival until its reply.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Attempt {
-    pub(super) past: Past,
+    pub(super) history: AttemptHistory,
     /// The last metadata op that the node had applied when the write arrived.
     applied: Op,
 }
@@ -71,7 +71,7 @@ pub(super) struct Attempts {
     /// Bit `k` is set if number `highest - k` has arrived. A window is needed because a client's
     /// threads may send a few numbers out of order.
     arrived: u128,
-    refused: BTreeMap<u64, Past>,
+    refused: BTreeMap<u64, AttemptHistory>,
 }
 
 impl Attempts {
@@ -83,41 +83,44 @@ impl Attempts {
     }
 
     pub(super) fn begin(&mut self, number: u64, applied: Op) -> Attempt {
-        let past = match self.note_arrival(number) {
-            true => Past::Unadmitted,
-            false => self.refused.remove(&number).unwrap_or(Past::Unknown),
+        let history = match self.record_arrival(number) {
+            true => AttemptHistory::Unadmitted,
+            false => self
+                .refused
+                .remove(&number)
+                .unwrap_or(AttemptHistory::Unknown),
         };
         // Another attempt may still be in flight. If that one is refused later, its refusal must
         // not mark the number as unadmitted.
-        if past == Past::Unknown {
-            self.remember(number, past);
+        if history == AttemptHistory::Unknown {
+            self.remember(number, history);
         }
-        Attempt { past, applied }
+        Attempt { history, applied }
     }
 
-    pub(super) fn end(&mut self, number: u64, attempt: Attempt, ending: Ending) {
-        match (ending, attempt.past) {
-            (Ending::Final, _) => {}
-            (Ending::NotCommitted, Past::Unadmitted) => {
-                self.remember(number, Past::UncertainAfter(attempt.applied));
+    pub(super) fn end(&mut self, number: u64, attempt: Attempt, outcome: WriteOutcome) {
+        match (outcome, attempt.history) {
+            (WriteOutcome::Final, _) => {}
+            (WriteOutcome::NotCommitted, AttemptHistory::Unadmitted) => {
+                self.remember(number, AttemptHistory::UncertainAfter(attempt.applied));
             }
-            (_, past) => self.remember(number, past),
+            (_, history) => self.remember(number, history),
         }
     }
 
     /// Returns an op up to which the metadata log is known not to contain this write, if a write
     /// with a higher number has overtaken it.
     pub(super) fn absent_through(&self, number: u64, attempt: Attempt) -> Option<Op> {
-        match attempt.past {
+        match attempt.history {
             _ if number <= self.inherited || number >= self.highest => None,
-            Past::Unadmitted => Some(attempt.applied),
-            Past::UncertainAfter(op) => Some(op),
-            Past::Unknown => None,
+            AttemptHistory::Unadmitted => Some(attempt.applied),
+            AttemptHistory::UncertainAfter(op) => Some(op),
+            AttemptHistory::Unknown => None,
         }
     }
 
     /// Records the number, and returns whether it is known to arrive for the first time.
-    fn note_arrival(&mut self, number: u64) -> bool {
+    fn record_arrival(&mut self, number: u64) -> bool {
         let shifted = |bits: u128, by: u64| {
             if by < u128::BITS.into() {
                 bits << by
@@ -134,8 +137,8 @@ impl Attempts {
         new != 0
     }
 
-    fn remember(&mut self, number: u64, past: Past) {
-        self.refused.entry(number).or_insert(past);
+    fn remember(&mut self, number: u64, history: AttemptHistory) {
+        self.refused.entry(number).or_insert(history);
         if self.refused.len() > REFUSED_MAX {
             self.refused.pop_first();
         }
@@ -146,24 +149,27 @@ impl Attempts {
 mod tests {
     use super::*;
 
-    fn refuse(attempts: &mut Attempts, number: u64, ending: Ending) -> Past {
+    fn refuse(attempts: &mut Attempts, number: u64, outcome: WriteOutcome) -> AttemptHistory {
         let attempt = attempts.begin(number, Op(7));
-        attempts.end(number, attempt, ending);
-        attempt.past
+        attempts.end(number, attempt, outcome);
+        attempt.history
     }
 
     #[test]
     fn a_write_is_unadmitted_until_an_attempt_may_have_been_accepted() {
         let mut attempts = Attempts::default();
-        for (ending, expected) in [
-            (Ending::NotAccepted, Past::Unadmitted),
-            (Ending::NotCommitted, Past::Unadmitted),
-            (Ending::NotAccepted, Past::UncertainAfter(Op(7))),
-            (Ending::Final, Past::UncertainAfter(Op(7))),
-            (Ending::NotAccepted, Past::Unknown),
-            (Ending::NotAccepted, Past::Unknown),
+        for (outcome, expected) in [
+            (WriteOutcome::NotAccepted, AttemptHistory::Unadmitted),
+            (WriteOutcome::NotCommitted, AttemptHistory::Unadmitted),
+            (
+                WriteOutcome::NotAccepted,
+                AttemptHistory::UncertainAfter(Op(7)),
+            ),
+            (WriteOutcome::Final, AttemptHistory::UncertainAfter(Op(7))),
+            (WriteOutcome::NotAccepted, AttemptHistory::Unknown),
+            (WriteOutcome::NotAccepted, AttemptHistory::Unknown),
         ] {
-            assert_eq!(refuse(&mut attempts, 1, ending), expected);
+            assert_eq!(refuse(&mut attempts, 1, outcome), expected);
         }
     }
 
@@ -171,18 +177,18 @@ mod tests {
     fn a_refusal_proves_nothing_beside_a_second_attempt() {
         let mut attempts = Attempts::default();
         let first = attempts.begin(1, Op(7));
-        refuse(&mut attempts, 1, Ending::Final);
-        attempts.end(1, first, Ending::NotAccepted);
-        assert_eq!(attempts.begin(1, Op(7)).past, Past::Unknown);
+        refuse(&mut attempts, 1, WriteOutcome::Final);
+        attempts.end(1, first, WriteOutcome::NotAccepted);
+        assert_eq!(attempts.begin(1, Op(7)).history, AttemptHistory::Unknown);
     }
 
     #[test]
     fn the_lowest_refusal_is_forgotten_at_the_limit() {
         let mut attempts = Attempts::default();
         for number in 0..=REFUSED_MAX as u64 {
-            refuse(&mut attempts, number, Ending::NotAccepted);
+            refuse(&mut attempts, number, WriteOutcome::NotAccepted);
         }
-        assert_eq!(attempts.begin(0, Op(7)).past, Past::Unknown);
-        assert_eq!(attempts.begin(1, Op(7)).past, Past::Unadmitted);
+        assert_eq!(attempts.begin(0, Op(7)).history, AttemptHistory::Unknown);
+        assert_eq!(attempts.begin(1, Op(7)).history, AttemptHistory::Unadmitted);
     }
 }

@@ -6,20 +6,20 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::Outcome;
 use biplane_wire::{ClientCode, ErrorCode, Message, Operation, RequestHeader, Typed, View, v12};
 
-use super::pending::Change;
+use super::pending::AuditedChange;
 use super::session::{Origin, Protocol};
 use super::step::{Refusal, Step};
 use super::{codec, managed};
-use crate::core::audit::logins::Shown;
+use crate::core::audit::logins::PresentedCredential;
 use crate::core::audit::requests::{Names, describe, right_for};
-use crate::core::audit::{Actor, Deed, Verdict};
+use crate::core::audit::{Actor, AuditEvent, AuditResult};
 
 fn actor(step: &Step<'_>, origin: &Origin) -> Actor {
     let session = step.sessions.get(origin.connection);
     let Some((session, bound)) = session.zip(step.sessions.bound(origin.connection)) else {
         return Actor::default();
     };
-    let keyed = &step.sessions.keyed_logins;
+    let keyed = &step.sessions.v12_logins;
     let token = keyed.token_of(bound.client).or(session.token);
     let mut actor = Actor::new(
         step.metadata,
@@ -29,13 +29,13 @@ fn actor(step: &Step<'_>, origin: &Origin) -> Actor {
     );
     actor.client = (session.protocol() != Protocol::Http).then_some(bound.client);
     if session.protocol() == Protocol::V12 && !keyed.contains(bound.client) {
-        actor.note_foreign_login();
+        actor.mark_token_unknown();
     }
     actor
 }
 
 /// Returns what a request asks for, and the name of the permission that it needs.
-fn deed(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (Deed, &'static str) {
+fn event(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (AuditEvent, &'static str) {
     let state = step.metadata.state();
     let header = &origin.header;
     let caller = step.sessions.user_of(origin.connection).unwrap_or(u32::MAX);
@@ -51,38 +51,38 @@ fn deed(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (Deed, &'static str) {
         .users()
         .user(&subject)
         .map_or(u32::MAX, |user| user.id);
-    let deed = match header.operation() {
+    let event = match header.operation() {
         Operation::ChangePassword => Names(state).on_user("reset_password", subject),
         Operation::NonReplicated => Names(state).on_user("get_personal_access_tokens", subject),
         _ => describe(state, header, body, owner),
     };
     (
-        deed,
+        event,
         managed::missing_right(state, caller, header.operation()),
     )
 }
 
 /// Logs a successful request that is not a metadata write.
-pub(super) fn note(step: &mut Step<'_>, origin: &Origin, action: &str, verdict: Verdict) {
+pub(super) fn record(step: &mut Step<'_>, origin: &Origin, action: &str, result: AuditResult) {
     let actor = actor(step, origin);
     step.audit
-        .note(&actor, &Deed::new(action, ""), verdict, step.tick);
+        .record(&actor, &AuditEvent::new(action, ""), result, step.tick);
 }
 
 /// Reports a refused login, and returns whether the audit log wrote a line for it.
 pub(super) fn login_refused(
     step: &mut Step<'_>,
     origin: &Origin,
-    shown: &Shown,
+    credential: &PresentedCredential,
     object: &str,
 ) -> bool {
     let address = step
         .sessions
         .get(origin.connection)
         .map(|session| session.address);
-    let (actor, verdict) = shown.explain(step.metadata, address);
+    let (actor, result) = credential.explain(step.metadata, address);
     step.audit
-        .note(&actor, &Deed::new("login", object), verdict, step.tick)
+        .record(&actor, &AuditEvent::new("login", object), result, step.tick)
 }
 
 /// Whether an operation is an administrative change. Joining and leaving a consumer group are
@@ -97,11 +97,11 @@ fn is_change(operation: Operation) -> bool {
 }
 
 /// Returns the result to log for a status, or `None` if the status gets no line.
-fn verdict_of(status: u32, operation: Operation, right: &'static str) -> Option<Verdict> {
+fn audit_result(status: u32, operation: Operation, right: &'static str) -> Option<AuditResult> {
     match ErrorCode::from_u32(status) {
-        Some(ErrorCode::Unauthorized) => Some(Verdict::Forbidden(right)),
+        Some(ErrorCode::Unauthorized) => Some(AuditResult::Forbidden(right)),
         _ if !is_change(operation) => None,
-        _ if status == 0 => Some(Verdict::Done),
+        _ if status == 0 => Some(AuditResult::Done),
         Some(
             ErrorCode::TransientNotAccepted
             | ErrorCode::TransientNotCommitted
@@ -109,7 +109,7 @@ fn verdict_of(status: u32, operation: Operation, right: &'static str) -> Option<
         ) => None,
         code => {
             let name = code.map(ErrorCode::name).or(v12::status::name(status));
-            Some(Verdict::Failed(name.unwrap_or("error")))
+            Some(AuditResult::Failed(name.unwrap_or("error")))
         }
     }
 }
@@ -129,11 +129,11 @@ pub(super) fn refused(
     if let Refusal::Status(status) = refusal
         && !is_shared
         && (status == ErrorCode::Unauthorized.as_u32() || is_change(operation))
-        && let (deed, right) = deed(step, origin, frame.body())
-        && let Some(verdict) = verdict_of(status, operation, right)
+        && let (event, right) = event(step, origin, frame.body())
+        && let Some(result) = audit_result(status, operation, right)
     {
         let actor = actor(step, origin);
-        step.audit.note(&actor, &deed, verdict, step.tick);
+        step.audit.record(&actor, &event, result, step.tick);
     }
     refusal
 }
@@ -150,12 +150,12 @@ pub(super) fn change(
     mut origin: Origin,
     operation: Operation,
     body: &[u8],
-) -> Box<Change> {
+) -> Box<AuditedChange> {
     origin.header.set_operation(operation);
-    let (deed, right) = deed(step, &origin, body);
-    Box::new(Change {
+    let (event, right) = event(step, &origin, body);
+    Box::new(AuditedChange {
         actor: actor(step, &origin),
-        deed,
+        event,
         operation,
         right,
         applied: step.metadata.commit_min(),
@@ -166,15 +166,17 @@ pub(super) fn change(
 /// Logs the outcome of a metadata write. A retry that gets a cached reply is not logged again.
 pub(super) fn on_outcome(
     step: &mut Step<'_>,
-    change: Option<Box<Change>>,
+    change: Option<Box<AuditedChange>>,
     outcome: Outcome,
     reply: &Message,
 ) {
     let Some(change) = change else { return };
-    let judge = |status| verdict_of(status, change.operation, change.right);
-    let verdict = match outcome {
-        Outcome::Committed { op, code, .. } if op > change.applied && step.audit.takes_op(op.0) => {
-            judge(code)
+    let result_of = |status| audit_result(status, change.operation, change.right);
+    let result = match outcome {
+        Outcome::Committed { op, code, .. }
+            if op > change.applied && step.audit.is_new_op(op.0) =>
+        {
+            result_of(code)
         }
         Outcome::Committed { .. } => None,
         // The next primary may still commit the write, but does not know who sent it. So this node
@@ -182,13 +184,13 @@ pub(super) fn on_outcome(
         Outcome::Refused(ErrorCode::TransientNotCommitted) => {
             let has_lost_lead =
                 change.led_view.is_some() && change.led_view != led_view(step.metadata);
-            (has_lost_lead && is_change(change.operation)).then_some(Verdict::Unknown)
+            (has_lost_lead && is_change(change.operation)).then_some(AuditResult::Unknown)
         }
         // The code is read from the reply, because `Outcome` cannot express a 0.12 status.
-        Outcome::Refused(_) => judge(codec::refusal_of(reply)),
+        Outcome::Refused(_) => result_of(codec::refusal_of(reply)),
     };
-    if let Some(verdict) = verdict {
+    if let Some(result) = result {
         step.audit
-            .note(&change.actor, &change.deed, verdict, step.tick);
+            .record(&change.actor, &change.event, result, step.tick);
     }
 }

@@ -26,28 +26,33 @@ pub(super) struct Claims(BTreeMap<Claim, (u64, u64)>);
 
 /// What is known about a claim that is ahead of this node's metadata.
 #[derive(PartialEq, Eq)]
-pub(super) enum Finding {
+pub(super) enum ClaimStatus {
     /// The metadata is current, so the claim comes from another cluster history.
-    Foreign,
+    OtherHistory,
     /// The caller must start a read index round.
-    NeedsRound,
+    NeedsReadIndex,
     /// The round that will decide the claim is in progress.
     Pending,
 }
 
 impl Claims {
-    pub(super) fn judge(&mut self, claim: Claim, metadata: &MetadataPlane, now: u64) -> Finding {
+    pub(super) fn check(
+        &mut self,
+        claim: Claim,
+        metadata: &MetadataPlane,
+        now: u64,
+    ) -> ClaimStatus {
         if self.0.len() >= CLAIMS_MAX && !self.0.contains_key(&claim) {
             self.0.clear();
         }
         let (round, ask_at) = self.0.entry(claim).or_insert((metadata.next_round(), 0));
         if metadata.freshness(*round) == Some(Freshness::Current) {
-            Finding::Foreign
+            ClaimStatus::OtherHistory
         } else if now >= *ask_at {
             *ask_at = now + FRESHNESS_TICKS;
-            Finding::NeedsRound
+            ClaimStatus::NeedsReadIndex
         } else {
-            Finding::Pending
+            ClaimStatus::Pending
         }
     }
 }

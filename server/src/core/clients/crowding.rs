@@ -27,7 +27,7 @@ const WARNING_TICKS: u64 = ticks_from_secs(60);
 /// A session that may be evicted. The field order is the sort key, and the lowest goes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    may_live: bool,
+    may_be_alive: bool,
     sessions_of_user: Reverse<usize>,
     is_connected_here: bool,
     latest_commit: u64,
@@ -38,7 +38,7 @@ struct Candidate {
 
 /// The evictions from a full session table, kept for the warning and the metric.
 #[derive(Debug, Default)]
-pub(in crate::core) struct Crowding {
+pub(in crate::core) struct SessionEviction {
     /// The number of logins refused by the metadata plane that were already handled here.
     refusals: u64,
     evicted: u64,
@@ -46,7 +46,7 @@ pub(in crate::core) struct Crowding {
     last: Option<(u64, u32)>,
 }
 
-impl Crowding {
+impl SessionEviction {
     pub(in crate::core) fn evicted(&self) -> u64 {
         self.evicted
     }
@@ -62,14 +62,14 @@ impl Crowding {
     }
 
     /// Evicts sessions to free a slot for each login that was refused since the last tick.
-    pub(super) fn make_room(&mut self, step: &mut Step<'_>) {
+    pub(super) fn evict_for_refused_logins(&mut self, step: &mut Step<'_>) {
         let refusals = step.metadata.logins_refused();
         let wanted = refusals - std::mem::replace(&mut self.refusals, refusals);
         if wanted == 0 || !step.metadata.replica().is_primary() {
             return;
         }
         let (candidates, leaving) = candidates(step);
-        let gone = candidates.partition_point(|candidate| !candidate.may_live);
+        let gone = candidates.partition_point(|candidate| !candidate.may_be_alive);
         // Logouts that are already in progress will free their slots anyway.
         let needed = (wanted as usize).saturating_sub(leaving);
         let count = needed.max(gone.min(candidates.len().div_ceil(SWEEP_SHARE)));
@@ -81,7 +81,7 @@ impl Crowding {
         }
         for Candidate { client, epoch, .. } in candidates.into_iter().take(count) {
             self.evicted += 1;
-            members::tell_evicted(step, client);
+            members::send_stale_eviction(step, client);
             step.end_session(client, epoch);
         }
     }
@@ -110,7 +110,7 @@ fn candidates(step: &Step<'_>) -> (Vec<Candidate>, usize) {
             let is_connected_here = step.sessions.connected(session.client) == Connected::Here;
             let unheard_since = step.sessions.unheard_since(session.client);
             Candidate {
-                may_live: is_connected_here
+                may_be_alive: is_connected_here
                     || unheard_since.is_none_or(|since| step.tick < since + GONE_TICKS),
                 sessions_of_user: Reverse(counts[&session.user_id]),
                 is_connected_here,

@@ -39,11 +39,11 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    pub(super) fn note_loss(&mut self) {
+    pub(super) fn on_partition_lost(&mut self) {
         self.is_interrupted = true;
     }
 
-    pub(super) fn note_poll_route(&mut self) {
+    pub(super) fn on_poll_routed(&mut self) {
         self.may_have_read = true;
     }
 
@@ -52,7 +52,7 @@ impl Delivery {
     }
 
     /// Treats the offsets served so far as purged if the incarnation has changed.
-    pub(super) fn follow(&mut self, incarnation: Incarnation, now: u64) {
+    pub(super) fn update_incarnation(&mut self, incarnation: Incarnation, now: u64) {
         if self
             .latest
             .is_some_and(|latest| latest.incarnation != incarnation)
@@ -74,7 +74,7 @@ impl Delivery {
 
     /// Records a served batch. `is_owner` is false if the partition was reassigned while the poll
     /// was in flight.
-    pub(super) fn note_batch(&mut self, batch: Batch, is_owner: bool) {
+    pub(super) fn record_batch(&mut self, batch: Batch, is_owner: bool) {
         if is_owner && std::mem::take(&mut self.is_interrupted) {
             let last = self.latest.map(|latest| latest.last);
             self.left_at = last.filter(|last| last + 1 < batch.first);
@@ -94,7 +94,7 @@ impl Delivery {
 
     /// Records that the owner stores `offset`. If only another node serves the member, its first
     /// store after it regains the partition counts as the end of its last batch.
-    pub(super) fn note_store(&mut self, offset: u64, may_poll_elsewhere: bool) {
+    pub(super) fn record_store(&mut self, offset: u64, may_poll_elsewhere: bool) {
         if may_poll_elsewhere && self.latest.is_none() && std::mem::take(&mut self.is_interrupted) {
             self.left_at = Some(offset);
         }

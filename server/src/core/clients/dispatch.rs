@@ -16,13 +16,13 @@ use biplane_wire::{
 
 use super::admission::Admission;
 use super::codec::{self, is_bind, is_cancel, is_write};
-use super::crowding::Crowding;
+use super::crowding::SessionEviction;
 use super::frozen::{Frozen, reads_partition};
 use super::groups::Groups;
 use super::identity::{self, user_of};
-use super::login::{self, CatchingUp, Logins};
+use super::login::{self, Logins, ReadIndexWait};
 use super::pending::{Forwarded, Pending, Wait};
-use super::reply::{self, Position};
+use super::reply::{self, ReplyPosition};
 use super::route_views::RouteViews;
 use super::sends::Sends;
 use super::session::{Bound, Origin, Protocol, Request, Session, Sessions, Turn, transport_id};
@@ -37,7 +37,7 @@ use crate::core::shard::{Answer, Output as Shard};
 use crate::core::spans;
 
 /// The interval at which the deadlines of queued requests are checked.
-const HELD_TICKS: u64 = ticks_from_millis(50);
+const QUEUED_CHECK_TICKS: u64 = ticks_from_millis(50);
 const TRY_AGAIN: Served = Err(Refusal::Status(ErrorCode::TransientNotAccepted.as_u32()));
 const INVALID_COMMAND: Served = Err(Refusal::Status(ErrorCode::InvalidCommand.as_u32()));
 
@@ -50,7 +50,7 @@ pub(in crate::core) struct Clients {
     frozen: Frozen,
     counts: ClientCounts,
     pub(in crate::core) groups: Groups,
-    pub(in crate::core) crowding: Crowding,
+    pub(in crate::core) crowding: SessionEviction,
     pub(in crate::core) route_views: RouteViews,
 }
 
@@ -100,7 +100,7 @@ impl Clients {
                 }
             }
             ClientInput::Oversized(frame) => {
-                if let Some(origin) = step.sessions.pass_queue(id, frame, step.tick) {
+                if let Some(origin) = step.sessions.skip_queue(id, frame, step.tick) {
                     step.refuse(&origin, ErrorCode::TooBigMessagePayload);
                 }
             }
@@ -129,8 +129,8 @@ impl Clients {
     }
 
     pub(in crate::core) fn on_tick(&mut self, step: &mut Step<'_>) {
-        if step.tick.is_multiple_of(HELD_TICKS) {
-            step.sessions.retry_held();
+        if step.tick.is_multiple_of(QUEUED_CHECK_TICKS) {
+            step.sessions.retry_queued();
         }
         self.groups.on_tick(step);
         self.sends.forget_deleted(step.metadata);
@@ -138,15 +138,15 @@ impl Clients {
         if step.tick.is_multiple_of(revoked::CHECK_TICKS) {
             self.end_revoked(step);
         }
-        self.crowding.make_room(step);
+        self.crowding.evict_for_refused_logins(step);
         self.reads.on_tick(step, &mut self.groups);
         self.frozen.send_delayed(step);
     }
 
     /// Dispatches one request. Returns false if none is due.
     pub(in crate::core) fn serve_next(&mut self, step: &mut Step<'_>) -> bool {
-        match self.logins.next_caught_up(step) {
-            Some((CatchingUp::Login(mut request), freshness)) => {
+        match self.logins.next_ended_wait(step) {
+            Some((ReadIndexWait::Login(mut request), freshness)) => {
                 let connection = request.origin.connection;
                 request.freshness = Some(freshness);
                 // A deposed primary may have checked the password against an old hash.
@@ -154,9 +154,9 @@ impl Clients {
                     request.job = None;
                 }
                 self.dispatch(step, *request);
-                self.logins.end_head_start(step, connection);
+                self.logins.end_early_register(step, connection);
             }
-            Some((CatchingUp::Identify(number, credential), freshness)) => {
+            Some((ReadIndexWait::Identify(number, credential), freshness)) => {
                 identity::check_credential(step, number, credential, freshness);
             }
             None => match step.sessions.next_turn(step.metadata.commit_min()) {
@@ -176,7 +176,7 @@ impl Clients {
     fn dispatch(&mut self, step: &mut Step<'_>, mut request: Request) {
         let _span = spans::request(request.origin.connection, &request.origin.header).entered();
         let Some(session) = step.sessions.get_mut(request.origin.connection) else {
-            return step.sessions.early().note_ended(&request.origin);
+            return step.sessions.early().on_request_ended(&request.origin);
         };
         if request.withheld.is_some() {
             return purges::await_markers(step, request);
@@ -186,7 +186,7 @@ impl Clients {
             let has_login = session.has_login_of(&request.origin.header);
             match (request.origin.protocol, has_login) {
                 (Protocol::V11 | Protocol::Http, true) => {
-                    session.note_write(&mut request, step.metadata.commit_min(), step.tick);
+                    session.record_write(&mut request, step.metadata.commit_min(), step.tick);
                 }
                 // Another login has numbered the write, so this login's would look like duplicates.
                 (Protocol::V11, false) if session.bound.is_some() => {
@@ -205,7 +205,7 @@ impl Clients {
                 return;
             } else if !is_login {
                 let served = login::bind_session(step, &mut self.reads, &mut self.logins, request);
-                return self.conclude(step, &origin, served);
+                return self.send_refusal(step, &origin, served);
             } else if version.protocol == v12::VERSION {
                 return self.logins.log_in(step, &mut self.reads, request);
             }
@@ -213,7 +213,7 @@ impl Clients {
         let checksum = origin.header.request_checksum();
         if let Some(bound) = bound.filter(|_| origin.protocol == Protocol::V12) {
             let served = self.serve_v12(step, request, bound);
-            return self.conclude(step, &origin, served);
+            return self.send_refusal(step, &origin, served);
         } else if !checksum.is_zero() && checksum != body_seal(request.frame.body()) {
             self.counts.bad_requests += 1;
             return step.refuse(&origin, ErrorCode::InvalidFormat);
@@ -229,10 +229,10 @@ impl Clients {
             }
         }
         let served = self.serve(step, request, bound);
-        self.conclude(step, &origin, served);
+        self.send_refusal(step, &origin, served);
     }
 
-    fn conclude(&mut self, step: &mut Step<'_>, origin: &Origin, served: Served) {
+    fn send_refusal(&mut self, step: &mut Step<'_>, origin: &Origin, served: Served) {
         match served {
             Ok(()) => {}
             Err(Refusal::Status(status)) => step.refuse_with(origin, status),
@@ -271,7 +271,7 @@ impl Clients {
         } else if let Some(code) = codec::unserved(header, request.frame.body()) {
             step.refuse(&origin, code);
         } else if reads_state && is_behind && !step.metadata.is_recovering() {
-            step.hold(request);
+            step.queue_until_metadata(request);
         } else {
             return self.serve(step, request, Some(bound));
         }
@@ -294,7 +294,7 @@ impl Clients {
             (Operation::Logout, Some(bound)) => login::log_out(step, origin, bound),
             (_, None) => return Err(Refusal::Evict(EvictionReason::NoSession)),
             (_, Some(_)) if step.metadata.is_recovering() => return TRY_AGAIN,
-            (_, Some(_)) if step.admission().is_closed() => self.frozen.turn_away(step, origin),
+            (_, Some(_)) if step.admission().is_closed() => self.frozen.refuse(step, origin),
             (SendMessages, Some(_)) if step.agreement.refuses_sends() => return TRY_AGAIN,
             (SendMessages, Some(bound)) => self.sends.send(step, request, bound)?,
             (StoreConsumerOffset | DeleteConsumerOffset, Some(bound)) => {
@@ -325,11 +325,11 @@ impl Clients {
             (_, None) => {
                 let client = transport_id(origin.connection);
                 let status = ErrorCode::Unauthenticated.as_u32();
-                let frame = reply::status(&origin.header, client, Position::default(), status);
+                let frame = reply::status(&origin.header, client, ReplyPosition::default(), status);
                 step.reply(&origin, frame);
             }
             _ if step.admission() != Admission::Open && reads_partition(&origin) => {
-                self.frozen.turn_away(step, origin);
+                self.frozen.refuse(step, origin);
             }
             (_, Some(bound)) => {
                 let frame = request.frame.clone();
@@ -405,8 +405,8 @@ impl Clients {
                 identity::check_credential(step, number, credential, Freshness::Current);
             }
             Input::Recognize(number, credential) | Input::Identify(number, credential) => {
-                let wait = CatchingUp::Identify(number, credential);
-                self.logins.catch_up(step, wait);
+                let wait = ReadIndexWait::Identify(number, credential);
+                self.logins.await_read_index(step, wait);
             }
             Input::Evict(number, by, evictee) => members::evict_for(step, number, by, evictee),
             _ => {}
@@ -433,14 +433,14 @@ impl Clients {
         };
         match (step.pending.take(token), output) {
             (
-                Some(Wait::Metadata(origin, sequel, span, change)),
+                Some(Wait::Metadata(origin, follow_up, span, change)),
                 Metadata::Reply {
                     message, outcome, ..
                 },
             ) => {
-                crate::core::traces::note_outcome(&span, &outcome);
+                crate::core::traces::record_outcome(&span, &outcome);
                 audited::on_outcome(step, change, outcome, &message);
-                writes::on_written(step, &origin, sequel, message, outcome);
+                writes::on_written(step, &origin, follow_up, message, outcome);
             }
             (Some(Wait::Metadata(origin, ..)), Metadata::Evicted { reason, .. }) => {
                 let bound = step.sessions.unbind(origin.connection);
@@ -453,8 +453,9 @@ impl Clients {
             (Some(Wait::Register(origin, user, client)), Metadata::Registered { outcome, .. }) => {
                 login::on_registered(step, &mut self.reads, &origin, user, client, outcome);
             }
-            (Some(Wait::HeadStart(id, client)), Metadata::Registered { outcome, .. }) => {
-                self.logins.on_head_start(step, id, token, client, outcome);
+            (Some(Wait::EarlyRegister(id, client)), Metadata::Registered { outcome, .. }) => {
+                self.logins
+                    .on_early_register(step, id, token, client, outcome);
             }
             (Some(Wait::Eviction(number)), Metadata::LoggedOut { outcome, .. }) => {
                 members::on_evicted(step, number, outcome);
@@ -470,7 +471,7 @@ impl Clients {
     pub(in crate::core) fn on_shard(&mut self, step: &mut Step<'_>, output: Shard) {
         let token = match output {
             Shard::Plane(Partition::Reply { token, status, .. }) => {
-                self.counts.note_status(status);
+                self.counts.record_status(status);
                 token
             }
             Shard::Plane(
@@ -485,7 +486,7 @@ impl Clients {
             Shard::Plane(reply) => Some(reply),
             _ => None,
         };
-        self.groups.note_reply(token, reply, step.tick);
+        self.groups.record_reply(token, reply, step.tick);
         let (wait, to) = step.pending.take_forwarded(token).unzip();
         if let (Some(wait), Some(Some(to)), Some(reply)) = (&wait, to, reply) {
             count_traffic(step, wait, to, reply);
@@ -527,7 +528,7 @@ impl Clients {
             }
             (Some(Wait::StoredOffsets), Shard::Answer(_, Answer::Stored(offsets))) => {
                 for (cursor, stored) in offsets {
-                    self.groups.note_stored(cursor, stored);
+                    self.groups.record_stored_offset(cursor, stored);
                 }
             }
             _ => {}
@@ -541,12 +542,12 @@ impl Clients {
     /// Prepares to disconnect: the node answers the requests that it has read, and refuses others.
     pub(in crate::core) fn begin_drain(&mut self, step: &mut Step<'_>) {
         step.sessions.begin_drain();
-        self.reads.give_all_up(step);
+        self.reads.refuse_all(step);
         self.frozen.send_delayed(step);
     }
 
     pub(in crate::core) fn end_all_waiting_reads(&mut self, step: &mut Step<'_>) {
-        self.reads.give_all_up(step);
+        self.reads.refuse_all(step);
     }
 
     pub(in crate::core) fn check_invariants(
@@ -584,9 +585,9 @@ fn count_traffic(step: &mut Step<'_>, wait: &Wait, (group, since): Forwarded, re
     let streams = step.metadata.state().streams();
     let micros = step.wall_micros.saturating_sub(since);
     match (step.traffic.of_partition(streams, group), reply) {
-        (Some(it), Partition::Reply { status: 0, .. }) if sent > 0 => it.send.note(sent, micros),
+        (Some(it), Partition::Reply { status: 0, .. }) if sent > 0 => it.send.record(sent, micros),
         (Some(it), Partition::PollReply { reply, .. }) if reply.status == 0 => {
-            it.poll.note(reply.count, micros);
+            it.poll.record(reply.count, micros);
         }
         _ => {}
     }

@@ -64,7 +64,7 @@ impl EarlySends {
         std::mem::take(&mut self.sends).into_values()
     }
 
-    pub(super) fn note_ended(&mut self, origin: &Origin) {
+    pub(super) fn on_request_ended(&mut self, origin: &Origin) {
         if origin.early_bytes == 0 {
             return;
         }

@@ -18,7 +18,7 @@ use crate::core::io::Output;
 const ATTEMPT_TICKS: u64 = ticks_from_secs(2);
 /// The client's first node delays its refusal, so that the client gives up only this long after the
 /// freeze began.
-const PATIENCE_TICKS: u64 = ticks_from_secs(28);
+const DELAY_WINDOW_TICKS: u64 = ticks_from_secs(28);
 
 #[derive(Default)]
 pub(super) struct Frozen {
@@ -30,10 +30,10 @@ pub(super) struct Frozen {
 
 impl Frozen {
     /// Refuses a request with `TransientNotAccepted`, at once or after a delay.
-    pub(super) fn turn_away(&mut self, step: &mut Step<'_>, mut origin: Origin) {
+    pub(super) fn refuse(&mut self, step: &mut Step<'_>, mut origin: Origin) {
         let session = step.sessions.get_mut(origin.connection);
         let is_repeated =
-            session.is_some_and(|session| session.repeats_turned_away(&origin.header));
+            session.is_some_and(|session| session.repeats_frozen_request(&origin.header));
         if !(is_repeated && origin.protocol == Protocol::V11 && self.delays_refusals(step)) {
             return step.refuse(&origin, ErrorCode::TransientNotAccepted);
         }
@@ -47,7 +47,7 @@ impl Frozen {
     fn delays_refusals(&self, step: &Step<'_>) -> bool {
         let nodes = u64::from(step.policy.identity.replica_count());
         let round = (nodes + 1) * ATTEMPT_TICKS;
-        let is_early = |closed_at| step.tick + round < closed_at + PATIENCE_TICKS;
+        let is_early = |closed_at| step.tick + round < closed_at + DELAY_WINDOW_TICKS;
         nodes > 1
             && step.policy.front.is_none()
             && !step.sessions.is_draining()
@@ -73,7 +73,7 @@ impl Frozen {
     pub(super) fn check_invariants(&self, sessions: &Sessions, now: u64) {
         let is_early = self
             .closed_at
-            .is_some_and(|tick| now < tick + PATIENCE_TICKS);
+            .is_some_and(|tick| now < tick + DELAY_WINDOW_TICKS);
         for origin in &self.delayed {
             assert!(is_early, "a refusal is delayed only early in a freeze");
             assert!(!sessions.is_draining(), "a drain delays no refusal");

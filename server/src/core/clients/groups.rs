@@ -20,13 +20,13 @@ use biplane_wire::request::ConsumerGroupRequest;
 use biplane_wire::response::{PolledMessages, SyncReply};
 use biplane_wire::{ClientId, Codec as _, GroupId, Op, ReplicaId, v12};
 
-use super::holds::{Holds, standing};
+use super::holds::{InFlightMessages, membership_status};
 use super::members::{self, node_of};
-use super::moves::{Connected, Moves};
+use super::moves::{AssignmentHistory, Connected};
 use super::pending::{Pending, Wait};
 use super::resolve::{Ownership, Target};
 use super::step::{Step, Work};
-use super::unplaced::Unplaced;
+use super::unplaced::UnlocatedMembers;
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Cursor, Question};
@@ -44,76 +44,76 @@ fn cursor_of((stream, topic, group): GroupAddress, partition: u32) -> Option<Cur
 /// What this node knows about consumer groups beyond the committed metadata.
 #[derive(Default)]
 pub(in crate::core) struct Groups {
-    holds: Holds,
-    moves: Moves,
+    in_flight: InFlightMessages,
+    assignments: AssignmentHistory,
     /// The metadata op up to which `in_flight` and `assignments` have been updated.
-    followed: Op,
+    refreshed_at: Op,
     /// The partitions that the rebalance of an uneven group will move. They are paused: 0.11 polls
     /// with strategy `Next` find nothing there.
     moving: BTreeSet<Cursor>,
-    unplaced: Unplaced,
+    unlocated: UnlocatedMembers,
     /// The tick of each peer's last metadata frame. An open link alone does not prove that the peer
     /// is alive.
-    heard: BTreeMap<ReplicaId, u64>,
+    last_heard: BTreeMap<ReplicaId, u64>,
 }
 
 impl Groups {
-    pub(in crate::core) fn note_heard(&mut self, peer: ReplicaId, tick: u64) {
-        self.heard.insert(peer, tick);
+    pub(in crate::core) fn on_peer_frame(&mut self, peer: ReplicaId, tick: u64) {
+        self.last_heard.insert(peer, tick);
     }
 
-    pub(in crate::core) fn unplaced(&mut self) -> &mut Unplaced {
-        &mut self.unplaced
+    pub(in crate::core) fn unlocated(&mut self) -> &mut UnlocatedMembers {
+        &mut self.unlocated
     }
 
-    pub(super) fn holds(&self) -> &Holds {
-        &self.holds
+    pub(super) fn in_flight(&self) -> &InFlightMessages {
+        &self.in_flight
     }
 
-    pub(super) fn note_store(&mut self, token: u64, cursor: Cursor, offset: u64) {
-        self.holds.note_store(token, cursor, offset);
+    pub(super) fn record_store(&mut self, token: u64, cursor: Cursor, offset: u64) {
+        self.in_flight.record_store(token, cursor, offset);
     }
 
-    pub(super) fn note_reply(&mut self, token: u64, reply: Option<&PartitionOutput>, now: u64) {
-        if let Some((cursor, member, batch)) = self.holds.note_reply(token, reply) {
-            self.moves.note_batch(cursor, member, batch, now);
+    pub(super) fn record_reply(&mut self, token: u64, reply: Option<&PartitionOutput>, now: u64) {
+        if let Some((cursor, member, batch)) = self.in_flight.record_reply(token, reply) {
+            self.assignments.record_batch(cursor, member, batch, now);
         }
     }
 
-    pub(super) fn note_stored(&mut self, cursor: Cursor, stored: Option<u64>) {
-        self.holds.note_stored(cursor, stored);
+    pub(super) fn record_stored_offset(&mut self, cursor: Cursor, stored: Option<u64>) {
+        self.in_flight.record_stored_offset(cursor, stored);
     }
 
     /// Updates the in-flight messages and the assignment history to the committed metadata. Call it
     /// before deciding a request by them.
-    pub(super) fn follow_assignments(&mut self, step: &Step<'_>) {
+    pub(super) fn refresh_assignments(&mut self, step: &Step<'_>) {
         let applied = step.metadata.commit_min();
-        if std::mem::replace(&mut self.followed, applied) != applied {
-            self.holds
-                .follow(step.metadata.state(), &self.moves, step.tick);
-            self.moves.follow(step.metadata.state(), step.tick);
+        if std::mem::replace(&mut self.refreshed_at, applied) != applied {
+            self.in_flight
+                .refresh(step.metadata.state(), &self.assignments, step.tick);
+            self.assignments.refresh(step.metadata.state(), step.tick);
         }
     }
 
     /// Returns, in ascending order, the partitions whose owners have messages in flight. A join
     /// leaves them with their owners for now.
-    pub(super) fn partitions_in_work(
+    pub(super) fn partitions_in_flight(
         &mut self,
         step: &Step<'_>,
         target: &ConsumerGroupRequest<'_>,
     ) -> Vec<u32> {
-        self.follow_assignments(step);
+        self.refresh_assignments(step);
         let Some((address, group)) = find_group(step.metadata, target) else {
             return Vec::new();
         };
-        let mut in_work = Vec::new();
+        let mut busy = Vec::new();
         for member in group.members().values() {
-            let has_work = |cursor| self.holds.has_work(cursor, member.client);
+            let has_in_flight = |cursor| self.in_flight.has_in_flight(cursor, member.client);
             let owned = member.partitions.iter().copied();
-            in_work.extend(owned.filter(|id| cursor_of(address, *id).is_some_and(has_work)));
+            busy.extend(owned.filter(|id| cursor_of(address, *id).is_some_and(has_in_flight)));
         }
-        in_work.sort_unstable();
-        in_work
+        busy.sort_unstable();
+        busy
     }
 
     /// Returns the body of the reply to `SyncConsumerGroup`, which is empty for a non-member.
@@ -123,7 +123,7 @@ impl Groups {
         client: ClientId,
         target: &ConsumerGroupRequest<'_>,
     ) -> Vec<u8> {
-        self.follow_assignments(step);
+        self.refresh_assignments(step);
         let body = step.metadata.state().sync_group(client, target);
         let (Some((address, group)), Ok(mut reply)) =
             (find_group(step.metadata, target), SyncReply::decode(&body))
@@ -131,12 +131,12 @@ impl Groups {
             return body;
         };
         if !v12::is_key(client) {
-            self.moves.note_sync(client, address);
+            self.assignments.record_sync(client, address);
             return body;
         }
         // A 0.12 member keeps seeing a partition that it has just lost, so that it can still store
         // its offset there.
-        let is_kept = |cursor| self.holds.delays_notice(cursor, client, step.tick);
+        let is_kept = |cursor| self.in_flight.delays_notice(cursor, client, step.tick);
         for &partition in group.members().values().flat_map(|owner| &owner.partitions) {
             if cursor_of(address, partition).is_some_and(is_kept)
                 && !reply.partitions.contains(&partition)
@@ -149,25 +149,27 @@ impl Groups {
 
     /// Returns the partition id for an empty reply if a 0.11 poll must get no messages. The special
     /// id `RESYNC` makes the member ask for its assignment again.
-    pub(super) fn withholds(
+    pub(super) fn empty_poll_reply(
         &mut self,
         step: &Step<'_>,
         target: Target,
         member: ClientId,
         strategy: Strategy,
     ) -> Option<u32> {
-        self.follow_assignments(step);
+        self.refresh_assignments(step);
         let cursor = target.cursor();
         let connected = step.sessions.connected(member);
-        self.moves.note_poll(cursor, member);
-        if self.moves.take_gain(cursor, member, connected) || target.ownership != Ownership::Full {
+        self.assignments.record_poll(cursor, member);
+        if self.assignments.take_gain(cursor, member, connected)
+            || target.ownership != Ownership::Full
+        {
             return Some(PolledMessages::RESYNC);
         }
         let is_paused = strategy == Strategy::Next && self.moving.contains(&cursor);
-        if is_paused && self.holds.has_work(cursor, member) {
-            self.moves.note_reread(cursor, member);
+        if is_paused && self.in_flight.has_in_flight(cursor, member) {
+            self.assignments.record_reread(cursor, member);
         }
-        (is_paused || self.holds.blocks(cursor, member, strategy))
+        (is_paused || self.in_flight.blocks(cursor, member, strategy))
             .then(|| target.group.unpack().map_or(0, |key| key.partition))
     }
 
@@ -181,19 +183,20 @@ impl Groups {
         member: ClientId,
         query: PollQuery,
     ) {
-        let token = step.tell_partition(wait, group, terms, |token| PartitionInput::Poll {
+        let token = step.send_to_partition(wait, group, terms, |token| PartitionInput::Poll {
             token,
             group,
             query,
         });
         let state = step.metadata.state();
-        self.holds.note_poll(token, group, member, &query, state);
+        self.in_flight
+            .record_poll(token, group, member, &query, state);
     }
 
     /// Decides what a store of `offset` may change, or returns `None` to refuse it here. A former
     /// owner must not undo another member's progress. But a client retries a refused store for
     /// ever, so a stale store is accepted without effect where possible.
-    pub(super) fn judge_store(
+    pub(super) fn store_mode(
         &mut self,
         step: &Step<'_>,
         target: Target,
@@ -204,14 +207,14 @@ impl Groups {
         let is_owner = target.ownership != Ownership::None;
         // A 0.11 client polls at its own node, so only that node knows its in-flight messages.
         let may_poll_elsewhere = step.sessions.connected(member) == Connected::Elsewhere;
-        let may_finish = self.holds.covers(cursor, member, offset)
+        let may_finish = self.in_flight.covers(cursor, member, offset)
             || may_poll_elsewhere && self.has_just_lost(step, cursor, member);
-        let found = standing(step.metadata.state(), cursor, member);
-        let delivery = found.and_then(|_| self.moves.delivery(cursor, member));
+        let found = membership_status(step.metadata.state(), cursor, member);
+        let delivery = found.and_then(|_| self.assignments.delivery(cursor, member));
         let (Some((incarnation, _)), Some(delivery)) = (found, delivery) else {
             return (is_owner || may_finish).then_some(StoreMode::Overwrite);
         };
-        delivery.follow(incarnation, step.tick);
+        delivery.update_incarnation(incarnation, step.tick);
         // The rule for purges must expire for a member of another node. It may have read new
         // messages there, and could otherwise never store their offsets.
         let still_counts = |tick| !may_poll_elsewhere || is_recent(step, tick);
@@ -222,7 +225,7 @@ impl Groups {
             return Some(StoreMode::Discard);
         }
         if target.ownership == Ownership::Full {
-            delivery.note_store(offset, may_poll_elsewhere);
+            delivery.record_store(offset, may_poll_elsewhere);
         }
         Some(match is_owner {
             true if delivery.ends_at(offset) => StoreMode::Raise,
@@ -233,14 +236,14 @@ impl Groups {
     }
 
     fn has_just_lost(&self, step: &Step<'_>, cursor: Cursor, member: ClientId) -> bool {
-        let lost_at = self.moves.lost_at(cursor, member);
+        let lost_at = self.assignments.lost_at(cursor, member);
         lost_at.is_some_and(|tick| is_recent(step, tick))
     }
 
     /// Records that a member was told which node to poll with auto-commit.
-    pub(super) fn note_poll_route(&mut self, cursor: Cursor, member: ClientId) {
-        if let Some(delivery) = self.moves.delivery(cursor, member) {
-            delivery.note_poll_route();
+    pub(super) fn on_poll_routed(&mut self, cursor: Cursor, member: ClientId) {
+        if let Some(delivery) = self.assignments.delivery(cursor, member) {
+            delivery.on_poll_routed();
         }
     }
 
@@ -252,22 +255,22 @@ impl Groups {
         cursor: Cursor,
         member: ClientId,
     ) -> bool {
-        let delivery = self.moves.delivery(cursor, member);
+        let delivery = self.assignments.delivery(cursor, member);
         let may_have_read = delivery.is_some_and(|delivery| delivery.may_have_read());
         !may_have_read && self.has_just_lost(step, cursor, member)
     }
 
     pub(super) fn on_tick(&mut self, step: &mut Step<'_>) {
-        self.follow_assignments(step);
+        self.refresh_assignments(step);
         let is_due = step.tick.is_multiple_of(REVOCATION_TICKS);
         if is_due {
-            self.check_holds(step);
+            self.check_in_flight(step);
         }
         if !step.metadata.replica().is_primary() {
             self.moving.clear();
         } else if is_due && !step.metadata.is_evening_out() {
             self.check_revocations(step);
-            self.check_shares(step);
+            self.check_balance(step);
         }
         if step.tick.is_multiple_of(MEMBER_TICKS) && !step.metadata.is_recovering() {
             self.end_lost_members(step);
@@ -276,14 +279,14 @@ impl Groups {
 
     /// Expires in-flight messages that have delayed a move for too long, and reads the stored
     /// offsets of the others, since their member may have stored through another node.
-    fn check_holds(&mut self, step: &mut Step<'_>) {
+    fn check_in_flight(&mut self, step: &mut Step<'_>) {
         let timeout = rebalance_ticks(step.policy);
-        self.holds.expire(timeout, &self.moves, step.tick);
-        let moved = self.holds.moved();
+        self.in_flight.expire(timeout, &self.assignments, step.tick);
+        let moved = self.in_flight.moved();
         if !moved.is_empty() {
             let token = step.pending.add(Wait::StoredOffsets);
             let ask = shard::Input::Ask(token, Question::Stored(moved));
-            step.tell_shard(ask);
+            step.send_to_shard(ask);
         }
     }
 
@@ -292,8 +295,8 @@ impl Groups {
         for pending in step.metadata.state().pending_revocations() {
             let key = pending.key;
             let cursor = cursor_of((key.stream, key.topic, key.group), key.partition);
-            if !cursor.is_some_and(|cursor| self.holds.has_work(cursor, key.client)) {
-                step.tell_metadata(Input::CompleteRevocation(key));
+            if !cursor.is_some_and(|cursor| self.in_flight.has_in_flight(cursor, key.client)) {
+                step.send_to_metadata(Input::CompleteRevocation(key));
             }
         }
     }
@@ -301,16 +304,16 @@ impl Groups {
     /// Rebalances uneven groups, moving all of a group's partitions at once. It first waits for the
     /// in-flight messages of 0.11 members, because they may store at a node of an older release,
     /// which refuses a former owner.
-    fn check_shares(&mut self, step: &mut Step<'_>) {
+    fn check_balance(&mut self, step: &mut Step<'_>) {
         self.moving.clear();
         for (address, partitions) in step.metadata.uneven_groups() {
-            let mut has_work = false;
+            let mut has_in_flight = false;
             for cursor in partitions.iter().filter_map(|id| cursor_of(address, *id)) {
                 self.moving.insert(cursor);
-                has_work |= self.holds.pause(cursor, &self.moves, step.tick);
+                has_in_flight |= self.in_flight.pause(cursor, &self.assignments, step.tick);
             }
-            if !has_work {
-                step.work.push_back(Work::EvenOut(address));
+            if !has_in_flight {
+                step.work.push_back(Work::Rebalance(address));
             }
         }
     }
@@ -332,7 +335,7 @@ impl Groups {
         // timeout would take them for dead.
         let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
         let gone = metadata.gone_peers();
-        let mut unplaced = Unplaced::default();
+        let mut unlocated = UnlocatedMembers::default();
         for client in metadata.state().members() {
             let Some(epoch) = metadata.session(client).map(|session| session.epoch) else {
                 // A primary of an older release has evicted the session but left its memberships. A
@@ -351,12 +354,12 @@ impl Groups {
                 if bound.is_some_and(|bound| bound.epoch == epoch)
                     && node_of(metadata, client).is_none()
                 {
-                    unplaced.add_here(epoch);
+                    unlocated.add_here(epoch);
                 }
                 let last_active = step.sessions.get(id).map_or(now, |it| it.last_active);
                 if step.policy.evicts_silent_members
                     && now - last_active > timeout
-                    && let Some(epoch) = members::tell_evicted(step, client)
+                    && let Some(epoch) = members::send_stale_eviction(step, client)
                 {
                     step.end_session(client, epoch);
                 }
@@ -370,8 +373,8 @@ impl Groups {
                     step.end_session(client, epoch);
                     continue;
                 }
-                Some(node) => (Some(node), self.heard.get(&node).copied().unwrap_or(0)),
-                None => unplaced.add_elsewhere(epoch, &self.unplaced, now),
+                Some(node) => (Some(node), self.last_heard.get(&node).copied().unwrap_or(0)),
+                None => unlocated.add_elsewhere(epoch, &self.unlocated, now),
             };
             // If a node's links have closed, it has lost its clients too. A node that is only
             // silent may still have them, so the primary waits for the timeout.
@@ -380,21 +383,25 @@ impl Groups {
                 step.end_session(client, epoch);
             }
         }
-        self.unplaced = unplaced;
+        self.unlocated = unlocated;
     }
 
     pub(super) fn check_invariants(&self, pending: &Pending, metadata: &MetadataPlane) {
-        self.holds.check_invariants(|token| pending.contains(token));
-        self.moves.check_invariants();
-        if self.followed == metadata.commit_min() {
-            self.holds.check_members(metadata.state());
-            self.moves.check_members(metadata.state());
+        self.in_flight
+            .check_invariants(|token| pending.contains(token));
+        self.assignments.check_invariants();
+        if self.refreshed_at == metadata.commit_min() {
+            self.in_flight.check_members(metadata.state());
+            self.assignments.check_members(metadata.state());
         }
     }
 
     pub(super) fn leftover(&self) -> Leftover {
         let moving = first_left([("a paused partition", self.moving.len())]);
-        self.holds.leftover().or(self.moves.leftover()).or(moving)
+        self.in_flight
+            .leftover()
+            .or(self.assignments.leftover())
+            .or(moving)
     }
 }
 

@@ -16,24 +16,24 @@ use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{ClientId, GroupId, v12};
 
 use super::delivery::{Batch, Incarnation};
-use super::moves::{Moves, Polling};
+use super::moves::{AssignmentHistory, Polling};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::shard::Cursor;
 
 /// The longest that a 0.12 member delays a handover. Its client drops what it has prefetched when
 /// it learns of the move, so it may never store all that it was served.
-const READER_HOLD_TICKS: u64 = ticks_from_secs(3);
+const V12_HANDOVER_TICKS: u64 = ticks_from_secs(3);
 /// How long a move is hidden from a 0.12 member with messages in flight. Once its client knows, it
 /// discards its commits for that partition. The client asks for its assignment every second, which
 /// leaves it one more second to store.
-const READER_NOTICE_TICKS: u64 = ticks_from_secs(1);
+const V12_NOTICE_DELAY_TICKS: u64 = ticks_from_secs(1);
 /// How long a member that rereads messages delays a handover, counted from its first poll after the
 /// move. That poll shows that it has processed its batch, and a periodic commit has this long to
 /// follow.
-const REREADER_HOLD_TICKS: u64 = ticks_from_secs(3);
+const REREADER_HANDOVER_TICKS: u64 = ticks_from_secs(3);
 
 /// The in-flight messages of one member in one partition.
-struct Hold {
+struct MemberInFlight {
     incarnation: Incarnation,
     /// The last offset that the member was served, until that offset is stored.
     last: Option<u64>,
@@ -55,8 +55,8 @@ struct Move {
     polled_at: Option<u64>,
 }
 
-impl Hold {
-    fn note_move(&mut self, polling: Polling, now: u64) {
+impl MemberInFlight {
+    fn record_move(&mut self, polling: Polling, now: u64) {
         self.moved.get_or_insert(Move {
             tick: now,
             polls: polling.count,
@@ -93,15 +93,15 @@ enum Awaited {
 }
 
 #[derive(Default)]
-pub(super) struct Holds {
-    all: BTreeMap<Cursor, BTreeMap<ClientId, Hold>>,
+pub(super) struct InFlightMessages {
+    all: BTreeMap<Cursor, BTreeMap<ClientId, MemberInFlight>>,
     /// The unanswered polls and stores, by token.
     awaited: BTreeMap<u64, (Cursor, Awaited)>,
 }
 
 /// Returns the partition's incarnation and whether `client` may poll it, or `None` if `client` is
 /// not a member of the consumer group.
-pub(super) fn standing(
+pub(super) fn membership_status(
     state: &MetadataState,
     cursor: Cursor,
     client: ClientId,
@@ -115,19 +115,19 @@ pub(super) fn standing(
     Some((incarnation, member.may_poll(partition.id)))
 }
 
-impl Holds {
-    fn get(&self, cursor: Cursor, member: ClientId) -> Option<&Hold> {
+impl InFlightMessages {
+    fn get(&self, cursor: Cursor, member: ClientId) -> Option<&MemberInFlight> {
         self.all.get(&cursor)?.get(&member)
     }
 
-    fn retain(&mut self, mut stays: impl FnMut(Cursor, ClientId, &mut Hold) -> bool) {
-        self.all.retain(|cursor, holds| {
-            holds.retain(|member, hold| stays(*cursor, *member, hold));
-            !holds.is_empty()
+    fn retain(&mut self, mut stays: impl FnMut(Cursor, ClientId, &mut MemberInFlight) -> bool) {
+        self.all.retain(|cursor, entries| {
+            entries.retain(|member, entry| stays(*cursor, *member, entry));
+            !entries.is_empty()
         });
     }
 
-    pub(super) fn has_work(&self, cursor: Cursor, member: ClientId) -> bool {
+    pub(super) fn has_in_flight(&self, cursor: Cursor, member: ClientId) -> bool {
         self.get(cursor, member).is_some()
     }
 
@@ -141,17 +141,17 @@ impl Holds {
     /// skip messages.
     pub(super) fn covers(&self, cursor: Cursor, member: ClientId, offset: u64) -> bool {
         self.get(cursor, member)
-            .is_some_and(|hold| hold.last >= Some(offset))
+            .is_some_and(|entry| entry.last >= Some(offset))
     }
 
     /// Whether a 0.12 member must not learn yet that it has lost the partition.
     pub(super) fn delays_notice(&self, cursor: Cursor, member: ClientId, now: u64) -> bool {
-        let moved = self.get(cursor, member).and_then(|hold| hold.moved);
-        moved.is_some_and(|moved| now < moved.tick + READER_NOTICE_TICKS)
+        let moved = self.get(cursor, member).and_then(|entry| entry.moved);
+        moved.is_some_and(|moved| now < moved.tick + V12_NOTICE_DELAY_TICKS)
     }
 
     /// Records a poll that is forwarded to its partition. Ignores the poll of a plain consumer.
-    pub(super) fn note_poll(
+    pub(super) fn record_poll(
         &mut self,
         token: u64,
         group: GroupId,
@@ -160,22 +160,22 @@ impl Holds {
         state: &MetadataState,
     ) {
         let cursor = (group, query.key);
-        let found = standing(state, cursor, member);
+        let found = membership_status(state, cursor, member);
         let Some((incarnation, _)) = found.filter(|_| !biplane_vsr::mutated!(WorkIsForgotten))
         else {
             return;
         };
-        let holds = self.all.entry(cursor).or_default();
-        let hold = holds.entry(member).or_insert(Hold {
+        let entries = self.all.entry(cursor).or_default();
+        let entry = entries.entry(member).or_insert(MemberInFlight {
             incarnation,
             last: None,
             polls: BTreeSet::new(),
             can_pause: false,
             moved: None,
         });
-        hold.polls.insert(token);
-        hold.can_pause = query.strategy == Strategy::Next && !v12::is_key(member);
-        hold.moved = None;
+        entry.polls.insert(token);
+        entry.can_pause = query.strategy == Strategy::Next && !v12::is_key(member);
+        entry.moved = None;
         let poll = Poll {
             member,
             incarnation,
@@ -185,7 +185,7 @@ impl Holds {
     }
 
     /// Records an offset store that is forwarded to its partition.
-    pub(super) fn note_store(&mut self, token: u64, cursor: Cursor, offset: u64) {
+    pub(super) fn record_store(&mut self, token: u64, cursor: Cursor, offset: u64) {
         if matches!(cursor.1, ConsumerKey::Group(_)) {
             self.awaited.insert(token, (cursor, Awaited::Store(offset)));
         }
@@ -194,7 +194,7 @@ impl Holds {
     /// Records the end of a request. `reply` is `None` if the request did not reach its partition.
     /// Returns the batch that the reply serves to a member, if any.
     #[inline]
-    pub(super) fn note_reply(
+    pub(super) fn record_reply(
         &mut self,
         token: u64,
         reply: Option<&Output>,
@@ -203,18 +203,18 @@ impl Holds {
             (cursor, Awaited::Poll(poll)) => {
                 let batch = reply.and_then(|reply| poll.batch_in(reply));
                 let served = batch.map(|batch| batch.last);
-                let holds = self.all.get_mut(&cursor);
-                if let Some(hold) = holds.and_then(|holds| holds.get_mut(&poll.member))
-                    && hold.polls.remove(&token)
+                let entries = self.all.get_mut(&cursor);
+                if let Some(entry) = entries.and_then(|entries| entries.get_mut(&poll.member))
+                    && entry.polls.remove(&token)
                 {
-                    hold.last = hold.last.max(served);
-                    self.note_stored(cursor, served.filter(|_| poll.query.auto_commit));
+                    entry.last = entry.last.max(served);
+                    self.record_stored_offset(cursor, served.filter(|_| poll.query.auto_commit));
                 }
                 Some((cursor, poll.member, batch?))
             }
             (cursor, Awaited::Store(offset)) => {
                 if matches!(reply, Some(Output::Reply { status: 0, .. })) {
-                    self.note_stored(cursor, Some(offset));
+                    self.record_stored_offset(cursor, Some(offset));
                 }
                 None
             }
@@ -222,61 +222,71 @@ impl Holds {
     }
 
     /// Removes the entries that have no message beyond `stored` and no unanswered poll.
-    pub(super) fn note_stored(&mut self, cursor: Cursor, stored: Option<u64>) {
-        let Some(holds) = self.all.get_mut(&cursor) else {
+    pub(super) fn record_stored_offset(&mut self, cursor: Cursor, stored: Option<u64>) {
+        let Some(entries) = self.all.get_mut(&cursor) else {
             return;
         };
-        holds.retain(|_, hold| {
-            hold.last = hold.last.filter(|last| Some(*last) > stored);
-            hold.last.is_some() || !hold.polls.is_empty()
+        entries.retain(|_, entry| {
+            entry.last = entry.last.filter(|last| Some(*last) > stored);
+            entry.last.is_some() || !entry.polls.is_empty()
         });
-        if holds.is_empty() {
+        if entries.is_empty() {
             self.all.remove(&cursor);
         }
     }
 
     /// Records the reassignments in new metadata, and drops entries whose member has left or whose
     /// messages are gone.
-    pub(super) fn follow(&mut self, state: &MetadataState, moves: &Moves, now: u64) {
-        self.retain(|cursor, member, hold| {
-            let Some((incarnation, may_poll)) = standing(state, cursor, member) else {
+    pub(super) fn refresh(
+        &mut self,
+        state: &MetadataState,
+        assignments: &AssignmentHistory,
+        now: u64,
+    ) {
+        self.retain(|cursor, member, entry| {
+            let Some((incarnation, may_poll)) = membership_status(state, cursor, member) else {
                 return false;
             };
             if !may_poll {
-                hold.note_move(moves.polling(cursor, member), now);
+                entry.record_move(assignments.polling(cursor, member), now);
             }
-            incarnation == hold.incarnation
+            incarnation == entry.incarnation
         });
     }
 
     /// Starts a move before the metadata has it, for the members whose polls can be paused. Returns
     /// whether any of them has in-flight messages whose offset it can be expected to store.
-    pub(super) fn pause(&mut self, cursor: Cursor, moves: &Moves, now: u64) -> bool {
-        let holds = self.all.get_mut(&cursor).into_iter().flatten();
-        let mut has_work = false;
-        for (member, hold) in holds.filter(|(_, hold)| hold.can_pause) {
-            let polling = moves.polling(cursor, *member);
-            hold.note_move(polling, now);
-            has_work |= !polling.rereads;
+    pub(super) fn pause(
+        &mut self,
+        cursor: Cursor,
+        assignments: &AssignmentHistory,
+        now: u64,
+    ) -> bool {
+        let entries = self.all.get_mut(&cursor).into_iter().flatten();
+        let mut has_in_flight = false;
+        for (member, entry) in entries.filter(|(_, entry)| entry.can_pause) {
+            let polling = assignments.polling(cursor, *member);
+            entry.record_move(polling, now);
+            has_in_flight |= !polling.rereads;
         }
-        has_work
+        has_in_flight
     }
 
     /// Drops the entries that have delayed a handover for too long.
-    pub(super) fn expire(&mut self, timeout_ticks: u64, moves: &Moves, now: u64) {
-        self.retain(|cursor, member, hold| {
-            let Some(moved) = &mut hold.moved else {
+    pub(super) fn expire(&mut self, timeout_ticks: u64, assignments: &AssignmentHistory, now: u64) {
+        self.retain(|cursor, member, entry| {
+            let Some(moved) = &mut entry.moved else {
                 return true;
             };
-            let polling = moves.polling(cursor, member);
+            let polling = assignments.polling(cursor, member);
             if polling.count > moved.polls {
                 let polled_at = *moved.polled_at.get_or_insert(now);
-                if polling.rereads && now - polled_at >= REREADER_HOLD_TICKS {
+                if polling.rereads && now - polled_at >= REREADER_HANDOVER_TICKS {
                     return false;
                 }
             }
             let limit = match v12::is_key(member) {
-                true => timeout_ticks.min(READER_HOLD_TICKS),
+                true => timeout_ticks.min(V12_HANDOVER_TICKS),
                 false => timeout_ticks,
             };
             now - moved.tick < limit
@@ -285,11 +295,11 @@ impl Holds {
 
     /// Returns the partitions and groups in which in-flight messages delay a handover.
     pub(super) fn moved(&self) -> Vec<Cursor> {
-        let has_moved = |hold: &Hold| hold.moved.is_some();
+        let has_moved = |entry: &MemberInFlight| entry.moved.is_some();
         let moved = self
             .all
             .iter()
-            .filter(|(_, holds)| holds.values().any(has_moved));
+            .filter(|(_, entries)| entries.values().any(has_moved));
         moved.map(|(cursor, _)| *cursor).collect()
     }
 
@@ -299,23 +309,24 @@ impl Holds {
             self.awaited.keys().all(|token| is_pending(*token)),
             "holds await only requests that are under way"
         );
-        for holds in self.all.values() {
-            assert!(!holds.is_empty(), "a cursor goes with its last hold");
-            for hold in holds.values() {
+        for entries in self.all.values() {
+            assert!(!entries.is_empty(), "a cursor goes with its last hold");
+            for entry in entries.values() {
                 assert!(
-                    hold.last.is_some() || !hold.polls.is_empty(),
+                    entry.last.is_some() || !entry.polls.is_empty(),
                     "a hold has work or a poll"
                 );
                 if let Some(Move {
                     tick,
                     polled_at: Some(polled_at),
                     ..
-                }) = hold.moved
+                }) = entry.moved
                 {
                     assert!(tick <= polled_at, "a short hold begins after the move");
                 }
                 assert!(
-                    hold.polls
+                    entry
+                        .polls
                         .iter()
                         .all(|token| self.awaited.contains_key(token)),
                     "the polls of a hold are awaited"
@@ -326,16 +337,16 @@ impl Holds {
 
     /// `state` must be the state of the last `refresh`.
     pub(super) fn check_members(&self, state: &MetadataState) {
-        for (cursor, holds) in &self.all {
-            for (member, hold) in holds {
+        for (cursor, entries) in &self.all {
+            for (member, entry) in entries {
                 let (incarnation, may_poll) =
-                    standing(state, *cursor, *member).expect("only a member has a hold");
+                    membership_status(state, *cursor, *member).expect("only a member has a hold");
                 assert_eq!(
-                    hold.incarnation, incarnation,
+                    entry.incarnation, incarnation,
                     "a hold ends with its messages"
                 );
                 assert!(
-                    may_poll || hold.moved.is_some(),
+                    may_poll || entry.moved.is_some(),
                     "the hold of a former owner has a limit"
                 );
             }

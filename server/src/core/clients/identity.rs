@@ -218,13 +218,13 @@ impl<'a> Verifier<'a> {
         // An access token that is gone may have expired or may have been deleted. An ended
         // connection stays ended, but a refused bearer could try again after the expiry, so a
         // missing token counts as revoked here.
-        let is_in_doubt = |mark: TokenMark| {
+        let may_be_revoked = |mark: TokenMark| {
             mark.expiry
                 .is_some_and(|end| token.issued_at <= end / 1_000_000)
                 && self.metadata.token_name(user.id, mark).is_none()
         };
         let is_revoked =
-            |mark| self.metadata.is_token_revoked(user.id, mark, is_own) || is_in_doubt(mark);
+            |mark| self.metadata.is_token_revoked(user.id, mark, is_own) || may_be_revoked(mark);
         if !is_proven || token.source.is_some_and(is_revoked) || user.status != UserStatus::Active {
             return Err(ErrorCode::Unauthenticated);
         }

@@ -11,19 +11,19 @@ use biplane_wire::{ClientId, v12};
 
 /// How long a `Register` without an outcome may still commit. The time counts only while a primary
 /// is reachable.
-const DOUBT_TICKS: u64 = ticks_from_secs(60);
+const UNCERTAIN_TICKS: u64 = ticks_from_secs(60);
 
 struct Login {
     token: Option<TokenMark>,
     /// `None` until the Register has succeeded.
     epoch: Option<u64>,
-    doubt_ends: u64,
+    uncertain_until: u64,
 }
 
 #[derive(Default)]
-pub(super) struct KeyedLogins(BTreeMap<ClientId, Login>);
+pub(super) struct V12Logins(BTreeMap<ClientId, Login>);
 
-impl KeyedLogins {
+impl V12Logins {
     /// Records a login. Call it before the `Register` is submitted, because a client can bind to a
     /// session whose login was never answered.
     pub(super) fn begin(&mut self, key: ClientId, token: Option<TokenMark>, now: u64) {
@@ -32,7 +32,7 @@ impl KeyedLogins {
             Login {
                 token,
                 epoch: None,
-                doubt_ends: now + DOUBT_TICKS,
+                uncertain_until: now + UNCERTAIN_TICKS,
             },
         );
     }
@@ -53,12 +53,16 @@ impl KeyedLogins {
 
     /// Returns the key and epoch of each session whose token is revoked, and forgets the sessions
     /// that have ended.
-    pub(super) fn review(&mut self, metadata: &MetadataPlane, now: u64) -> Vec<(ClientId, u64)> {
+    pub(super) fn find_revoked(
+        &mut self,
+        metadata: &MetadataPlane,
+        now: u64,
+    ) -> Vec<(ClientId, u64)> {
         let is_current = metadata.unready().is_none();
         let mut revoked = Vec::new();
         self.0.retain(|&key, login| {
             if !is_current {
-                login.doubt_ends = now + DOUBT_TICKS;
+                login.uncertain_until = now + UNCERTAIN_TICKS;
             }
             let session = metadata
                 .session(key)
@@ -67,7 +71,7 @@ impl KeyedLogins {
                 // The session is absent. Keep the login if its `Register` may yet be applied here.
                 return match login.epoch {
                     Some(epoch) => metadata.commit_min().0 < epoch,
-                    None => now < login.doubt_ends,
+                    None => now < login.uncertain_until,
                 };
             };
             let is_revoked =

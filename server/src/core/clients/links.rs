@@ -88,7 +88,7 @@ pub(super) fn on_closed(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId
     // from their partitions.
     if step.sessions.has_unanswered(id) {
         for (group, tokens) in step.pending.forwarded_writes(id) {
-            step.tell_shard(shard::Input::Withdraw(group, tokens));
+            step.send_to_shard(shard::Input::Withdraw(group, tokens));
         }
     }
     let bound = step.sessions.close(id);
@@ -121,16 +121,16 @@ pub(super) fn check_leases(step: &mut Step<'_>) {
     let sessions = metadata.sessions(v12::KEYS).map(|it| (it.client, it.epoch));
     let mut leases = BTreeMap::new();
     for (key, epoch) in sessions {
-        let must_speak = step.policy.evicts_silent_members
+        let must_send_requests = step.policy.evicts_silent_members
             && metadata.state().memberships_of(key).next().is_some();
         let links = step.sessions.connections_of(key);
         let links = links.filter_map(|id| step.sessions.get(id));
-        let spoke = links.map(|link| link.last_active).max();
-        if spoke.is_some() && !must_speak {
+        let last_request = links.map(|link| link.last_active).max();
+        if last_request.is_some() && !must_send_requests {
             continue;
         }
         let since = step.sessions.unheard_since(key);
-        let heard = since.map_or(now, |tick| spoke.unwrap_or(0).max(tick));
+        let heard = since.map_or(now, |tick| last_request.unwrap_or(0).max(tick));
         match now - heard > lease {
             true => step.end_session(key, epoch),
             false => _ = leases.insert(key, heard),

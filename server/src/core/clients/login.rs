@@ -20,14 +20,14 @@ use tracing::{debug, warn};
 use super::attempts::Attempts;
 use super::identity::{Verifier, has_all_changes, user_of};
 use super::pending::{Pending, Wait};
-use super::reply::{self, Position};
+use super::reply::{self, ReplyPosition};
 use super::session::{Bound, Origin, Request};
-use super::step::{Gate, Served, Step, Work, has_metadata};
+use super::step::{FeatureGate, Served, Step, Work, has_metadata};
 use super::waiting::Reads;
 use super::{audited, links};
 use crate::core::agreement::Feature;
 use crate::core::audit;
-use crate::core::audit::logins::Shown;
+use crate::core::audit::logins::PresentedCredential;
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{Account, ConnectionId, Credential, Identified, Job, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
@@ -37,7 +37,7 @@ const FIRST_V12: ProtocolVersion = ProtocolVersion(12 << 10);
 const TRY_AGAIN: ErrorCode = ErrorCode::TransientNotAccepted;
 
 /// The result of checking a login's credentials against this node's metadata.
-enum Verdict {
+enum CredentialCheck {
     Unverified(Job),
     Granted(Identified),
     Refused(EvictionReason),
@@ -54,14 +54,14 @@ fn session_id(origin: &Origin, user: Account, secret: Option<Secret<'_>>) -> Opt
 }
 
 /// A login, bind or credential check that waits until the metadata is known to be current.
-pub(super) enum CatchingUp {
+pub(super) enum ReadIndexWait {
     Login(Box<Request>),
     Identify(u64, Credential),
 }
 
 /// A `Register` that the metadata primary submits while the login still waits for a read index, so
 /// that both share one round trip. If the login then fails, the node ends the new session.
-struct HeadStart {
+struct EarlyRegister {
     token: u64,
     client: ClientId,
     user: Account,
@@ -72,14 +72,14 @@ struct HeadStart {
 #[derive(Default)]
 pub(super) struct Logins {
     /// Each wait with its read index round and its deadline, oldest first.
-    catching_up: VecDeque<(u64, u64, CatchingUp)>,
+    read_index_waits: VecDeque<(u64, u64, ReadIndexWait)>,
     /// A connection has one login at a time.
-    head_starts: BTreeMap<ConnectionId, HeadStart>,
+    early_registers: BTreeMap<ConnectionId, EarlyRegister>,
 }
 
 impl Logins {
     pub(super) fn is_idle(&self) -> bool {
-        self.catching_up.is_empty()
+        self.read_index_waits.is_empty()
     }
 
     /// Advances a login by one stage. It is called again after the read index and after the
@@ -92,50 +92,51 @@ impl Logins {
                 _ => Ok((None, it)),
             });
         let Ok((secret, body)) = decoded else {
-            audited::login_refused(step, &origin, &Shown::Nonsense, "");
+            audited::login_refused(step, &origin, &PresentedCredential::Malformed, "");
             return links::evict_client(step, reads, &origin, EvictionReason::MalformedLogin);
         };
         let is_stuck = step.metadata.is_recovering()
             || secret.is_some()
-                && step.agreement.gate(Feature::ClientProtocol12) == Gate::Undecided
+                && step.agreement.gate(Feature::ClientProtocol12) == FeatureGate::Undecided
             || matches!(request.job, Some(JobResult::Failed));
         let Some(freshness) = request.freshness else {
             let is_early = !is_stuck && has_all_changes(step.metadata);
-            let register = match is_early.then(|| judge(step.metadata, &body, request.job.as_ref()))
+            let register = match is_early
+                .then(|| check_credentials(step.metadata, &body, request.job.as_ref()))
             {
-                Some(Verdict::Unverified(job)) => return step.run_job(request, job),
-                Some(Verdict::Granted(user)) => {
-                    note_token(step, &origin, user, secret);
-                    self.begin_head_start(step, &origin, user.account, secret)
+                Some(CredentialCheck::Unverified(job)) => return step.run_job(request, job),
+                Some(CredentialCheck::Granted(user)) => {
+                    record_token(step, &origin, user, secret);
+                    self.begin_early_register(step, &origin, user.account, secret)
                 }
-                Some(Verdict::Refused(_)) | None => None,
+                Some(CredentialCheck::Refused(_)) | None => None,
             };
             // The read index is queued first, or it would wait for the disk write of the
             // `Register`.
-            self.catch_up(step, CatchingUp::Login(Box::new(request)));
+            self.await_read_index(step, ReadIndexWait::Login(Box::new(request)));
             if let Some(register) = register {
-                step.tell_metadata(register);
+                step.send_to_metadata(register);
             }
             return;
         };
         if is_stuck || freshness != Freshness::Current {
             return step.reject(&origin, Operation::Register, TRY_AGAIN);
         }
-        match judge(step.metadata, &body, request.job.as_ref()) {
-            Verdict::Unverified(job) => step.run_job(request, job),
-            Verdict::Granted(user) => {
-                note_token(step, &origin, user, secret);
+        match check_credentials(step.metadata, &body, request.job.as_ref()) {
+            CredentialCheck::Unverified(job) => step.run_job(request, job),
+            CredentialCheck::Granted(user) => {
+                record_token(step, &origin, user, secret);
                 self.register(step, reads, origin, user.account, secret);
             }
-            Verdict::Refused(reason) => {
-                audited::login_refused(step, &origin, &shown(&body, reason), "");
+            CredentialCheck::Refused(reason) => {
+                audited::login_refused(step, &origin, &presented_credential(&body, reason), "");
                 links::evict_client(step, reads, &origin, reason);
             }
         }
     }
 
     /// Returns the `Register` to submit early, if the login needs a new session.
-    fn begin_head_start(
+    fn begin_early_register(
         &mut self,
         step: &mut Step<'_>,
         origin: &Origin,
@@ -145,14 +146,14 @@ impl Logins {
         let connection = origin.connection;
         let is_new = secret.is_some() || step.sessions.bound(connection).is_none();
         let client = session_id(origin, user, secret).filter(|_| is_new)?;
-        let token = step.pending.add(Wait::HeadStart(connection, client));
-        let start = HeadStart {
+        let token = step.pending.add(Wait::EarlyRegister(connection, client));
+        let start = EarlyRegister {
             token,
             client,
             user,
             outcome: None,
         };
-        self.head_starts.insert(connection, start);
+        self.early_registers.insert(connection, start);
         Some(Input::Register {
             token,
             client,
@@ -160,7 +161,7 @@ impl Logins {
         })
     }
 
-    pub(super) fn on_head_start(
+    pub(super) fn on_early_register(
         &mut self,
         step: &mut Step<'_>,
         connection: ConnectionId,
@@ -168,7 +169,7 @@ impl Logins {
         client: ClientId,
         outcome: RegisterOutcome,
     ) {
-        match self.head_starts.get_mut(&connection) {
+        match self.early_registers.get_mut(&connection) {
             Some(start) if start.token == token => start.outcome = Some(outcome),
             _ => end_unused(step, client, outcome),
         }
@@ -176,8 +177,8 @@ impl Logins {
 
     /// Ends the session that was registered early, if the login of `connection` has been decided
     /// and has not used it.
-    pub(super) fn end_head_start(&mut self, step: &mut Step<'_>, connection: ConnectionId) {
-        if let Some(start) = self.head_starts.remove(&connection)
+    pub(super) fn end_early_register(&mut self, step: &mut Step<'_>, connection: ConnectionId) {
+        if let Some(start) = self.early_registers.remove(&connection)
             && let Some(outcome) = start.outcome
         {
             end_unused(step, start.client, outcome);
@@ -211,9 +212,9 @@ impl Logins {
         let epoch = step.metadata.session(client).map(|session| session.epoch);
         // Use the early `Register` if it is for the same client and user, and is either unanswered
         // or has created the session that still exists.
-        let start = self.head_starts.get(&origin.connection);
+        let start = self.early_registers.get(&origin.connection);
         let fits = start.is_some_and(|start| start.client == client && start.user == user);
-        let start = fits.then(|| self.head_starts.remove(&origin.connection));
+        let start = fits.then(|| self.early_registers.remove(&origin.connection));
         match start.flatten().map(|start| (start.token, start.outcome)) {
             Some((token, None)) => return step.pending.redirect(token, wait),
             Some((_, Some(outcome @ RegisterOutcome::Registered { session, .. })))
@@ -224,7 +225,7 @@ impl Logins {
             _ => {}
         }
         let token = step.pending.add(wait);
-        step.tell_metadata(Input::Register {
+        step.send_to_metadata(Input::Register {
             token,
             client,
             user_id: user.id,
@@ -232,37 +233,42 @@ impl Logins {
     }
 
     /// Starts a read index round. `wait` resumes once the metadata is current, or at a timeout.
-    pub(super) fn catch_up(&mut self, step: &mut Step<'_>, wait: CatchingUp) {
+    pub(super) fn await_read_index(&mut self, step: &mut Step<'_>, wait: ReadIndexWait) {
         let (round, deadline) = (step.metadata.next_round(), step.tick + FRESHNESS_TICKS);
-        self.catching_up.push_back((round, deadline, wait));
-        step.work.push_back(Work::AskPeers);
+        self.read_index_waits.push_back((round, deadline, wait));
+        step.work.push_back(Work::ReadIndex);
     }
 
     /// Removes and returns the oldest wait, if it has ended.
-    pub(super) fn next_caught_up(&mut self, step: &Step<'_>) -> Option<(CatchingUp, Freshness)> {
-        let (round, deadline, _) = self.catching_up.front()?;
+    pub(super) fn next_ended_wait(
+        &mut self,
+        step: &Step<'_>,
+    ) -> Option<(ReadIndexWait, Freshness)> {
+        let (round, deadline, _) = self.read_index_waits.front()?;
         let is_late = step.tick >= *deadline;
         let known = step.metadata.freshness(*round);
         let freshness = known.or_else(|| is_late.then(|| step.metadata.doubt()))?;
-        Some((self.catching_up.pop_front()?.2, freshness))
+        Some((self.read_index_waits.pop_front()?.2, freshness))
     }
 
     /// Returns the requests that are kept here.
     pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
-        self.catching_up.iter().filter_map(|(.., wait)| match wait {
-            CatchingUp::Login(request) => Some(&request.origin),
-            CatchingUp::Identify(..) => None,
-        })
+        self.read_index_waits
+            .iter()
+            .filter_map(|(.., wait)| match wait {
+                ReadIndexWait::Login(request) => Some(&request.origin),
+                ReadIndexWait::Identify(..) => None,
+            })
     }
 
     pub(super) fn check_invariants(&self, pending: &Pending, now: u64) {
-        for (_, deadline, _) in &self.catching_up {
+        for (_, deadline, _) in &self.read_index_waits {
             assert!(
                 (now + 1..=now + FRESHNESS_TICKS).contains(deadline),
                 "a login waits no longer than its limit"
             );
         }
-        for (id, start) in &self.head_starts {
+        for (id, start) in &self.early_registers {
             assert!(
                 self.origins().any(|login| login.connection == *id),
                 "a head start ends with its login's wait"
@@ -276,7 +282,7 @@ impl Logins {
     }
 
     pub(super) fn leftover(&self) -> Leftover {
-        first_left([("a login", self.catching_up.len())])
+        first_left([("a login", self.read_index_waits.len())])
     }
 }
 
@@ -290,7 +296,7 @@ pub(super) fn bind_session(
 ) -> Served {
     let wanted = BindSession::decode(request.frame.body())?;
     let Some(freshness) = request.freshness else {
-        logins.catch_up(step, CatchingUp::Login(Box::new(request)));
+        logins.await_read_index(step, ReadIndexWait::Login(Box::new(request)));
         return Ok(());
     };
     if freshness != Freshness::Current || step.metadata.is_recovering() {
@@ -318,7 +324,7 @@ pub(super) fn check_version(
     let served = match (step.sessions.bound(origin.connection), gate) {
         // A session fixes the protocol of its connection.
         (Some(bound), _) if !v12::is_key(bound.client) => old,
-        (_, Gate::ClosedBy(peer)) if is_new && is_login => {
+        (_, FeatureGate::ClosedBy(peer)) if is_new && is_login => {
             older_peer = Some(peer.0);
             old
         }
@@ -329,7 +335,7 @@ pub(super) fn check_version(
         return true;
     }
     let object = format!("protocol {}", client.protocol);
-    if audited::login_refused(step, origin, &Shown::Nonsense, &object) {
+    if audited::login_refused(step, origin, &PresentedCredential::Malformed, &object) {
         warn!(
             sdk = client.sdk_name.as_str(),
             sdk_version = client.sdk_version.as_str(),
@@ -351,16 +357,22 @@ pub(super) fn check_version(
     false
 }
 
-fn judge(metadata: &MetadataPlane, login: &Login<'_>, job: Option<&JobResult>) -> Verdict {
+fn check_credentials(
+    metadata: &MetadataPlane,
+    login: &Login<'_>,
+    job: Option<&JobResult>,
+) -> CredentialCheck {
     let verifier = Verifier::new(metadata, Freshness::Current);
     let mut refusal = None;
     if let Ok(shape) = login.password() {
         let name = shape.username.as_str();
         let Some(result) = job else {
-            return Verdict::Unverified(verifier.verification(name, shape.password.as_str()));
+            return CredentialCheck::Unverified(
+                verifier.verification(name, shape.password.as_str()),
+            );
         };
         match verifier.verified_user(name, result) {
-            Some(user) => return Verdict::Granted(user),
+            Some(user) => return CredentialCheck::Granted(user),
             // A body may decode in both layouts, so it may still be a valid token login.
             None => refusal = Some(EvictionReason::InvalidCredentials),
         }
@@ -368,29 +380,34 @@ fn judge(metadata: &MetadataPlane, login: &Login<'_>, job: Option<&JobResult>) -
     let owner = login
         .token()
         .map(|shape| verifier.owner_of(shape.token.as_str()));
-    Verdict::Refused(match owner {
-        Ok(Ok(owner)) => return Verdict::Granted(owner),
+    CredentialCheck::Refused(match owner {
+        Ok(Ok(owner)) => return CredentialCheck::Granted(owner),
         Ok(Err(ErrorCode::UserInactive)) => EvictionReason::UserInactive,
         Ok(Err(_)) => refusal.unwrap_or(EvictionReason::InvalidToken),
         Err(_) => refusal.unwrap_or(EvictionReason::MalformedLogin),
     })
 }
 
-fn shown(login: &Login<'_>, reason: EvictionReason) -> Shown {
+fn presented_credential(login: &Login<'_>, reason: EvictionReason) -> PresentedCredential {
     match (login.password(), login.token()) {
         (Ok(shape), _) if reason == EvictionReason::InvalidCredentials => {
-            Shown::Password(shape.username.to_string())
+            PresentedCredential::Password(shape.username.to_string())
         }
-        (_, Ok(shape)) => Shown::token(shape.token.as_str()),
-        _ => Shown::Nonsense,
+        (_, Ok(shape)) => PresentedCredential::token(shape.token.as_str()),
+        _ => PresentedCredential::Malformed,
     }
 }
 
 /// Remembers which access token a session depends on, so that deleting the token ends it.
-fn note_token(step: &mut Step<'_>, origin: &Origin, user: Identified, secret: Option<Secret<'_>>) {
+fn record_token(
+    step: &mut Step<'_>,
+    origin: &Origin,
+    user: Identified,
+    secret: Option<Secret<'_>>,
+) {
     if let Some(secret) = secret {
         let key = links::key(origin.header.client(), secret, user.account);
-        step.sessions.keyed_logins.begin(key, user.token, step.tick);
+        step.sessions.v12_logins.begin(key, user.token, step.tick);
     } else if let Some(session) = step.sessions.get_mut(origin.connection)
 // Another user's login leaves the session as it is, and must not clear its token.
 && session.bound.is_none_or(|bound| bound.user == user.account)
@@ -420,16 +437,16 @@ pub(super) fn on_registered(
     match outcome {
         RegisterOutcome::Registered { session, watermark } => {
             let bound = Bound::new(user, client, session);
-            step.sessions.keyed_logins.confirm(client, session);
+            step.sessions.v12_logins.confirm(client, session);
             let connection = step.sessions.get_mut(origin.connection);
             match (connection, v12::is_key(client)) {
                 (None, true) => return,
                 (None, false) => return step.end_session(client, bound.epoch),
                 (Some(_), true) => {
                     links::link(step, reads, origin, bound);
-                    let has_token = step.sessions.keyed_logins.token_of(client).is_some();
+                    let has_token = step.sessions.v12_logins.token_of(client).is_some();
                     if has_token && !step.metadata.replica().is_primary() {
-                        audited::note(step, origin, "login", audit::Verdict::LoggedIn);
+                        audited::record(step, origin, "login", audit::AuditResult::LoggedIn);
                     }
                 }
                 (Some(session), false) => {
@@ -467,7 +484,7 @@ fn confirm_login(step: &mut Step<'_>, origin: &Origin, bound: Bound) {
         Operation::Register => result::success(&body.encode()),
         _ => body.encode(),
     };
-    let position = Position {
+    let position = ReplyPosition {
         op: bound.epoch,
         commit: step.metadata.commit_min().max(Op(bound.epoch)),
     };
@@ -477,7 +494,7 @@ fn confirm_login(step: &mut Step<'_>, origin: &Origin, bound: Bound) {
 
 pub(super) fn log_out(step: &mut Step<'_>, origin: Origin, bound: Bound) {
     let token = step.pending.add(Wait::Logout(origin, bound.epoch));
-    step.tell_metadata(Input::Logout {
+    step.send_to_metadata(Input::Logout {
         token,
         client: bound.client,
         session: bound.epoch,

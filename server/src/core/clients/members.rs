@@ -85,10 +85,10 @@ pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evi
         Err(code) => return step.out.push(Output::Evicted(number, Err(code))),
     };
     let session = step.metadata.session(client).map_or(1, |it| it.epoch);
-    tell_evicted(step, client);
+    send_stale_eviction(step, client);
     let token = step.pending.add(Wait::Eviction(number));
     let request = DISCONNECT_REQUEST;
-    step.tell_metadata(Input::Logout {
+    step.send_to_metadata(Input::Logout {
         token,
         client,
         session,
@@ -120,9 +120,12 @@ fn find_evictee(
 
 /// Unbinds the connection of a 0.11 `client`, if it is at this node, and sends it a `StaleClient`
 /// eviction. Returns the epoch of its session.
-pub(super) fn tell_evicted(step: &mut Step<'_>, client: ClientId) -> Option<u64> {
+pub(super) fn send_stale_eviction(step: &mut Step<'_>, client: ClientId) -> Option<u64> {
     let id = step.sessions.bound_on(client)?;
-    Some(step.expel(id, EvictionReason::StaleClient)?.epoch)
+    Some(
+        step.evict_connection(id, EvictionReason::StaleClient)?
+            .epoch,
+    )
 }
 
 pub(super) fn on_evicted(step: &mut Step<'_>, number: u64, outcome: LogoutOutcome) {

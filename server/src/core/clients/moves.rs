@@ -15,7 +15,7 @@ use crate::core::shard::Cursor;
 
 /// The history of one client in one consumer group.
 #[derive(Default)]
-struct Share {
+struct MemberHistory {
     /// The creation time of the topic, and the generation of the group.
     version: (u64, u64),
     pollable: BTreeSet<u32>,
@@ -47,7 +47,7 @@ pub(super) enum Connected {
 }
 
 #[derive(Default)]
-pub(super) struct Moves(BTreeMap<(ClientId, GroupAddress), Share>);
+pub(super) struct AssignmentHistory(BTreeMap<(ClientId, GroupAddress), MemberHistory>);
 
 /// Returns the consumer group and the partition id of a cursor.
 fn locate(cursor: Cursor) -> Option<(GroupAddress, u32)> {
@@ -58,9 +58,9 @@ fn locate(cursor: Cursor) -> Option<(GroupAddress, u32)> {
     Some(((key.stream, key.topic, id.into()), key.partition))
 }
 
-impl Moves {
+impl AssignmentHistory {
     /// Compares the assignments in `state` with the previous ones, and records gains and losses.
-    pub(super) fn follow(&mut self, state: &MetadataState, now: u64) {
+    pub(super) fn refresh(&mut self, state: &MetadataState, now: u64) {
         let mut before = std::mem::take(&mut self.0);
         let mut update = |client, address: GroupAddress| {
             let topic = state.streams().topic_by_id(address.0, address.1)?;
@@ -69,35 +69,45 @@ impl Moves {
             let version = (topic.created_at, group.generation);
             let known = before.remove(&(client, address));
             // A topic that was created again under the same id starts without a history.
-            let Some(mut share) = known.filter(|share| share.version.0 == version.0) else {
+            let Some(mut membership) = known.filter(|membership| membership.version.0 == version.0)
+            else {
                 let pollable = member.pollable().collect();
-                return Some(Share {
+                return Some(MemberHistory {
                     version,
                     pollable,
-                    ..Share::default()
+                    ..MemberHistory::default()
                 });
             };
-            if std::mem::replace(&mut share.version, version) != version {
-                let earlier = std::mem::replace(&mut share.pollable, member.pollable().collect());
-                share.has_gained |= !share.pollable.is_subset(&earlier);
-                for &partition in earlier.difference(&share.pollable) {
-                    share.lost.insert(partition, now);
-                    share.deliveries.entry(partition).or_default().note_loss();
+            if std::mem::replace(&mut membership.version, version) != version {
+                let earlier =
+                    std::mem::replace(&mut membership.pollable, member.pollable().collect());
+                membership.has_gained |= !membership.pollable.is_subset(&earlier);
+                for &partition in earlier.difference(&membership.pollable) {
+                    membership.lost.insert(partition, now);
+                    membership
+                        .deliveries
+                        .entry(partition)
+                        .or_default()
+                        .on_partition_lost();
                 }
             }
-            Some(share)
+            Some(membership)
         };
         for client in state.members().filter(|client| !v12::is_key(*client)) {
             for address in state.memberships_of(client) {
-                if let Some(share) = update(client, address) {
-                    self.0.insert((client, address), share);
+                if let Some(membership) = update(client, address) {
+                    self.0.insert((client, address), membership);
                 }
             }
         }
     }
 
     /// Returns the membership and the partition id.
-    fn share_mut(&mut self, cursor: Cursor, member: ClientId) -> Option<(&mut Share, u32)> {
+    fn membership_mut(
+        &mut self,
+        cursor: Cursor,
+        member: ClientId,
+    ) -> Option<(&mut MemberHistory, u32)> {
         let (address, partition) = locate(cursor)?;
         Some((self.0.get_mut(&(member, address))?, partition))
     }
@@ -105,44 +115,52 @@ impl Moves {
     /// Returns what a 0.11 member was served, or `None` for any other client. The partition must
     /// exist.
     pub(super) fn delivery(&mut self, cursor: Cursor, member: ClientId) -> Option<&mut Delivery> {
-        let (share, partition) = self.share_mut(cursor, member)?;
-        Some(share.deliveries.entry(partition).or_default())
+        let (membership, partition) = self.membership_mut(cursor, member)?;
+        Some(membership.deliveries.entry(partition).or_default())
     }
 
     pub(super) fn polling(&self, cursor: Cursor, member: ClientId) -> Polling {
-        let share = locate(cursor).and_then(|(address, _)| self.0.get(&(member, address)));
-        share.map(|share| share.polling).unwrap_or_default()
+        let membership = locate(cursor).and_then(|(address, _)| self.0.get(&(member, address)));
+        membership
+            .map(|membership| membership.polling)
+            .unwrap_or_default()
     }
 
     /// Counts a poll, whether or not it will be served.
-    pub(super) fn note_poll(&mut self, cursor: Cursor, member: ClientId) {
-        if let Some((share, _)) = self.share_mut(cursor, member) {
-            share.polling.count += 1;
+    pub(super) fn record_poll(&mut self, cursor: Cursor, member: ClientId) {
+        if let Some((membership, _)) = self.membership_mut(cursor, member) {
+            membership.polling.count += 1;
         }
     }
 
     /// Records a poll that would have returned the member's in-flight messages again, had the
     /// partition not been paused.
-    pub(super) fn note_reread(&mut self, cursor: Cursor, member: ClientId) {
-        if let Some((share, _)) = self.share_mut(cursor, member) {
-            share.polling.rereads = true;
+    pub(super) fn record_reread(&mut self, cursor: Cursor, member: ClientId) {
+        if let Some((membership, _)) = self.membership_mut(cursor, member) {
+            membership.polling.rereads = true;
         }
     }
 
-    pub(super) fn note_batch(&mut self, cursor: Cursor, member: ClientId, batch: Batch, now: u64) {
-        if let Some((share, partition)) = self.share_mut(cursor, member) {
-            let delivery = share.deliveries.entry(partition).or_default();
-            delivery.follow(batch.incarnation, now);
-            share.polling.rereads |= delivery.is_repeated_by(batch);
-            delivery.note_batch(batch, share.pollable.contains(&partition));
+    pub(super) fn record_batch(
+        &mut self,
+        cursor: Cursor,
+        member: ClientId,
+        batch: Batch,
+        now: u64,
+    ) {
+        if let Some((membership, partition)) = self.membership_mut(cursor, member) {
+            let delivery = membership.deliveries.entry(partition).or_default();
+            delivery.update_incarnation(batch.incarnation, now);
+            membership.polling.rereads |= delivery.is_repeated_by(batch);
+            delivery.record_batch(batch, membership.pollable.contains(&partition));
         }
     }
 
     /// Records that a member was told its partitions.
-    pub(super) fn note_sync(&mut self, member: ClientId, address: GroupAddress) {
-        if let Some(share) = self.0.get_mut(&(member, address)) {
-            share.has_synced = true;
-            share.has_gained = false;
+    pub(super) fn record_sync(&mut self, member: ClientId, address: GroupAddress) {
+        if let Some(membership) = self.0.get_mut(&(member, address)) {
+            membership.has_synced = true;
+            membership.has_gained = false;
         }
     }
 
@@ -150,10 +168,11 @@ impl Moves {
     /// once, because each resync restarts the client's round robin. A member that never syncs picks
     /// its partitions itself, and would only lose a poll.
     pub(super) fn take_gain(&mut self, cursor: Cursor, member: ClientId, at: Connected) -> bool {
-        self.share_mut(cursor, member).is_some_and(|(share, _)| {
-            std::mem::take(&mut share.has_gained)
-                && (share.has_synced || at == Connected::Elsewhere)
-        })
+        self.membership_mut(cursor, member)
+            .is_some_and(|(membership, _)| {
+                std::mem::take(&mut membership.has_gained)
+                    && (membership.has_synced || at == Connected::Elsewhere)
+            })
     }
 
     /// Returns the tick at which a member last lost this partition.
@@ -167,9 +186,9 @@ impl Moves {
     }
 
     pub(super) fn check_invariants(&self) {
-        for share in self.0.values() {
-            for (partition, delivery) in &share.deliveries {
-                delivery.check_invariants(share.lost.contains_key(partition));
+        for membership in self.0.values() {
+            for (partition, delivery) in &membership.deliveries {
+                delivery.check_invariants(membership.lost.contains_key(partition));
             }
         }
     }

@@ -78,12 +78,12 @@ pub(super) fn write_offset(
     // Membership in an external group is checked by the system that manages it, and not here.
     let member = (meaning != Meaning::External).then_some(member);
     let target = resolve(step.metadata, &named, bound.user.id, member, None)?;
-    groups.follow_assignments(step);
+    groups.refresh_assignments(step);
     let is_store = request.origin.header.operation() == Operation::StoreConsumerOffset;
     let offset = rest.first_chunk().filter(|_| is_store);
     let offset = offset.copied().map(u64::from_le_bytes);
     let mode = match member.zip(offset) {
-        Some((member, offset)) => groups.judge_store(step, target, member, offset),
+        Some((member, offset)) => groups.store_mode(step, target, member, offset),
         None => (target.ownership != Ownership::None).then_some(StoreMode::Overwrite),
     };
     let may_write = mode.is_some() && target.has_generation(request.origin.context(), bound);
@@ -112,14 +112,15 @@ pub(super) fn write_offset(
         }
     };
     let frame = frame.into_unique();
-    let token = sends::submit_partition(step, request.origin, target.group, frame, |terms| {
-        terms.wait_ticks = request.origin.wait_ticks();
-        terms.store = mode.unwrap_or_default();
-    });
+    let token =
+        sends::submit_partition(step, request.origin, target.group, frame, |preconditions| {
+            preconditions.wait_ticks = request.origin.wait_ticks();
+            preconditions.store = mode.unwrap_or_default();
+        });
     if let Some((token, offset)) = token.zip(offset)
         && mode != Some(StoreMode::Discard)
     {
-        groups.note_store(token, (target.group, key), offset);
+        groups.record_store(token, (target.group, key), offset);
     }
     Ok(())
 }
@@ -147,10 +148,11 @@ pub(super) fn get_offset(step: &mut Step<'_>, request: &Request, bound: Bound) -
     let group = target.group;
     let key = key_of(target, meaning)?;
     if step.pass_barrier(request, group, Recency::Arrival)? {
-        let terms = resolve::terms(step, &origin, group, origin.context(), OPEN_TICKS)
-            .map_err(Refusal::Status)?;
+        let preconditions =
+            resolve::preconditions(step, &origin, group, origin.context(), OPEN_TICKS)
+                .map_err(Refusal::Status)?;
         let input = |token| Input::GetOffset { token, group, key };
-        step.tell_partition(Wait::Partition(origin, group), group, terms, input);
+        step.send_to_partition(Wait::Partition(origin, group), group, preconditions, input);
     }
     Ok(())
 }

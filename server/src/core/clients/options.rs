@@ -92,8 +92,8 @@ pub(crate) fn flags(key: &str) -> u8 {
     }
 }
 
-fn require(holds: bool, status: u32) -> Result<(), u32> {
-    holds.then_some(()).ok_or(status)
+fn require(condition: bool, status: u32) -> Result<(), u32> {
+    condition.then_some(()).ok_or(status)
 }
 
 fn check_keys(scope: OptionScope, keys: &[&str]) -> Result<(), u32> {

@@ -8,7 +8,7 @@ use biplane_metadata_plane::Freshness;
 use biplane_wire::{ClientId, GroupId, Op, Operation, RequestHeader, Typed, View};
 
 use super::request::{Origin, Request};
-use crate::core::audit::{Actor, Deed};
+use crate::core::audit::{Actor, AuditEvent};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::{Account, ConnectionId, JobOwner};
 
@@ -17,7 +17,7 @@ pub(super) type Forwarded = (GroupId, u64);
 
 /// What follows when a metadata write has succeeded.
 #[derive(Debug)]
-pub(super) enum Sequel {
+pub(super) enum FollowUp {
     Reply,
     /// This raw access token goes into the reply.
     AddToken(String),
@@ -28,9 +28,9 @@ pub(super) enum Sequel {
 /// What the audit line of a metadata write will say. It is captured at submission, because the
 /// names may be gone once the write has committed.
 #[derive(Debug)]
-pub(super) struct Change {
+pub(super) struct AuditedChange {
     pub(super) actor: Actor,
-    pub(super) deed: Deed,
+    pub(super) event: AuditEvent,
     pub(super) operation: Operation,
     pub(super) right: &'static str,
     /// The last applied op at submission. A reply with no later op is the cached reply to a retry.
@@ -46,11 +46,11 @@ pub(super) enum Wait {
     Parked(Request),
     Register(Origin, Account, ClientId),
     /// A `Register` that was submitted while this connection's login waits for a read index.
-    HeadStart(ConnectionId, ClientId),
+    EarlyRegister(ConnectionId, ClientId),
     /// A logout of the session with this epoch.
     Logout(Origin, u64),
     /// A metadata write, with its trace.
-    Metadata(Origin, Sequel, tracing::Span, Option<Box<Change>>),
+    Metadata(Origin, FollowUp, tracing::Span, Option<Box<AuditedChange>>),
     Partition(Origin, GroupId),
     /// A poll for the read with this number.
     Read(u64),
@@ -148,7 +148,7 @@ impl Pending {
             | Wait::Logout(origin, _)
             | Wait::Metadata(origin, ..)
             | Wait::Partition(origin, _) => Some(origin),
-            Wait::HeadStart(..)
+            Wait::EarlyRegister(..)
             | Wait::Read(_)
             | Wait::Identify(..)
             | Wait::Eviction(_)

@@ -15,7 +15,7 @@ use biplane_wire::{
 };
 
 use super::groups::Groups;
-use super::holds::standing;
+use super::holds::membership_status;
 use super::pending::Wait;
 use super::resolve::{self, Ownership, resolve};
 use super::route_views::RouteViews;
@@ -99,7 +99,7 @@ pub(super) fn poll(
         return Err(ErrorCode::ConsumerGroupMemberNotFound.into());
     }
     let strategy = strategy(wanted.strategy);
-    if let Some(partition) = groups.withholds(step, target, member, strategy) {
+    if let Some(partition) = groups.empty_poll_reply(step, target, member, strategy) {
         step.succeed(&origin, &PolledMessages::head(partition, 0, 0));
         return Ok(());
     }
@@ -121,11 +121,12 @@ pub(super) fn poll(
     if !query.primary_only && !step.pass_barrier(request, group, recency)? {
         return Ok(());
     }
-    let mut terms = resolve::terms(step, &origin, group, origin.context(), OPEN_TICKS)
-        .map_err(Refusal::Status)?;
-    terms.bytes_max = relay_limit(step.policy, &origin, query.auto_commit);
+    let mut preconditions =
+        resolve::preconditions(step, &origin, group, origin.context(), OPEN_TICKS)
+            .map_err(Refusal::Status)?;
+    preconditions.bytes_max = relay_limit(step.policy, &origin, query.auto_commit);
     let wait = Wait::Partition(origin, group);
-    groups.forward_poll(step, wait, group, terms, member, query);
+    groups.forward_poll(step, wait, group, preconditions, member, query);
 
     Ok(())
 }
@@ -159,21 +160,24 @@ pub(super) fn route(
 ) -> Served {
     let (origin, applied) = (request.origin, step.metadata.commit_min());
     if applied < step.sessions.watermark(origin.connection) {
-        step.hold(request);
+        step.queue_until_metadata(request);
         return Ok(());
     }
     let named = GetConsumerOffset::decode(request.frame.body())?;
     let default = default_partition(&named.consumer);
     let member = Some(bound.client);
     let target = resolve(step.metadata, &named, bound.user.id, member, default)?;
-    groups.follow_assignments(step);
-    let has_work = groups.holds().has_work(target.cursor(), bound.client);
+    groups.refresh_assignments(step);
+    let has_work = groups
+        .in_flight()
+        .has_in_flight(target.cursor(), bound.client);
     let has_claim = target.ownership != Ownership::None || has_work;
     let is_for_poll =
         ClientCode::from_u32(origin.header.code()) == Some(ClientCode::GetPollRouting);
     // Any member gets the route for a store. The primary decides the store by its offset, which
     // this request does not name.
-    let is_member = standing(step.metadata.state(), target.cursor(), bound.client).is_some();
+    let is_member =
+        membership_status(step.metadata.state(), target.cursor(), bound.client).is_some();
     if !has_claim && (is_for_poll || !is_member) {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
     }
@@ -186,7 +190,7 @@ pub(super) fn route(
     };
     let is_remote = primary.is_some_and(|primary| primary != step.policy.identity.replica);
     if is_for_poll {
-        groups.note_poll_route(target.cursor(), bound.client);
+        groups.on_poll_routed(target.cursor(), bound.client);
     } else if !has_claim
         && is_remote
         && groups.has_just_lost_unread(step, target.cursor(), bound.client)
@@ -237,7 +241,7 @@ pub(super) fn route_partition(
             let seen = context.map_or(0, |context| context.metadata_op);
             let applied = step.metadata.commit_min().0.max(seen);
             let count = topic.partitions.len() as u32;
-            let view = route_views.told(view);
+            let view = route_views.advertised(view);
             if RouteViews::is_stale(step.metadata.applied_timestamp(), step.wall_micros) {
                 step.work.push_back(Work::RenewTimestamp);
             }
@@ -269,7 +273,7 @@ pub(super) fn attach(step: &mut Step<'_>, request: Request, bound: Bound) -> Ser
     let watermark = step.sessions.watermark(origin.connection);
     let seen = watermark.0.max(wanted.metadata_watermark);
     if resolve::is_behind(step, origin.connection, seen.max(epoch)) {
-        step.hold(request);
+        step.queue_until_metadata(request);
         return Ok(());
     }
     let parent = step.metadata.session(client);

@@ -10,7 +10,7 @@ use biplane_wire::{Codec as _, ErrorCode, GroupId, Message, Operation, RequestHe
 
 use super::resolve::{groups_in, groups_of};
 use super::session::{Origin, Request};
-use super::step::{Gate, Step};
+use super::step::{FeatureGate, Step};
 use crate::core::agreement::Feature;
 use crate::core::shard::{Answer, Question};
 
@@ -36,12 +36,12 @@ pub(super) fn on_purge_committed(
     // marker. In both cases there is nothing to wait for.
     if step.policy.identity.replica_count() == 1
         || biplane_vsr::mutated!(PurgeAnsweredEarly)
-        || matches!(markers, Gate::ClosedBy(_))
+        || matches!(markers, FeatureGate::ClosedBy(_))
     {
         return step.pass_on(origin, reply, true);
     }
     // The request is queued, so that the shards get the purge before they are asked about it.
-    step.sessions.hold(Request {
+    step.sessions.queue_until_metadata(Request {
         origin: *origin,
         deadline: Some(step.tick + step.policy.catch_up_ticks),
         withheld: Some(Box::new(reply)),
@@ -68,6 +68,6 @@ pub(super) fn await_markers(step: &mut Step<'_>, mut request: Request) {
             origin.header.operation(),
             ErrorCode::TransientNotCommitted,
         ),
-        Some(_) => step.sessions.hold(request),
+        Some(_) => step.sessions.queue_until_metadata(request),
     }
 }

@@ -24,7 +24,7 @@ pub(super) enum Phase {
 
 /// How a read counts against the memory budget.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Seat {
+pub(super) enum WaitSlot {
     /// The read does not want to wait, and counts as any request.
     Unneeded,
     /// The read may wait, and has taken this many bytes of the share for waiting reads.
@@ -41,14 +41,14 @@ pub(super) struct Read {
     pub(super) bound: Bound,
     /// The consumer and its topic by their numeric ids, without a partition.
     pub(super) named: GetConsumerOffset<'static>,
-    pub(super) demand: Demand,
+    pub(super) demand: ReadDemand,
     pub(super) targets: Targets,
     pub(super) phase: Phase,
     /// The ticks at which its wait ends, and at which its client gives up.
     pub(super) wake_at: u64,
     pub(super) deadline: u64,
-    pub(super) seat: Seat,
-    pub(super) reply: Gathered,
+    pub(super) slot: WaitSlot,
+    pub(super) reply: PartialReply,
 }
 
 /// One partition of a read.
@@ -103,7 +103,7 @@ impl Targets {
         }
     }
 
-    pub(super) fn note(&mut self, index: usize, found: Result<Prospect, u32>) {
+    pub(super) fn record_report(&mut self, index: usize, found: Result<Prospect, u32>) {
         self.take_ready(index);
         let target = &mut self.all[index];
         let ready = found.map_or(0, |it| it.end.saturating_sub(it.start));
@@ -114,10 +114,10 @@ impl Targets {
     }
 
     /// Makes the messages of a hidden target count again.
-    pub(super) fn reveal(&mut self, index: usize) {
+    pub(super) fn unhide(&mut self, index: usize) {
         self.hidden.remove(&index);
         if let Some(found) = self.all[index].found {
-            self.note(index, found);
+            self.record_report(index, found);
         }
     }
 
@@ -140,7 +140,7 @@ impl Targets {
 
 /// What a client asks of all targets together.
 #[derive(Clone, Copy)]
-pub(super) struct Demand {
+pub(super) struct ReadDemand {
     pub(super) is_fetch: bool,
     pub(super) count: u32,
     pub(super) min_count: u32,
@@ -149,7 +149,7 @@ pub(super) struct Demand {
     pub(super) auto_commit: bool,
 }
 
-impl Demand {
+impl ReadDemand {
     pub(super) fn query(&self, key: ConsumerKey, strategy: Strategy, taken: u32) -> PollQuery {
         PollQuery {
             key,
@@ -163,7 +163,7 @@ impl Demand {
 
 /// A reply that is being assembled from the polls of the targets.
 #[derive(Default)]
-pub(super) struct Gathered {
+pub(super) struct PartialReply {
     /// One entry for each target so far, in order.
     pub(super) entries: Vec<FetchEntry>,
     records: Vec<BodyPart>,
@@ -171,7 +171,7 @@ pub(super) struct Gathered {
     pub(super) bytes: usize,
 }
 
-impl Gathered {
+impl PartialReply {
     /// Adds an entry without messages.
     pub(super) fn begin(&mut self, target: &Target, served: Result<Context, u32>) {
         let mut entry = FetchEntry::default();
@@ -232,17 +232,17 @@ impl Gathered {
 }
 
 /// A decoded `PollMessages`, `PollMessagesDeferred` or `FetchMessages`.
-pub(super) struct Asked<'a> {
+pub(super) struct ReadRequest<'a> {
     pub(super) named: GetConsumerOffset<'a>,
-    pub(super) demand: Demand,
+    pub(super) demand: ReadDemand,
     pub(super) limits: ReadLimits,
     pub(super) targets: Vec<Target>,
 }
 
-pub(super) fn decode<'a>(origin: &Origin, body: &'a [u8]) -> Result<Asked<'a>, ErrorCode> {
+pub(super) fn decode<'a>(origin: &Origin, body: &'a [u8]) -> Result<ReadRequest<'a>, ErrorCode> {
     let malformed = |_| ErrorCode::InvalidCommand;
     let is_fetch = origin.header.code() == code::FETCH;
-    let demand = |limits: ReadLimits, count, auto_commit| Demand {
+    let demand = |limits: ReadLimits, count, auto_commit| ReadDemand {
         is_fetch,
         count,
         min_count: limits.min_count,
@@ -261,7 +261,7 @@ pub(super) fn decode<'a>(origin: &Origin, body: &'a [u8]) -> Result<Asked<'a>, E
                     Some(context),
                 )
             });
-            return Ok(Asked {
+            return Ok(ReadRequest {
                 named: GetConsumerOffset {
                     consumer: fetch.consumer,
                     stream: fetch.stream,
@@ -281,7 +281,7 @@ pub(super) fn decode<'a>(origin: &Origin, body: &'a [u8]) -> Result<Asked<'a>, E
     };
     let partition = poll.partition.0.or(default_partition(&poll.consumer));
     let partition = partition.ok_or(ErrorCode::InvalidIdentifier)?;
-    Ok(Asked {
+    Ok(ReadRequest {
         named: named(&poll),
         demand: demand(limits, poll.count, poll.auto_commit),
         limits,

@@ -15,7 +15,7 @@ use super::resolve::{groups_in, groups_of};
 use super::session::{Bound, Protocol, Request};
 use super::step::{Served, Step};
 use super::{audited, managed, records, system};
-use crate::core::audit::Verdict;
+use crate::core::audit::AuditResult;
 use crate::core::shard::{Answer, Question};
 
 /// The counters of this node's own partition replicas.
@@ -52,7 +52,7 @@ pub(super) fn read(
     if reads_state
         && step.metadata.commit_min() < step.sessions.watermark(request.origin.connection)
     {
-        step.hold(request);
+        step.queue_until_metadata(request);
     } else if request.job.is_none() && matches!(code, GetStats | GetSnapshot) {
         let job = system::host_job(step.metadata, code, request.frame.body(), bound.user.id)?;
         step.run_job(request, job);
@@ -68,7 +68,7 @@ pub(super) fn read(
                 .or(Err(ErrorCode::Error))?;
         }
         if code == GetSnapshot {
-            audited::note(step, &origin, "get_snapshot", Verdict::Done);
+            audited::record(step, &origin, "get_snapshot", AuditResult::Done);
         }
         step.succeed(&origin, &body);
     }

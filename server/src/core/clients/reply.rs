@@ -13,7 +13,7 @@ use crate::core::setup::Policy;
 
 /// The `op` and `commit` fields of a reply that no log entry stands behind.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Position {
+pub(super) struct ReplyPosition {
     /// The session's epoch for a read, and otherwise 0 or a commit point.
     pub(super) op: u64,
     /// The metadata commit point of this node.
@@ -21,7 +21,7 @@ pub(super) struct Position {
 }
 
 /// Builds a reply header that echoes the request. The caller sets status and size.
-fn echo(request: &RequestHeader, client: ClientId, position: Position) -> ReplyHeader {
+fn echo(request: &RequestHeader, client: ClientId, position: ReplyPosition) -> ReplyHeader {
     let mut reply = ReplyHeader::new(Command::Reply);
     reply.frame.set_cluster(request.frame.cluster());
     reply.frame.set_view(request.frame.view());
@@ -41,7 +41,7 @@ fn echo(request: &RequestHeader, client: ClientId, position: Position) -> ReplyH
 pub(super) fn status(
     request: &RequestHeader,
     client: ClientId,
-    position: Position,
+    position: ReplyPosition,
     status: u32,
 ) -> ClientFrame {
     let mut reply = echo(request, client, position);
@@ -53,7 +53,7 @@ pub(super) fn status(
 pub(super) fn success(
     request: &RequestHeader,
     client: ClientId,
-    position: Position,
+    position: ReplyPosition,
     body: &[u8],
 ) -> ClientFrame {
     ClientFrame::Message(Message::from_parts(echo(request, client, position), body))
@@ -68,7 +68,7 @@ pub(super) fn rejection(
     code: ErrorCode,
 ) -> ClientFrame {
     let op = commit.0;
-    let mut reply = echo(request, request.client(), Position { op, commit });
+    let mut reply = echo(request, request.client(), ReplyPosition { op, commit });
     reply.set_operation(operation);
     let body = result::rejection(code.as_u32());
     ClientFrame::Message(Message::from_parts(reply, &body))
@@ -77,7 +77,7 @@ pub(super) fn rejection(
 /// Builds a success reply without copying its body, whose parts have `len` bytes in all.
 pub(super) fn parts(
     request: &RequestHeader,
-    position: Position,
+    position: ReplyPosition,
     body: Vec<BodyPart>,
     len: usize,
 ) -> ClientFrame {

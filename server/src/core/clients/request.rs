@@ -8,7 +8,7 @@ use biplane_metadata_plane::Freshness;
 use biplane_vsr::constants::TICK_MICROS;
 use biplane_wire::{Message, RequestHeader, Typed};
 
-use super::attempts::{Attempt, Past};
+use super::attempts::{Attempt, AttemptHistory};
 use super::sequence::WAIT_TICKS;
 use crate::core::io::{ConnectionId, JobResult};
 use crate::core::shard::Answer;
@@ -79,7 +79,7 @@ impl Origin {
     /// Whether it is a write of which no earlier attempt was accepted.
     pub(super) fn is_unadmitted(&self) -> bool {
         self.attempt
-            .is_some_and(|attempt| attempt.past == Past::Unadmitted)
+            .is_some_and(|attempt| attempt.history == AttemptHistory::Unadmitted)
     }
 }
 

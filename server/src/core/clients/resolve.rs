@@ -14,7 +14,7 @@ use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::v12::{Context, status};
 use biplane_wire::{ClientId, Consumer, ConsumerKind, ErrorCode, GroupId, Identifier};
 
-use super::claims::{Claim, Finding};
+use super::claims::{Claim, ClaimStatus};
 use super::session::{Bound, Origin, Protocol};
 use super::step::{Step, Work, has_topology};
 use crate::core::io::ConnectionId;
@@ -77,17 +77,17 @@ impl Target {
 
 /// Returns the preconditions under which a partition serves a request, or the status that refuses
 /// its `context`.
-pub(super) fn terms(
+pub(super) fn preconditions(
     step: &mut Step<'_>,
     origin: &Origin,
     group: GroupId,
     context: Option<Context>,
     open_ticks: u64,
 ) -> Result<Terms, u32> {
-    let mut terms = Terms::default();
-    terms.open_ticks = open_ticks;
+    let mut preconditions = Terms::default();
+    preconditions.open_ticks = open_ticks;
     let Some(context) = context else {
-        return Ok(terms);
+        return Ok(preconditions);
     };
     let found = step.metadata.state().streams().partition(group);
     let (_, partition) = found.ok_or(ErrorCode::PartitionNotFound.as_u32())?;
@@ -98,18 +98,18 @@ pub(super) fn terms(
         Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
         Ordering::Greater => {
             let claim = Claim::Incarnation(group, context.incarnation);
-            return Err(match is_foreign(step, origin.connection, claim) {
+            return Err(match is_of_other_history(step, origin.connection, claim) {
                 true => status::HISTORY_UNAVAILABLE,
                 false => ErrorCode::TransientNotAccepted.as_u32(),
             });
         }
         Ordering::Equal => {}
     }
-    terms.incarnation = Some((partition.created_revision, partition.purge_generation));
-    terms.needs_primary = origin.protocol == Protocol::V12;
+    preconditions.incarnation = Some((partition.created_revision, partition.purge_generation));
+    preconditions.needs_primary = origin.protocol == Protocol::V12;
     let link = step.sessions.get(origin.connection);
-    terms.created_after = link.and_then(|link| link.created_after(origin.header.request()));
-    Ok(terms)
+    preconditions.created_after = link.and_then(|link| link.created_after(origin.header.request()));
+    Ok(preconditions)
 }
 
 /// Returns the stream's id and the topic, if this user may poll it.
@@ -164,20 +164,24 @@ pub(super) fn resolve(
 
 /// Whether a claim that is ahead of the metadata is known to come from another cluster history. If
 /// not, the caller queues or refuses the request, and asks again when it comes back.
-pub(super) fn is_foreign(step: &mut Step<'_>, connection: ConnectionId, claim: Claim) -> bool {
+pub(super) fn is_of_other_history(
+    step: &mut Step<'_>,
+    connection: ConnectionId,
+    claim: Claim,
+) -> bool {
     let Some(session) = step.sessions.get_mut(connection) else {
         return false;
     };
-    let finding = session.claims.judge(claim, step.metadata, step.tick);
-    if finding == Finding::NeedsRound {
-        step.work.push_back(Work::AskPeers);
+    let claim_status = session.claims.check(claim, step.metadata, step.tick);
+    if claim_status == ClaimStatus::NeedsReadIndex {
+        step.work.push_back(Work::ReadIndex);
     }
-    finding == Finding::Foreign
+    claim_status == ClaimStatus::OtherHistory
 }
 
 /// Whether this node has yet to apply an op that a client has seen in this cluster history.
 pub(super) fn is_behind(step: &mut Step<'_>, connection: ConnectionId, op: u64) -> bool {
-    step.metadata.commit_min().0 < op && !is_foreign(step, connection, Claim::Op(op))
+    step.metadata.commit_min().0 < op && !is_of_other_history(step, connection, Claim::Op(op))
 }
 
 /// Returns the number under which a consumer or group stores its offsets.

@@ -50,12 +50,12 @@ pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut Reads) {
             }
             continue;
         }
-        if let Some(bound) = step.expel(id, reason) {
+        if let Some(bound) = step.evict_connection(id, reason) {
             step.end_session(bound.client, bound.epoch);
         }
         links::disconnect(step, reads, id);
     }
-    for (key, epoch) in step.sessions.keyed_logins.review(metadata, step.tick) {
+    for (key, epoch) in step.sessions.v12_logins.find_revoked(metadata, step.tick) {
         if !metadata.is_ending(key, epoch) {
             step.end_session(key, epoch);
         }

@@ -22,12 +22,12 @@ pub(in crate::core) struct RouteViews {
 impl RouteViews {
     /// Moves the added time forward. The core does not call it while a peer runs an older release,
     /// because clients would then refuse that peer's routes.
-    pub(in crate::core) fn follow(&mut self, applied_micros: u64) {
+    pub(in crate::core) fn advance(&mut self, applied_micros: u64) {
         let seconds = u32::try_from(applied_micros / SECOND_MICROS).unwrap_or(u32::MAX);
         self.seconds = self.seconds.max(seconds.min(SECONDS_MAX));
     }
 
-    pub(super) fn told(&self, view: View) -> u32 {
+    pub(super) fn advertised(&self, view: View) -> u32 {
         view.0.saturating_add(self.seconds)
     }
 
@@ -55,13 +55,13 @@ mod tests {
     #[test]
     fn time_passes_views_that_were_taken_back_and_a_wrong_clock_hides_no_election() {
         let mut views = RouteViews::default();
-        views.follow(1_000 * SECOND_MICROS);
-        let seen = views.told(View(30));
-        views.follow(0);
-        assert_eq!(views.told(View(30)), seen);
-        views.follow(1_031 * SECOND_MICROS);
-        assert!(views.told(View(0)) > seen);
-        views.follow(u64::MAX);
-        assert!(views.told(View(100_000_001)) > views.told(View(100_000_000)));
+        views.advance(1_000 * SECOND_MICROS);
+        let seen = views.advertised(View(30));
+        views.advance(0);
+        assert_eq!(views.advertised(View(30)), seen);
+        views.advance(1_031 * SECOND_MICROS);
+        assert!(views.advertised(View(0)) > seen);
+        views.advance(u64::MAX);
+        assert!(views.advertised(View(100_000_001)) > views.advertised(View(100_000_000)));
     }
 }

@@ -13,7 +13,7 @@ use biplane_wire::v12::{Producer, status};
 use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Op, Partitioning, SendMessages};
 
 use super::pending::Wait;
-use super::sequence::Ahead;
+use super::sequence::Predecessor;
 use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Refusal, Served, Step, has_topology, routed};
 use super::{audited, resolve};
@@ -52,7 +52,7 @@ pub(super) struct Sends {
     /// The next turn in the round robin of balanced sends, by stream and topic.
     balance: BTreeMap<(u32, u32), u32>,
     /// The metadata op at which `balance` was last cleared of deleted topics.
-    followed: Op,
+    cleaned_at: Op,
 }
 
 impl Sends {
@@ -71,15 +71,17 @@ impl Sends {
         let limit = step.tick + origin.wait_ticks();
         let deadline = *request.deadline.get_or_insert(limit);
         let session = step.sessions.get_mut(id);
-        let follows = match session.map(|session| session.sequence.aim(number, group, step.tick)) {
-            Some(Ahead::Missing) => {
+        let follows = match session
+            .map(|session| session.sequence.assign_partition(number, group, step.tick))
+        {
+            Some(Predecessor::Missing) => {
                 keep_early(step, request, group);
                 return Ok(());
             }
-            Some(Ahead::Forwarded(token)) => Some(token),
-            Some(Ahead::Nothing) | None => None,
+            Some(Predecessor::Forwarded(token)) => Some(token),
+            Some(Predecessor::Nothing) | None => None,
         };
-        if !step.room.take(request.frame.body().len()) {
+        if !step.space.take(request.frame.body().len()) {
             return Err(ErrorCode::TransientNotAccepted.into());
         }
         // The connection's reader gave the frame away, so this moves it without a copy.
@@ -93,13 +95,13 @@ impl Sends {
         }
         frame.set_header(&header);
         let wait_ticks = deadline.saturating_sub(step.tick);
-        let token = submit_partition(step, *origin, group, frame, |terms| {
-            terms.open_ticks = OPEN_TICKS;
-            terms.wait_ticks = wait_ticks;
-            terms.follows = follows;
+        let token = submit_partition(step, *origin, group, frame, |preconditions| {
+            preconditions.open_ticks = OPEN_TICKS;
+            preconditions.wait_ticks = wait_ticks;
+            preconditions.follows = follows;
         });
         if let Some(token) = token.filter(|_| origin.is_in_sequence) {
-            step.sessions.note_forwarded(id, number, token, step.tick);
+            step.sessions.record_forwarded(id, number, token, step.tick);
         }
         Ok(())
     }
@@ -112,19 +114,19 @@ impl Sends {
     ) -> Result<GroupId, ErrorCode> {
         // Protocol 0.11 has one error code for everything that is not found.
         let is_v12 = request.origin.protocol == Protocol::V12;
-        let told = |code| match is_v12 {
+        let for_protocol = |code| match is_v12 {
             true => code,
             false => ErrorCode::ResourceNotFound,
         };
-        let (wanted, _) =
-            SendMessages::decode_metadata(request.frame.body()).map_err(|it| told(it.code()))?;
+        let (wanted, _) = SendMessages::decode_metadata(request.frame.body())
+            .map_err(|it| for_protocol(it.code()))?;
         request.origin.messages = wanted.messages_count;
         let (stream, topic) =
             match send_target(step.metadata, bound.user.id, &wanted.stream, &wanted.topic) {
                 Err(code @ ErrorCode::ResourceNotFound) => {
                     let streams = step.metadata.state().streams();
                     let found = streams.topic(&wanted.stream, &wanted.topic);
-                    return Err(found.err().map_or(code, told));
+                    return Err(found.err().map_or(code, for_protocol));
                 }
                 found => found?,
             };
@@ -150,12 +152,12 @@ impl Sends {
         };
         partition
             .and_then(|partition| GroupId::partition(stream, topic.id, partition.id))
-            .ok_or(told(ErrorCode::PartitionNotFound))
+            .ok_or(for_protocol(ErrorCode::PartitionNotFound))
     }
 
     pub(super) fn forget_deleted(&mut self, metadata: &MetadataPlane) {
         let applied = metadata.commit_min();
-        if std::mem::replace(&mut self.followed, applied) != applied {
+        if std::mem::replace(&mut self.cleaned_at, applied) != applied {
             let streams = metadata.state().streams();
             self.balance
                 .retain(|&(stream, topic), _| streams.topic_by_id(stream, topic).is_some());
@@ -166,7 +168,7 @@ impl Sends {
         let streams = metadata.state().streams();
         let exists = |&(stream, topic): &(u32, u32)| streams.topic_by_id(stream, topic).is_some();
         assert!(
-            self.followed != metadata.commit_min() || self.balance.keys().all(exists),
+            self.cleaned_at != metadata.commit_min() || self.balance.keys().all(exists),
             "a round robin is forgotten with its topic"
         );
     }
@@ -176,7 +178,7 @@ impl Sends {
 fn keep_early(step: &mut Step<'_>, mut request: Request, group: GroupId) {
     let_connection_proceed(step, &mut request.origin);
     let origin = request.origin;
-    if request.is_late(step.tick) || turns_sends_away(step, group) {
+    if request.is_late(step.tick) || refuses_sends(step, group) {
         step.refuse(&origin, ErrorCode::TransientNotAccepted);
     } else if !(origin.is_in_sequence && step.sessions.early().keep(request, step.out)) {
         let code = match origin.is_unadmitted() {
@@ -187,7 +189,7 @@ fn keep_early(step: &mut Step<'_>, mut request: Request, group: GroupId) {
     }
 }
 
-fn turns_sends_away(step: &Step<'_>, group: GroupId) -> bool {
+fn refuses_sends(step: &Step<'_>, group: GroupId) -> bool {
     let plane = step.shards.plane_of(group);
     plane.is_some_and(|plane| plane.turns_sends_away(group))
 }
@@ -208,18 +210,18 @@ pub(super) fn submit_partition(
     adjust: impl FnOnce(&mut Terms),
 ) -> Option<u64> {
     let_connection_proceed(step, &mut origin);
-    let terms = resolve::terms(step, &origin, group, origin.context(), 0);
-    let mut terms = terms
+    let preconditions = resolve::preconditions(step, &origin, group, origin.context(), 0);
+    let mut preconditions = preconditions
         .map_err(|status| step.refuse_with(&origin, status))
         .ok()?;
-    terms.is_unadmitted = origin.is_unadmitted();
-    adjust(&mut terms);
+    preconditions.is_unadmitted = origin.is_unadmitted();
+    adjust(&mut preconditions);
     let input = |token| Input::Submit {
         token,
         group,
         request,
     };
-    Some(step.tell_partition(Wait::Partition(origin, group), group, terms, input))
+    Some(step.send_to_partition(Wait::Partition(origin, group), group, preconditions, input))
 }
 
 /// Returns the partition that the retry of a balanced send must keep, because an earlier attempt
@@ -227,6 +229,6 @@ pub(super) fn submit_partition(
 fn earlier_partition(step: &Step<'_>, origin: &Origin) -> Option<u32> {
     let sequence = &step.sessions.get(origin.connection)?.sequence;
     let group = sequence.group_of(origin.header.request().0)?;
-    let may_move = origin.is_unadmitted() && turns_sends_away(step, group);
+    let may_move = origin.is_unadmitted() && refuses_sends(step, group);
     Some(group.unpack().filter(|_| !may_move)?.partition)
 }

@@ -10,14 +10,14 @@ use biplane_partition_plane::batch::BatchHeader;
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_wire::{GroupId, xxh3};
 
-use super::attempts::{Ending, REFUSED_MAX};
+use super::attempts::{REFUSED_MAX, WriteOutcome};
 
 /// How long a write may wait for its turn.
 pub(super) const WAIT_TICKS: u64 = ticks_from_secs(20);
 /// How long the node waits for a retry. Clients retry after 50 ms.
 const REPEAT_TICKS: u64 = ticks_from_secs(1);
 /// How long after its first attempt the official clients retry a send that is not accepted.
-const INSISTING_TICKS: u64 = ticks_from_secs(2);
+const CLIENT_RETRY_TICKS: u64 = ticks_from_secs(2);
 /// A send that takes longer than this may keep the node from reading the connection, and so from
 /// reading the retry.
 const SLOW_TICKS: u64 = ticks_from_millis(250);
@@ -33,7 +33,7 @@ enum Stage {
 
 /// A send that has no final answer yet.
 #[derive(Debug)]
-struct Place {
+struct SendEntry {
     number: u64,
     /// See [`content_of`].
     content: Option<u64>,
@@ -48,20 +48,20 @@ struct Place {
     is_overdue: bool,
 }
 
-impl Place {
+impl SendEntry {
     fn is_slow(&self, tick: u64) -> bool {
         matches!(self.stage, Stage::Forwarded(_)) && tick > self.since + SLOW_TICKS
     }
 
-    fn is_given_up(&self, tick: u64, clogged_at: u64) -> bool {
-        let end = (self.since.max(clogged_at) + REPEAT_TICKS).min(self.since + WAIT_TICKS);
+    fn is_given_up(&self, tick: u64, congested_at: u64) -> bool {
+        let end = (self.since.max(congested_at) + REPEAT_TICKS).min(self.since + WAIT_TICKS);
         self.stage == Stage::Refused && tick >= end
     }
 }
 
 /// The state of the previous send to the same partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ahead {
+pub(super) enum Predecessor {
     Nothing,
     /// A send that the partition has under this token.
     Forwarded(u64),
@@ -71,21 +71,21 @@ pub(super) enum Ahead {
 
 /// The sends of one connection that have no final answer yet.
 #[derive(Debug, Default)]
-pub(super) struct Sequence {
+pub(super) struct SendOrder {
     /// The sends, by ascending request number.
-    places: VecDeque<Place>,
+    entries: VecDeque<SendEntry>,
     /// The last tick at which a retry may have been unable to arrive.
-    clogged_at: u64,
+    congested_at: u64,
 }
 
-impl Sequence {
+impl SendOrder {
     fn find(&self, number: u64) -> Result<usize, usize> {
-        let len = self.places.len();
-        match self.places.back() {
+        let len = self.entries.len();
+        match self.entries.back() {
             Some(last) if last.number == number => Ok(len - 1),
             Some(last) if last.number > number => self
-                .places
-                .binary_search_by_key(&number, |place| place.number),
+                .entries
+                .binary_search_by_key(&number, |entry| entry.number),
             _ => Err(len),
         }
     }
@@ -93,13 +93,13 @@ impl Sequence {
     /// Adds an entry for a send. Returns false if another attempt of it is still in progress.
     pub(super) fn enter(&mut self, number: u64, content: Option<u64>, tick: u64) -> bool {
         if self.is_renumbered(number, content, tick) {
-            self.places.clear();
+            self.entries.clear();
         }
         match self.find(number) {
-            Ok(at) if self.places[at].stage != Stage::Refused => return false,
-            Ok(at) => self.places[at].stage = Stage::Arrived,
+            Ok(at) if self.entries[at].stage != Stage::Refused => return false,
+            Ok(at) => self.entries[at].stage = Stage::Arrived,
             Err(at) => {
-                let place = Place {
+                let entry = SendEntry {
                     number,
                     content,
                     group: None,
@@ -108,95 +108,104 @@ impl Sequence {
                     began: tick,
                     is_overdue: false,
                 };
-                self.places.insert(at, place);
+                self.entries.insert(at, entry);
             }
         }
-        if self.places[0].is_given_up(tick, tick) {
-            self.places.pop_front();
+        if self.entries[0].is_given_up(tick, tick) {
+            self.entries.pop_front();
         }
         true
     }
 
     /// Returns the partition that an earlier attempt went to.
     pub(super) fn group_of(&self, number: u64) -> Option<GroupId> {
-        self.places[self.find(number).ok()?].group
+        self.entries[self.find(number).ok()?].group
     }
 
-    pub(super) fn note_clogged(&mut self, tick: u64) {
-        self.clogged_at = tick;
+    pub(super) fn record_congestion(&mut self, tick: u64) {
+        self.congested_at = tick;
     }
 
     /// Records the partition of a send, and returns what precedes the send there.
-    pub(super) fn aim(&mut self, number: u64, group: GroupId, tick: u64) -> Ahead {
+    pub(super) fn assign_partition(
+        &mut self,
+        number: u64,
+        group: GroupId,
+        tick: u64,
+    ) -> Predecessor {
         if let Ok(at) = self.find(number) {
-            self.places[at].group = Some(group);
+            self.entries[at].group = Some(group);
         }
         match self.previous(number, group) {
             Some(Stage::Refused) => self.forget_given_up(tick),
-            stage => return ahead(stage),
+            stage => return predecessor(stage),
         }
-        ahead(self.previous(number, group))
+        predecessor(self.previous(number, group))
     }
 
     fn previous(&self, number: u64, group: GroupId) -> Option<Stage> {
         let (Ok(at) | Err(at)) = self.find(number);
-        let is_related = |place: &&Place| place.group.is_none_or(|other| other == group);
-        Some(self.places.range(..at).rfind(is_related)?.stage)
+        let is_related = |entry: &&SendEntry| entry.group.is_none_or(|other| other == group);
+        Some(self.entries.range(..at).rfind(is_related)?.stage)
     }
 
     fn forget_given_up(&mut self, tick: u64) {
-        if self.places.iter().any(|place| place.is_slow(tick)) {
-            self.clogged_at = tick;
+        if self.entries.iter().any(|entry| entry.is_slow(tick)) {
+            self.congested_at = tick;
         }
-        self.places
-            .retain(|place| !place.is_given_up(tick, self.clogged_at));
+        self.entries
+            .retain(|entry| !entry.is_given_up(tick, self.congested_at));
     }
 
     /// Whether a client with one send in flight retries its refused send under a new number, either
     /// now or after the send of another task. The old number will then never come again.
     fn is_renumbered(&self, number: u64, content: Option<u64>, tick: u64) -> bool {
-        let mut places = self.places.iter().rev();
-        let is_replaced = |last: &Place| {
+        let mut entries = self.entries.iter().rev();
+        let is_replaced = |last: &SendEntry| {
             last.stage == Stage::Refused
                 && last.number < number
-                && (last.content == content || last.is_overdue && self.clogged_at < tick)
+                && (last.content == content || last.is_overdue && self.congested_at < tick)
         };
-        places.next().is_some_and(is_replaced)
-            && places.all(|place| place.is_given_up(tick, self.clogged_at))
+        entries.next().is_some_and(is_replaced)
+            && entries.all(|entry| entry.is_given_up(tick, self.congested_at))
     }
 
     /// Records that a send has reached its partition. Returns the number of the next send for that
     /// partition.
-    pub(super) fn note_forwarded(&mut self, number: u64, token: u64, tick: u64) -> Option<u64> {
+    pub(super) fn record_forwarded(&mut self, number: u64, token: u64, tick: u64) -> Option<u64> {
         let at = self.find(number).ok()?;
-        let place = &mut self.places[at];
-        place.stage = Stage::Forwarded(token);
-        place.since = tick;
-        let group = place.group;
-        let next = self.places.range(at + 1..).find(|next| next.group == group);
+        let entry = &mut self.entries[at];
+        entry.stage = Stage::Forwarded(token);
+        entry.since = tick;
+        let group = entry.group;
+        let next = self
+            .entries
+            .range(at + 1..)
+            .find(|next| next.group == group);
         next.map(|next| next.number)
     }
 
-    pub(super) fn end(&mut self, number: u64, ending: Ending, tick: u64) {
+    pub(super) fn end(&mut self, number: u64, outcome: WriteOutcome, tick: u64) {
         let Ok(at) = self.find(number) else {
             return;
         };
-        if self.places[at].is_slow(tick) {
-            self.clogged_at = tick;
+        if self.entries[at].is_slow(tick) {
+            self.congested_at = tick;
         }
-        if ending == Ending::Final {
-            self.places.remove(at);
+        if outcome == WriteOutcome::Final {
+            self.entries.remove(at);
             return;
         }
-        let place = &mut self.places[at];
-        place.stage = Stage::Refused;
-        place.since = tick;
-        place.is_overdue = ending == Ending::NotAccepted && tick >= place.began + INSISTING_TICKS;
-        let is_refused = |place: &Place| place.stage == Stage::Refused;
-        if self.places.len() > REFUSED_MAX
-            && let Some(last) = self.places.iter().rposition(is_refused)
+        let entry = &mut self.entries[at];
+        entry.stage = Stage::Refused;
+        entry.since = tick;
+        entry.is_overdue =
+            outcome == WriteOutcome::NotAccepted && tick >= entry.began + CLIENT_RETRY_TICKS;
+        let is_refused = |entry: &SendEntry| entry.stage == Stage::Refused;
+        if self.entries.len() > REFUSED_MAX
+            && let Some(last) = self.entries.iter().rposition(is_refused)
         {
-            self.places.remove(last);
+            self.entries.remove(last);
         }
     }
 
@@ -208,15 +217,15 @@ impl Sequence {
         number_of: impl Fn(u64) -> Option<u64>,
     ) {
         let mut previous = None;
-        for place in &self.places {
-            assert!(previous < Some(place.number), "places ascend");
-            previous = Some(place.number);
-            let is_there = match place.stage {
-                Stage::Arrived => is_kept(place.number),
-                Stage::Forwarded(token) => number_of(token) == Some(place.number),
+        for entry in &self.entries {
+            assert!(previous < Some(entry.number), "places ascend");
+            previous = Some(entry.number);
+            let is_there = match entry.stage {
+                Stage::Arrived => is_kept(entry.number),
+                Stage::Forwarded(token) => number_of(token) == Some(entry.number),
                 Stage::Refused => true,
             };
-            assert!(is_there, "a send is where its place says: {place:?}");
+            assert!(is_there, "a send is where its place says: {entry:?}");
         }
     }
 }
@@ -228,11 +237,11 @@ pub(super) fn content_of(body: &[u8]) -> Option<u64> {
     Some(BatchHeader::read(batch)?.checksum ^ xxh3(metadata))
 }
 
-fn ahead(previous: Option<Stage>) -> Ahead {
+fn predecessor(previous: Option<Stage>) -> Predecessor {
     match previous {
-        None => Ahead::Nothing,
-        Some(Stage::Forwarded(token)) => Ahead::Forwarded(token),
-        Some(Stage::Arrived | Stage::Refused) => Ahead::Missing,
+        None => Predecessor::Nothing,
+        Some(Stage::Forwarded(token)) => Predecessor::Forwarded(token),
+        Some(Stage::Arrived | Stage::Refused) => Predecessor::Missing,
     }
 }
 
@@ -243,11 +252,11 @@ mod tests {
     const GROUP: GroupId = GroupId(1);
 
     /// Send 1, with content 10, was refused at tick 0.
-    fn after_a_refusal() -> Sequence {
-        let mut sequence = Sequence::default();
+    fn after_a_refusal() -> SendOrder {
+        let mut sequence = SendOrder::default();
         sequence.enter(1, Some(10), 0);
-        sequence.aim(1, GROUP, 0);
-        sequence.end(1, Ending::NotAccepted, 0);
+        sequence.assign_partition(1, GROUP, 0);
+        sequence.end(1, WriteOutcome::NotAccepted, 0);
         sequence
     }
 
@@ -255,27 +264,39 @@ mod tests {
     fn a_send_follows_the_repeat_for_its_own_partition() {
         let mut sequence = after_a_refusal();
         sequence.enter(2, Some(20), 1);
-        assert_eq!(sequence.aim(2, GroupId(2), 1), Ahead::Nothing);
+        assert_eq!(
+            sequence.assign_partition(2, GroupId(2), 1),
+            Predecessor::Nothing
+        );
         sequence.enter(3, Some(30), 1);
-        assert_eq!(sequence.aim(3, GROUP, 1), Ahead::Missing);
+        assert_eq!(sequence.assign_partition(3, GROUP, 1), Predecessor::Missing);
         assert!(sequence.enter(1, Some(10), 5));
-        assert_eq!(sequence.note_forwarded(1, 77, 5), Some(3));
-        assert_eq!(sequence.aim(3, GROUP, 5), Ahead::Forwarded(77));
+        assert_eq!(sequence.record_forwarded(1, 77, 5), Some(3));
+        assert_eq!(
+            sequence.assign_partition(3, GROUP, 5),
+            Predecessor::Forwarded(77)
+        );
     }
 
     #[test]
     fn a_renumbered_send_does_not_wait_for_itself() {
         let mut sequence = after_a_refusal();
         sequence.enter(2, Some(10), 1);
-        assert_eq!(sequence.aim(2, GROUP, 1), Ahead::Nothing);
+        assert_eq!(sequence.assign_partition(2, GROUP, 1), Predecessor::Nothing);
     }
 
     #[test]
     fn a_repeat_is_awaited_for_a_time_in_which_it_can_arrive() {
         let mut sequence = after_a_refusal();
         sequence.enter(2, Some(20), 1);
-        sequence.note_clogged(50);
-        assert_eq!(sequence.aim(2, GROUP, 49 + REPEAT_TICKS), Ahead::Missing);
-        assert_eq!(sequence.aim(2, GROUP, 50 + REPEAT_TICKS), Ahead::Nothing);
+        sequence.record_congestion(50);
+        assert_eq!(
+            sequence.assign_partition(2, GROUP, 49 + REPEAT_TICKS),
+            Predecessor::Missing
+        );
+        assert_eq!(
+            sequence.assign_partition(2, GROUP, 50 + REPEAT_TICKS),
+            Predecessor::Nothing
+        );
     }
 }

@@ -14,13 +14,13 @@ use biplane_metadata_plane::TokenMark;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientCode, ClientId, Op, Operation, RequestHeader, RequestNumber, Typed, v12};
 
-use super::attempts::{Attempts, Ending};
+use super::attempts::{Attempts, WriteOutcome};
 use super::claims::Claims;
 use super::early_sends::EarlySends;
-use super::keyed_logins::KeyedLogins;
+use super::keyed_logins::V12Logins;
 use super::moves::Connected;
 pub(super) use super::request::{Origin, Protocol, Request};
-use super::sequence::{Sequence, content_of};
+use super::sequence::{SendOrder, content_of};
 use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 
 /// The most requests queued behind the one being served. Further ones get `TransientNotAccepted`.
@@ -73,9 +73,9 @@ pub(super) struct Session {
     /// The numbers of the latest writes that were refused with a permanent error.
     refused: VecDeque<u64>,
     /// The last request that a freeze has refused.
-    turned_away: Option<(RequestNumber, Operation)>,
+    last_frozen_request: Option<(RequestNumber, Operation)>,
     pub(super) attempts: Attempts,
-    pub(super) sequence: Sequence,
+    pub(super) sequence: SendOrder,
     pub(super) claims: Claims,
     pub(super) has_read_roster: bool,
     /// The connection ends once all its requests are answered.
@@ -93,7 +93,7 @@ pub(super) struct Session {
 impl Session {
     /// Whether the request is a ping that may skip the queue. A 0.11 client may drop a connection
     /// whose ping waits behind a slow request.
-    fn lets_pass(&self, header: &RequestHeader) -> bool {
+    fn may_skip_queue(&self, header: &RequestHeader) -> bool {
         header.operation() == Operation::NonReplicated
             && header.code() == ClientCode::Ping.as_u32()
             && self.bound.is_some()
@@ -109,11 +109,11 @@ impl Session {
     }
 
     /// Records that a write of the current login is dispatched, possibly not for the first time.
-    pub(super) fn note_write(&mut self, request: &mut Request, applied: Op, tick: u64) {
+    pub(super) fn record_write(&mut self, request: &mut Request, applied: Op, tick: u64) {
         let origin = &mut request.origin;
         let number = origin.header.request().0;
         if !self.queue.is_empty() {
-            self.sequence.note_clogged(tick);
+            self.sequence.record_congestion(tick);
         }
         if origin.attempt.is_none() {
             origin.attempt = Some(self.attempts.begin(number, applied));
@@ -131,10 +131,10 @@ impl Session {
             && origin.protocol != Protocol::V12
             && self.has_login_of(&origin.header)
         {
-            let ending = Ending::of(reply);
-            self.attempts.end(number, attempt, ending);
+            let outcome = WriteOutcome::of(reply);
+            self.attempts.end(number, attempt, outcome);
             if origin.is_in_sequence {
-                self.sequence.end(number, ending, tick);
+                self.sequence.end(number, outcome, tick);
             }
         }
     }
@@ -152,10 +152,10 @@ impl Session {
 
     /// Records a request that a freeze refuses. Returns whether it is a retry of the last such
     /// request.
-    pub(super) fn repeats_turned_away(&mut self, header: &RequestHeader) -> bool {
+    pub(super) fn repeats_frozen_request(&mut self, header: &RequestHeader) -> bool {
         let request = (header.request(), header.operation());
         // On an attached connection the client retries for 30 s anyway, and needs no delay.
-        self.attached.is_none() && self.turned_away.replace(request) == Some(request)
+        self.attached.is_none() && self.last_frozen_request.replace(request) == Some(request)
     }
 
     /// Returns a tick after which the client is known to have created this request.
@@ -206,9 +206,9 @@ pub(in crate::core) struct Sessions {
     /// Connections that may have a request to serve.
     ready: VecDeque<ConnectionId>,
     /// Requests that wait for metadata, and the op at which they were last dispatched.
-    held: (Vec<Request>, Op),
+    queued: (Vec<Request>, Op),
     early: EarlySends,
-    pub(super) keyed_logins: KeyedLogins,
+    pub(super) v12_logins: V12Logins,
     /// The requests that are dispatched next, whatever their connection is doing.
     due: VecDeque<Request>,
     /// The node is about to disconnect, and accepts no further request.
@@ -236,9 +236,9 @@ impl Sessions {
             opened_at: tick,
             bind_number: 0,
             refused: VecDeque::new(),
-            turned_away: None,
+            last_frozen_request: None,
             attempts: Attempts::default(),
-            sequence: Sequence::default(),
+            sequence: SendOrder::default(),
             claims: Claims::default(),
             has_read_roster: false,
             is_closing: false,
@@ -265,7 +265,9 @@ impl Sessions {
 
     /// Forgets a connection, and returns the session that it was bound to.
     pub(super) fn close(&mut self, id: ConnectionId) -> Option<Bound> {
-        self.held.0.retain(|held| held.origin.connection != id);
+        self.queued
+            .0
+            .retain(|queued| queued.origin.connection != id);
         let bound = self.unbind(id);
         self.sessions.remove(&id);
         bound
@@ -346,7 +348,7 @@ impl Sessions {
         }
         if let Some(session) = self.sessions.get_mut(&id) {
             session.bound = Some(bound);
-            session.sequence = Sequence::default();
+            session.sequence = SendOrder::default();
             session.attached = None;
             session.watermark = session.watermark.max(Op(bound.epoch));
             if v12::is_key(bound.client) {
@@ -411,7 +413,7 @@ impl Sessions {
         }
     }
 
-    pub(super) fn give_turn_up(&mut self, id: ConnectionId, read: u64) {
+    pub(super) fn cancel_turn(&mut self, id: ConnectionId, read: u64) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.woken.retain(|it| *it != read);
         }
@@ -431,7 +433,7 @@ impl Sessions {
         if session.queue.len() >= QUEUE_MAX || self.is_draining {
             return Some(frame);
         }
-        if session.is_busy && session.lets_pass(frame.header()) {
+        if session.is_busy && session.may_skip_queue(frame.header()) {
             let mut request = Request::new(id, frame);
             request.origin.is_ordered = false;
             self.due.push_back(request);
@@ -443,7 +445,7 @@ impl Sessions {
     }
 
     /// Counts a request that the caller answers at once.
-    pub(super) fn pass_queue(
+    pub(super) fn skip_queue(
         &mut self,
         id: ConnectionId,
         frame: Typed<RequestHeader>,
@@ -462,13 +464,13 @@ impl Sessions {
     /// Whether no request can be due, which lets the caller skip the search.
     #[inline]
     pub(in crate::core) fn is_idle(&self, applied: Op) -> bool {
-        self.ready.is_empty() && self.due.is_empty() && self.held.1 == applied
+        self.ready.is_empty() && self.due.is_empty() && self.queued.1 == applied
     }
 
     /// Returns what is served next. Its connection is busy until [`Sessions::proceed`].
     pub(super) fn next_turn(&mut self, applied: Op) -> Option<Turn> {
-        if std::mem::replace(&mut self.held.1, applied) != applied {
-            self.due.extend(self.held.0.drain(..));
+        if std::mem::replace(&mut self.queued.1, applied) != applied {
+            self.due.extend(self.queued.0.drain(..));
         }
         if let Some(request) = self.due.pop_front() {
             return Some(Turn::Request(request));
@@ -507,21 +509,27 @@ impl Sessions {
     }
 
     /// Keeps a request until a metadata op is applied, or until `retry_queued`.
-    pub(super) fn hold(&mut self, request: Request) {
-        self.held.0.push(request);
+    pub(super) fn queue_until_metadata(&mut self, request: Request) {
+        self.queued.0.push(request);
     }
 
     /// Makes all requests that wait for metadata, and all early sends, due. Their dispatch checks
     /// their deadlines.
-    pub(super) fn retry_held(&mut self) {
-        self.due.extend(self.held.0.drain(..));
+    pub(super) fn retry_queued(&mut self) {
+        self.due.extend(self.queued.0.drain(..));
         self.due.extend(self.early.take_all());
     }
 
     /// Records that a send has reached its partition, and releases the early send behind it.
-    pub(super) fn note_forwarded(&mut self, id: ConnectionId, number: u64, token: u64, tick: u64) {
+    pub(super) fn record_forwarded(
+        &mut self,
+        id: ConnectionId,
+        number: u64,
+        token: u64,
+        tick: u64,
+    ) {
         if let Some(session) = self.sessions.get_mut(&id)
-            && let Some(next) = session.sequence.note_forwarded(number, token, tick)
+            && let Some(next) = session.sequence.record_forwarded(number, token, tick)
         {
             self.due.extend(self.early.take(id, next));
         }
@@ -536,7 +544,7 @@ impl Sessions {
         out: &mut Vec<Output>,
     ) {
         let id = origin.connection;
-        self.early.note_ended(origin);
+        self.early.on_request_ended(origin);
         let Some(session) = self.sessions.get_mut(&id) else {
             return out.push(Output::Release(id, origin.size));
         };

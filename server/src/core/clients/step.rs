@@ -18,19 +18,19 @@ use tracing::info;
 use super::admission::Admission;
 use super::codec;
 use super::pending::{Pending, Wait};
-use super::reply::{self, Position};
+use super::reply::{self, ReplyPosition};
 use super::session::{Bound, Origin, Protocol, Request, Sessions, transport_id};
 use crate::core::agreement::{Agreement, Feature};
 use crate::core::audit::Audit;
 use crate::core::io::{ClientFrame, ConnectionId, Job, Output};
 use crate::core::monitor::traffic::Traffic;
-use crate::core::room::Room;
+use crate::core::room::DiskSpace;
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Answer, Question};
 use crate::core::shards::Shards;
 
 /// How long after its start a node may not yet know the cluster's feature level.
-const LEVEL_LEARNT_MICROS: u64 = 5_000_000;
+const LEVEL_DISCOVERY_MICROS: u64 = 5_000_000;
 
 /// An input that waits for its plane.
 pub(in crate::core) enum Work {
@@ -42,9 +42,9 @@ pub(in crate::core) enum Work {
     SubmitOvertaken(Op, u64, FrameBuffer),
     TickMetadata(biplane_metadata_plane::Tick),
     /// Starts a read index round, which shows whether the metadata is current.
-    AskPeers,
+    ReadIndex,
     /// Reassigns the partitions of a consumer group evenly.
-    EvenOut(GroupAddress),
+    Rebalance(GroupAddress),
     /// Commits a metadata op only to advance the log's timestamp.
     RenewTimestamp,
     Shard(shard::Input),
@@ -52,7 +52,7 @@ pub(in crate::core) enum Work {
 
 /// Whether the peers allow a feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::core) enum Gate {
+pub(in crate::core) enum FeatureGate {
     Open,
     /// Node reports are missing, or the feature level has not risen yet.
     Undecided,
@@ -96,7 +96,7 @@ pub(in crate::core) struct Step<'a> {
     pub(in crate::core) pending: &'a mut Pending,
     pub(in crate::core) traffic: &'a mut Traffic,
     pub(in crate::core) audit: &'a mut Audit,
-    pub(in crate::core) room: &'a mut Room,
+    pub(in crate::core) space: &'a mut DiskSpace,
     pub(in crate::core) work: &'a mut VecDeque<Work>,
     pub(in crate::core) out: &'a mut Vec<Output>,
 }
@@ -143,17 +143,19 @@ impl Step<'_> {
     pub(super) fn require(&self, feature: Feature, refusal: ErrorCode) -> Result<(), ErrorCode> {
         let uptime = self.wall_micros.abs_diff(self.started_micros);
         match self.agreement.gate(feature) {
-            Gate::Open => Ok(()),
-            Gate::Undecided if uptime < LEVEL_LEARNT_MICROS => Err(ErrorCode::TransientNotAccepted),
-            Gate::Undecided | Gate::ClosedBy(_) => Err(refusal),
+            FeatureGate::Open => Ok(()),
+            FeatureGate::Undecided if uptime < LEVEL_DISCOVERY_MICROS => {
+                Err(ErrorCode::TransientNotAccepted)
+            }
+            FeatureGate::Undecided | FeatureGate::ClosedBy(_) => Err(refusal),
         }
     }
 
     /// Returns `op` and `commit` for a reply. The reply to a read has the session's epoch as its
     /// op.
-    pub(super) fn position(&self, origin: &Origin) -> Position {
+    pub(super) fn position(&self, origin: &Origin) -> ReplyPosition {
         let is_read = origin.header.operation() == Operation::NonReplicated;
-        Position {
+        ReplyPosition {
             op: if is_read { origin.header.session() } else { 0 },
             commit: self.metadata.commit_min(),
         }
@@ -177,7 +179,7 @@ impl Step<'_> {
                     Operation::NonReplicated | Operation::Register | Operation::Logout
                 )
             {
-                self.note_refusal(origin, codec::refusal_of(reply));
+                self.record_refusal(origin, codec::refusal_of(reply));
             }
             frame = codec::to_v12(self.metadata, self.policy, origin, frame, is_committed);
         }
@@ -187,7 +189,7 @@ impl Step<'_> {
     /// Ends a 0.12 session that retries a write which was refused with a permanent error. A client
     /// retries a write with an unknown outcome until it commits, and sends nothing behind it. Only
     /// a new session unblocks it (spec chapter 12 section 12.3).
-    fn note_refusal(&mut self, origin: &Origin, code: u32) {
+    fn record_refusal(&mut self, origin: &Origin, code: u32) {
         use ErrorCode as E;
         let blocks_nothing = code == status::HISTORY_UNAVAILABLE
             || matches!(
@@ -250,7 +252,11 @@ impl Step<'_> {
     }
 
     /// Unbinds a connection, and sends it an eviction that answers no request.
-    pub(super) fn expel(&mut self, id: ConnectionId, reason: EvictionReason) -> Option<Bound> {
+    pub(super) fn evict_connection(
+        &mut self,
+        id: ConnectionId,
+        reason: EvictionReason,
+    ) -> Option<Bound> {
         let frame = reply::eviction(self.metadata, self.policy, transport_id(id), reason, None);
         self.sessions.get_mut(id)?.send(id, frame, self.out);
         self.sessions.unbind(id)
@@ -258,7 +264,7 @@ impl Step<'_> {
 
     /// Logs out a session whose client cannot do so. The metadata plane retries it.
     pub(super) fn end_session(&mut self, client: ClientId, epoch: u64) {
-        self.tell_metadata(metadata::Input::Logout {
+        self.send_to_metadata(metadata::Input::Logout {
             token: 0,
             client,
             session: epoch,
@@ -268,10 +274,10 @@ impl Step<'_> {
 
     /// Dispatches the request again when a metadata op has been applied. Refuses it with
     /// `TransientNotAccepted` once it has waited too long.
-    pub(super) fn hold(&mut self, mut request: Request) {
+    pub(super) fn queue_until_metadata(&mut self, mut request: Request) {
         let limit = self.tick + self.policy.catch_up_ticks;
         match self.tick < *request.deadline.get_or_insert(limit) {
-            true => self.sessions.hold(request),
+            true => self.sessions.queue_until_metadata(request),
             false => self.refuse(&request.origin, ErrorCode::TransientNotAccepted),
         }
     }
@@ -285,7 +291,7 @@ impl Step<'_> {
     /// Dispatches the request again with the shard's answer.
     pub(super) fn ask_shard(&mut self, request: Request, question: Question) {
         let token = self.pending.add(Wait::Parked(request));
-        self.tell_shard(shard::Input::Ask(token, question));
+        self.send_to_shard(shard::Input::Ask(token, question));
     }
 
     /// Returns whether this node may answer a read now. If not, the read is parked, and dispatched
@@ -312,32 +318,32 @@ impl Step<'_> {
         let parked = Request::new(origin.connection, request.frame.clone());
         let token = self.pending.add(Wait::Parked(parked));
         let barrier = shard::Input::ReadBarrier(token, group, recency);
-        self.tell_shard(barrier);
+        self.send_to_shard(barrier);
         Ok(false)
     }
 
-    pub(super) fn tell_shard(&mut self, input: shard::Input) {
+    pub(super) fn send_to_shard(&mut self, input: shard::Input) {
         self.work.push_back(Work::Shard(input));
     }
 
-    pub(super) fn tell_metadata(&mut self, input: metadata::Input) {
+    pub(super) fn send_to_metadata(&mut self, input: metadata::Input) {
         self.work.push_back(Work::Metadata(input));
     }
 
     /// Passes a request to its partition. `input` gets the token of `wait`, which is also returned.
-    pub(super) fn tell_partition(
+    pub(super) fn send_to_partition(
         &mut self,
         wait: Wait,
         group: GroupId,
-        terms: Terms,
+        preconditions: Terms,
         input: impl FnOnce(u64) -> biplane_partition_plane::Input,
     ) -> u64 {
         let to = Some((group, self.wall_micros));
         let token = self.pending.add_forwarded(wait, to);
-        self.tell_shard(shard::Input::Request {
+        self.send_to_shard(shard::Input::Request {
             token,
             group,
-            terms,
+            preconditions,
             input: input(token),
         });
         token

@@ -10,16 +10,16 @@ use biplane_wire::ReplicaId;
 /// The most epochs in one node report. If there are more, they are listed in turns.
 const NAMED_MAX: usize = 512;
 /// The number of report intervals that a turn lasts, so that every peer gets a report within it.
-const TURN_BEATS: u64 = 2;
+const TURN_REPORTS: u64 = 2;
 
 #[derive(Debug, Default)]
-pub(in crate::core) struct Unplaced {
+pub(in crate::core) struct UnlocatedMembers {
     here: Vec<u64>,
     /// For the epoch of each member at another node: the node that last listed it, and when.
     elsewhere: BTreeMap<u64, (Option<ReplicaId>, u64)>,
 }
 
-impl Unplaced {
+impl UnlocatedMembers {
     pub(super) fn add_here(&mut self, epoch: u64) {
         self.here.push(epoch);
     }
@@ -38,14 +38,14 @@ impl Unplaced {
     }
 
     /// Returns the epochs that this node's reports list now.
-    pub(in crate::core) fn named(&self, beat: u64, now: u64) -> &[u64] {
+    pub(in crate::core) fn named(&self, report_interval: u64, now: u64) -> &[u64] {
         let mut turns = self.here.chunks(NAMED_MAX);
-        let turn = now / (TURN_BEATS * beat) % turns.len().max(1) as u64;
+        let turn = now / (TURN_REPORTS * report_interval) % turns.len().max(1) as u64;
         turns.nth(turn as usize).unwrap_or_default()
     }
 
     /// Records that a report of `from`, received at `tick`, lists these epochs.
-    pub(in crate::core) fn hear(&mut self, from: ReplicaId, epochs: &[u64], tick: u64) {
+    pub(in crate::core) fn on_report(&mut self, from: ReplicaId, epochs: &[u64], tick: u64) {
         for epoch in epochs {
             if let Some((node, since)) = self.elsewhere.get_mut(epoch) {
                 *node = Some(from);
@@ -60,11 +60,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_members_than_a_report_holds_take_turns() {
-        let mut unplaced = Unplaced::default();
-        assert!(unplaced.named(1, 0).is_empty());
-        (0..1_100).for_each(|epoch| unplaced.add_here(epoch));
-        let named = (0..3).flat_map(|turn| unplaced.named(1, turn * TURN_BEATS));
+    fn members_beyond_the_limit_of_a_report_take_turns() {
+        let mut unlocated = UnlocatedMembers::default();
+        assert!(unlocated.named(1, 0).is_empty());
+        (0..1_100).for_each(|epoch| unlocated.add_here(epoch));
+        let named = (0..3).flat_map(|turn| unlocated.named(1, turn * TURN_REPORTS));
         assert!(named.copied().eq(0..1_100));
     }
 }

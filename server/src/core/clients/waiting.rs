@@ -29,7 +29,7 @@ use super::groups::Groups;
 use super::identity::{is_alive, user_of};
 use super::pending::Wait;
 use super::polls::{self, OPEN_TICKS};
-use super::read_state::{Asked, Gathered, Phase, Read, Seat, Targets, decode};
+use super::read_state::{PartialReply, Phase, Read, ReadRequest, Targets, WaitSlot, decode};
 use super::reply;
 use super::resolve::{self, Ownership, resolve};
 use super::session::{Bound, Origin, Protocol, Request};
@@ -47,7 +47,7 @@ const READ_BYTES: usize = 1536;
 const TARGET_BYTES: usize = 512;
 /// The interval at which hidden targets are checked. A target is hidden while its partition is
 /// being handed over between consumer group members.
-const HELD_TICKS: u64 = ticks_from_millis(50);
+const HIDDEN_CHECK_TICKS: u64 = ticks_from_millis(50);
 const TRY_AGAIN: u32 = ErrorCode::TransientNotAccepted.as_u32();
 
 /// All unanswered reads of a node, by number.
@@ -58,7 +58,7 @@ pub(super) struct Reads {
     /// Each read's `wake_at` and `deadline`, with its number.
     timers: BTreeSet<(u64, u64)>,
     /// The waiting reads that have a hidden target.
-    held: BTreeSet<u64>,
+    with_hidden_targets: BTreeSet<u64>,
     last: u64,
     /// The memory of the reads that may wait, by user.
     memory: FairShare<u32>,
@@ -87,7 +87,7 @@ impl Reads {
         bound: Bound,
     ) -> Served {
         let (origin, id) = (request.origin, request.origin.connection);
-        let Asked {
+        let ReadRequest {
             named,
             mut demand,
             limits,
@@ -107,14 +107,14 @@ impl Reads {
             return Ok(());
         }
         let cost = READ_BYTES + targets.len() * TARGET_BYTES;
-        let seat = if !is_watched {
-            Seat::Unneeded
+        let slot = if !is_watched {
+            WaitSlot::Unneeded
         } else if self.of(id).count() < READS_MAX && self.memory.take(bound.user.id, cost) {
-            Seat::Taken(cost)
+            WaitSlot::Taken(cost)
         } else {
-            Seat::Lacking
+            WaitSlot::Lacking
         };
-        let may_wait = seat != Seat::Lacking && !step.sessions.is_draining();
+        let may_wait = slot != WaitSlot::Lacking && !step.sessions.is_draining();
         let wait = if may_wait { wait } else { 0 };
         self.last += 1;
         let number = self.last;
@@ -124,13 +124,13 @@ impl Reads {
             bound,
             named,
             demand,
-            seat,
+            slot,
             targets: Targets::new(targets),
             phase: Phase::Polling,
             // One tick is added, because the current one is partly over.
             wake_at: step.tick + wait + u64::from(wait > 0),
             deadline: step.tick + limits.timeout_micros / TICK_MICROS + 1,
-            reply: Gathered::default(),
+            reply: PartialReply::default(),
         });
         if !is_watched {
             self.poll_targets(step, groups, read);
@@ -139,21 +139,21 @@ impl Reads {
         self.by_connection.insert((id, number));
         self.timers
             .extend([(read.wake_at, number), (read.deadline, number)]);
-        if seat != Seat::Lacking {
+        if slot != WaitSlot::Lacking {
             let size = std::mem::take(&mut read.origin.size);
             step.out.push(Output::Release(id, size));
         }
         for index in 0..read.targets.all.len() {
             match check_target(step, groups, &read, index) {
-                Err(status) => read.targets.note(index, Err(status)),
-                Ok((resolve::Target { group, key, .. }, terms, context)) => {
+                Err(status) => read.targets.record_report(index, Err(status)),
+                Ok((resolve::Target { group, key, .. }, preconditions, context)) => {
                     // Pins the incarnation, because the ids may belong to another topic by the time
                     // that the read wakes.
                     read.targets.all[index].context = Some(context);
                     read.targets.watched.insert(group, index);
                     let query = demand.query(key, read.targets.all[index].strategy, 0);
-                    let watch = shard::Input::Watch(number, group, Some((query, terms)));
-                    step.tell_shard(watch);
+                    let watch = shard::Input::Watch(number, group, Some((query, preconditions)));
+                    step.send_to_shard(watch);
                 }
             }
         }
@@ -163,7 +163,7 @@ impl Reads {
 
     /// Checks whether a read's hidden targets can be polled again. This needs a timer, since no
     /// watch reports a handover that ends by a timeout or because the member has left.
-    fn review_hidden(&mut self, step: &mut Step<'_>, groups: &mut Groups, number: u64) {
+    fn recheck_hidden(&mut self, step: &mut Step<'_>, groups: &mut Groups, number: u64) {
         let Some(mut read) = self.all.remove(&number) else {
             return;
         };
@@ -171,9 +171,9 @@ impl Reads {
             for index in read.targets.hidden.clone() {
                 match check_target(step, groups, &read, index) {
                     Ok((target, ..)) if is_hidden(groups, &read, index, target) => {
-                        self.held.insert(number);
+                        self.with_hidden_targets.insert(number);
                     }
-                    _ => read.targets.reveal(index),
+                    _ => read.targets.unhide(index),
                 }
             }
         }
@@ -187,7 +187,7 @@ impl Reads {
         (read.phase, read.origin.is_ordered) = (Phase::Waiting, false);
         step.sessions.proceed(read.origin.connection);
         if !read.targets.hidden.is_empty() {
-            self.held.insert(number);
+            self.with_hidden_targets.insert(number);
         }
         self.all.insert(number, read);
         self.wake_if_due(step, number);
@@ -208,15 +208,15 @@ impl Reads {
     pub(super) fn on_watched(&mut self, step: &mut Step<'_>, report: WatchReport) {
         if let Some(read) = self.all.get_mut(&report.token) {
             read.targets
-                .note(read.targets.watched[&report.group], report.found);
+                .record_report(read.targets.watched[&report.group], report.found);
             self.wake_if_due(step, report.token);
         }
     }
 
     pub(super) fn on_tick(&mut self, step: &mut Step<'_>, groups: &mut Groups) {
-        if step.tick.is_multiple_of(HELD_TICKS) {
-            for number in std::mem::take(&mut self.held) {
-                self.review_hidden(step, groups, number);
+        if step.tick.is_multiple_of(HIDDEN_CHECK_TICKS) {
+            for number in std::mem::take(&mut self.with_hidden_targets) {
+                self.recheck_hidden(step, groups, number);
             }
         }
         while let Some(&(tick, number)) = self.timers.first()
@@ -277,12 +277,12 @@ impl Reads {
             return self.forget(step, &read);
         }
         let bytes_max = demand.bytes_max.min(self.reply_bytes_max);
-        let room = bytes_max.saturating_sub(read.reply.bytes);
+        let bytes_left = bytes_max.saturating_sub(read.reply.bytes);
         let is_complete =
-            room == 0 || read.reply.count >= demand.count || step.tick >= read.deadline;
+            bytes_left == 0 || read.reply.count >= demand.count || step.tick >= read.deadline;
         for index in read.reply.entries.len()..read.targets.all.len() {
             if read.targets.hidden.contains(&index) {
-                read.targets.reveal(index);
+                read.targets.unhide(index);
             }
             let is_polled = read.targets.take_ready(index) && !is_complete || !demand.is_fetch;
             let asked = &read.targets.all[index];
@@ -301,17 +301,24 @@ impl Reads {
                 .begin(asked, checked.map(|(.., context)| context));
             if checked.is_ok_and(|(target, ..)| is_hidden(groups, &read, index, target)) {
                 read.targets.hidden.insert(index);
-            } else if let Some((resolve::Target { group, key, .. }, mut terms, _)) =
+            } else if let Some((resolve::Target { group, key, .. }, mut preconditions, _)) =
                 checked.ok().filter(|_| is_polled)
             {
-                terms.bytes_max = Some(room.min(asked.bytes_max));
-                terms.is_addition = read.reply.count > 0;
-                terms.poll_ticks = Some(read.deadline.saturating_sub(step.tick));
+                preconditions.bytes_max = Some(bytes_left.min(asked.bytes_max));
+                preconditions.is_addition = read.reply.count > 0;
+                preconditions.poll_ticks = Some(read.deadline.saturating_sub(step.tick));
                 let query = demand.query(key, asked.strategy, read.reply.count);
                 let member = read.bound.client;
                 let number = read.number;
                 self.all.insert(number, read);
-                return groups.forward_poll(step, Wait::Read(number), group, terms, member, query);
+                return groups.forward_poll(
+                    step,
+                    Wait::Read(number),
+                    group,
+                    preconditions,
+                    member,
+                    query,
+                );
             }
         }
         let mut reply = std::mem::take(&mut read.reply);
@@ -324,7 +331,7 @@ impl Reads {
             return self.wait(step, read);
         }
         self.forget(step, &read);
-        if read.seat == Seat::Lacking && reply.is_empty() {
+        if read.slot == WaitSlot::Lacking && reply.is_empty() {
             return step.refuse_with(&read.origin, status::TOO_MANY_WAITING);
         }
         if demand.is_fetch {
@@ -361,7 +368,7 @@ impl Reads {
         }
     }
 
-    pub(super) fn give_all_up(&mut self, step: &mut Step<'_>) {
+    pub(super) fn refuse_all(&mut self, step: &mut Step<'_>) {
         for number in self.all.keys().copied().collect::<Vec<_>>() {
             self.give_up(step, number);
         }
@@ -372,7 +379,7 @@ impl Reads {
     fn give_up(&mut self, step: &mut Step<'_>, number: u64) {
         let waits = (self.all.get(&number)).is_some_and(|it| it.phase != Phase::Polling);
         if waits && let Some(read) = self.all.remove(&number) {
-            step.sessions.give_turn_up(read.origin.connection, number);
+            step.sessions.cancel_turn(read.origin.connection, number);
             self.forget(step, &read);
             step.refuse_with(&read.origin, TRY_AGAIN);
         }
@@ -380,14 +387,14 @@ impl Reads {
 
     fn forget(&mut self, step: &mut Step<'_>, read: &Read) {
         let number = read.number;
-        if let Seat::Taken(cost) = read.seat {
+        if let WaitSlot::Taken(cost) = read.slot {
             self.memory.give_back(read.bound.user.id, cost);
         }
         self.by_connection.remove(&(read.origin.connection, number));
         self.timers.remove(&(read.wake_at, number));
         self.timers.remove(&(read.deadline, number));
         for group in read.targets.watched.keys() {
-            step.tell_shard(shard::Input::Watch(number, *group, None));
+            step.send_to_shard(shard::Input::Watch(number, *group, None));
         }
     }
 }
@@ -433,40 +440,41 @@ fn check_target(
     let partition = Some(asked.partition);
     let target = resolve(step.metadata, &read.named, bound.user.id, member, partition)
         .map_err(ErrorCode::as_u32)?;
-    groups.follow_assignments(step);
-    let holds = groups.holds();
+    groups.refresh_assignments(step);
+    let in_flight = groups.in_flight();
     let is_assigned = target.ownership == Ownership::Full
-        || holds.delays_notice(target.cursor(), bound.client, step.tick) && read.demand.is_fetch;
+        || in_flight.delays_notice(target.cursor(), bound.client, step.tick)
+            && read.demand.is_fetch;
     if !is_assigned || !target.has_generation(asked.context, bound) {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
     }
     let has_position = asked
         .context
         .is_some_and(|context| context.owner_generation != 0);
-    let mut terms =
-        match resolve::terms(step, &read.origin, target.group, asked.context, OPEN_TICKS) {
+    let mut preconditions =
+        match resolve::preconditions(step, &read.origin, target.group, asked.context, OPEN_TICKS) {
             // After `HISTORY_UNAVAILABLE` a member would stop reading the partition but still own
             // it. The status below makes it drop its position instead.
             Err(status::HISTORY_UNAVAILABLE) if has_position => {
                 return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
             }
-            terms => terms?,
+            preconditions => preconditions?,
         };
     // Over HTTP any node serves reads, but only the primary can store an offset.
-    terms.needs_primary |= read.demand.auto_commit;
+    preconditions.needs_primary |= read.demand.auto_commit;
     let partition = step.metadata.state().streams().partition(target.group);
     let incarnation = partition.map_or(0, |(_, partition)| partition.incarnation());
     let is_member = read.named.consumer.kind == ConsumerKind::Group;
     let generation = if is_member { bound.epoch } else { 0 };
     let context = Context::new(incarnation, generation, step.metadata.commit_min().0);
-    Ok((target, terms, context))
+    Ok((target, preconditions, context))
 }
 
 /// Whether a target that has passed its checks must look empty, because its partition is being
 /// handed over.
 fn is_hidden(groups: &Groups, read: &Read, index: usize, target: resolve::Target) -> bool {
     let strategy = read.targets.all[index].strategy;
-    let holds = groups.holds();
+    let in_flight = groups.in_flight();
     target.ownership != Ownership::Full
-        || holds.blocks(target.cursor(), read.bound.client, strategy)
+        || in_flight.blocks(target.cursor(), read.bound.client, strategy)
 }

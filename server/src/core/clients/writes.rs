@@ -18,9 +18,9 @@ use biplane_wire::{
 use super::admission::Admission;
 use super::groups::Groups;
 use super::identity::has_revoked_token;
-use super::pending::{Change, Sequel, Wait};
+use super::pending::{AuditedChange, FollowUp, Wait};
 use super::session::{Bound, Origin, Protocol, Request};
-use super::step::{Gate, Refusal, Served, Step, Work, routed};
+use super::step::{FeatureGate, Refusal, Served, Step, Work, routed};
 use super::{audited, managed, options, purges};
 use crate::core::agreement::Feature;
 use crate::core::expected;
@@ -92,7 +92,7 @@ fn check_and_submit(
         _ if !is_patch => options::creation(operation, body, step.policy.identity.replica_count()),
         _ => match options::update(state, body) {
             Ok(it) if it.keeps_name && step.metadata.are_names_changing() => {
-                step.hold(request);
+                step.queue_until_metadata(request);
                 return Ok(());
             }
             update => update.map(|it| {
@@ -112,7 +112,7 @@ fn check_and_submit(
     let subject = managed::subject(&origin, body);
     let owner = match subject {
         Some(_) if step.metadata.are_users_changing() => {
-            step.hold(request);
+            step.queue_until_metadata(request);
             return Ok(());
         }
         Some(subject) => managed::authorize(state, bound.user.id, operation, subject)?,
@@ -129,7 +129,7 @@ fn check_and_submit(
     let supplied = match (needs, &request.job) {
         (Needs::Nothing, _) => Ok(Supplied::Nothing),
         (Needs::InFlight { target }, _) => {
-            in_flight = groups.partitions_in_work(step, &target);
+            in_flight = groups.partitions_in_flight(step, &target);
             Ok(Supplied::InFlight(&in_flight))
         }
         (Needs::TokenHash, Some(JobResult::Text(token))) => {
@@ -162,8 +162,8 @@ fn check_and_submit(
         },
     };
     let rewrite = match step.agreement.gate(Feature::RetentionMarkers) {
-        Gate::Open => preflight::rewrite_for_early_rolls,
-        Gate::Undecided | Gate::ClosedBy(_) => preflight::rewrite,
+        FeatureGate::Open => preflight::rewrite_for_early_rolls,
+        FeatureGate::Undecided | FeatureGate::ClosedBy(_) => preflight::rewrite,
     };
     match supplied.map(|supplied| rewrite(state, &caller, operation, body, supplied)) {
         Ok(rewritten) => {
@@ -192,7 +192,7 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
     };
     // If a purge committed first, the offset would name messages that are yet to be sent.
     if step.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
-        return step.hold(request);
+        return step.queue_until_metadata(request);
     }
     let streams = step.metadata.state().streams();
     let group = (streams.topic(&wanted.stream, &wanted.topic).ok())
@@ -244,15 +244,15 @@ fn submit_metadata(
     operation: Operation,
     body: &[u8],
     secret: Option<String>,
-    change: Option<Box<Change>>,
+    change: Option<Box<AuditedChange>>,
 ) {
     let origin = request.origin;
-    let sequel = match (secret, operation) {
-        (Some(token), _) => Sequel::AddToken(token),
+    let follow_up = match (secret, operation) {
+        (Some(token), _) => FollowUp::AddToken(token),
         (_, Operation::PurgeStream | Operation::PurgeTopic) => {
-            Sequel::AwaitMarkers(request.frame.clone())
+            FollowUp::AwaitMarkers(request.frame.clone())
         }
-        _ => Sequel::Reply,
+        _ => FollowUp::Reply,
     };
     let mut header = routed(&origin, bound, GroupId::METADATA);
     header.set_operation(operation);
@@ -266,7 +266,7 @@ fn submit_metadata(
     let span = traces::metadata_operation(operation, bound.user.id);
     let token = step
         .pending
-        .add(Wait::Metadata(origin, sequel, span, change));
+        .add(Wait::Metadata(origin, follow_up, span, change));
     let is_http = origin.protocol == Protocol::Http;
     let absent_through = step.sessions.get(origin.connection).and_then(|session| {
         let number = header.request().0;
@@ -284,7 +284,7 @@ fn submit_metadata(
 pub(super) fn on_written(
     step: &mut Step<'_>,
     origin: &Origin,
-    sequel: Sequel,
+    follow_up: FollowUp,
     mut message: Message,
     outcome: Outcome,
 ) {
@@ -302,9 +302,9 @@ pub(super) fn on_written(
         if let Some(session) = step.sessions.get_mut(origin.connection) {
             session.watermark = session.watermark.max(op);
         }
-        match sequel {
-            Sequel::AddToken(token) if code == 0 => message = splice_token(&message, &token),
-            Sequel::AwaitMarkers(frame) if code == 0 => {
+        match follow_up {
+            FollowUp::AddToken(token) if code == 0 => message = splice_token(&message, &token),
+            FollowUp::AwaitMarkers(frame) if code == 0 => {
                 return purges::on_purge_committed(step, origin, frame, message);
             }
             _ => {}

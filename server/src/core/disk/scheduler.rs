@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use biplane_journal::{Chunk, DiskOp, DiskRequest, GroupCommit, QueueId};
 use biplane_partition_plane::QueueClass;
 
-use self::restraint::{LATE_TICKS, Restraint};
+use self::restraint::{BulkThrottle, LATE_TICKS};
 
 const URGENT_THREADS: usize = 8;
 const WRITE_THREADS: usize = 4;
@@ -103,7 +103,7 @@ impl Class {
 
 /// A queue with requests that wait or run.
 #[derive(Debug)]
-struct Line {
+struct QueueState {
     waiting: VecDeque<DiskRequest>,
     class: Class,
     /// The queue's position among the ready queues of its class.
@@ -115,7 +115,7 @@ struct Line {
 
 /// The queues of one class.
 #[derive(Debug, Default)]
-struct Lane {
+struct ClassState {
     ready: BTreeMap<u64, QueueId>,
     /// Requests in the ready queues.
     waiting: usize,
@@ -129,15 +129,15 @@ pub struct Scheduler {
     syncs_max: usize,
     /// The number of waiting syncs from which on they are shared, or `None` if the file system
     /// cannot do that.
-    crowd: Option<usize>,
+    shared_sync_min: Option<usize>,
     /// The number of syncs that must wait in addition, because a shared sync also writes out all
     /// dirty pages.
-    crowd_extra: usize,
-    lines: BTreeMap<QueueId, Line>,
-    lanes: [Lane; Class::ALL.len()],
+    shared_sync_extra: usize,
+    queues: BTreeMap<QueueId, QueueState>,
+    classes: [ClassState; Class::ALL.len()],
     tickets: u64,
     now: u64,
-    restraint: Restraint,
+    throttle: BulkThrottle,
 }
 
 impl Scheduler {
@@ -146,73 +146,75 @@ impl Scheduler {
     pub fn new(syncs_max: usize) -> Self {
         Self {
             syncs_max,
-            crowd: Some(2 * syncs_max),
-            crowd_extra: 0,
-            lines: BTreeMap::new(),
-            lanes: Default::default(),
+            shared_sync_min: Some(2 * syncs_max),
+            shared_sync_extra: 0,
+            queues: BTreeMap::new(),
+            classes: Default::default(),
             tickets: 0,
             now: 0,
-            restraint: Restraint::default(),
+            throttle: BulkThrottle::default(),
         }
     }
 
     /// Gives each request its own sync from now on.
     pub fn stop_sharing(&mut self) {
-        self.crowd = None;
+        self.shared_sync_min = None;
     }
 
     /// Sets the time, in ticks. Without these calls no request is ever late.
     pub fn tick(&mut self, now: u64) {
         self.now = self.now.max(now);
-        let is_late = |line: &Line| !line.class.is_bulk() && self.now - line.since >= LATE_TICKS;
-        self.restraint
-            .tick(self.now, || self.lines.values().any(is_late));
+        let is_late =
+            |state: &QueueState| !state.class.is_bulk() && self.now - state.since >= LATE_TICKS;
+        self.throttle
+            .tick(self.now, || self.queues.values().any(is_late));
     }
 
     /// Whether the driver should read no more from the disk than a request asks for.
-    pub(crate) fn restrains_reads(&self) -> bool {
-        self.restraint.is_on(self.now)
+    pub(crate) fn throttles_reads(&self) -> bool {
+        self.throttle.is_on(self.now)
     }
 
     /// Updates the cost of a shared sync from the dirty pages of all programs. Calls `dirty_bytes`
     /// only if enough syncs wait to be shared.
     pub(crate) fn weigh_sharing(&mut self, dirty_bytes: impl FnOnce() -> u64) {
-        if self.is_crowd(0) {
-            self.crowd_extra = (dirty_bytes() / SYNC_COST_BYTES) as usize;
+        if self.should_share(0) {
+            self.shared_sync_extra = (dirty_bytes() / SYNC_COST_BYTES) as usize;
         }
     }
 
-    fn is_crowd(&self, extra: usize) -> bool {
-        let syncs = self.lanes[Class::Sync as usize].waiting;
-        self.crowd.is_some_and(|crowd| syncs >= crowd + extra)
+    fn should_share(&self, extra: usize) -> bool {
+        let syncs = self.classes[Class::Sync as usize].waiting;
+        self.shared_sync_min
+            .is_some_and(|shared_sync_min| syncs >= shared_sync_min + extra)
     }
 
     /// Whether a queue has nothing waiting or running.
     pub fn is_idle(&self, queue: QueueId) -> bool {
-        !self.lines.contains_key(&queue)
+        !self.queues.contains_key(&queue)
     }
 
     /// Puts a request behind the others of its queue.
     pub fn submit(&mut self, request: DiskRequest) {
         let queue = request.queue;
-        let Some(line) = self.lines.get_mut(&queue) else {
+        let Some(state) = self.queues.get_mut(&queue) else {
             let class = Class::of(&request);
             return self.make_ready(queue, class, VecDeque::from([request]));
         };
         let is_flush =
             Class::of(&request) == Class::Write && request.op.path().name().ends_with(".log");
-        line.waiting.push_back(request);
-        if line.running > 0 {
+        state.waiting.push_back(request);
+        if state.running > 0 {
             return;
         }
-        let lane = &mut self.lanes[line.class as usize];
-        lane.waiting += 1;
+        let class_state = &mut self.classes[state.class as usize];
+        class_state.waiting += 1;
         // Acknowledged messages would wait for the sync ahead of them in their queue, and so for
         // all waiting syncs. The queue therefore moves to a higher class.
-        if is_flush && line.class == Class::Sync {
-            lane.ready.remove(&line.ticket);
-            lane.waiting -= line.waiting.len();
-            let waiting = std::mem::take(&mut line.waiting);
+        if is_flush && state.class == Class::Sync {
+            class_state.ready.remove(&state.ticket);
+            class_state.waiting -= state.waiting.len();
+            let waiting = std::mem::take(&mut state.waiting);
             self.make_ready(queue, Class::Commit, waiting);
         }
     }
@@ -227,17 +229,17 @@ impl Scheduler {
 
     fn make_ready(&mut self, queue: QueueId, class: Class, waiting: VecDeque<DiskRequest>) {
         self.tickets += 1;
-        let lane = &mut self.lanes[class as usize];
-        lane.ready.insert(self.tickets, queue);
-        lane.waiting += waiting.len();
-        let line = Line {
+        let class_state = &mut self.classes[class as usize];
+        class_state.ready.insert(self.tickets, queue);
+        class_state.waiting += waiting.len();
+        let state = QueueState {
             waiting,
             class,
             ticket: self.tickets,
             since: self.now,
             running: 0,
         };
-        self.lines.insert(queue, line);
+        self.queues.insert(queue, state);
     }
 
     /// Whether [`Self::next_job`] would return a job.
@@ -246,19 +248,19 @@ impl Scheduler {
     }
 
     fn next_class(&self) -> Option<Class> {
-        let is_crowd = self.is_crowd(self.crowd_extra);
+        let should_share = self.should_share(self.shared_sync_extra);
         Class::ALL.into_iter().find(|class| {
-            let lane = &self.lanes[*class as usize];
+            let class_state = &self.classes[*class as usize];
             let threads = match class {
-                Class::Shared => return is_crowd && lane.running == 0,
-                Class::Sync if is_crowd => 0,
+                Class::Shared => return should_share && class_state.running == 0,
+                Class::Sync if should_share => 0,
                 Class::Urgent => URGENT_THREADS,
                 Class::Write => WRITE_THREADS,
                 Class::Other => OTHER_THREADS,
                 Class::Commit | Class::Sync => self.syncs_max,
-                Class::Cold | Class::Spool => self.restraint.threads(self.now),
+                Class::Cold | Class::Spool => self.throttle.threads(self.now),
             };
-            lane.waiting > 0 && lane.running < threads
+            class_state.waiting > 0 && class_state.running < threads
         })
     }
 
@@ -283,14 +285,14 @@ impl Scheduler {
     /// Starts the first request of the oldest queue that is ready in class `ready_in`, and counts
     /// it as running in class `runs_in`.
     fn start(&mut self, ready_in: Class, runs_in: Class) -> Option<DiskRequest> {
-        let lane = &mut self.lanes[ready_in as usize];
-        let (_, queue) = lane.ready.pop_first()?;
-        let line = self.lines.get_mut(&queue)?;
-        lane.waiting -= line.waiting.len();
-        self.lanes[runs_in as usize].running += 1;
-        line.class = runs_in;
-        line.running = 1;
-        line.waiting.pop_front()
+        let class_state = &mut self.classes[ready_in as usize];
+        let (_, queue) = class_state.ready.pop_first()?;
+        let state = self.queues.get_mut(&queue)?;
+        class_state.waiting -= state.waiting.len();
+        self.classes[runs_in as usize].running += 1;
+        state.class = runs_in;
+        state.running = 1;
+        state.waiting.pop_front()
     }
 
     fn take_next_if(
@@ -298,10 +300,10 @@ impl Scheduler {
         queue: QueueId,
         is_wanted: fn(&DiskRequest) -> bool,
     ) -> Option<DiskRequest> {
-        let line = self.lines.get_mut(&queue)?;
-        line.waiting.front().filter(|next| is_wanted(next))?;
-        line.running += 1;
-        line.waiting.pop_front()
+        let state = self.queues.get_mut(&queue)?;
+        state.waiting.front().filter(|next| is_wanted(next))?;
+        state.running += 1;
+        state.waiting.pop_front()
     }
 
     /// Returns the next request of a running queue, if it is a small write. The small writes at the
@@ -321,16 +323,16 @@ impl Scheduler {
     /// # Panics
     /// When none was running.
     pub fn finish(&mut self, queue: QueueId) {
-        let line = self.lines.get_mut(&queue).expect("a request runs");
-        line.running -= 1;
-        if line.running > 0 {
+        let state = self.queues.get_mut(&queue).expect("a request runs");
+        state.running -= 1;
+        if state.running > 0 {
             return;
         }
-        self.lanes[line.class as usize].running -= 1;
-        let waiting = std::mem::take(&mut line.waiting);
+        self.classes[state.class as usize].running -= 1;
+        let waiting = std::mem::take(&mut state.waiting);
         match waiting.front().map(Class::of) {
             Some(class) => self.make_ready(queue, class, waiting),
-            None => _ = self.lines.remove(&queue),
+            None => _ = self.queues.remove(&queue),
         }
     }
 }

@@ -43,12 +43,12 @@ pub(crate) struct CatchUp {
     /// Its state transfer, if one runs.
     pub(crate) transfer: Option<transfer::Progress>,
     /// Why the group cannot progress, or why its last attempt failed.
-    pub(crate) trouble: Option<String>,
+    pub(crate) last_error: Option<String>,
 }
 
 impl CatchUp {
     /// Returns counters of which at least one changes whenever the group makes progress.
-    fn point(&self) -> (u64, u64, u64) {
+    fn progress_counters(&self) -> (u64, u64, u64) {
         let stored = self.repair.map_or(0, |repair| repair.stored);
         let received = self
             .transfer
@@ -146,12 +146,12 @@ impl fmt::Display for CatchUp {
 
 /// What earlier checks have seen of one lagging group.
 #[derive(Debug)]
-struct Seen {
+struct CatchUpHistory {
     /// The tick at which the group was first seen lagging.
     since: u64,
     /// The tick at which the group last made progress.
     moved: u64,
-    point: (u64, u64, u64),
+    progress_counters: (u64, u64, u64),
     /// The tick of the last warning since that progress.
     warned: Option<u64>,
     checks: u64,
@@ -170,30 +170,30 @@ enum Line {
 
 /// Tracks the lagging groups, and the traces of their repairs and transfers.
 #[derive(Debug, Default)]
-pub(crate) struct CatchUps(BTreeMap<GroupId, Seen>, Transfers);
+pub(crate) struct CatchUps(BTreeMap<GroupId, CatchUpHistory>, Transfers);
 
 impl CatchUps {
     /// Records a check of one lagging group, and returns the line to log.
     fn check(&mut self, found: &CatchUp, now: u64) -> Line {
-        let point = found.point();
-        let seen = self.0.entry(found.group).or_insert(Seen {
+        let progress_counters = found.progress_counters();
+        let seen = self.0.entry(found.group).or_insert(CatchUpHistory {
             since: now,
             moved: now,
-            point,
+            progress_counters,
             warned: None,
             checks: 0,
             announced: false,
         });
-        if seen.point != point {
-            (seen.point, seen.moved, seen.warned) = (point, now, None);
+        if seen.progress_counters != progress_counters {
+            (seen.progress_counters, seen.moved, seen.warned) = (progress_counters, now, None);
         }
         seen.checks += 1;
         let is_busy = found.repair.is_some() || found.transfer.is_some();
-        let still = now - seen.moved;
-        if still >= STUCK_TICKS && seen.warned.is_none_or(|at| now - at >= STUCK_TICKS) {
+        let idle_ticks = now - seen.moved;
+        if idle_ticks >= STUCK_TICKS && seen.warned.is_none_or(|at| now - at >= STUCK_TICKS) {
             seen.warned = Some(now);
             return Line::Stuck {
-                seconds: still / ticks_from_secs(1),
+                seconds: idle_ticks / ticks_from_secs(1),
             };
         }
         if is_busy && seen.checks.is_multiple_of(LINE_CHECKS) {
@@ -222,8 +222,8 @@ impl CatchUps {
 
 /// Describes what blocks a group. A full disk takes precedence over the last error of a repair or
 /// transfer.
-fn trouble(no_room: Option<&DiskError>, last: Option<&str>) -> Option<String> {
-    match no_room {
+fn trouble(disk_full_error: Option<&DiskError>, last: Option<&str>) -> Option<String> {
+    match disk_full_error {
         Some(error) => Some(format!(
             "the disk is full, the log waits for free space: {error}"
         )),
@@ -240,7 +240,7 @@ impl Planes<'_> {
             committed: self.metadata.commit_max().0,
             repair: self.metadata.repair_progress(),
             transfer: self.metadata.transfer_progress(),
-            trouble: trouble(self.metadata.no_room(), self.metadata.trouble()),
+            last_error: trouble(self.metadata.no_room(), self.metadata.trouble()),
         }
     }
 
@@ -254,7 +254,7 @@ impl Planes<'_> {
             committed: status.map_or(0, |status| status.commit_max.0),
             repair: plane.repair_progress(group),
             transfer: plane.transfer_progress(group),
-            trouble: trouble(plane.no_room(group), plane.trouble(group)),
+            last_error: trouble(plane.no_room(group), plane.trouble(group)),
         }
     }
 
@@ -278,7 +278,7 @@ impl CatchUps {
         let lagging = planes.catching_up();
         let running = lagging.iter().filter_map(|it| Some((it.group, it.work()?)));
         let running = running.map(|(group, work)| (group, work.kind, work.peer));
-        self.1.note(running, |group| planes.group_name(group));
+        self.1.update(running, |group| planes.group_name(group));
         let (mut named, mut unnamed) = (0, 0);
         for found in &lagging {
             match self.check(found, tick) {
@@ -290,7 +290,7 @@ impl CatchUps {
                 }
                 Line::Stuck { seconds } if named < NAMED_MAX => {
                     named += 1;
-                    let reason = found.trouble.as_deref().unwrap_or(
+                    let reason = found.last_error.as_deref().unwrap_or(
                         "no peer with the missing data answers; are enough nodes up and connected?",
                     );
                     warn!(
@@ -329,7 +329,7 @@ mod tests {
             committed: 100,
             repair: None,
             transfer: None,
-            trouble: None,
+            last_error: None,
         }
     }
 
@@ -350,13 +350,13 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_said_every_few_checks_and_the_end_once() {
+    fn progress_is_logged_every_few_checks_and_the_end_once() {
         let mut seen = CatchUps::default();
-        let said: Vec<Line> = (1..=10)
+        let lines: Vec<Line> = (1..=10)
             .map(|check| seen.check(&pulling(check * 10), check * CHECK_TICKS))
             .collect();
-        let progress = |say: &&Line| **say == Line::Progress;
-        assert_eq!(said.iter().filter(progress).count(), 2, "{said:?}");
+        let progress = |line: &&Line| **line == Line::Progress;
+        assert_eq!(lines.iter().filter(progress).count(), 2, "{lines:?}");
         assert_eq!(seen.ended(&[pulling(1)], 1_100), []);
         assert_eq!(seen.ended(&[], 1_200), [(GroupId(7), 1_100)]);
         assert_eq!(seen.ended(&[], 1_300), []);

@@ -193,7 +193,7 @@ pub(crate) struct ClientCounts {
 
 impl ClientCounts {
     /// Counts a partition's reply if its status reports an invalid checksum.
-    pub(crate) fn note_status(&mut self, status: u32) {
+    pub(crate) fn record_status(&mut self, status: u32) {
         self.bad_messages += u64::from(status == ErrorCode::InvalidMessageChecksum.as_u32());
         self.bad_batches += u64::from(status == ErrorCode::InvalidBatchChecksum.as_u32());
     }
@@ -244,7 +244,7 @@ pub(super) fn group_report(
         lag: lag(status.commit_min, status.commit_max),
         transfer: stage_name(status.transfer_stage),
         work: catch_up.work(),
-        trouble: catch_up.trouble,
+        trouble: catch_up.last_error,
     }
 }
 

@@ -54,14 +54,14 @@ pub(crate) struct NamedGroup {
 }
 
 /// Whether the group is in status Normal, runs no transfer, and has applied all committed ops.
-fn is_in_order(status: &StatusView) -> bool {
+fn is_healthy(status: &StatusView) -> bool {
     status.status == Status::Normal
         && status.transfer_stage == TransferStage::Idle
         && status.commit_min == status.commit_max
 }
 
 /// Matches a substring against the names of a topic's partitions, without an allocation for each.
-struct Names {
+struct PartitionNameMatcher {
     /// `stream/topic/` in lowercase, followed by the partition number that was tested last.
     text: String,
     /// The length of `stream/topic/`.
@@ -70,7 +70,7 @@ struct Names {
     all: bool,
 }
 
-impl Names {
+impl PartitionNameMatcher {
     fn new(stream: &str, topic: &str, wanted: &str) -> Self {
         let text = format!("{stream}/{topic}/").to_lowercase();
         Self {
@@ -91,12 +91,12 @@ impl Names {
 
 impl GroupQuery {
     /// Whether a group passes the filters on its status. `None` is a group that is not open here.
-    fn takes(&self, status: Option<&StatusView>) -> bool {
+    fn matches_status(&self, status: Option<&StatusView>) -> bool {
         let led = self.primary.is_none_or(|wanted| {
             status
                 .is_some_and(|status| status.status == Status::Normal && status.primary.0 == wanted)
         });
-        let troubled = !self.troubled || !status.is_some_and(is_in_order);
+        let troubled = !self.troubled || !status.is_some_and(is_healthy);
         led && troubled
     }
 
@@ -135,7 +135,7 @@ impl Planes<'_> {
         page: &mut GroupPage,
     ) {
         let count = query.count.min(GROUPS_PAGE_MAX);
-        let mut names = Names::new(stream, &topic.name, wanted);
+        let mut names = PartitionNameMatcher::new(stream, &topic.name, wanted);
         for partition in &topic.partitions {
             page.total += 1;
             if !names.contain(wanted, partition.id) {
@@ -150,7 +150,7 @@ impl Planes<'_> {
             let found =
                 group.and_then(|group| Some((group, self.partitions.of(group).replica(group)?)));
             let status = found.map(|(_, replica)| replica.status());
-            if !query.takes(status.as_ref()) {
+            if !query.matches_status(status.as_ref()) {
                 continue;
             }
             page.matched += 1;
@@ -208,7 +208,7 @@ mod tests {
             ("/78", false, false),
             ("payments", false, false),
         ] {
-            let mut names = Names::new("Orders", "EU", wanted);
+            let mut names = PartitionNameMatcher::new("Orders", "EU", wanted);
             assert_eq!(names.contain(wanted, 7), seven, "{wanted}");
             assert_eq!(names.contain(wanted, 8), eight, "{wanted}");
         }
@@ -223,9 +223,11 @@ mod tests {
             primary: Some(2),
             ..GroupQuery::default()
         };
-        assert!(led.takes(Some(&fine)) && led.takes(Some(&behind)));
-        assert!(!led.takes(Some(&choosing)), "nobody leads it");
-        assert!(!led.takes(Some(&status(Status::Normal, 1, 0))) && !led.takes(None));
+        assert!(led.matches_status(Some(&fine)) && led.matches_status(Some(&behind)));
+        assert!(!led.matches_status(Some(&choosing)), "nobody leads it");
+        assert!(
+            !led.matches_status(Some(&status(Status::Normal, 1, 0))) && !led.matches_status(None)
+        );
         let troubled = GroupQuery {
             troubled: true,
             ..GroupQuery::default()
@@ -234,9 +236,9 @@ mod tests {
             transfer_stage: TransferStage::Fetching,
             ..fine
         };
-        assert!(!troubled.takes(Some(&fine)));
+        assert!(!troubled.matches_status(Some(&fine)));
         for status in [Some(&behind), Some(&choosing), Some(&fetching), None] {
-            assert!(troubled.takes(status), "{status:?}");
+            assert!(troubled.matches_status(status), "{status:?}");
         }
     }
 

@@ -54,7 +54,7 @@ pub struct Health {
     pub(crate) view: u32,
     /// Whether the role or the set of reason codes has changed, and not only the details of a
     /// reason.
-    pub(crate) is_news: bool,
+    pub(crate) has_new_status: bool,
 }
 
 impl Health {
@@ -66,7 +66,7 @@ impl Health {
 
 /// The last computed readiness, and what has been logged about it.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct ReadinessTracker {
     pub(super) readiness: Arc<Readiness>,
     role: Option<Role>,
     trace: crate::core::traces::Phases,
@@ -80,7 +80,7 @@ pub(super) struct Watch {
     warned: Option<(u64, Vec<&'static str>)>,
 }
 
-impl Watch {
+impl ReadinessTracker {
     /// Whether a check is due, which it is every few ticks and when the role changes.
     pub(super) fn is_due(&self, metadata: &MetadataPlane, tick: u64) -> bool {
         tick >= self.due || self.role != Some(Role::of(metadata))
@@ -121,12 +121,12 @@ impl Watch {
         let role_changed = self.role.replace(role) != Some(role);
         let name = if role.is_primary { "primary" } else { "backup" };
         let (status, view) = (status_name(role.status), role.view.0);
-        self.trace.note(role.status, view, ready);
+        self.trace.update(role.status, view, ready);
         if role_changed || ready != self.readiness.is_ready() {
             info!(role = name, status, view, ready, "metadata group");
         }
-        let is_news = role_changed || !now.has_codes_of(&self.readiness);
-        let has_changed = is_news || now != *self.readiness;
+        let has_new_status = role_changed || !now.has_codes_of(&self.readiness);
+        let has_changed = has_new_status || now != *self.readiness;
         if has_changed {
             self.readiness = Arc::new(now);
         }
@@ -137,7 +137,7 @@ impl Watch {
             role: name,
             status,
             view,
-            is_news,
+            has_new_status,
         })
     }
 

@@ -12,7 +12,7 @@ use super::Notice;
 use super::planes::Planes;
 
 /// The most consumers that get a warning. Those that pin the most bytes come first.
-const HOLDERS_NAMED_MAX: usize = 10;
+const CONSUMERS_NAMED_MAX: usize = 10;
 /// The least interval between two checks.
 const CHECK_TICKS: u64 = ticks_from_secs(1);
 /// A check visits every group, so this many of them delay the next one by a tick.
@@ -22,24 +22,24 @@ const ADVICE: &str = "let it read on, or run that command if it is no longer nee
 
 impl Planes<'_> {
     /// Returns the stored offsets that pin segments, in all partitions.
-    pub(super) fn holds(self) -> impl Iterator<Item = Hold> {
+    pub(super) fn retention_pins(self) -> impl Iterator<Item = Hold> {
         self.partitions.planes().flat_map(PartitionPlane::holds)
     }
 
-    pub(super) fn ticks_between_hold_checks(self) -> u64 {
+    pub(super) fn retention_check_interval(self) -> u64 {
         CHECK_TICKS + self.partitions.groups().count() as u64 / GROUPS_PER_TICK
     }
 
     /// Returns a warning for each of the consumers that pin the most bytes of a topic.
-    pub(super) fn hold_warnings(self) -> Vec<Notice> {
+    pub(super) fn retention_warnings(self) -> Vec<Notice> {
         let mut bytes: BTreeMap<_, u64> = BTreeMap::new();
-        for hold in self.holds() {
-            if let Some(at) = hold.group.unpack() {
-                *bytes.entry((at.stream, at.topic, hold.key)).or_default() += hold.bytes;
+        for pin in self.retention_pins() {
+            if let Some(at) = pin.group.unpack() {
+                *bytes.entry((at.stream, at.topic, pin.key)).or_default() += pin.bytes;
             }
         }
-        let mut holders: Vec<_> = bytes.into_iter().collect();
-        holders.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        let mut consumers: Vec<_> = bytes.into_iter().collect();
+        consumers.sort_by_key(|(_, bytes)| Reverse(*bytes));
         let warning = |((stream, topic, key), bytes)| {
             let stream = self.metadata.state().streams().by_id().get(&stream)?;
             let topic = stream.topics().get(&topic)?;
@@ -59,7 +59,7 @@ impl Planes<'_> {
             );
             Some(Notice::new("retention_blocked", message, ADVICE))
         };
-        let warnings = holders.into_iter().filter_map(warning);
-        warnings.take(HOLDERS_NAMED_MAX).collect()
+        let warnings = consumers.into_iter().filter_map(warning);
+        warnings.take(CONSUMERS_NAMED_MAX).collect()
     }
 }

@@ -28,7 +28,7 @@ impl Losses {
         }
     }
 
-    pub(super) fn note(&mut self, loss: &Loss, name: &str, tick: u64) {
+    pub(super) fn record(&mut self, loss: &Loss, name: &str, tick: u64) {
         if self.recent == 0 {
             self.since = tick;
         }
@@ -40,7 +40,7 @@ impl Losses {
     }
 
     /// Logs and counts a possible loss: the cluster continues from an old copy of its data.
-    pub(super) fn note_old_copies(&mut self) {
+    pub(super) fn record_old_copy_used(&mut self) {
         self.total += 1;
         warn!(
             "messages may have been lost: too many nodes lack their latest data, so the cluster \

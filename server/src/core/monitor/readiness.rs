@@ -173,7 +173,7 @@ pub(crate) struct Conditions<'a> {
     pub(crate) disk_failure: Option<&'a DiskError>,
     /// A mismatch with the peers that makes this node unusable, such as a different setting or an
     /// old copy of the data folder.
-    pub(crate) odd_setting: Option<&'a Notice>,
+    pub(crate) peer_mismatch: Option<&'a Notice>,
 }
 
 impl Default for Readiness {
@@ -211,7 +211,7 @@ impl Readiness {
             node.disk_stalled
                 .then(|| Reason::of_stall(node.disk_failure)),
         );
-        if let Some(setting) = node.odd_setting {
+        if let Some(setting) = node.peer_mismatch {
             reasons.push(Reason {
                 needs_operator: true,
                 advice: Some(setting.advice.to_owned()),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use biplane_vsr::constants::{TICK_MICROS, ticks_from_secs};
 
 use super::planes::Planes;
-use super::usage::{ConsumerRow, GroupKey, Position, UsagePage};
+use super::usage::{ConsumerPosition, ConsumerRow, GroupKey, UsagePage};
 
 /// The least interval between two samples.
 const SAMPLE_TICKS: u64 = ticks_from_secs(1);
@@ -23,7 +23,7 @@ pub(crate) struct Stalls {
     /// The tick of the next sample.
     due: u64,
     /// The tick since which each group has been at a position with unread messages.
-    since: BTreeMap<(GroupKey, Position), u64>,
+    since: BTreeMap<(GroupKey, ConsumerPosition), u64>,
     /// Each group's stall time at the last sample. Groups whose lag is uncertain here have no
     /// entry.
     seconds: BTreeMap<GroupKey, u64>,
@@ -38,10 +38,10 @@ impl Stalls {
         // The offset is part of the key, so a group that has advanced starts a new entry.
         let before = std::mem::take(&mut self.since);
         self.seconds.clear();
-        let visits = planes.visit_unread(|group, position, is_doubtful| {
+        let visits = planes.visit_unread(|group, position, is_uncertain| {
             let since = before.get(&(group, position)).copied().unwrap_or(now);
             self.since.insert((group, position), since);
-            if !is_doubtful {
+            if !is_uncertain {
                 let longest = self.seconds.entry(group).or_default();
                 *longest = (*longest).max((now - since) * TICK_MICROS / 1_000_000);
             }

@@ -34,7 +34,7 @@ pub(crate) struct TopicTraffic {
 pub(crate) struct Traffic(BTreeMap<(u32, u32), TopicTraffic>);
 
 impl Requests {
-    pub(in crate::core) fn note(&mut self, messages: u32, micros: u64) {
+    pub(in crate::core) fn record(&mut self, messages: u32, micros: u64) {
         self.requests += 1;
         self.messages += u64::from(messages);
         self.micros = self.micros.saturating_add(micros);
@@ -60,7 +60,7 @@ impl Traffic {
 
     /// Drops a topic's counters when its last partition is deleted, because a later topic may reuse
     /// the id.
-    pub(super) fn note_deleted(&mut self, streams: &Streams, group: GroupId) {
+    pub(super) fn on_partition_deleted(&mut self, streams: &Streams, group: GroupId) {
         let Some(key) = group.unpack() else { return };
         let topic = streams.topic_by_id(key.stream, key.topic);
         if topic.is_none_or(|it| it.partitions.is_empty()) {

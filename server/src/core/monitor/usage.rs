@@ -118,7 +118,7 @@ pub(crate) type GroupKey = (u64, u32);
 
 /// The position of a consumer group in a part of its topic. It changes when the group advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Position {
+pub(super) enum ConsumerPosition {
     /// One partition in which the group has stored an offset.
     Stored {
         partition: u32,
@@ -131,14 +131,14 @@ pub(super) enum Position {
 }
 
 /// A topic with its stream.
-type Place<'a> = (&'a Stream, &'a Topic);
+type TopicRef<'a> = (&'a Stream, &'a Topic);
 
 /// A consumer or consumer group with its lag. It becomes a full row only if it is on the page.
 struct Reader<'a> {
-    place: Place<'a>,
+    topic_ref: TopicRef<'a>,
     key: ConsumerKey,
     lag: u64,
-    is_doubtful: bool,
+    is_uncertain: bool,
     /// The partitions in which it has an offset, ascending by id.
     stored: Vec<PartitionLag>,
     /// The lag that a group without offsets has in each partition of the topic, the greatest first.
@@ -146,7 +146,7 @@ struct Reader<'a> {
 }
 
 impl TopicName {
-    fn of((stream, topic): Place<'_>) -> Self {
+    fn of((stream, topic): TopicRef<'_>) -> Self {
         Self {
             stream: stream.name.clone(),
             topic: topic.name.clone(),
@@ -158,9 +158,9 @@ impl TopicName {
 
 /// The topics, by stream id and topic id, with a partition in which this node may lag behind its
 /// peers.
-struct Behind(BTreeSet<(u32, u32)>);
+struct LaggingTopics(BTreeSet<(u32, u32)>);
 
-impl Behind {
+impl LaggingTopics {
     fn of(planes: Planes<'_>) -> Self {
         let unready = planes.partitions.unready().filter(|(group, why)| {
             let is_about_files = matches!(
@@ -173,14 +173,14 @@ impl Behind {
         Self(keys.map(|key| (key.stream, key.topic)).collect())
     }
 
-    fn has(&self, (stream, topic): Place<'_>) -> bool {
+    fn has(&self, (stream, topic): TopicRef<'_>) -> bool {
         self.0.contains(&(stream.id, topic.id))
     }
 }
 
 impl UsageQuery {
     /// Whether the query names a single topic, and this user may read that topic.
-    pub(crate) fn is_open_to(&self, metadata: &MetadataPlane, user_id: u32) -> bool {
+    pub(crate) fn is_readable_by(&self, metadata: &MetadataPlane, user_id: u32) -> bool {
         fn identifier(text: Option<&str>) -> Option<Identifier<'_>> {
             let number = text?.parse().ok().map(Identifier::Numeric);
             number.or(Identifier::named(text?).ok())
@@ -195,7 +195,11 @@ impl UsageQuery {
     }
 
     /// Whether a topic or consumer passes the filter on names.
-    fn takes(&self, (stream, topic): Place<'_>, consumer: impl FnOnce() -> String) -> bool {
+    fn matches_name(
+        &self,
+        (stream, topic): TopicRef<'_>,
+        consumer: impl FnOnce() -> String,
+    ) -> bool {
         self.name.is_empty() || {
             let name = format!("{}/{}/{}", stream.name, topic.name, consumer());
             name.to_lowercase().contains(&self.name.to_lowercase())
@@ -219,7 +223,7 @@ fn messages_between(first: u64, last: u64, gaps: &[Range<u64>]) -> u64 {
 }
 
 /// Whether a filter selects this id or name. As in the paths of the HTTP API, a number is an id.
-fn is_meant(wanted: Option<&String>, id: u32, name: &str) -> bool {
+fn matches_id_or_name(wanted: Option<&String>, id: u32, name: &str) -> bool {
     wanted.is_none_or(|it| it.parse().map_or(it == name, |number: u32| number == id))
 }
 
@@ -227,13 +231,13 @@ impl Reader<'_> {
     fn name(&self) -> String {
         match self.key {
             ConsumerKey::Consumer(id) => id.to_string(),
-            ConsumerKey::Group(id) => self.place.1.groups()[&id.into()].name.clone(),
+            ConsumerKey::Group(id) => self.topic_ref.1.groups()[&id.into()].name.clone(),
         }
     }
 
     fn group(&self) -> Option<GroupKey> {
         match self.key {
-            ConsumerKey::Group(id) => Some((self.place.1.created_at, id)),
+            ConsumerKey::Group(id) => Some((self.topic_ref.1.created_at, id)),
             ConsumerKey::Consumer(_) => None,
         }
     }
@@ -249,14 +253,14 @@ impl Reader<'_> {
                 let unread = self.unread.iter().filter(|it| find(it.partition).is_err());
                 let unread: Vec<_> = unread.take(partitions_max).collect();
                 partitions.extend(unread);
-                let members = self.place.1.groups()[&id.into()].members();
+                let members = self.topic_ref.1.groups()[&id.into()].members();
                 ("group", id, Some(members.len()))
             }
         };
         partitions.sort_by_key(|it| (Reverse(it.lag), it.partition));
         partitions.truncate(partitions_max);
         ConsumerRow {
-            of: TopicName::of(self.place),
+            of: TopicName::of(self.topic_ref),
             kind,
             id,
             consumer,
@@ -264,7 +268,7 @@ impl Reader<'_> {
             lag: self.lag,
             stalled_seconds: None,
             group,
-            is_doubtful: self.is_doubtful,
+            is_doubtful: self.is_uncertain,
             held_bytes,
             partitions,
         }
@@ -273,17 +277,18 @@ impl Reader<'_> {
 
 impl<'a> Planes<'a> {
     /// Returns the topics that the query's stream and topic select, or an error if one is missing.
-    fn places(self, query: &UsageQuery) -> Result<Vec<Place<'a>>, ErrorCode> {
+    fn selected_topics(self, query: &UsageQuery) -> Result<Vec<TopicRef<'a>>, ErrorCode> {
         let streams = self.metadata.state().streams().by_id().values();
-        let streams = streams.filter(|it| is_meant(query.stream.as_ref(), it.id, &it.name));
+        let streams =
+            streams.filter(|it| matches_id_or_name(query.stream.as_ref(), it.id, &it.name));
         let lacks_stream = query.stream.is_some() && streams.clone().next().is_none();
-        let places: Vec<_> = streams
+        let selected_topics: Vec<_> = streams
             .flat_map(|stream| stream.topics().values().map(move |topic| (stream, topic)))
-            .filter(|(_, it)| is_meant(query.topic.as_ref(), it.id, &it.name))
+            .filter(|(_, it)| matches_id_or_name(query.topic.as_ref(), it.id, &it.name))
             .collect();
-        match lacks_stream || query.topic.is_some() && places.is_empty() {
+        match lacks_stream || query.topic.is_some() && selected_topics.is_empty() {
             true => Err(ErrorCode::ResourceNotFound),
-            false => Ok(places),
+            false => Ok(selected_topics),
         }
     }
 
@@ -291,7 +296,7 @@ impl<'a> Planes<'a> {
     /// other partitions.
     fn visit(
         self,
-        (stream, topic): Place<'_>,
+        (stream, topic): TopicRef<'_>,
         mut each: impl FnMut(u32, GroupId, PartitionStats),
     ) -> usize {
         let known = topic.partitions.iter().filter_map(|it| {
@@ -311,28 +316,34 @@ impl<'a> Planes<'a> {
         traffic: &Traffic,
     ) -> Result<UsagePage<TopicRow>, ErrorCode> {
         let (mut all, mut partitions_unknown) = (Vec::new(), 0);
-        for place in self.places(query)? {
-            if query.takes(place, String::new) {
+        for topic_ref in self.selected_topics(query)? {
+            if query.matches_name(topic_ref, String::new) {
                 let (mut messages, mut bytes) = (0, 0);
-                partitions_unknown += self.visit(place, |_, _, stats| {
+                partitions_unknown += self.visit(topic_ref, |_, _, stats| {
                     messages += stats.messages_count;
                     bytes += stats.size_bytes;
                 });
-                all.push((place, traffic.get(place.0.id, place.1.id), messages, bytes));
+                all.push((
+                    topic_ref,
+                    traffic.get(topic_ref.0.id, topic_ref.1.id),
+                    messages,
+                    bytes,
+                ));
             }
         }
-        let behind = Behind::of(self);
-        let stale = all.iter().any(|(place, ..)| behind.has(*place));
+        let behind = LaggingTopics::of(self);
+        let stale = all.iter().any(|(topic_ref, ..)| behind.has(*topic_ref));
         if query.top {
             all.sort_by_key(|(_, traffic, _, bytes)| Reverse((*bytes, traffic.is_some())));
         }
-        let row = |(place, traffic, messages, bytes): (_, Option<&TopicTraffic>, _, _)| TopicRow {
-            of: TopicName::of(place),
-            partitions: place.1.partitions.len(),
-            messages,
-            bytes,
-            traffic: traffic.copied().unwrap_or_default(),
-        };
+        let row =
+            |(topic_ref, traffic, messages, bytes): (_, Option<&TopicTraffic>, _, _)| TopicRow {
+                of: TopicName::of(topic_ref),
+                partitions: topic_ref.1.partitions.len(),
+                messages,
+                bytes,
+                traffic: traffic.copied().unwrap_or_default(),
+            };
         Ok(UsagePage {
             matched: all.len(),
             partitions_unknown,
@@ -346,14 +357,17 @@ impl<'a> Planes<'a> {
         self,
         query: &UsageQuery,
     ) -> Result<UsagePage<ConsumerRow>, ErrorCode> {
-        let holds = self.holds().map(|it| ((it.group, it.key), it.bytes));
-        let (holds, mut all, mut partitions_unknown) = (holds.collect(), Vec::new(), 0);
-        let (behind, mut stale) = (Behind::of(self), false);
-        for place in self.places(query)? {
-            stale |= behind.has(place);
-            partitions_unknown += self.add_readers(place, &holds, &behind, &mut all);
+        let pinned_bytes = self
+            .retention_pins()
+            .map(|it| ((it.group, it.key), it.bytes));
+        let (pinned_bytes, mut all, mut partitions_unknown) =
+            (pinned_bytes.collect(), Vec::new(), 0);
+        let (behind, mut stale) = (LaggingTopics::of(self), false);
+        for topic_ref in self.selected_topics(query)? {
+            stale |= behind.has(topic_ref);
+            partitions_unknown += self.add_readers(topic_ref, &pinned_bytes, &behind, &mut all);
         }
-        all.retain(|it| query.takes(it.place, || it.name()));
+        all.retain(|it| query.matches_name(it.topic_ref, || it.name()));
         if query.top {
             all.sort_by_key(|it| Reverse(it.lag));
         }
@@ -374,18 +388,23 @@ impl<'a> Planes<'a> {
     /// Calls `each` for every position at which a consumer group has unread messages, with whether
     /// its lag is uncertain. Returns the number of partitions and offsets visited, as a measure of
     /// the cost.
-    pub(super) fn visit_unread(self, mut each: impl FnMut(GroupKey, Position, bool)) -> usize {
-        let places = self.places(&UsageQuery::default()).unwrap_or_default();
-        let mut visits = places.len();
+    pub(super) fn visit_unread(
+        self,
+        mut each: impl FnMut(GroupKey, ConsumerPosition, bool),
+    ) -> usize {
+        let selected_topics = self
+            .selected_topics(&UsageQuery::default())
+            .unwrap_or_default();
+        let mut visits = selected_topics.len();
         let mut behind = None;
         let mut readers = Vec::new();
-        for place in places
+        for topic_ref in selected_topics
             .into_iter()
             .filter(|(_, topic)| !topic.groups().is_empty())
         {
-            let behind = behind.get_or_insert_with(|| Behind::of(self));
-            self.add_readers(place, &BTreeMap::new(), behind, &mut readers);
-            visits += place.1.partitions.len();
+            let behind = behind.get_or_insert_with(|| LaggingTopics::of(self));
+            self.add_readers(topic_ref, &BTreeMap::new(), behind, &mut readers);
+            visits += topic_ref.1.partitions.len();
         }
         for reader in readers {
             visits += 1 + reader.stored.len();
@@ -393,17 +412,21 @@ impl<'a> Planes<'a> {
                 continue;
             };
             for row in reader.stored.iter().filter(|row| row.lag > 0) {
-                let position = Position::Stored {
+                let position = ConsumerPosition::Stored {
                     partition: row.partition,
                     offset: row.stored_offset,
                     external_offset: row.external_offset,
                 };
-                each(group, position, reader.is_doubtful);
+                each(group, position, reader.is_uncertain);
             }
             // The rest of the lag is in partitions where the group has no offset.
             if reader.lag > reader.stored.iter().map(|row| row.lag).sum::<u64>() {
                 let offsets = reader.stored.len();
-                each(group, Position::Untouched { offsets }, reader.is_doubtful);
+                each(
+                    group,
+                    ConsumerPosition::Untouched { offsets },
+                    reader.is_uncertain,
+                );
             }
         }
         visits
@@ -414,18 +437,18 @@ impl<'a> Planes<'a> {
     /// partitions whose data is not on this node.
     fn add_readers(
         self,
-        place: Place<'a>,
-        holds: &BTreeMap<(GroupId, ConsumerKey), u64>,
-        behind: &Behind,
+        topic_ref: TopicRef<'a>,
+        pinned_bytes: &BTreeMap<(GroupId, ConsumerKey), u64>,
+        behind: &LaggingTopics,
         all: &mut Vec<Reader<'a>>,
     ) -> usize {
-        let groups = place.1.groups();
+        let groups = topic_ref.1.groups();
         // For each reader: the number of retained messages that it has read, and its offsets.
         let mut readers: BTreeMap<_, (u64, Vec<PartitionLag>)> = (groups.keys())
             .filter_map(|id| Some((ConsumerKey::Group((*id).try_into().ok()?), <_>::default())))
             .collect();
         let mut unread = Vec::new();
-        let unknown = self.visit(place, |partition, group, stats| {
+        let unknown = self.visit(topic_ref, |partition, group, stats| {
             let whole = PartitionLag {
                 partition,
                 current_offset: stats.current_offset,
@@ -442,7 +465,10 @@ impl<'a> Planes<'a> {
                 let next = key.holds_from(offset).unwrap_or(offset);
                 let row = rows.entry(key.owner()).or_insert_with(|| PartitionLag {
                     lag: messages_between(next, stats.current_offset, &gaps).min(whole.lag),
-                    held_bytes: holds.get(&(group, key.owner())).copied().unwrap_or(0),
+                    held_bytes: pinned_bytes
+                        .get(&(group, key.owner()))
+                        .copied()
+                        .unwrap_or(0),
                     ..whole
                 });
                 match key.meaning() {
@@ -465,13 +491,13 @@ impl<'a> Planes<'a> {
         let sum = |partitions: &[PartitionLag]| partitions.iter().map(|it| it.lag).sum::<u64>();
         let (retained, unread) = (sum(&unread), Rc::from(unread));
         all.extend(readers.into_iter().map(|(key, (read, stored))| Reader {
-            place,
+            topic_ref,
             key,
             lag: match key {
                 ConsumerKey::Group(_) => retained - read,
                 ConsumerKey::Consumer(_) => sum(&stored),
             },
-            is_doubtful: unknown > 0 || behind.has(place),
+            is_uncertain: unknown > 0 || behind.has(topic_ref),
             stored,
             unread: Rc::clone(&unread),
         }));

@@ -24,7 +24,7 @@ pub(super) struct Views {
 impl Views {
     /// Records a group's view, and counts a view change if it has risen. `created` is the first
     /// view of the group's current incarnation, and reaching it is no view change.
-    pub(super) fn note(&mut self, group: GroupId, view: View, created: View) {
+    pub(super) fn record(&mut self, group: GroupId, view: View, created: View) {
         let last = self.last.insert(group, view);
         let count = match group.is_metadata() {
             true => &mut self.changes.metadata,

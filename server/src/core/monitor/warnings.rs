@@ -49,7 +49,7 @@ pub(super) struct Warnings {
 
 impl Warnings {
     /// Records the result of a check, and logs the lasting warnings that are due.
-    pub(super) fn note(&mut self, found: Vec<Notice>, tick: u64) {
+    pub(super) fn update(&mut self, found: Vec<Notice>, tick: u64) {
         let before = std::mem::replace(&mut self.found, found);
         let has_lasted = |it: &&Notice| before.iter().any(|old| old.kind() == it.kind());
         self.lasting = self.found.iter().filter(has_lasted).cloned().collect();

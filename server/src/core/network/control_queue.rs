@@ -16,7 +16,7 @@ use biplane_wire::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     /// A group, and the command of one of its view change messages.
-    Step(GroupId, u8),
+    ViewChange(GroupId, u8),
     /// The view is part of the key, so that a heartbeat cannot overtake the `StartView` of its
     /// view.
     Heartbeat(GroupId, View),
@@ -92,5 +92,5 @@ fn subject_of(message: &Message) -> Option<Subject> {
         }
         _ => return None,
     };
-    Some(Subject::Step(group, message.command() as u8))
+    Some(Subject::ViewChange(group, message.command() as u8))
 }

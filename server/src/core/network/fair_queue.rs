@@ -62,12 +62,14 @@ impl FairQueue {
     pub(super) fn push(&mut self, group: GroupId, waiting: Waiting) {
         let size = waiting.message.size();
         let frames = self.groups.entry(group).or_default();
-        let start = frames.back().map_or(self.virtual_time, |(stamp, _)| *stamp);
-        let stamp = start + size as u64;
+        let start = frames
+            .back()
+            .map_or(self.virtual_time, |(finish_time, _)| *finish_time);
+        let finish_time = start + size as u64;
         if frames.is_empty() {
-            self.heads.insert((stamp, group));
+            self.heads.insert((finish_time, group));
         }
-        frames.push_back((stamp, waiting));
+        frames.push_back((finish_time, waiting));
         self.len += 1;
         self.bytes += size;
     }
@@ -100,7 +102,7 @@ impl FairQueue {
         let sharing = self.heads.len() as u64;
         let (_, group) = self.heads.pop_first()?;
         let frames = self.groups.get_mut(&group)?;
-        let (stamp, waiting) = frames.pop_front()?;
+        let (finish_time, waiting) = frames.pop_front()?;
         match frames.front() {
             Some((next, _)) => _ = self.heads.insert((*next, group)),
             None => _ = self.groups.remove(&group),
@@ -109,7 +111,7 @@ impl FairQueue {
         self.len -= 1;
         self.bytes -= size;
         let shared = self.virtual_time + size as u64 / sharing;
-        self.virtual_time = shared.max(stamp - size as u64);
+        self.virtual_time = shared.max(finish_time - size as u64);
         Some(waiting)
     }
 }

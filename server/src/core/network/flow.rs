@@ -15,7 +15,7 @@ const GRACE_PER_TIMEOUT: u64 = 10;
 pub(super) struct Flow {
     moved: Moved,
     /// The ticks since the last byte.
-    still_ticks: u64,
+    idle_ticks: u64,
     /// The tick at which the frame in transit was first seen.
     frame_since: Option<u64>,
     occupied_until: u64,
@@ -25,10 +25,10 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    pub(super) fn note(&mut self, moved: Moved, heartbeat_timeout: u64, now: u64) {
+    pub(super) fn record(&mut self, moved: Moved, heartbeat_timeout: u64, now: u64) {
         let before = std::mem::replace(&mut self.moved, moved);
-        self.still_ticks = if moved == before {
-            self.still_ticks + 1
+        self.idle_ticks = if moved == before {
+            self.idle_ticks + 1
         } else {
             0
         };
@@ -53,8 +53,8 @@ impl Flow {
         now < self.occupied_until
     }
 
-    pub(super) fn still_ticks(&self) -> u64 {
-        self.still_ticks
+    pub(super) fn idle_ticks(&self) -> u64 {
+        self.idle_ticks
     }
 
     pub(super) fn per_second(&self) -> u64 {
@@ -72,7 +72,7 @@ mod tests {
     fn after(ticks: u64, frame_ticks: u64) -> Flow {
         let mut flow = Flow::default();
         for now in 1..=ticks {
-            flow.note(Moved::new(now * 1_000, now / frame_ticks), TIMEOUT, now);
+            flow.record(Moved::new(now * 1_000, now / frame_ticks), TIMEOUT, now);
         }
         flow
     }

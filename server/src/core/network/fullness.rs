@@ -15,7 +15,7 @@ const SAMPLES: usize = 3;
 /// The estimate changes only when it is off by more than one part in this many.
 const TOLERANCE: u64 = 4;
 /// The number of windows without a queue after which a link is no longer saturated.
-const CALM_WINDOWS: u32 = 10;
+const IDLE_WINDOWS: u32 = 10;
 /// Round trips that are all this much longer than the minimum reveal a queue beyond the scheduler,
 /// if the link also carries `HIDDEN_QUEUE_BYTES` of prepares in a window.
 const HIDDEN_QUEUE_MICROS: u64 = 10_000;
@@ -30,20 +30,20 @@ struct Window {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Fullness {
+pub(super) struct Saturation {
     window: Window,
     /// What the link had carried when the window began.
     sent_bytes: u64,
     live_bytes: u64,
     /// Samples in bytes per second, the newest last.
     samples: Vec<u64>,
-    calm_windows: u32,
+    idle_windows: u32,
     limit: Option<u64>,
 }
 
-impl Fullness {
+impl Saturation {
     /// Records one tick. The last round trips took `excess_micros` longer than on the idle link.
-    pub(super) fn note(&mut self, load: &LinkLoad, excess_micros: u64) {
+    pub(super) fn record(&mut self, load: &LinkLoad, excess_micros: u64) {
         self.window.ticks += 1;
         self.window.busy_ticks += u64::from(load.queued_bytes > 0);
         self.window.backed_up_ticks += u64::from(load.backlog_ticks > 1);
@@ -62,8 +62,8 @@ impl Fullness {
         {
             // Such a link is busy for half of the time at least.
             self.sample(bytes, WINDOW_TICKS / 2);
-        } else if self.calm_windows < CALM_WINDOWS {
-            self.calm_windows += 1;
+        } else if self.idle_windows < IDLE_WINDOWS {
+            self.idle_windows += 1;
         } else {
             self.samples.clear();
             self.limit = None;
@@ -71,7 +71,7 @@ impl Fullness {
     }
 
     fn sample(&mut self, bytes: u64, ticks: u64) {
-        self.calm_windows = 0;
+        self.idle_windows = 0;
         // A stalled link says nothing about its capacity.
         if bytes == 0 {
             return;
@@ -82,10 +82,10 @@ impl Fullness {
         self.samples.push(bytes * TICKS_PER_SECOND / ticks.max(1));
         let best = self.samples.iter().copied().max().unwrap_or(0);
         // Small changes are ignored, because each change causes a node report to every peer.
-        let is_news = self
+        let has_changed = self
             .limit
             .is_none_or(|limit| best.abs_diff(limit) > limit / TOLERANCE);
-        if self.samples.len() == SAMPLES && is_news {
+        if self.samples.len() == SAMPLES && has_changed {
             self.limit = Some(best);
         }
     }

@@ -26,7 +26,7 @@ const PAUSE_MICROS_MAX: u64 = 60 * SECOND_MICROS;
 /// How long a measured rate stays valid.
 const RATE_TICKS: u64 = ticks_from_secs(5);
 /// How long no padding is sent after prepares have saturated the link and so shown its rate.
-const SHOWN_TICKS: u64 = ticks_from_secs(30);
+const PAUSE_AFTER_SATURATION_TICKS: u64 = ticks_from_secs(30);
 
 /// A run of padding whose receipt is outstanding.
 #[derive(Debug)]
@@ -46,25 +46,25 @@ struct Pause {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Gauge {
+pub(super) struct BandwidthProbe {
     run: Option<Run>,
     pause: Option<Pause>,
     bytes_per_second: u64,
     known_until: u64,
 }
 
-impl Gauge {
+impl BandwidthProbe {
     /// Returns the link's capacity in bytes per second, if it was measured recently.
     pub(super) fn rate(&self, now: u64) -> Option<u64> {
         (now < self.known_until).then_some(self.bytes_per_second)
     }
 
     /// Records that prepares saturate the link at this rate.
-    pub(super) fn note_full(&mut self, limit: u64, now: u64) {
+    pub(super) fn on_saturated(&mut self, limit: u64, now: u64) {
         self.bytes_per_second = limit;
         self.known_until = now + RATE_TICKS;
         self.pause = Some(Pause {
-            until: now + SHOWN_TICKS,
+            until: now + PAUSE_AFTER_SATURATION_TICKS,
             limit,
             step: 0,
         });
@@ -120,7 +120,7 @@ impl Gauge {
         (0..pieces as u32).rev().map(piece).collect()
     }
 
-    pub(super) fn hear(&mut self, receipt: &StateChunkHeader, now: Moment) {
+    pub(super) fn on_receipt(&mut self, receipt: &StateChunkHeader, now: Moment) {
         if let Some(run) = self.run.take_if(|run| run.began.tick == receipt.offset()) {
             let micros = now
                 .micros_since(run.began)

@@ -8,10 +8,10 @@
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
 use super::flow::Flow;
-use super::fullness::Fullness;
-use super::gauge::Gauge;
+use super::fullness::Saturation;
+use super::gauge::BandwidthProbe;
 use super::peak::Peak;
-use super::{LinkLoad, Outlet, Waits};
+use super::{LinkLoad, OutboundLink, Waits};
 
 /// A shortcut stays while the waits on the ring exceed twice its own wait by this much.
 const BEHIND_TICKS: u64 = ticks_from_millis(250);
@@ -21,25 +21,25 @@ const SLOW_TICKS: u32 = ticks_from_secs(2) as u32;
 
 /// The path along which this node's prepares reach a position in the ring.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Supply {
+pub(super) enum RingPath {
     /// The lowest rate of the saturated links on the path, and the sum of their waits in ticks.
-    Flowing { limit: Option<u64>, waited: u64 },
+    Open { limit: Option<u64>, waited: u64 },
     /// A node on the path is silent.
     Cut,
 }
 
-impl Supply {
-    pub(super) const SOURCE: Self = Self::Flowing {
+impl RingPath {
+    pub(super) const SOURCE: Self = Self::Open {
         limit: None,
         waited: 0,
     };
 
     /// Returns the path extended by one more link.
-    pub(super) fn through(self, outlet: Outlet) -> Self {
+    pub(super) fn through(self, outbound: OutboundLink) -> Self {
         match self {
-            Self::Flowing { limit, waited } => Self::Flowing {
-                limit: limit.into_iter().chain(outlet.limit).min(),
-                waited: waited + u64::from(outlet.waits.live),
+            Self::Open { limit, waited } => Self::Open {
+                limit: limit.into_iter().chain(outbound.limit).min(),
+                waited: waited + u64::from(outbound.waits.live),
             },
             Self::Cut => Self::Cut,
         }
@@ -51,57 +51,57 @@ pub(super) struct Link {
     pub(super) sent: Flow,
     pub(super) received: Flow,
     pub(super) queued_bytes: u64,
-    pub(super) gauge: Gauge,
+    pub(super) probe: BandwidthProbe,
     backlog_ticks: u32,
     live: Peak,
     catch_up: Peak,
     crowded: Peak,
-    fullness: Fullness,
+    saturation: Saturation,
     is_shortcut: bool,
 }
 
 impl Link {
     /// Records one tick. The last round trips took `excess_micros` longer than on the idle link.
-    pub(super) fn note(
+    pub(super) fn record(
         &mut self,
         load: &LinkLoad,
         excess_micros: u64,
         heartbeat_timeout: u64,
         now: u64,
     ) {
-        self.sent.note(load.sent, heartbeat_timeout, now);
-        self.received.note(load.received, heartbeat_timeout, now);
+        self.sent.record(load.sent, heartbeat_timeout, now);
+        self.received.record(load.received, heartbeat_timeout, now);
         self.queued_bytes = load.queued_bytes as u64;
         self.backlog_ticks = load.backlog_ticks;
-        self.live.note(load.waits.live, now);
-        self.catch_up.note(load.waits.catch_up, now);
-        self.crowded.note(load.crowded_ticks, now);
-        self.fullness.note(load, excess_micros);
-        match self.fullness.limit() {
-            Some(limit) => self.gauge.note_full(limit, now),
-            None if self.is_shortcut => self.gauge.confirm(now),
+        self.live.record(load.waits.live, now);
+        self.catch_up.record(load.waits.catch_up, now);
+        self.crowded.record(load.crowded_ticks, now);
+        self.saturation.record(load, excess_micros);
+        match self.saturation.limit() {
+            Some(limit) => self.probe.on_saturated(limit, now),
+            None if self.is_shortcut => self.probe.confirm(now),
             None => {}
         }
     }
 
-    pub(super) fn outlet(&self, now: u64) -> Outlet {
-        Outlet {
+    pub(super) fn outbound(&self, now: u64) -> OutboundLink {
+        OutboundLink {
             waits: Waits {
                 live: self.live.at(now),
                 catch_up: self.catch_up.at(now),
             },
             crowded: self.crowded.at(now),
-            limit: self.fullness.limit(),
+            limit: self.saturation.limit(),
             is_shortcut: self.is_shortcut,
         }
     }
 
     /// Decides whether this link is a shortcut, compared with the `ring` path to the same peer.
-    pub(super) fn compare(&mut self, ring: Supply, now: u64) -> bool {
+    pub(super) fn compare(&mut self, ring: RingPath, now: u64) -> bool {
         self.is_shortcut = match ring {
-            Supply::Cut => true,
-            Supply::Flowing { limit, waited } => {
-                let rates = limit.zip(self.gauge.rate(now));
+            RingPath::Cut => true,
+            RingPath::Open { limit, waited } => {
+                let rates = limit.zip(self.probe.rate(now));
                 let is_faster = rates.is_some_and(|(limit, rate)| rate / 2 >= limit);
                 // A ring link that has recovered still has its backlog, so the shortcut stays until
                 // that is gone.
@@ -114,7 +114,7 @@ impl Link {
 
     /// Whether the link is neither queueing nor saturated, so that only a probe can measure it.
     pub(super) fn is_idle(&self) -> bool {
-        self.queued_bytes == 0 && self.fullness.limit().is_none()
+        self.queued_bytes == 0 && self.saturation.limit().is_none()
     }
 
     /// Whether prepares pile up for the link while it carries less than two thirds of `busiest`.
@@ -128,7 +128,7 @@ impl Link {
             !self.sent.is_occupied(later) && !self.received.is_occupied(later),
             "a long frame excuses silence for one timeout at most"
         );
-        self.fullness.check_invariants();
+        self.saturation.check_invariants();
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
                 backlog_ticks: tick,
                 crowded_ticks: 0,
             };
-            link.note(&load, 0, 500, tick.into());
+            link.record(&load, 0, 500, tick.into());
         }
         link
     }
@@ -172,15 +172,15 @@ mod tests {
     fn a_shortcut_takes_twice_the_rate_and_lasts_until_the_ring_has_caught_up() {
         let mut link = full_for(100);
         let rings = [(RATE, 900), (RATE / 2, 0), (RATE, 900), (RATE, 128)];
-        let verdicts = rings.map(|(limit, waited)| {
+        let results = rings.map(|(limit, waited)| {
             link.compare(
-                Supply::Flowing {
+                RingPath::Open {
                     limit: Some(limit),
                     waited,
                 },
                 100,
             )
         });
-        assert_eq!(verdicts, [false, true, true, false]);
+        assert_eq!(results, [false, true, true, false]);
     }
 }

@@ -9,8 +9,8 @@ use biplane_vsr::constants::ticks_from_millis;
 /// Waits below this many ticks are normal on any link, and are ignored.
 const TICKS_MIN: u32 = 2;
 /// A peak is kept for this many times its length, plus `KEEP_TICKS`.
-const HOLD_FACTOR: u64 = 3;
-const HOLD_TICKS: u64 = ticks_from_millis(500);
+const KEEP_FACTOR: u64 = 3;
+const KEEP_TICKS: u64 = ticks_from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Peak {
@@ -19,18 +19,18 @@ pub(super) struct Peak {
 }
 
 impl Peak {
-    pub(super) fn note(&mut self, waited: u32, now: u64) {
+    pub(super) fn record(&mut self, waited: u32, now: u64) {
         let ticks = waited.checked_next_power_of_two().unwrap_or(u32::MAX);
         if waited >= TICKS_MIN && ticks >= self.at(now) {
             self.ticks = ticks;
-            self.until = now + HOLD_FACTOR * u64::from(ticks) + HOLD_TICKS;
+            self.until = now + KEEP_FACTOR * u64::from(ticks) + KEEP_TICKS;
         }
     }
 
     /// Returns the peak at tick `now`. An expired peak halves step by step, so that a queue that
     /// has only shortened is not mistaken for an empty one.
     pub(super) fn at(&self, now: u64) -> u32 {
-        let halvings = now.saturating_sub(self.until).div_ceil(HOLD_TICKS);
+        let halvings = now.saturating_sub(self.until).div_ceil(KEEP_TICKS);
         let ticks = self
             .ticks
             .checked_shr(halvings.min(u64::from(u32::BITS)) as u32);
@@ -43,13 +43,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peak_is_rounded_up_held_and_then_fades() {
+    fn a_peak_is_rounded_up_kept_and_then_decays() {
         let mut peak = Peak::default();
-        peak.note(1, 0);
+        peak.record(1, 0);
         assert_eq!(peak.at(0), 0);
-        peak.note(100, 10);
-        peak.note(5, 20);
-        let until = 10 + 3 * 128 + HOLD_TICKS;
+        peak.record(100, 10);
+        peak.record(5, 20);
+        let until = 10 + 3 * 128 + KEEP_TICKS;
         let seen = [20, until, until + 1, u64::MAX].map(|now| peak.at(now));
         assert_eq!(seen, [128, 128, 64, 0]);
     }

@@ -7,7 +7,7 @@
 use biplane_vsr::{Config, Delays, Quorums, Route};
 use biplane_wire::ReplicaId;
 
-use super::{Outlet, Reported, TICK_MICROS};
+use super::{OutboundLink, Reported, TICK_MICROS};
 
 /// The factor by which a retransmission timer multiplies the waits. They are reported late, and
 /// leave out the buffers on the way.
@@ -27,32 +27,32 @@ pub(super) struct Node<'a> {
 impl Node<'_> {
     /// Returns this node's link to `peer`. An older release reports one wait for all links, which
     /// then counts for each.
-    pub(super) fn outlet(&self, peer: ReplicaId) -> Outlet {
+    pub(super) fn outbound(&self, peer: ReplicaId) -> OutboundLink {
         let reported = self.reported.unwrap_or_default();
-        match reported.outlets {
+        match reported.outbound_links {
             Some(outlets) => outlets.get(&peer.0).copied().unwrap_or_default(),
-            None => Outlet {
+            None => OutboundLink {
                 waits: reported.waits,
-                ..Outlet::default()
+                ..OutboundLink::default()
             },
         }
     }
 
     /// Returns the microseconds that a prepare for `peer` waits at this node.
     fn live(&self, peer: &Self) -> u64 {
-        u64::from(self.outlet(peer.id).waits.live) * TICK_MICROS
+        u64::from(self.outbound(peer.id).waits.live) * TICK_MICROS
     }
 
     /// Returns the microseconds that a frame of repair or state transfer for `peer` waits.
     fn catch_up(&self, peer: &Self) -> u64 {
-        u64::from(self.outlet(peer.id).waits.catch_up) * TICK_MICROS
+        u64::from(self.outbound(peer.id).waits.catch_up) * TICK_MICROS
     }
 
     /// Returns the microseconds that a control frame for `peer` and its answer wait behind other
     /// control frames. A silent peer adds nothing, since no answer is expected.
     fn crowded(&self, peer: &Self) -> u64 {
-        let waits =
-            [self.outlet(peer.id), peer.outlet(self.id)].map(|outlet| u64::from(outlet.crowded));
+        let waits = [self.outbound(peer.id), peer.outbound(self.id)]
+            .map(|outbound| u64::from(outbound.crowded));
         peer.reported
             .map_or(0, |_| waits.iter().sum::<u64>() * TICK_MICROS)
     }
@@ -79,19 +79,19 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
     let round_trips = peers
         .iter()
         .map(|peer| peer.round_trip() + own.crowded(peer));
-    let mut unled = Route::default();
-    unled.answer = ticks(MARGIN * (answers + round_trips.min().unwrap_or(0)));
+    let mut without_primary = Route::default();
+    without_primary.answer = ticks(MARGIN * (answers + round_trips.min().unwrap_or(0)));
     for replica in (0..config.replica_count).map(ReplicaId) {
-        delays.set_route(replica, unled);
+        delays.set_route(replica, without_primary);
     }
-    for (place, peer) in ring.iter().enumerate().skip(1) {
-        let before = &ring[place - 1];
+    for (position, peer) in ring.iter().enumerate().skip(1) {
+        let before = &ring[position - 1];
         let crowded = own.crowded(peer);
         let straight = own.live(peer) + crowded + peer.round_trip();
         let relayed = before.live(peer) + before.round_trip().max(peer.round_trip());
         let hops = u64::from(config.replica_count) - 1;
-        let queues = arrivals(ring, place)
-            .nth(ring.len() - place - 1)
+        let queues = arrivals(ring, position)
+            .nth(ring.len() - position - 1)
             .unwrap_or(0);
         let inbound = queues + hops * peer.round_trip();
         let answer = inbound + straight + answers;
@@ -112,7 +112,7 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
         if peer.reported.is_none() {
             delays.silent.insert(peer.id);
         }
-        if own.outlet(peer.id).is_shortcut {
+        if own.outbound(peer.id).is_shortcut {
             delays.shortcuts.insert(peer.id);
         }
     }
@@ -127,12 +127,12 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
 
 /// Returns, for each node after the primary at index `position`, the microseconds that a prepare
 /// waits in queues on its way there.
-fn arrivals(ring: &[Node<'_>], place: usize) -> impl Iterator<Item = u64> {
-    let primary = &ring[place];
+fn arrivals(ring: &[Node<'_>], position: usize) -> impl Iterator<Item = u64> {
+    let primary = &ring[position];
     (1..ring.len()).scan(0, move |waited, step| {
-        let before = &ring[(place + step - 1) % ring.len()];
-        let node = &ring[(place + step) % ring.len()];
-        *waited = match primary.outlet(node.id).is_shortcut {
+        let before = &ring[(position + step - 1) % ring.len()];
+        let node = &ring[(position + step) % ring.len()];
+        *waited = match primary.outbound(node.id).is_shortcut {
             true => primary.live(node),
             // Single groups may bypass the previous node, so the direct wait counts too.
             false => primary.live(node).max(*waited + before.live(node)),

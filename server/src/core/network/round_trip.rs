@@ -41,7 +41,7 @@ pub(in crate::core) struct Echo {
 #[derive(Debug, Default)]
 pub(in crate::core) struct RoundTrips {
     sent: VecDeque<(u64, Moment)>,
-    heard: Option<(u64, Moment)>,
+    last_received: Option<(u64, Moment)>,
     samples: VecDeque<u64>,
     least: Option<u64>,
 }
@@ -53,14 +53,14 @@ impl RoundTrips {
             self.sent.pop_front();
         }
         self.sent.push_back((serial, now));
-        self.heard.map(|(serial, at)| Echo {
+        self.last_received.map(|(serial, at)| Echo {
             serial,
             held_micros: now.micros_since(at),
         })
     }
 
-    pub(in crate::core) fn hear(&mut self, serial: u64, echo: Option<Echo>, now: Moment) {
-        self.heard = Some((serial, now));
+    pub(in crate::core) fn on_report(&mut self, serial: u64, echo: Option<Echo>, now: Moment) {
+        self.last_received = Some((serial, now));
         let Some(echo) = echo else { return };
         if let Some((_, at)) = self.sent.iter().find(|(sent, _)| *sent == echo.serial) {
             let sample = now.micros_since(*at).saturating_sub(echo.held_micros);
@@ -117,14 +117,14 @@ mod tests {
         assert_eq!(near.micros(), None);
         for (serial, one_way) in [(1, 1_500), (2, 900_000), (3, 2_000)] {
             let start = serial * 10_000_000;
-            far.hear(
+            far.on_report(
                 serial,
                 near.send(serial, at(start, 0)),
                 at(start + one_way, 77_000_000),
             );
             let answered = start + one_way + 400_000;
             let echo = far.send(serial, at(answered, 77_000_000));
-            near.hear(serial, echo, at(answered + one_way, 0));
+            near.on_report(serial, echo, at(answered + one_way, 0));
         }
         assert_eq!(
             (near.micros(), near.least_micros()),

@@ -38,7 +38,7 @@ const WRITE_BYTES: usize = 128 << 10;
 const REPAIR_SHARE: usize = 4;
 /// The time without a written byte after which a link counts as stalled. Nothing is in transit
 /// then, so further time does not count as a wait.
-const STILL_TICKS: u32 = ticks_from_millis(250) as u32;
+const STALL_TICKS: u32 = ticks_from_millis(250) as u32;
 /// How long a burst of control frames has the link to itself.
 const BURST_TICKS: u32 = ticks_from_millis(250) as u32;
 /// The most frames in a write after that. The link is narrow, and metadata frames wait for the
@@ -170,7 +170,7 @@ pub struct Scheduler {
     live_bytes: u64,
     /// A clock that counts only the ticks in which the link was not stalled.
     clock: u64,
-    still_ticks: u32,
+    stalled_ticks: u32,
 }
 
 impl Scheduler {
@@ -192,7 +192,7 @@ impl Scheduler {
             sent: Moved::default(),
             live_bytes: 0,
             clock: 0,
-            still_ticks: 0,
+            stalled_ticks: 0,
         }
     }
 
@@ -212,11 +212,11 @@ impl Scheduler {
             Class::ViewChange(group) if self.live.len_of(group) > 0 => Class::Live(group),
             class => class,
         };
-        let is_exempt = self.follow_whole_answer(class, &message);
-        if !is_exempt && self.has_twin(class, &message) {
+        let is_exempt = self.track_whole_answer(class, &message);
+        if !is_exempt && self.has_duplicate(class, &message) {
             return Queued::Waiting;
         }
-        if !is_exempt && !self.has_room(class, &message) {
+        if !is_exempt && !self.has_capacity(class, &message) {
             return Queued::Dropped;
         }
         self.bytes += message.size();
@@ -235,15 +235,15 @@ impl Scheduler {
     /// Returns whether the frame belongs to a repair response that may exceed the limits, as one
     /// large frame may. Apache Iggy can use what follows `RangeEvicted` only if none of it is
     /// missing.
-    fn follow_whole_answer(&mut self, class: Class, message: &Message) -> bool {
+    fn track_whole_answer(&mut self, class: Class, message: &Message) -> bool {
         let Class::CatchUp(group) = class else {
             return false;
         };
         if message.command() == Command::RangeEvicted {
-            let has_room = self.catch_up.len_of(group) == 0
+            let has_capacity = self.catch_up.len_of(group) == 0
                 && self.catch_up.len() < FRAMES_MAX
                 && self.catch_up.bytes() < self.bytes_max / REPAIR_SHARE;
-            self.whole_answer = has_room.then_some(group);
+            self.whole_answer = has_capacity.then_some(group);
         }
         let is_whole = self.whole_answer == Some(group);
         self.whole_answer
@@ -251,7 +251,7 @@ impl Scheduler {
         is_whole
     }
 
-    fn has_twin(&self, class: Class, message: &Message) -> bool {
+    fn has_duplicate(&self, class: Class, message: &Message) -> bool {
         match class {
             _ if message.size() <= SMALL_BYTES_MAX => false,
             Class::Live(group) => self.live.contains(group, message),
@@ -262,9 +262,9 @@ impl Scheduler {
         }
     }
 
-    fn has_room(&self, class: Class, message: &Message) -> bool {
+    fn has_capacity(&self, class: Class, message: &Message) -> bool {
         let fits = message.size() <= SMALL_BYTES_MAX || self.bytes < self.bytes_max;
-        let holds = |queue: &FairQueue, group| {
+        let has_slot = |queue: &FairQueue, group| {
             queue.len() < FRAMES_MAX && queue.len_of(group) < self.group_frames_max
         };
         match class {
@@ -273,13 +273,13 @@ impl Scheduler {
             Class::Live(_) if message.command() == Command::StartView => {
                 self.live.len() < 2 * FRAMES_MAX
             }
-            Class::Live(group) => self.bytes < self.bytes_max && holds(&self.live, group),
+            Class::Live(group) => self.bytes < self.bytes_max && has_slot(&self.live, group),
             // A link that prepares have filled still serves a peer that is behind.
             Class::CatchUp(_) if self.catch_up.is_empty() => true,
             Class::CatchUp(group) => {
-                let is_crowding = message.command() == Command::RepairPrepare
+                let exceeds_share = message.command() == Command::RepairPrepare
                     && self.catch_up.bytes() >= self.bytes_max / REPAIR_SHARE;
-                fits && !is_crowding && holds(&self.catch_up, group)
+                fits && !exceeds_share && has_slot(&self.catch_up, group)
             }
             Class::Control | Class::ViewChange(_) => fits && self.control.len() < FRAMES_MAX,
         }
@@ -384,14 +384,14 @@ impl Scheduler {
     /// is for [`Input::LinkLoad`](crate::core::Input::LinkLoad).
     pub fn tick(&mut self, sent_bytes: u64, received: Moved) -> LinkLoad {
         let has_moved = std::mem::replace(&mut self.sent.bytes, sent_bytes) != sent_bytes;
-        self.still_ticks = match has_moved || self.bytes == 0 {
+        self.stalled_ticks = match has_moved || self.bytes == 0 {
             true => 0,
-            false => self.still_ticks.saturating_add(1),
+            false => self.stalled_ticks.saturating_add(1),
         };
-        self.clock += u64::from(self.still_ticks < STILL_TICKS);
+        self.clock += u64::from(self.stalled_ticks < STALL_TICKS);
         let waits = self.waits();
         let writes_control = self.writing.control_bytes > self.writing.bytes / 2;
-        if writes_control && self.still_ticks < STILL_TICKS {
+        if writes_control && self.stalled_ticks < STALL_TICKS {
             self.burst.ticks = self.burst.ticks.saturating_add(1);
         }
         let is_crowded = has_moved && (writes_control || self.burst.is_lasting());

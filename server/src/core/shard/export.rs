@@ -61,7 +61,7 @@ pub(crate) struct SyncGoal {
 }
 
 impl SyncGoal {
-    pub(crate) fn of(lead: &Lead) -> Self {
+    pub(crate) fn of(lead: &PrimaryState) -> Self {
         Self {
             view: lead.view,
             op: lead.applied,
@@ -117,9 +117,9 @@ pub(crate) struct Survey {
     /// lag. Sessions and the cluster's own work, such as retention, still add ops under a freeze.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) freeze: Option<String>,
-    pub(crate) metadata: Standing,
+    pub(crate) metadata: SurveyStatus,
     /// The status of each partition, in the order of the query.
-    pub(crate) partitions: Vec<Standing>,
+    pub(crate) partitions: Vec<SurveyStatus>,
     /// One state for each sync goal of the query. Release 0.3.0 gives none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) syncs: Vec<SyncState>,
@@ -128,21 +128,21 @@ pub(crate) struct Survey {
 /// What a survey reports about one replica.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Standing {
+pub(crate) enum SurveyStatus {
     /// The replica is not open, or may have forgotten a view.
     Unknown,
     /// The partition was deleted or purged since.
     Superseded,
     /// The replica has taken part in no later view than this.
     InView(u32),
-    Leads(Lead),
+    Leads(PrimaryState),
 }
 
-impl Standing {
+impl SurveyStatus {
     /// Whether the replica is known to have taken part in no view after `last`.
     pub(crate) fn is_within(&self, last: u32) -> bool {
         match self {
-            Self::InView(view) | Self::Leads(Lead { view, .. }) => *view <= last,
+            Self::InView(view) | Self::Leads(PrimaryState { view, .. }) => *view <= last,
             Self::Unknown | Self::Superseded => false,
         }
     }
@@ -150,7 +150,7 @@ impl Standing {
 
 /// What a primary has committed. The metadata group has no messages and no offsets.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Lead {
+pub(crate) struct PrimaryState {
     pub(crate) view: u32,
     pub(crate) head: u64,
     pub(crate) applied: u64,
@@ -166,7 +166,7 @@ pub(crate) struct Lead {
     pub(crate) offsets: Offsets,
 }
 
-impl Lead {
+impl PrimaryState {
     /// Returns how many of these offsets have a message.
     pub(crate) fn count(&self, offsets: Range<u64>) -> u64 {
         let overlap = |other: &Range<u64>| {
@@ -248,13 +248,12 @@ impl Task {
                 survey,
                 offsets,
             } => {
-                for (it, standing) in query.partitions.iter().zip(&mut survey.partitions) {
+                for (it, status) in query.partitions.iter().zip(&mut survey.partitions) {
                     let incarnation = (it.created_revision, it.purge_generation);
-                    if matches!(standing, Standing::Unknown)
+                    if matches!(status, SurveyStatus::Unknown)
                         && let Some(found) = plane.standing(GroupId(it.group), incarnation, out)
                     {
-                        *standing =
-                            partition_standing(found, plane.gaps(GroupId(it.group)), offsets);
+                        *status = partition_status(found, plane.gaps(GroupId(it.group)), offsets);
                     }
                 }
                 sync(query, &mut survey.syncs, plane, out);
@@ -292,16 +291,16 @@ fn sync(
 }
 
 /// `offsets` counts the consumer offsets of the survey so far.
-fn partition_standing(
+fn partition_status(
     found: plane::Standing,
     gaps: Vec<Range<u64>>,
     offsets: &mut usize,
-) -> Standing {
+) -> SurveyStatus {
     let Some(extent) = found.extent.filter(|_| *offsets < SURVEY_OFFSETS_MAX) else {
-        return Standing::InView(found.view.0);
+        return SurveyStatus::InView(found.view.0);
     };
     *offsets += extent.offsets.len();
-    Standing::Leads(Lead {
+    SurveyStatus::Leads(PrimaryState {
         view: found.view.0,
         head: extent.head.0,
         applied: extent.applied.0,

@@ -33,7 +33,7 @@ impl Forwards {
     /// Moves the forwarded prepares from `outputs` into the buffer, if `outputs` also has an
     /// acknowledgement. A backup that must sync first has none yet. It forwards at once, because
     /// the last node may then be the faster one.
-    pub(super) fn hold(&mut self, outputs: &mut Vec<Output>) {
+    pub(super) fn buffer(&mut self, outputs: &mut Vec<Output>) {
         if !outputs.iter().any(is_acknowledgement) {
             return self.release(outputs);
         }
@@ -84,7 +84,7 @@ mod tests {
         let (frames, to) = ([Some(prepare), is_acknowledged.then_some(ok)], ReplicaId(0));
         let frames = frames.into_iter().flatten();
         let mut outputs: Vec<_> = frames.map(|message| Output::Send { to, message }).collect();
-        forwards.hold(&mut outputs);
+        forwards.buffer(&mut outputs);
         assert_eq!(outputs.iter().any(is_acknowledgement), is_acknowledged);
         let sizes = outputs
             .iter()

@@ -27,7 +27,7 @@ use crate::core::invariants::Leftover;
 const MEASUREMENTS: usize = 16;
 /// The longest time for which producers are throttled without a break. A disk that does not catch
 /// up in this time may be stuck, and clients need a refusal to move to another node.
-const SLOWING_TICKS_MAX: u64 = ticks_from_secs(1);
+const THROTTLE_TICKS_MAX: u64 = ticks_from_secs(1);
 /// A node that receives little for this long shrinks its cache to a quarter.
 const QUIET_TICKS: u64 = ticks_from_secs(3);
 /// The longest time for which one group's repair may exceed the share.
@@ -50,34 +50,34 @@ struct Part {
 const PARTS: [Part; 3] = [
     Part {
         kept: Kept::Logged,
-        bytes: |held| held.logged,
+        bytes: |memory_use| memory_use.logged,
         eighths: 3,
         floor: 64 << 10,
     },
     Part {
         kept: Kept::Last,
-        bytes: |held| held.last,
+        bytes: |memory_use| memory_use.last,
         eighths: 2,
         floor: 16 << 10,
     },
     Part {
         kept: Kept::ForPolls,
-        bytes: |held| held.for_polls,
+        bytes: |memory_use| memory_use.for_polls,
         eighths: 2,
         floor: 1 << 10,
     },
 ];
 
 impl Part {
-    fn counted(&self, held: &MemoryUse) -> usize {
-        let above_floor = Some((self.bytes)(held)).filter(|bytes| *bytes > self.floor);
+    fn counted(&self, memory_use: &MemoryUse) -> usize {
+        let above_floor = Some((self.bytes)(memory_use)).filter(|bytes| *bytes > self.floor);
         // Thousands of groups may each defer a small flush, so no floor applies to deferred ops.
-        let put_off = if self.kept == Kept::Logged {
-            held.held
+        let deferred = if self.kept == Kept::Logged {
+            memory_use.held
         } else {
             0
         };
-        above_floor.unwrap_or(0) + put_off
+        above_floor.unwrap_or(0) + deferred
     }
 
     fn limit(&self, shares: &Shares) -> usize {
@@ -87,7 +87,7 @@ impl Part {
 
 /// The memory use of one or more shards at their last measurements, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::core) struct Held {
+pub(in crate::core) struct ShardMemory {
     /// The prepares that are not applied yet.
     uncommitted: usize,
     unflushed: usize,
@@ -98,7 +98,7 @@ pub(in crate::core) struct Held {
     turns: usize,
 }
 
-impl Held {
+impl ShardMemory {
     #[inline]
     pub(in crate::core) fn plus(self, other: Self) -> Self {
         self.zip(other, |a, b| a + b)
@@ -127,12 +127,12 @@ impl Held {
 }
 
 /// The memory accounting and admission of one shard.
-pub(in crate::core) struct Prepares {
+pub(in crate::core) struct PrepareBudget {
     shares: Shares,
     shards: usize,
-    pub(in crate::core) elsewhere: Held,
+    pub(in crate::core) elsewhere: ShardMemory,
     /// The groups that may keep prepares in memory.
-    holders: BTreeSet<GroupId>,
+    tracked_groups: BTreeSet<GroupId>,
     /// Bytes at the last measurement.
     uncommitted: usize,
     unflushed: usize,
@@ -156,13 +156,13 @@ pub(in crate::core) struct Prepares {
     evictions: u64,
 }
 
-impl Prepares {
+impl PrepareBudget {
     pub(in crate::core) fn new(shares: Shares, shards: usize) -> Self {
         Self {
             shares,
             shards,
-            elsewhere: Held::default(),
-            holders: BTreeSet::new(),
+            elsewhere: ShardMemory::default(),
+            tracked_groups: BTreeSet::new(),
             uncommitted: 0,
             unflushed: 0,
             cached: 0,
@@ -181,8 +181,8 @@ impl Prepares {
     }
 
     #[inline]
-    pub(in crate::core) fn held(&self) -> Held {
-        Held {
+    pub(in crate::core) fn memory_use(&self) -> ShardMemory {
+        ShardMemory {
             uncommitted: self.uncommitted,
             unflushed: self.unflushed,
             cached: self.cached,
@@ -193,8 +193,8 @@ impl Prepares {
 
     /// Returns the memory use of the whole node.
     #[inline]
-    fn total(&self) -> Held {
-        self.held().plus(self.elsewhere)
+    fn total(&self) -> ShardMemory {
+        self.memory_use().plus(self.elsewhere)
     }
 
     /// Returns whether the shard may process this input. Refusals go to `out`.
@@ -239,7 +239,7 @@ impl Prepares {
 
     #[inline]
     pub(in crate::core) fn is_disk_behind(&self) -> bool {
-        self.is_behind() && self.behind_ticks < SLOWING_TICKS_MAX && !self.is_disk_full
+        self.is_behind() && self.behind_ticks < THROTTLE_TICKS_MAX && !self.is_disk_full
     }
 
     /// Admits a request unless it is a send and the share is full. Offsets are small, and are
@@ -253,7 +253,7 @@ impl Prepares {
         self.measure_if_due(plane);
         let operation = request.header::<RoutedRequestHeader>().operation();
         let admits = operation != Operation::SendMessages || !self.is_full();
-        self.note(admits, group, request.size())
+        self.record_admission(admits, group, request.size())
     }
 
     fn admits_frame(&mut self, frame: &ReplicaFrame, plane: &mut PartitionPlane) -> bool {
@@ -279,7 +279,7 @@ impl Prepares {
             }
             _ => true,
         };
-        self.note(admits, group, frame.message().size())
+        self.record_admission(admits, group, frame.message().size())
     }
 
     /// Returns whether `group` may repair beyond the share. One group at a time may, so that
@@ -295,9 +295,9 @@ impl Prepares {
         turn.0 == group
     }
 
-    fn note(&mut self, admits: bool, group: GroupId, bytes: usize) -> bool {
+    fn record_admission(&mut self, admits: bool, group: GroupId, bytes: usize) -> bool {
         if admits {
-            self.holders.insert(group);
+            self.tracked_groups.insert(group);
             self.unmeasured += bytes;
             self.recent += bytes;
         } else {
@@ -310,7 +310,7 @@ impl Prepares {
         self.tick += 1;
         self.is_disk_full = is_disk_full;
         for (group, bytes) in plane.take_loaded() {
-            self.holders.insert(group);
+            self.tracked_groups.insert(group);
             self.unmeasured += bytes;
         }
         self.measure_if_due(plane);
@@ -318,8 +318,9 @@ impl Prepares {
             self.measure(self.shares.cache, plane);
         }
         // An idle shard must also measure, to give up its cache to a busy one.
-        let is_crowding = self.elsewhere.cached > 0 && self.must_evict(self.shares.cache);
-        if self.total().pending() > self.shares.pending / 2 || self.is_behind() || is_crowding {
+        let must_yield_cache = self.elsewhere.cached > 0 && self.must_evict(self.shares.cache);
+        if self.total().pending() > self.shares.pending / 2 || self.is_behind() || must_yield_cache
+        {
             self.measure(self.shares.cache, plane);
         }
         self.behind_ticks = if self.is_behind() {
@@ -332,8 +333,9 @@ impl Prepares {
             let is_quiet = std::mem::take(&mut self.recent) < idle_cache / 4;
             // Deferred ops count too, because they become cache when they are flushed.
             let [logged, ..] = self.total().kept;
-            let held = self.total().pending() + self.total().cached + logged + self.unmeasured;
-            if is_quiet && held > idle_cache {
+            let memory_use =
+                self.total().pending() + self.total().cached + logged + self.unmeasured;
+            if is_quiet && memory_use > idle_cache {
                 self.measure(idle_cache, plane);
             }
         }
@@ -348,9 +350,10 @@ impl Prepares {
     /// Whether a part of the cache may exceed its limit. What was pending at the last measurement,
     /// or has arrived since, may have become any part.
     fn may_keep_too_much(&self) -> bool {
-        let unsettled = (self.held().pending() + self.unmeasured) * self.shards;
+        let unclassified = (self.memory_use().pending() + self.unmeasured) * self.shards;
         let mut parts = PARTS.iter().zip(self.total().kept);
-        self.has_evicted || parts.any(|(part, bytes)| bytes + unsettled > part.limit(&self.shares))
+        self.has_evicted
+            || parts.any(|(part, bytes)| bytes + unclassified > part.limit(&self.shares))
     }
 
     /// Whether the node caches too much, and this shard more than an equal part.
@@ -380,7 +383,7 @@ impl Prepares {
                 limit / 2 / self.shards
             };
             let size = |group: &GroupId| Some((part.counted(&plane.memory_use(*group)?), *group));
-            let mut largest: BinaryHeap<_> = self.holders.iter().filter_map(size).collect();
+            let mut largest: BinaryHeap<_> = self.tracked_groups.iter().filter_map(size).collect();
             let mut left = self.kept[at];
             while left > most
                 && let Some((bytes, group)) = largest.pop()
@@ -413,17 +416,21 @@ impl Prepares {
         let mut oldest = Vec::new();
         self.has_evicted = false;
         self.kept = [0; PARTS.len()];
-        self.holders.retain(|group| {
-            let Some(held) = plane.memory_use(*group) else {
+        self.tracked_groups.retain(|group| {
+            let Some(memory_use) = plane.memory_use(*group) else {
                 return false;
             };
-            self.uncommitted += held.uncommitted;
-            self.unflushed += held.unflushed;
-            self.cached += held.cached;
+            self.uncommitted += memory_use.uncommitted;
+            self.unflushed += memory_use.unflushed;
+            self.cached += memory_use.cached;
             for (kept, part) in self.kept.iter_mut().zip(&PARTS) {
-                *kept += part.counted(&held);
+                *kept += part.counted(&memory_use);
             }
-            oldest.extend(held.cached_since.map(|since| Reverse((since, *group))));
+            oldest.extend(
+                memory_use
+                    .cached_since
+                    .map(|since| Reverse((since, *group))),
+            );
             true
         });
         self.find_surplus(plane);
@@ -446,18 +453,25 @@ impl Prepares {
     pub(in crate::core) fn add_to(&self, report: &mut MemoryReport, plane: &PartitionPlane) {
         report.writes_refused += self.refused;
         report.evictions += self.evictions;
-        for held in self.holders.iter().filter_map(|it| plane.memory_use(*it)) {
-            report.waiting += held.waiting;
-            report.pending += held.uncommitted + held.unflushed;
-            report.cached +=
-                held.cached + PARTS.iter().map(|part| part.counted(&held)).sum::<usize>();
-            report.last += held.last;
+        for memory_use in self
+            .tracked_groups
+            .iter()
+            .filter_map(|it| plane.memory_use(*it))
+        {
+            report.waiting += memory_use.waiting;
+            report.pending += memory_use.uncommitted + memory_use.unflushed;
+            report.cached += memory_use.cached
+                + PARTS
+                    .iter()
+                    .map(|part| part.counted(&memory_use))
+                    .sum::<usize>();
+            report.last += memory_use.last;
         }
     }
 
     pub(super) fn check_invariants(&self) {
         assert!(
-            !self.holders.is_empty() || self.held().pending() + self.cached == 0,
+            !self.tracked_groups.is_empty() || self.memory_use().pending() + self.cached == 0,
             "measured bytes have a holder"
         );
         assert!(

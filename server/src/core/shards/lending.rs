@@ -50,19 +50,19 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    fn note(&mut self, input: &Input) {
+    fn count_input(&mut self, input: &Input) {
         self.weight += weight(input);
         self.frame_bytes += frame_bytes(input);
         self.changes += usize::from(input.changes_groups());
     }
 
     fn push_back(&mut self, input: Input) {
-        self.note(&input);
+        self.count_input(&input);
         self.inputs.push_back(input);
     }
 
     pub(super) fn push_front(&mut self, input: Input) {
-        self.note(&input);
+        self.count_input(&input);
         self.inputs.push_front(input);
     }
 
@@ -80,7 +80,9 @@ impl Queue {
 
     pub(super) fn check_invariants(&self) {
         let mut counted = Self::default();
-        self.inputs.iter().for_each(|input| counted.note(input));
+        self.inputs
+            .iter()
+            .for_each(|input| counted.count_input(input));
         assert_eq!(
             (self.weight, self.frame_bytes, self.changes),
             (counted.weight, counted.frame_bytes, counted.changes),
@@ -97,7 +99,7 @@ pub(super) struct Lending {
     /// Bytes of frames that may wait in all queues.
     frame_bytes_max: usize,
     /// More inputs may follow in this batch, so light ones wait for them.
-    is_gathering: bool,
+    is_batching: bool,
     /// The core wants to read all shards, so none is lent.
     is_recalling: bool,
     pub(super) is_stopping: bool,
@@ -109,7 +111,7 @@ impl Lending {
             threads: 1,
             weight_min: weight_min.max(1),
             frame_bytes_max: memory.map_or(usize::MAX, |shares| shares.from_peers / 2),
-            is_gathering: true,
+            is_batching: true,
             is_recalling: false,
             is_stopping: false,
         }
@@ -137,21 +139,21 @@ impl Shards {
     /// Makes light inputs wait for each other again. Call it after everything that the end of a
     /// batch causes.
     #[inline]
-    pub(in crate::core) fn start_gathering(&mut self) {
-        self.lending.is_gathering = true;
+    pub(in crate::core) fn start_batching(&mut self) {
+        self.lending.is_batching = true;
     }
 
     /// Runs the inputs that have waited for others, since no more follow in this batch.
-    pub(in crate::core) fn stop_gathering(&mut self, out: &mut Vec<Output>) {
-        self.lending.is_gathering = false;
-        self.pump_all(out);
+    pub(in crate::core) fn stop_batching(&mut self, out: &mut Vec<Output>) {
+        self.lending.is_batching = false;
+        self.drain_all_queues(out);
     }
 
     /// Stops or resumes lending. While `is_recalling` is true no shard is lent, so all are soon
     /// back.
     pub(in crate::core) fn recall(&mut self, is_recalling: bool, out: &mut Vec<Output>) {
         if std::mem::replace(&mut self.lending.is_recalling, is_recalling) && !is_recalling {
-            self.pump_all(out);
+            self.drain_all_queues(out);
         }
     }
 
@@ -161,9 +163,9 @@ impl Shards {
         let index = shard.index();
         self.slots[index].shard = Some(shard);
         self.shard_out.append(&mut outputs);
-        self.absorb(index, out);
-        self.pump(index, out);
-        self.settle(out);
+        self.route_outputs(index, out);
+        self.drain_queue(index, out);
+        self.relay_inputs(out);
     }
 
     /// Runs an input inline if the shard has nothing queued and cannot be lent, and else queues it.
@@ -173,7 +175,7 @@ impl Shards {
             return self.run_here(index, input, out);
         }
         self.slots[index].queue.push_back(input);
-        self.pump(index, out);
+        self.drain_queue(index, out);
     }
 
     #[inline]
@@ -186,26 +188,26 @@ impl Shards {
             && slot.shard.as_ref().is_some_and(|it| !it.wants_recovery())
     }
 
-    fn pump_all(&mut self, out: &mut Vec<Output>) {
+    fn drain_all_queues(&mut self, out: &mut Vec<Output>) {
         for index in 1..self.slots.len() {
-            self.pump(index, out);
+            self.drain_queue(index, out);
         }
-        self.settle(out);
+        self.relay_inputs(out);
     }
 
     /// Runs or lends the queued inputs of a shard, unless they should wait for more.
-    fn pump(&mut self, index: usize, out: &mut Vec<Output>) {
+    fn drain_queue(&mut self, index: usize, out: &mut Vec<Output>) {
         while self.slots[index].shard.is_some() && !self.slots[index].queue.inputs.is_empty() {
             let mut here = 1;
             if self.may_leave(index) {
                 if self.slots[index].queue.weight < self.lending.weight_min {
-                    if self.lending.is_gathering {
+                    if self.lending.is_batching {
                         return;
                     }
                 } else if self.lending.is_recalling {
                     return;
                 } else {
-                    let (count, weight) = self.portable(index);
+                    let (count, weight) = self.lendable_prefix(index);
                     if weight >= self.lending.weight_min {
                         return self.lend(index, count, out);
                     }
@@ -223,15 +225,19 @@ impl Shards {
     /// Returns how many inputs at the front of a queue can run on another thread, and their weight.
     /// A poll can if the budget has capacity for the largest reply, since only the shard knows
     /// whether it needs less.
-    fn portable(&mut self, index: usize) -> (usize, usize) {
+    fn lendable_prefix(&mut self, index: usize) -> (usize, usize) {
         let polls = &mut self.polls;
         let inputs = self.slots[index].queue.inputs.iter();
-        let portable = inputs.take_while(|input| polls.as_mut().is_none_or(|it| it.covers(input)));
-        portable.fold((0, 0), |(count, sum), it| (count + 1, sum + weight(it)))
+        let lendable_prefix = inputs.take_while(|input| {
+            polls
+                .as_mut()
+                .is_none_or(|it| it.reserve_for_lending(input))
+        });
+        lendable_prefix.fold((0, 0), |(count, sum), it| (count + 1, sum + weight(it)))
     }
 
     fn lend(&mut self, index: usize, count: usize, out: &mut Vec<Output>) {
-        self.inform(index);
+        self.update_context(index);
         let slot = &mut self.slots[index];
         if let Some(shard) = slot.lend() {
             out.push(Output::Job(ShardJob {

@@ -56,14 +56,14 @@ impl Polls {
         }
     }
 
-    fn has_room(&self, reservations: usize) -> bool {
+    fn has_capacity(&self, reservations: usize) -> bool {
         let used = self.unwritten + self.running.len() * self.reservation;
         used == 0 || used + reservations * self.reservation <= self.capacity
     }
 
     /// Whether an input must go through `admit_input`.
     #[inline]
-    pub(in crate::core) fn concern(input: &Input) -> bool {
+    pub(in crate::core) fn must_see(input: &Input) -> bool {
         match input {
             Input::Request { input, .. } => matches!(input, plane::Input::Poll { .. }),
             other => matches!(other, Input::Close(_) | Input::Replace(..)),
@@ -71,7 +71,7 @@ impl Polls {
     }
 
     /// Returns the input if its shard may process it now. Refusals go to `out`.
-    pub(in crate::core) fn screen(
+    pub(in crate::core) fn admit_input(
         &mut self,
         input: Input,
         plane: &PartitionPlane,
@@ -82,10 +82,10 @@ impl Polls {
                 token,
                 group,
                 input: plane::Input::Poll { query, .. },
-                terms,
+                preconditions,
             } => {
                 let (token, group, source) = (*token, *group, plane.poll_source(*group, query));
-                let is_addition = terms.is_addition;
+                let is_addition = preconditions.is_addition;
                 let admitted = self.admit(token, group, input, source);
                 // A poll that adds to a reply must not wait, because that reply already uses
                 // memory.
@@ -105,7 +105,7 @@ impl Polls {
 
     /// Returns whether an input may run on another thread, where `admit_input` cannot see it. A
     /// poll needs a reservation for that, which this makes if it fits.
-    pub(in crate::core) fn covers(&mut self, input: &Input) -> bool {
+    pub(in crate::core) fn reserve_for_lending(&mut self, input: &Input) -> bool {
         let Input::Request {
             token,
             input: plane::Input::Poll { .. },
@@ -114,7 +114,7 @@ impl Polls {
         else {
             return true;
         };
-        if self.waiting.is_empty() && self.has_room(2) {
+        if self.waiting.is_empty() && self.has_capacity(2) {
             self.reserve(*token);
         }
         self.running.contains_key(token)
@@ -144,8 +144,8 @@ impl Polls {
         match source {
             _ if self.running.contains_key(&token) => {}
             PollSource::Nothing => {}
-            PollSource::Memory if self.has_room(1) => {}
-            _ if self.waiting.is_empty() && self.has_room(2) => self.reserve(token),
+            PollSource::Memory if self.has_capacity(1) => {}
+            _ if self.waiting.is_empty() && self.has_capacity(2) => self.reserve(token),
             _ => {
                 self.delayed += 1;
                 self.waiting.push_back(Waiting {
@@ -165,7 +165,7 @@ impl Polls {
     }
 
     pub(in crate::core) fn next(&mut self) -> Option<Input> {
-        if self.waiting.is_empty() || !self.has_room(2) {
+        if self.waiting.is_empty() || !self.has_capacity(2) {
             return None;
         }
         let poll = self.waiting.pop_front()?;
@@ -213,7 +213,7 @@ impl Polls {
             "a reservation ends with its poll"
         );
         assert!(
-            !self.is_waiting() || !self.has_room(2),
+            !self.is_waiting() || !self.has_capacity(2),
             "a poll waits only for memory"
         );
         for poll in &self.waiting {

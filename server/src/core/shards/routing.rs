@@ -9,7 +9,7 @@ use super::{Shards, index_of};
 use crate::core::shard::{Answer, Input, Output, Question};
 
 /// The answers so far to a question that went to several shards.
-pub(super) struct Gathering {
+pub(super) struct PartialAnswer {
     missing: usize,
     answer: Option<Answer>,
 }
@@ -124,12 +124,12 @@ impl Shards {
         self.polls.iter_mut().for_each(|polls| polls.tick(out));
         let scrubbing = self.count_passes();
         for index in 0..self.slots.len() {
-            let is_one = self.slots[index].passes.is_scrubbing;
+            let is_one = self.slots[index].scrub_passes.is_scrubbing;
             let mut of_shard = Box::new(*conditions);
             of_shard.others_scrubbing = scrubbing.saturating_sub(is_one.into());
             self.give(index, Input::Tick(of_shard), out);
         }
-        self.settle(out);
+        self.relay_inputs(out);
         self.commit
             .set_file_records(conditions.features.file_records);
         self.commit.tick(&mut self.disk_out);
@@ -146,7 +146,8 @@ impl Shards {
         let missing = parts.iter().filter(|part| !part.is_empty()).count();
         if missing > 1 {
             let answer = None;
-            self.gatherings.insert(token, Gathering { missing, answer });
+            self.partial_answers
+                .insert(token, PartialAnswer { missing, answer });
         }
         for (index, part) in parts.into_iter().enumerate() {
             if !part.is_empty() || (missing, index) == (0, 0) {
@@ -157,13 +158,14 @@ impl Shards {
 
     /// Adds a shard's answer, and returns the whole answer if that was its last part.
     pub(super) fn gather(&mut self, token: u64, mut answer: Answer) -> Option<Output> {
-        if let Some(gathering) = self.gatherings.remove(&token) {
-            if let Some(earlier) = gathering.answer {
+        if let Some(partial) = self.partial_answers.remove(&token) {
+            if let Some(earlier) = partial.answer {
                 answer = earlier.join(answer);
             }
-            if gathering.missing > 1 {
-                let (missing, answer) = (gathering.missing - 1, Some(answer));
-                self.gatherings.insert(token, Gathering { missing, answer });
+            if partial.missing > 1 {
+                let (missing, answer) = (partial.missing - 1, Some(answer));
+                self.partial_answers
+                    .insert(token, PartialAnswer { missing, answer });
                 return None;
             }
         }

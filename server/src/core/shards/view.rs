@@ -14,20 +14,20 @@ pub(crate) struct Partitions<'a>(&'a Shards);
 
 /// How far the scrub of one shard is.
 #[derive(Default)]
-pub(super) struct Passes {
+pub(super) struct ScrubPasses {
     pub(super) is_scrubbing: bool,
     /// The shard has no groups, or the previous process had verified them all.
-    is_excused: bool,
+    needs_no_pass: bool,
     done: u64,
     /// The passes in `done` that a pass of the node has already counted.
     counted: u64,
 }
 
-impl Passes {
-    pub(super) fn note(&mut self, plane: &PartitionPlane) {
+impl ScrubPasses {
+    pub(super) fn update(&mut self, plane: &PartitionPlane) {
         self.is_scrubbing = plane.is_scrubbing();
         self.done = plane.scrub_totals().passes;
-        self.is_excused = !plane.has_groups() || self.done == 0 && plane.is_scrub_resting();
+        self.needs_no_pass = !plane.has_groups() || self.done == 0 && plane.is_scrub_resting();
     }
 }
 
@@ -43,16 +43,16 @@ impl Shards {
     pub(super) fn count_passes(&mut self) -> u64 {
         for slot in &mut self.slots {
             if let Some(shard) = &slot.shard {
-                slot.passes.note(shard.plane());
+                slot.scrub_passes.update(shard.plane());
             }
         }
-        let all = || self.slots.iter().map(|slot| &slot.passes);
+        let all = || self.slots.iter().map(|slot| &slot.scrub_passes);
         let scrubbing = all().filter(|shard| shard.is_scrubbing).count();
-        let is_ahead = |shard: &Passes| shard.done > shard.counted;
-        if all().any(is_ahead) && all().all(|shard| is_ahead(shard) || shard.is_excused) {
-            self.passes += 1;
+        let is_ahead = |shard: &ScrubPasses| shard.done > shard.counted;
+        if all().any(is_ahead) && all().all(|shard| is_ahead(shard) || shard.needs_no_pass) {
+            self.scrub_passes += 1;
             for slot in &mut self.slots {
-                slot.passes.counted = slot.passes.done;
+                slot.scrub_passes.counted = slot.scrub_passes.done;
             }
         }
         scrubbing as u64
@@ -92,7 +92,7 @@ impl<'a> Partitions<'a> {
 
     pub(in crate::core) fn scrub_totals(self) -> ScrubTotals {
         let mut totals = ScrubTotals::default();
-        totals.passes = self.0.passes;
+        totals.passes = self.0.scrub_passes;
         for part in self.planes().map(PartitionPlane::scrub_totals) {
             totals.bytes += part.bytes;
             totals.found += part.found;

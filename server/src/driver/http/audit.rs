@@ -5,8 +5,8 @@ use super::Web;
 use super::ask::owned;
 use super::call::{Call, Caller, Head};
 use super::route::Endpoint;
-use crate::core::audit::Verdict;
-use crate::core::audit::logins::Shown;
+use crate::core::audit::AuditResult;
+use crate::core::audit::logins::PresentedCredential;
 use crate::driver::connection::ClientEvent;
 use crate::driver::queries::question::Question;
 
@@ -38,7 +38,7 @@ impl Web {
         call: &Call,
         caller: &Caller,
         detail: String,
-        verdict: Verdict,
+        verdict: AuditResult,
     ) {
         // The actions have the names of the client protocol, where that has one.
         let (action, names) = match endpoint {
@@ -64,17 +64,19 @@ impl Web {
             .await;
     }
 
-    pub(super) async fn audit_login(&self, head: &Head, shown: Shown) {
+    pub(super) async fn audit_login(&self, head: &Head, shown: PresentedCredential) {
         let question = Question::LoginRefused(shown, head.client);
         self.events.send(ClientEvent::Question(question)).await;
     }
 
     /// What a refused bearer token is.
-    pub(super) fn shown(&self, token: &str) -> Shown {
+    pub(super) fn shown(&self, token: &str) -> PresentedCredential {
         match self.tokens.genuine(token) {
-            Some(own) if own.expires < self.status.now_seconds() => Shown::Expired(own.issued),
-            Some(own) => Shown::Issued(own.issued),
-            None => Shown::token(token),
+            Some(own) if own.expires < self.status.now_seconds() => {
+                PresentedCredential::Expired(own.issued)
+            }
+            Some(own) => PresentedCredential::Issued(own.issued),
+            None => PresentedCredential::token(token),
         }
     }
 }

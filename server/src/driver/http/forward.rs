@@ -17,7 +17,7 @@ use super::peer::{Handed, Handover};
 use super::route::{Endpoint, Place, Route};
 use super::{Tokens, Web, audit};
 use crate::config::Member;
-use crate::core::audit::Verdict;
+use crate::core::audit::AuditResult;
 use crate::driver::os::runtime;
 
 /// Requests being forwarded at once.
@@ -141,7 +141,7 @@ impl Web {
                 call,
                 caller,
                 String::new(),
-                Verdict::Forbidden(right),
+                AuditResult::Forbidden(right),
             )
             .await;
         }

@@ -152,7 +152,7 @@ impl Node {
         )?;
         let mut config = settings.config;
         let random = [random_u64()?, random_u64()?, random_u64()?, random_u64()?];
-        let cpus = cpus::Plan::of(&config, identity.replica.0);
+        let cpus = cpus::CpuPlan::of(&config, identity.replica.0);
         cpus.log();
         let host = Host {
             shards: cpus.threads,

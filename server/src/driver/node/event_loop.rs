@@ -371,7 +371,7 @@ impl Node {
     }
 
     fn publish(&self, health: Health) {
-        if self.supervised && health.is_news {
+        if self.supervised && health.has_new_status {
             let report = Report::Role {
                 node: self.identity.replica.0,
                 role: health.role.to_owned(),

@@ -9,7 +9,7 @@ use biplane_wire::{ErrorCode, GroupId, ReplicaId};
 use super::Node;
 use super::limit_gauges::{self, PeerQueues};
 use crate::core::audit::requests::Names;
-use crate::core::audit::{Deed, Verdict};
+use crate::core::audit::{AuditEvent, AuditResult};
 use crate::core::monitor::usage::UsageQuery;
 use crate::core::monitor::{Notice, Planes};
 use crate::core::{Identified, Input, Steering, may_read_servers, send_target, user_of};
@@ -69,7 +69,7 @@ impl Node {
             false => may_read(account),
         };
         let may_see = |account: crate::core::Account, query: &UsageQuery| match may_list(account) {
-            Err(ErrorCode::Unauthorized) if query.is_open_to(metadata, account.id) => Ok(()),
+            Err(ErrorCode::Unauthorized) if query.is_readable_by(metadata, account.id) => Ok(()),
             allowed => allowed,
         };
         match question {
@@ -108,7 +108,8 @@ impl Node {
             }
             Question::LoginRefused(shown, address) => {
                 let (actor, verdict) = shown.explain(metadata, Some(address));
-                self.core.audit(&actor, &Deed::new("login", ""), verdict);
+                self.core
+                    .audit(&actor, &AuditEvent::new("login", ""), verdict);
             }
             Question::Audit {
                 by,
@@ -118,7 +119,7 @@ impl Node {
                 verdict,
             } => {
                 let path = Vec::from_iter(path.iter().filter_map(OwnedIdentifier::get));
-                let deed = Deed::new(&action, Names(metadata.state()).path(&path));
+                let deed = AuditEvent::new(&action, Names(metadata.state()).path(&path));
                 let actor = by.actor(metadata);
                 self.core.audit(&actor, &deed.with_detail(detail), verdict);
             }
@@ -127,7 +128,8 @@ impl Node {
                 if objection == Ok(None) {
                     if !self.core.is_in_effect(steering) {
                         let actor = by.actor(metadata);
-                        self.core.audit(&actor, &deed_of(steering), Verdict::Done);
+                        self.core
+                            .audit(&actor, &deed_of(steering), AuditResult::Done);
                     }
                     self.step(Input::Steer(steering));
                 }
@@ -276,9 +278,11 @@ impl Node {
     }
 }
 
-fn deed_of(steering: Steering) -> Deed {
+fn deed_of(steering: Steering) -> AuditEvent {
     match steering {
-        Steering::Lead(node) => Deed::new("lead", "").with_detail(format!("replica={}", node.0)),
-        other => Deed::new(&format!("{other:?}"), ""),
+        Steering::Lead(node) => {
+            AuditEvent::new("lead", "").with_detail(format!("replica={}", node.0))
+        }
+        other => AuditEvent::new(&format!("{other:?}"), ""),
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn configure_for_node() {
         let usable = std::thread::available_parallelism().map_or(1, usize::from);
         let spin = Spin::on(platform::allowed_cpus().len(), usable, Instant::now());
         async_std::task::spawn(async move {
-            reactor.adopt();
+            reactor.install();
             reactor.drive(spin).await;
         });
     }
@@ -78,7 +78,7 @@ where
 /// wake-ups cost less than those of [`spawn`]. If it panics, all tasks of the thread end.
 pub(crate) fn spawn_hot(task: impl Future<Output = ()> + Send + 'static) {
     match EXECUTOR.get() {
-        Some(reactor) => reactor.host(task),
+        Some(reactor) => reactor.spawn_direct(task),
         None => drop(async_std::task::spawn(task)),
     }
 }
@@ -89,7 +89,7 @@ pub(crate) fn run_local(has_reactor: bool, main: impl Future<Output = ()> + 'sta
         let Some(Ok(reactor)) = has_reactor.then(Reactor::new) else {
             return main.await;
         };
-        reactor.adopt();
+        reactor.install();
         let main = reactor.track(main, async_global_executor::spawn_local);
         select(main, pin!(reactor.drive(None))).await;
     };

@@ -9,7 +9,7 @@ use crate::core::monitor::stalls::Stalls;
 use crate::core::monitor::traffic::Traffic;
 use crate::core::monitor::usage::{ConsumerRow, ROWS_MAX, TopicRow, UsagePage, UsageQuery};
 use crate::core::monitor::{ClientCounts, CoreReport, Planes};
-use crate::core::network::LinkFigures;
+use crate::core::network::LinkStats;
 use crate::driver::peer::Mesh;
 use crate::driver::peer::counters::{FlowReport, LinkCounters};
 use crate::driver::storage::file_disk::sync_meter::SyncTimes;
@@ -141,7 +141,7 @@ pub(crate) struct LinkReport {
     /// Frames that wait to be written to it.
     pub(crate) queued: u64,
     #[serde(flatten)]
-    pub(crate) figures: LinkFigures,
+    pub(crate) figures: LinkStats,
     /// Frames for it that were dropped, by reason.
     pub(crate) dropped: Vec<(&'static str, u64)>,
     /// Frames of it that were not passed on, by reason.
@@ -160,7 +160,7 @@ impl LinkReport {
             name: name.to_owned(),
             up,
             queued: mesh.map_or(0, |mesh| mesh.queued(peer) as u64),
-            figures: LinkFigures::default(),
+            figures: LinkStats::default(),
             dropped: counters.map_or(Vec::new(), LinkCounters::dropped),
             refused: counters.map_or(Vec::new(), LinkCounters::refused),
             sent: counters.map_or(Vec::new(), |counters| counters.sent.report()),
@@ -200,7 +200,7 @@ mod tests {
             ..ClientCounts::default()
         };
         for status in [0, 4027, 4039, 4039, 57] {
-            clients.note_status(status);
+            clients.record_status(status);
         }
         let mut link = LinkReport::new(ReplicaId(1), "peer", true, None);
         link.refused = vec![("seal", 7), ("foreign", 1)];

@@ -13,8 +13,8 @@ use biplane_wire::{ErrorCode, Identifier, Name, ReplicaId};
 use parking_lot::Mutex;
 
 use super::shared_time::SharedTime;
-use crate::core::audit::logins::Shown;
-use crate::core::audit::{Actor, Verdict};
+use crate::core::audit::logins::PresentedCredential;
+use crate::core::audit::{Actor, AuditResult};
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::monitor::metadata_leader;
@@ -72,7 +72,7 @@ pub(crate) enum Question {
     /// A query of `biplane backup`, and where the answer goes.
     Export(Export, Sender<Exported>),
     /// A credential from this address was refused.
-    LoginRefused(Shown, SocketAddr),
+    LoginRefused(PresentedCredential, SocketAddr),
     /// A request needs an audit line, which the core does not write by itself.
     Audit {
         by: Requester,
@@ -80,7 +80,7 @@ pub(crate) enum Question {
         /// The stream, topic and group that it names, or fewer.
         path: Vec<OwnedIdentifier>,
         detail: String,
-        verdict: Verdict,
+        verdict: AuditResult,
     },
     /// Who is this?
     Identify {

@@ -22,7 +22,7 @@ const SATURATED: f64 = 0.75;
 /// The average fraction of a CPU below which fewer threads suffice.
 const BUSY: f64 = 0.5;
 /// The number of consecutive periods of low load after which threads are given up.
-const CALM_PERIODS: u32 = 5;
+const LOW_LOAD_PERIODS: u32 = 5;
 
 fn cpu_nanos() -> u64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
@@ -32,17 +32,17 @@ fn cpu_nanos() -> u64 {
 /// Measures the threads' load. It runs on the event loop's thread.
 pub(crate) struct Balancer {
     /// The CPU time in nanoseconds that each thread has reported since the last measurement.
-    taken: Arc<[AtomicU64]>,
+    cpu_time: Arc<[AtomicU64]>,
     measured_at: Instant,
-    calm_periods: u32,
+    low_load_periods: u32,
 }
 
 impl Balancer {
     pub(crate) fn new(threads: usize) -> Self {
         Self {
-            taken: (0..threads).map(|_| AtomicU64::new(0)).collect(),
+            cpu_time: (0..threads).map(|_| AtomicU64::new(0)).collect(),
             measured_at: Instant::now(),
-            calm_periods: 0,
+            low_load_periods: 0,
         }
     }
 
@@ -53,15 +53,15 @@ impl Balancer {
         // A thread reads its own CPU clock, so the other threads' reports count one period late.
         // Unused threads are not woken for a report.
         let used = threads.in_use();
-        report(&self.taken[0]);
+        report(&self.cpu_time[0]);
         let began = std::mem::replace(&mut self.measured_at, Instant::now());
         let period = (self.measured_at - began).as_nanos().max(1) as f64;
-        let load = |taken: &AtomicU64| (taken.swap(0, Relaxed) as f64 / period).min(1.0);
-        let loads: Vec<f64> = self.taken.iter().map(load).collect();
+        let load = |cpu_time: &AtomicU64| (cpu_time.swap(0, Relaxed) as f64 / period).min(1.0);
+        let loads: Vec<f64> = self.cpu_time.iter().map(load).collect();
         threads.used.store(self.needed(used, &loads), Relaxed);
         for thread in 1..used {
-            let taken = Arc::clone(&self.taken);
-            threads.call(thread, move || report(&taken[thread]));
+            let cpu_time = Arc::clone(&self.cpu_time);
+            threads.call(thread, move || report(&cpu_time[thread]));
         }
     }
 
@@ -69,9 +69,13 @@ impl Balancer {
     /// consumed while `used` of them had work.
     fn needed(&mut self, used: usize, loads: &[f64]) -> usize {
         let total: f64 = loads.iter().sum();
-        let is_calm = total < BUSY * (used - 1) as f64;
-        self.calm_periods = if is_calm { self.calm_periods + 1 } else { 0 };
-        if self.calm_periods >= CALM_PERIODS {
+        let is_low_load = total < BUSY * (used - 1) as f64;
+        self.low_load_periods = if is_low_load {
+            self.low_load_periods + 1
+        } else {
+            0
+        };
+        if self.low_load_periods >= LOW_LOAD_PERIODS {
             (total / BUSY) as usize + 1
         } else if total > BUSY * used as f64 && loads.iter().any(|load| *load >= SATURATED) {
             loads.len().min(used + 1)
@@ -83,11 +87,11 @@ impl Balancer {
 
 /// Adds the CPU time of the calling thread since its last report. Busy-polling does not count as
 /// load.
-fn report(taken: &AtomicU64) {
+fn report(cpu_time: &AtomicU64) {
     thread_local!(static REPORTED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
     let now = cpu_nanos();
     let spun = runtime::take_spin_time().as_nanos() as u64;
-    taken.fetch_add((now - REPORTED.replace(now)).saturating_sub(spun), Relaxed);
+    cpu_time.fetch_add((now - REPORTED.replace(now)).saturating_sub(spun), Relaxed);
 }
 
 #[cfg(test)]
@@ -95,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn threads_are_added_at_saturation_and_given_up_after_a_calm_while() {
+    fn threads_are_added_at_saturation_and_given_up_after_a_period_of_low_load() {
         let (mut balancer, mut used) = (Balancer::new(3), 1);
         let mut follow = |loads: [f64; 3]| {
             used = balancer.needed(used, &loads);
@@ -106,7 +110,7 @@ mod tests {
         assert_eq!(follow([0.9, 0.0, 0.0]), 2, "the work cannot move");
         assert_eq!(follow([0.9, 0.9, 0.0]), 3);
         assert_eq!(follow([1.0, 1.0, 1.0]), 3);
-        let calm: Vec<_> = (0..CALM_PERIODS).map(|_| follow([0.1; 3])).collect();
-        assert_eq!(calm, [3, 3, 3, 3, 1]);
+        let low_load: Vec<_> = (0..LOW_LOAD_PERIODS).map(|_| follow([0.1; 3])).collect();
+        assert_eq!(low_load, [3, 3, 3, 3, 1]);
     }
 }

@@ -15,7 +15,7 @@ use crate::core::SHARDS_MAX;
 use crate::driver::os::platform;
 
 /// The CPUs that the process may use.
-struct Host {
+struct AvailableCpus {
     /// The CPUs of its affinity mask, ascending; empty if the system does not report them.
     allowed: Vec<usize>,
     /// The number of CPUs that it can keep busy, which is lower under a cgroup quota.
@@ -26,7 +26,7 @@ struct Host {
 
 /// The number of a node's threads, one for each shard, and their CPUs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct CpuPlan {
     pub(crate) threads: usize,
     /// Whether the operator has chosen the CPUs, so that the node need not expect other work on
     /// them.
@@ -36,10 +36,10 @@ pub(crate) struct Plan {
     /// The CPUs of all other threads; empty for any.
     bound: Vec<usize>,
     /// Whether the allocation asks for CPUs that the process does not have.
-    is_cut: bool,
+    is_reduced: bool,
 }
 
-impl Host {
+impl AvailableCpus {
     fn of_process() -> Self {
         Self {
             allowed: platform::allowed_cpus(),
@@ -77,13 +77,13 @@ impl Host {
 
     /// Returns the CPUs that an allocation selects by range or NUMA node, and whether some are
     /// missing. Returns `None` for any other allocation.
-    fn named(&self, allocation: &CpuAllocation) -> Option<(Vec<usize>, bool)> {
+    fn selected(&self, allocation: &CpuAllocation) -> Option<(Vec<usize>, bool)> {
         match allocation {
             CpuAllocation::Range(range) => {
                 let mut cpus = self.allowed.clone();
                 cpus.retain(|cpu| range.contains(cpu));
-                let is_cut = cpus.len() < range.len();
-                Some((cpus, is_cut))
+                let is_reduced = cpus.len() < range.len();
+                Some((cpus, is_reduced))
             }
             CpuAllocation::Numa {
                 nodes,
@@ -96,44 +96,50 @@ impl Host {
                 }
                 .into_iter()
                 .collect();
-                let (mut all, mut is_cut) = (Vec::new(), nodes.is_empty());
+                let (mut all, mut is_reduced) = (Vec::new(), nodes.is_empty());
                 for node in nodes {
                     let mut cpus = self.of_node(node, *no_ht);
-                    is_cut |= cpus.len() < (*cores).max(1);
+                    is_reduced |= cpus.len() < (*cores).max(1);
                     cpus.truncate(if *cores == 0 { usize::MAX } else { *cores });
                     all.extend(cpus);
                 }
-                Some((all, is_cut))
+                Some((all, is_reduced))
             }
             _ => None,
         }
     }
 }
 
-impl Plan {
+impl CpuPlan {
     /// Computes the plan for this process. Nodes of one cluster on one machine begin at different
     /// CPUs, by their `replica` id.
     pub(crate) fn of(config: &Config, replica: u8) -> Self {
         let allocation = CpuAllocation::parse(&config.sharding.cpu_allocation);
         let allocation = allocation.unwrap_or(CpuAllocation::Auto);
         let pins = config.added().sharding.pin_cores;
-        Self::on(&Host::of_process(), &allocation, pins, replica.into())
+        Self::on(
+            &AvailableCpus::of_process(),
+            &allocation,
+            pins,
+            replica.into(),
+        )
     }
 
-    fn on(host: &Host, allocation: &CpuAllocation, pins: bool, replica: usize) -> Self {
+    fn on(host: &AvailableCpus, allocation: &CpuAllocation, pins: bool, replica: usize) -> Self {
         let available = host.allowed.len().max(host.usable);
         // Without pinning, a range only gives the number of threads.
-        let named = host.named(allocation);
-        let named = named.filter(|_| pins || !matches!(allocation, CpuAllocation::Range(_)));
-        let wanted = match (allocation, &named) {
+        let selected = host.selected(allocation);
+        let selected = selected.filter(|_| pins || !matches!(allocation, CpuAllocation::Range(_)));
+        let wanted = match (allocation, &selected) {
             (_, Some((cpus, _))) if !cpus.is_empty() => cpus.len(),
             (CpuAllocation::Count(count), _) => *count,
             (CpuAllocation::Range(range), _) => range.len(),
             _ => host.usable,
         };
         let threads = wanted.min(available).min(SHARDS_MAX);
-        let is_cut = wanted > available || named.as_ref().is_some_and(|(_, is_cut)| *is_cut);
-        let (pins, bound) = match named {
+        let is_reduced =
+            wanted > available || selected.as_ref().is_some_and(|(_, is_reduced)| *is_reduced);
+        let (pins, bound) = match selected {
             _ if !pins => (Vec::new(), Vec::new()),
             Some((cpus, _)) => (cpus.clone(), cpus),
             // Under a quota the CPUs are shared, and every container would choose the same ones.
@@ -149,7 +155,7 @@ impl Plan {
             is_dedicated: *allocation != CpuAllocation::Auto,
             pins,
             bound,
-            is_cut,
+            is_reduced,
         }
     }
 
@@ -179,7 +185,7 @@ impl Plan {
 
     pub(crate) fn log(&self) {
         let (shards, pinned) = (self.threads, (0..self.threads).map(|it| self.cpu_of(it)));
-        if self.is_cut {
+        if self.is_reduced {
             warn!(
                 shards,
                 "sharding.cpu_allocation asks for CPUs that this process may not use; it runs on \
@@ -236,21 +242,21 @@ mod tests {
             ("numa:nodes=1;cores=3", true, 7, 0, "2 [2, 3] true"),
             ("numa:nodes=9", true, 7, 0, "7 [] true"),
         ] {
-            let host = Host {
+            let host = AvailableCpus {
                 allowed: (1..8).collect(),
                 usable,
                 system: Some(system.path().to_owned()),
             };
-            let plan = Plan::on(&host, &CpuAllocation::parse(text).unwrap(), pins, replica);
+            let plan = CpuPlan::on(&host, &CpuAllocation::parse(text).unwrap(), pins, replica);
             let cpus: Vec<_> = (0..plan.threads).filter_map(|it| plan.cpu_of(it)).collect();
-            let found = format!("{} {cpus:?} {}", plan.threads, plan.is_cut);
+            let found = format!("{} {cpus:?} {}", plan.threads, plan.is_reduced);
             assert_eq!(found, expected, "{text}");
         }
     }
 
     #[test]
-    fn a_system_that_names_no_cpus_gets_threads_without_places() {
-        let host = Host {
+    fn a_system_that_lists_no_cpus_gets_unpinned_threads() {
+        let host = AvailableCpus {
             allowed: Vec::new(),
             usable: 4,
             system: None,
@@ -261,7 +267,7 @@ mod tests {
             ("0..2", 2),
             ("numa:nodes=0", 4),
         ] {
-            let plan = Plan::on(&host, &CpuAllocation::parse(text).unwrap(), true, 1);
+            let plan = CpuPlan::on(&host, &CpuAllocation::parse(text).unwrap(), true, 1);
             assert_eq!(plan.threads, threads, "{text}");
             assert!(plan.pins.is_empty() && plan.bound.is_empty(), "{text}");
         }

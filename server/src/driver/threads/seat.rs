@@ -26,27 +26,27 @@ const WINDOW: u64 = 16;
 
 /// The recent traffic of a connection, and the thread that follows from it.
 #[derive(Default)]
-struct Place {
+struct SeatState {
     /// The connection's total bytes at its last wake-up.
     bytes: u64,
     /// The moving average of the bytes per wake-up.
     average: u64,
     /// The round-robin ticket of a busy connection; `None` on the loop's thread.
-    turn: Option<usize>,
+    ticket: Option<usize>,
 }
 
-impl Place {
+impl SeatState {
     /// Counts a wake-up, at which the connection has moved `bytes` in total. Returns its ticket, or
     /// 0 for the loop's thread.
-    fn follow(&mut self, bytes: u64, next_turn: impl FnOnce() -> usize) -> usize {
+    fn on_wake(&mut self, bytes: u64, next_ticket: impl FnOnce() -> usize) -> usize {
         let moved = bytes.saturating_sub(std::mem::replace(&mut self.bytes, bytes));
         self.average = (self.average * (WINDOW - 1) + moved) / WINDOW;
         if self.average >= LEAVING_BYTES {
-            self.turn.get_or_insert_with(next_turn);
+            self.ticket.get_or_insert_with(next_ticket);
         } else if self.average < RETURNING_BYTES {
-            self.turn = None;
+            self.ticket = None;
         }
-        self.turn.unwrap_or(0)
+        self.ticket.unwrap_or(0)
     }
 }
 
@@ -55,7 +55,7 @@ impl Place {
 pub(crate) struct Seat {
     threads: Arc<Threads>,
     traffic: Arc<Traffic>,
-    place: Mutex<Place>,
+    state: Mutex<SeatState>,
 }
 
 impl Seat {
@@ -66,14 +66,14 @@ impl Seat {
         traffic: Arc<Traffic>,
         has_handshake: bool,
     ) -> Arc<Self> {
-        let mut place = Place::default();
+        let mut state = SeatState::default();
         if has_handshake {
-            (place.average, place.turn) = (LEAVING_BYTES, Some(threads.next_turn()));
+            (state.average, state.ticket) = (LEAVING_BYTES, Some(threads.next_ticket()));
         }
         Arc::new(Self {
             threads: Arc::clone(threads),
             traffic,
-            place: Mutex::new(place),
+            state: Mutex::new(state),
         })
     }
 
@@ -113,9 +113,9 @@ impl Seat {
     }
 
     fn wanted_thread(&self) -> usize {
-        let mut place = self.place.lock();
+        let mut state = self.state.lock();
         let bytes = self.traffic.read.load(Relaxed) + self.traffic.written.load(Relaxed);
-        place.follow(bytes, || self.threads.next_turn()) % self.threads.in_use()
+        state.on_wake(bytes, || self.threads.next_ticket()) % self.threads.in_use()
     }
 }
 
@@ -125,11 +125,11 @@ mod tests {
 
     #[test]
     fn a_connection_keeps_one_thread_while_it_is_busy_and_then_returns() {
-        let (mut place, mut bytes, mut turns) = (Place::default(), 0, 1..);
+        let (mut state, mut bytes, mut tickets) = (SeatState::default(), 0, 1..);
         let mut threads_for = |sizes: &[u64]| {
             let wake = |size: &u64| {
                 bytes += size;
-                place.follow(bytes, || turns.next().expect("a number"))
+                state.on_wake(bytes, || tickets.next().expect("a number"))
             };
             let mut threads: Vec<_> = sizes.iter().cycle().take(200).map(wake).collect();
             threads.dedup();

@@ -13,7 +13,8 @@ use super::BackupError;
 use super::client::{Client, Failure};
 use super::primaries::{Primary, Retry, standings};
 use crate::core::export::{
-    Incarnation, Lead, SURVEY_PARTITIONS_MAX, Standing, Survey, SurveyQuery, SyncGoal, SyncState,
+    Incarnation, PrimaryState, SURVEY_PARTITIONS_MAX, Survey, SurveyQuery, SurveyStatus, SyncGoal,
+    SyncState,
 };
 use crate::tools::words;
 
@@ -105,9 +106,9 @@ fn judge(surveys: &[Result<Survey, Failure>], at: usize, primary: &Primary) -> V
     let standings = standings(surveys, |survey| &survey.partitions[at]);
     let not_later = standings.iter().filter(|node| node.is_within(fixed.view));
     // A single node stays in its view across a restart, but counts its ops anew.
-    let continues = |lead: &Lead| lead.applied >= fixed.applied && lead.end >= fixed.end;
+    let continues = |lead: &PrimaryState| lead.applied >= fixed.applied && lead.end >= fixed.end;
     let has_primary = match standings[primary.node] {
-        Standing::Leads(lead) => lead.view == fixed.view && continues(lead),
+        SurveyStatus::Leads(lead) => lead.view == fixed.view && continues(lead),
         other => other.is_within(fixed.view),
     };
     let able = count(surveys, at, SyncState::Synced) + count(surveys, at, SyncState::Pending);

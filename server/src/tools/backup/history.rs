@@ -12,7 +12,7 @@ use biplane_wire::GroupId;
 
 use super::client::Client;
 use super::{BackupError, incarnations};
-use crate::core::export::{Incarnation, Lead};
+use crate::core::export::{Incarnation, PrimaryState};
 use crate::tools::archive::{self, Archive, Manifest, Part};
 use crate::tools::words;
 
@@ -30,7 +30,7 @@ pub(super) struct Earlier {
 
 impl Earlier {
     /// Whether a partition has another end or other consumer offsets than in that run.
-    pub(super) fn differs(&self, partition: &Incarnation, now: &Lead) -> bool {
+    pub(super) fn differs(&self, partition: &Incarnation, now: &PrimaryState) -> bool {
         let unused = Part::default();
         let then = self.parts.get(&partition.group);
         let then = then.filter(|_| self.continued.contains(partition));

@@ -15,7 +15,7 @@ use biplane_wire::GroupId;
 use super::client::{Client, Failure};
 use super::{BackupError, stop};
 use crate::core::export::{
-    Incarnation, Lead, ReadQuery, SURVEY_PARTITIONS_MAX, Standing, Survey, SurveyQuery,
+    Incarnation, PrimaryState, ReadQuery, SURVEY_PARTITIONS_MAX, Survey, SurveyQuery, SurveyStatus,
 };
 use crate::tools::archive::chunk::Chunk;
 use crate::tools::words;
@@ -29,7 +29,7 @@ const FREEZE_PATIENCE: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone)]
 pub(super) struct Primary {
     pub(super) node: usize,
-    pub(super) lead: Lead,
+    pub(super) lead: PrimaryState,
 }
 
 impl Primary {
@@ -100,10 +100,10 @@ struct Search {
 
 impl Search {
     /// Takes one standing from each node of the roster.
-    fn judge(&mut self, standings: &[&Standing]) -> Option<Primary> {
+    fn judge(&mut self, standings: &[&SurveyStatus]) -> Option<Primary> {
         let leads = standings.iter().enumerate();
         let leads = leads.filter_map(|(node, standing)| match standing {
-            Standing::Leads(lead) => Some((node, lead)),
+            SurveyStatus::Leads(lead) => Some((node, lead)),
             _ => None,
         });
         let (node, lead) = leads.max_by_key(|(_, lead)| lead.view)?;
@@ -221,7 +221,8 @@ impl Client {
                 for (at, partition) in page.iter().enumerate() {
                     let standings = standings(&surveys, |it| &it.partitions[at]);
                     let primary = open.entry(*partition).or_default().judge(&standings);
-                    let is_gone = (standings.iter()).any(|it| matches!(it, Standing::Superseded));
+                    let is_gone =
+                        (standings.iter()).any(|it| matches!(it, SurveyStatus::Superseded));
                     if is_gone || primary.is_some() {
                         found.extend(primary.filter(|_| !is_gone).map(|it| (*partition, it)));
                         open.remove(partition);
@@ -244,7 +245,7 @@ impl Client {
 pub(super) fn are_enough(surveys: &[Result<Survey, Failure>], partitions: usize) -> bool {
     let freeze = |survey: &Result<Survey, Failure>| survey.as_ref().ok()?.freeze.clone();
     let freezes: Vec<_> = surveys.iter().map(freeze).collect();
-    let has_primary = |group: Vec<&Standing>| Search::default().judge(&group).is_some();
+    let has_primary = |group: Vec<&SurveyStatus>| Search::default().judge(&group).is_some();
     of_majority(&freezes).is_some()
         && has_primary(standings(surveys, |survey| &survey.metadata))
         && (0..partitions).all(|at| has_primary(standings(surveys, |node| &node.partitions[at])))
@@ -257,11 +258,11 @@ fn of_majority(freezes: &[Option<String>]) -> Option<&String> {
 
 pub(super) fn standings<'a>(
     surveys: &'a [Result<Survey, Failure>],
-    pick: impl Fn(&'a Survey) -> &'a Standing,
-) -> Vec<&'a Standing> {
+    pick: impl Fn(&'a Survey) -> &'a SurveyStatus,
+) -> Vec<&'a SurveyStatus> {
     let surveys = surveys.iter().map(Result::as_ref);
     surveys
-        .map(|survey| survey.map_or(&Standing::Unknown, &pick))
+        .map(|survey| survey.map_or(&SurveyStatus::Unknown, &pick))
         .collect()
 }
 
@@ -273,21 +274,21 @@ fn no_primary(group: &str, surveys: &[Result<Survey, Failure>]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::{InView, Unknown};
+    use super::SurveyStatus::{InView, Unknown};
     use super::*;
 
-    fn leads(view: u32, applied: u64, head: u64) -> Standing {
-        Standing::Leads(Lead {
+    fn leads(view: u32, applied: u64, head: u64) -> SurveyStatus {
+        SurveyStatus::Leads(PrimaryState {
             view,
             head,
             applied,
-            ..Lead::default()
+            ..PrimaryState::default()
         })
     }
 
     #[test]
     fn a_primary_counts_only_with_a_majority_in_no_later_view() {
-        let node = |standings: [&Standing; 3]| Some(Search::default().judge(&standings)?.node);
+        let node = |standings: [&SurveyStatus; 3]| Some(Search::default().judge(&standings)?.node);
         let old = leads(3, 9, 9);
         assert_eq!(node([&old, &InView(3), &Unknown]), Some(0));
         assert_eq!(node([&old, &Unknown, &Unknown]), None);

@@ -227,7 +227,7 @@ mod tests {
         let capped = Some(Level::FIRST);
         let seen = |node, build| {
             let mut record = record_without_older_builds(HISTORY_LEVEL);
-            record.note_build(node, build);
+            record.record_build(node, build);
             record
         };
         let rows = [

@@ -160,7 +160,7 @@ impl StaleFolderCheck {
             }
             let build = peer.same_history_report().map(Report::build_level);
             if peer.is_older() || build.is_some_and(|build| build <= Level::FIRST) {
-                self.counters.note_lapse(peer.id);
+                self.counters.record_lapse(peer.id);
             }
         }
         // A node may be refilled under a build without counters. Its folder would then look older

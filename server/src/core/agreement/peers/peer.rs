@@ -137,7 +137,7 @@ impl Peer {
             .filter(|_| self.unreported_since.is_none())?;
         Some(Reported {
             waits: report.condition.waits,
-            outlets: report.outlets.as_ref(),
+            outbound_links: report.outlets.as_ref(),
             round_trip_micros: self.round_trips.micros(),
             least_round_trip_micros: self.round_trips.least_micros(),
         })

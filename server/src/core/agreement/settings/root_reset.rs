@@ -9,21 +9,25 @@ use biplane_metadata_plane::state::users::ROOT_USER_ID;
 use biplane_metadata_plane::{MetadataPlane, io};
 
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
-use crate::core::audit::{Actor, Audit, Deed, Verdict};
-use crate::core::root_order::RootOrder;
+use crate::core::audit::{Actor, Audit, AuditEvent, AuditResult};
+use crate::core::root_order::RootPasswordReset;
 
 pub(super) struct RootReset {
     /// The pending reset, with the hash that it replaces and the new one.
-    command: Option<RootOrder>,
+    command: Option<RootPasswordReset>,
     /// Whether the command's file exists.
     file: SmallFile<bool>,
 }
 
 impl RootReset {
     pub(super) fn read(disk: &dyn DiskView) -> Self {
-        let command = RootOrder::read(disk);
+        let command = RootPasswordReset::read(disk);
         Self {
-            file: SmallFile::new(RootOrder::path(), FileQueue::RootOrder, command.is_some()),
+            file: SmallFile::new(
+                RootPasswordReset::path(),
+                FileQueue::RootOrder,
+                command.is_some(),
+            ),
             command,
         }
     }
@@ -55,12 +59,12 @@ impl RootReset {
             return None;
         }
         let verdict = if root.password_hash == command.new_hash {
-            Verdict::Done
+            AuditResult::Done
         } else {
-            Verdict::Failed("password_changed_since")
+            AuditResult::Failed("password_changed_since")
         };
-        let deed = Deed::new("recover_root_password", &root.username);
-        audit.note(&Actor::default(), &deed, verdict, now);
+        let deed = AuditEvent::new("recover_root_password", &root.username);
+        audit.record(&Actor::default(), &deed, verdict, now);
         self.command = None;
         None
     }

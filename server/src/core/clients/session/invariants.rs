@@ -58,7 +58,7 @@ impl Sessions {
         );
         let mut served: Vec<&Origin> = elsewhere.collect();
         served.extend(pending.origins().filter(|origin| is_request(origin)));
-        served.extend(self.held.0.iter().map(|request| &request.origin));
+        served.extend(self.queued.0.iter().map(|request| &request.origin));
         served.extend(self.early.origins());
         served.sort_unstable_by_key(|origin| origin.connection);
         self.early.check_invariants(&served);
@@ -75,7 +75,7 @@ impl Sessions {
         }
         assert_eq!(self.by_client.len(), logins, "each login is indexed");
         self.check_index();
-        self.keyed_logins.check_invariants();
+        self.v12_logins.check_invariants();
     }
 
     fn check_sequence(
@@ -130,7 +130,7 @@ impl Sessions {
     pub(in crate::core) fn leftover(&self) -> Leftover {
         first_left([
             ("a connection", self.sessions.len()),
-            ("a held request", self.held.0.len()),
+            ("a held request", self.queued.0.len()),
         ])
         .or(self.early.leftover())
     }

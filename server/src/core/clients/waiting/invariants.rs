@@ -4,7 +4,7 @@
 
 use super::{READS_MAX, Reads, WAIT_TICKS_MAX};
 use crate::core::clients::pending::{Pending, Wait};
-use crate::core::clients::read_state::{Phase, Read, Seat};
+use crate::core::clients::read_state::{Phase, Read, WaitSlot};
 use crate::core::clients::session::{Origin, Sessions};
 use crate::core::invariants::{Leftover, first_left};
 
@@ -29,16 +29,16 @@ impl Reads {
                 "an ended read leaves the indexes"
             );
         }
-        let seats = self.all.values().filter_map(|read| match read.seat {
-            Seat::Taken(bytes) => Some((read.bound.user.id, bytes)),
-            Seat::Unneeded | Seat::Lacking => None,
+        let slots = self.all.values().filter_map(|read| match read.slot {
+            WaitSlot::Taken(bytes) => Some((read.bound.user.id, bytes)),
+            WaitSlot::Unneeded | WaitSlot::Lacking => None,
         });
-        self.memory.check_invariants(seats);
+        self.memory.check_invariants(slots);
         if self.all.len() > READS_MAX {
-            let is_seated = |number: &u64| self.all[number].seat != Seat::Lacking;
+            let has_slot = |number: &u64| self.all[number].slot != WaitSlot::Lacking;
             for (id, _) in sessions.sockets() {
                 assert!(
-                    self.of(id).filter(is_seated).count() <= READS_MAX,
+                    self.of(id).filter(has_slot).count() <= READS_MAX,
                     "a connection's waiting reads keep their limit"
                 );
             }
@@ -78,6 +78,6 @@ impl Reads {
     }
 
     pub(in crate::core::clients) fn leftover(&self) -> Leftover {
-        first_left([("a read", self.all.len() + self.held.len())])
+        first_left([("a read", self.all.len() + self.with_hidden_targets.len())])
     }
 }

@@ -13,26 +13,26 @@ const THREADS_MAX: usize = 8;
 pub(super) const LATE_TICKS: u64 = ticks_from_millis(100);
 /// The threads double after this time without a late request. It is longer than the time between
 /// two background sync rounds.
-const CALM_TICKS: u64 = ticks_from_secs(3);
+const RAMP_UP_TICKS: u64 = ticks_from_secs(3);
 
 #[derive(Debug, Default)]
-pub(super) struct Restraint {
+pub(super) struct BulkThrottle {
     late_at: Option<u64>,
-    next_look: u64,
+    next_check: u64,
 }
 
-impl Restraint {
+impl BulkThrottle {
     /// Checks for late requests. `is_any_late` is called only every few ticks.
     pub(super) fn tick(&mut self, now: u64, is_any_late: impl FnOnce() -> bool) {
-        if now >= self.next_look {
-            self.next_look = now + LATE_TICKS / 2;
+        if now >= self.next_check {
+            self.next_check = now + LATE_TICKS / 2;
             self.late_at = is_any_late().then_some(now).or(self.late_at);
         }
     }
 
     pub(super) fn threads(&self, now: u64) -> usize {
         self.late_at.map_or(THREADS_MAX, |late_at| {
-            1 << ((now - late_at) / CALM_TICKS).min(THREADS_MAX.ilog2().into())
+            1 << ((now - late_at) / RAMP_UP_TICKS).min(THREADS_MAX.ilog2().into())
         })
     }
 

@@ -66,7 +66,7 @@ fn writes_and_metadata_pass_the_syncs_of_other_groups() {
 }
 
 #[test]
-fn a_flush_takes_the_sync_ahead_of_it_out_of_the_crowd() {
+fn a_flush_promotes_the_sync_ahead_of_it() {
     let mut scheduler = Scheduler::new(1);
     scheduler.stop_sharing();
     (1..=3).for_each(|group| scheduler.submit(sync(queue(group, FILES), group)));
@@ -80,7 +80,7 @@ fn a_flush_takes_the_sync_ahead_of_it_out_of_the_crowd() {
 }
 
 #[test]
-fn a_crowd_shares_one_sync_and_the_writes_of_a_queue_stay_in_order() {
+fn many_syncs_are_shared_and_the_writes_of_a_queue_stay_in_order() {
     let mut scheduler = Scheduler::new(2);
     scheduler.submit(sync(queue(1, BACKGROUND), 1));
     scheduler.submit(sync(queue(1, BACKGROUND), 2));

@@ -40,7 +40,7 @@ fn barrier(number: u32, revision: u64) -> Message {
     Message::from_parts(header, &[])
 }
 
-fn holding(frames: impl IntoIterator<Item = Message>) -> Scheduler {
+fn scheduler_with(frames: impl IntoIterator<Item = Message>) -> Scheduler {
     let mut scheduler = Scheduler::new(256, usize::MAX);
     for frame in frames {
         assert_eq!(scheduler.push_partition(frame), Queued::Waiting);
@@ -69,7 +69,7 @@ fn drain(scheduler: &mut Scheduler) -> Vec<u32> {
 
 #[test]
 fn metadata_and_control_go_first_and_a_write_takes_one_large_frame() {
-    let mut scheduler = holding([prepare(0, 1, LARGE), prepare(0, 2, LARGE), heartbeat(3)]);
+    let mut scheduler = scheduler_with([prepare(0, 1, LARGE), prepare(0, 2, LARGE), heartbeat(3)]);
     scheduler.push_metadata(heartbeat(4));
     assert_eq!(write(&mut scheduler), [4, 3, 1]);
     scheduler.push_partition(heartbeat(5));
@@ -79,7 +79,7 @@ fn metadata_and_control_go_first_and_a_write_takes_one_large_frame() {
 
 #[test]
 fn a_small_prepare_passes_the_large_ones_of_other_groups_and_starves_none() {
-    let mut scheduler = holding((0..32).map(|number| prepare(number % 16, number, LARGE)));
+    let mut scheduler = scheduler_with((0..32).map(|number| prepare(number % 16, number, LARGE)));
     for number in 0..64 {
         // Their producers keep sending.
         scheduler.push_partition(prepare(number % 16, 32 + number, LARGE));
@@ -92,20 +92,20 @@ fn a_small_prepare_passes_the_large_ones_of_other_groups_and_starves_none() {
 fn repair_gets_half_of_a_full_link_and_its_end_keeps_its_place() {
     let live = (1..=4).map(|number| prepare(0, number, LARGE));
     let done = frame!(RepairRangeReplyHeader, RepairDone, group(1), 13, 0);
-    let mut scheduler = holding(live.chain([repaired(1, 11), repaired(1, 12), done]));
+    let mut scheduler = scheduler_with(live.chain([repaired(1, 11), repaired(1, 12), done]));
     assert_eq!(drain(&mut scheduler), [1, 11, 2, 12, 3, 13, 4]);
 }
 
 #[test]
 fn the_start_of_a_view_stays_behind_the_prepares_of_its_group_only() {
     let start = |partition, number| frame!(StartViewHeader, StartView, group(partition), number, 0);
-    let mut scheduler = holding([prepare(0, 1, LARGE), start(0, 2), start(1, 3)]);
+    let mut scheduler = scheduler_with([prepare(0, 1, LARGE), start(0, 2), start(1, 3)]);
     assert_eq!(drain(&mut scheduler), [3, 1, 2]);
 }
 
 #[test]
 fn a_frame_of_an_election_replaces_the_one_that_waits_unless_a_deletion_is_between() {
-    let doubt = |partition, number| {
+    let start_view_change = |partition, number| {
         frame!(
             StartViewChangeHeader,
             StartViewChange,
@@ -114,12 +114,18 @@ fn a_frame_of_an_election_replaces_the_one_that_waits_unless_a_deletion_is_betwe
             0
         )
     };
-    let vote = |number| frame!(DoViewChangeHeader, DoViewChange, group(0), number, 256);
-    let first = [doubt(0, 1), doubt(1, 2), vote(3), doubt(0, 4), vote(5)];
-    let mut scheduler = holding(first);
+    let do_view_change = |number| frame!(DoViewChangeHeader, DoViewChange, group(0), number, 256);
+    let first = [
+        start_view_change(0, 1),
+        start_view_change(1, 2),
+        do_view_change(3),
+        start_view_change(0, 4),
+        do_view_change(5),
+    ];
+    let mut scheduler = scheduler_with(first);
     scheduler.withdraw(&Ended::Any);
     scheduler.push_partition(barrier(6, 7));
-    scheduler.push_partition(doubt(0, 7));
+    scheduler.push_partition(start_view_change(0, 7));
     assert_eq!(drain(&mut scheduler), [4, 2, 5, 6, 7]);
     assert_eq!((scheduler.frames(), scheduler.bytes()), (0, 0));
 }
@@ -131,7 +137,7 @@ fn a_barrier_passes_the_backlog_and_no_frame_of_a_deleted_partition_follows_it()
         (Ended::Any, &[4, 5, 6]),
     ];
     for (ended, written) in cases {
-        let mut scheduler = holding([
+        let mut scheduler = scheduler_with([
             prepare(0, 1, LARGE),
             repaired(0, 2),
             prepare(1, 3, LARGE),
@@ -148,12 +154,12 @@ fn a_barrier_passes_the_backlog_and_no_frame_of_a_deleted_partition_follows_it()
 #[test]
 fn a_large_frame_that_waits_is_not_queued_again() {
     let twice = [prepare(0, 1, LARGE), repaired(0, 2)];
-    let mut scheduler = holding(twice.clone().into_iter().chain(twice));
+    let mut scheduler = scheduler_with(twice.clone().into_iter().chain(twice));
     assert_eq!(drain(&mut scheduler), [1, 2]);
 }
 
 #[test]
-fn prepares_that_fill_the_queue_leave_room_for_control_metadata_and_repair() {
+fn prepares_that_fill_the_queue_leave_capacity_for_control_metadata_and_repair() {
     let mut scheduler = Scheduler::new(2, 2 * LARGE);
     let queued = [1, 2, 3].map(|number| scheduler.push_partition(prepare(0, number, 10)));
     assert_eq!(queued, [Queued::Waiting, Queued::Waiting, Queued::Dropped]);
@@ -171,23 +177,23 @@ fn prepares_that_fill_the_queue_leave_room_for_control_metadata_and_repair() {
 
 #[test]
 fn a_frame_waits_only_while_its_link_moves() {
-    let mut scheduler = holding([prepare(0, 1, LARGE)]);
+    let mut scheduler = scheduler_with([prepare(0, 1, LARGE)]);
     let mut wait = |sent_bytes| scheduler.tick(sent_bytes, Moved::default()).waits.live;
     assert_eq!((1..=40).map(&mut wait).last(), Some(40));
     assert_eq!((0..1_000).map(|_| wait(40)).max(), Some(0));
-    assert_eq!(wait(41), 40 + STILL_TICKS);
+    assert_eq!(wait(41), 40 + STALL_TICKS);
 }
 
 #[test]
 fn a_heartbeat_takes_the_place_of_the_last_one_of_its_view() {
-    let mut scheduler = holding([heartbeat(1), heartbeat(2), heartbeat(1), heartbeat(2)]);
+    let mut scheduler = scheduler_with([heartbeat(1), heartbeat(2), heartbeat(1), heartbeat(2)]);
     assert_eq!(drain(&mut scheduler), [1, 2]);
     assert_eq!(scheduler.bytes(), 0);
 }
 
 #[test]
 fn heartbeats_that_fill_a_link_starve_no_prepare_and_none_passes_an_earlier_barrier() {
-    let mut scheduler = holding([prepare(0, 1, 10)]);
+    let mut scheduler = scheduler_with([prepare(0, 1, 10)]);
     let mut numbers = Vec::new();
     let mut crowded_ticks = 0;
     for tick in 1..=4 * BURST_TICKS {
@@ -210,7 +216,7 @@ fn heartbeats_that_fill_a_link_starve_no_prepare_and_none_passes_an_earlier_barr
 
 #[test]
 fn a_heartbeat_behind_a_long_prepare_does_not_make_the_link_crowded() {
-    let mut scheduler = holding([heartbeat(1), prepare(0, 2, LARGE)]);
+    let mut scheduler = scheduler_with([heartbeat(1), prepare(0, 2, LARGE)]);
     scheduler.take(&mut Vec::new(), 256);
     scheduler.push_partition(heartbeat(3));
     for bytes in 1..500 {

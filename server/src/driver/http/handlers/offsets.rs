@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::messages::{consumer_of, of_kind, unresolved};
 use super::{Served, decode_present};
-use crate::core::audit::Verdict;
+use crate::core::audit::AuditResult;
 use crate::core::{AS_MANAGER, BEFORE_START};
 use crate::driver::http::Web;
 use crate::driver::http::answer::{Answer, error_id};
@@ -245,7 +245,7 @@ impl Web {
         })?;
         let next = offset.wrapping_add(1);
         let detail = format!("partition={} next_offset={next}", body.partition_id);
-        self.audit(Endpoint::SeekGroup, call, caller, detail, Verdict::Done)
+        self.audit(Endpoint::SeekGroup, call, caller, detail, AuditResult::Done)
             .await;
         Ok(answer)
     }

@@ -9,7 +9,7 @@ use biplane_wire::{ErrorCode, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use super::{Served, decode, decode_present};
-use crate::core::audit::Verdict;
+use crate::core::audit::AuditResult;
 use crate::core::monitor::group_page::GroupQuery;
 use crate::core::monitor::readiness::Readiness;
 use crate::core::monitor::usage::{UsagePage, UsageQuery};
@@ -129,13 +129,13 @@ impl Web {
             .ask(|answer| Question::Evict(caller.account, evictee, answer))
             .await;
         let verdict = match &evicted {
-            Ok(()) => Some(Verdict::Done),
+            Ok(()) => Some(AuditResult::Done),
             Err(refusal) if refusal.status == 404 => {
-                Some(Verdict::Failed(ErrorCode::ResourceNotFound.name()))
+                Some(AuditResult::Failed(ErrorCode::ResourceNotFound.name()))
             }
             // The node goes on trying.
             Err(refusal) if refusal.status == 503 && !refusal.is_not_accepted() => {
-                Some(Verdict::Unknown)
+                Some(AuditResult::Unknown)
             }
             Err(_) => None,
         };

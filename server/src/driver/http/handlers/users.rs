@@ -22,7 +22,7 @@ use super::options::{OptionValues, Purpose};
 use super::patch::old_update;
 use super::{Served, decode, decode_present, name, options};
 use crate::core::Credential;
-use crate::core::audit::logins::Shown;
+use crate::core::audit::logins::PresentedCredential;
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::ask::Kind;
@@ -169,7 +169,7 @@ impl Web {
         if !self.status.is_recovered() {
             return Err(Answer::no_answer());
         }
-        let shown = Shown::of(&credential);
+        let shown = PresentedCredential::of(&credential);
         let is_renewal = matches!(credential, Credential::Issued(_));
         let owner = match self.identify(credential).await {
             // A renewal has no password that a later check could hold against current metadata.

@@ -6,7 +6,7 @@ use super::*;
 use crate::core::monitor::core_report::{CoreReport, GROUPS_NAMED_MAX, GroupTotals};
 use crate::core::monitor::traffic::{Requests, TopicTraffic};
 use crate::core::monitor::usage::*;
-use crate::core::network::LinkFigures;
+use crate::core::network::LinkStats;
 use crate::driver::peer::counters::FlowReport;
 use crate::driver::storage::file_disk::sync_meter::{BOUNDS_MICROS, SyncTimes};
 
@@ -48,9 +48,9 @@ fn times(of: &'static str) -> SyncTimes {
 
 fn report(groups: usize) -> NodeReport {
     let link = |node: u8| LinkReport {
-        figures: LinkFigures {
+        figures: LinkStats {
             round_trip_micros: Some(2_140),
-            ..LinkFigures::default()
+            ..LinkStats::default()
         },
         node,
         name: format!("odd \"name\" \\ of\nnode {node}"),

@@ -127,7 +127,7 @@ pub(super) struct Reactor {
     /// The number of tracked tasks that were woken and not yet polled.
     runnable: AtomicUsize,
     /// The direct tasks that were woken and not yet polled, in the order of their wake-ups.
-    hosted: Mutex<VecDeque<Runnable>>,
+    direct_tasks: Mutex<VecDeque<Runnable>>,
     next_key: AtomicUsize,
     sockets: Mutex<FxHashMap<Token, Directions>>,
     timers: Mutex<BTreeMap<(Instant, usize), Waker>>,
@@ -142,7 +142,7 @@ impl Reactor {
             poll: Mutex::new((poll, Events::with_capacity(EVENTS_MAX))),
             is_waiting: AtomicBool::new(false),
             runnable: AtomicUsize::new(0),
-            hosted: Mutex::default(),
+            direct_tasks: Mutex::default(),
             next_key: AtomicUsize::new(INTERRUPT.0 + 1),
             sockets: Mutex::default(),
             timers: Mutex::default(),
@@ -155,7 +155,7 @@ impl Reactor {
     }
 
     /// Makes this the reactor of the calling thread, which must then run [`Self::drive`].
-    pub(super) fn adopt(self: &Arc<Self>) {
+    pub(super) fn install(self: &Arc<Self>) {
         OWN.with(|own| drop(own.set(Arc::clone(self))));
     }
 
@@ -196,7 +196,7 @@ impl Reactor {
             super::slice::begin_round();
             // Only the tasks woken so far run in this round, so one that wakes itself cannot starve
             // the others.
-            std::mem::swap(&mut round, &mut self.hosted.lock());
+            std::mem::swap(&mut round, &mut self.direct_tasks.lock());
             let is_round_empty = round.is_empty();
             while let Some(task) = round.pop_front() {
                 task.run();
@@ -208,14 +208,17 @@ impl Reactor {
     }
 
     fn has_runnable(&self) -> bool {
-        self.runnable.load(SeqCst) != 0 || !self.hosted.lock().is_empty()
+        self.runnable.load(SeqCst) != 0 || !self.direct_tasks.lock().is_empty()
     }
 
     /// Starts a task that [`Self::drive`] polls itself. If the task panics, `drive` ends too.
-    pub(super) fn host(self: &Arc<Self>, future: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn spawn_direct(
+        self: &Arc<Self>,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) {
         let reactor = Arc::clone(self);
         let (runnable, task) = async_task::spawn(future, move |runnable| {
-            reactor.hosted.lock().push_back(runnable);
+            reactor.direct_tasks.lock().push_back(runnable);
             reactor.interrupt();
         });
         task.detach();
@@ -238,7 +241,7 @@ impl Reactor {
         if now == began || !self.has_runnable() {
             now = self.wait(WAIT_MAX, woken);
         }
-        spin.note_wait(now - began);
+        spin.record_wait(now - began);
         now
     }
 
@@ -271,11 +274,11 @@ impl Reactor {
             let Some(socket) = sockets.get(&event.token()) else {
                 continue;
             };
-            let news = [
+            let flags = [
                 (event.is_readable(), event.is_read_closed()),
                 (event.is_writable(), event.is_write_closed()),
             ];
-            for (direction, (is_ready, is_closed)) in socket.lock().iter_mut().zip(news) {
+            for (direction, (is_ready, is_closed)) in socket.lock().iter_mut().zip(flags) {
                 direction.is_closed |= is_closed || event.is_error();
                 if is_ready || direction.is_closed {
                     direction.events += 1;
@@ -428,31 +431,31 @@ mod tests {
     }
 
     #[test]
-    fn hosted_and_tracked_tasks_timers_and_other_threads_all_get_their_turn() {
-        let (to_hosted, from_outside) = runtime::bounded(1);
-        let (to_outside, from_hosted) = runtime::bounded(1);
+    fn direct_and_tracked_tasks_timers_and_other_threads_all_get_their_turn() {
+        let (to_direct, from_outside) = runtime::bounded(1);
+        let (to_outside, from_direct) = runtime::bounded(1);
         let thread = std::thread::spawn(|| {
             runtime::run_local(true, async move {
                 let reactor = Reactor::own().expect("its own");
-                let (to_tracked, from_hosted) = runtime::bounded(1);
+                let (to_tracked, from_direct) = runtime::bounded(1);
                 let (busy, is_busy) = runtime::bounded::<()>(1);
-                reactor.host(async move {
+                reactor.spawn_direct(async move {
                     while !is_busy.is_closed() {
                         runtime::yield_now().await;
                     }
                 });
-                reactor.host(async move {
+                reactor.spawn_direct(async move {
                     runtime::sleep(Duration::from_millis(5)).await;
                     drop(busy);
                     to_outside.send(()).await.expect("it waits");
                     let number = from_outside.recv().await.expect("a number");
                     to_tracked.send(number).await.expect("it waits");
                 });
-                assert_eq!(from_hosted.recv().await, Ok(7));
+                assert_eq!(from_direct.recv().await, Ok(7));
             });
         });
-        from_hosted.recv_blocking().expect("the timer has fired");
-        to_hosted.send_blocking(7).expect("it waits");
+        from_direct.recv_blocking().expect("the timer has fired");
+        to_direct.send_blocking(7).expect("it waits");
         thread.join().expect("no panic");
     }
 

@@ -23,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Spin {
     cpus: usize,
     credits: u32,
-    is_crowded: bool,
+    is_oversubscribed: bool,
     check_at: Instant,
     pause: Duration,
 }
@@ -35,7 +35,7 @@ impl Spin {
         (allowed > 1 && usable >= allowed).then_some(Self {
             cpus: allowed,
             credits: 0,
-            is_crowded: true,
+            is_oversubscribed: true,
             check_at: now,
             pause: CHECK_PERIOD,
         })
@@ -51,8 +51,8 @@ impl Spin {
             return false;
         }
         if now >= self.check_at {
-            self.is_crowded = runnable().is_none_or(|threads| threads > self.cpus);
-            if self.is_crowded {
+            self.is_oversubscribed = runnable().is_none_or(|threads| threads > self.cpus);
+            if self.is_oversubscribed {
                 self.check_at = now + self.pause;
                 self.pause = PAUSE_MAX.min(self.pause * 2);
             } else {
@@ -60,11 +60,11 @@ impl Spin {
                 self.pause = CHECK_PERIOD.max(self.pause * 7 / 8);
             }
         }
-        !self.is_crowded
+        !self.is_oversubscribed
     }
 
     /// Records that the thread was without work for this long, spinning or asleep.
-    pub(super) fn note_wait(&mut self, wait: Duration) {
+    pub(super) fn record_wait(&mut self, wait: Duration) {
         self.credits = match wait <= SPIN_MAX {
             true => CREDITS_MAX.min(self.credits + 1),
             false => self.credits.saturating_sub(LONG_WAIT_COST),
@@ -87,7 +87,7 @@ mod tests {
         for micros in wait_micros.iter().cycle().take(WAITS) {
             count += usize::from(spin.is_due(now, || *runnable.next()?));
             now += Duration::from_micros(*micros);
-            spin.note_wait(Duration::from_micros(*micros));
+            spin.record_wait(Duration::from_micros(*micros));
         }
         count
     }

@@ -140,10 +140,10 @@ impl TcpStream {
     }
 
     fn poll_some(&self, context: &Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let room = buffer.len().min(slice::bytes_max());
-        let read = |mut socket: &std::net::TcpStream| socket.read(&mut buffer[..room]);
+        let capacity = buffer.len().min(slice::bytes_max());
+        let read = |mut socket: &std::net::TcpStream| socket.read(&mut buffer[..capacity]);
         self.transfer(Direction::Read, context, read, |count| {
-            (1..room).contains(count)
+            (1..capacity).contains(count)
         })
     }
 
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_come_after_a_read_that_left_room_are_waited_for() {
+    fn bytes_that_come_after_a_short_read_are_waited_for() {
         let (mut far, near) = pair();
         let mut drained = false;
         let mut buffer = [0; 8];

@@ -96,7 +96,7 @@ impl Pool {
         let mut state = self.state.lock();
         state.scheduler.tick(now);
         state.dirty_bytes = None;
-        let restrains = state.scheduler.restrains_reads();
+        let restrains = state.scheduler.throttles_reads();
         self.files
             .restrains_reads
             .store(restrains, Ordering::Relaxed);
