@@ -5,36 +5,36 @@
 //! step handles one input, and then runs the parts until none can make progress (`settle`).
 
 mod admission;
-mod ages;
-mod barrier;
-mod births;
-mod cleanups;
 mod config;
 mod confirmation;
 mod conflict;
-mod contact;
+mod credential_ages;
 mod credentials;
-mod disk;
-mod files;
-mod founding;
+mod destructive_ops;
+mod first_boot;
+mod fixed_partitions;
 mod freshness;
-mod grants;
 mod health;
 mod host;
-mod machine;
+mod journal_repair;
+mod load_files;
 mod maintenance;
-mod mark;
+mod new_partitions;
 mod open;
 mod outcomes;
-mod overtaken;
-mod removals;
-mod repairing;
-mod resize;
-mod reuse;
-mod shares;
+mod overtaken_requests;
+mod paths;
+mod peer_liveness;
+mod pending_logouts;
+mod preconditions;
+mod rebalance;
+mod recovery_mark;
+mod request_queue;
+mod reused_request_numbers;
+mod stale_grants;
+mod state_machine;
 mod status;
 mod storage;
-mod subject;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -49,25 +49,25 @@ use biplane_wire::{Message, Op, Operation, PrepareHeader, ReplicaFrame, ReplicaI
 
 pub use config::{BootOptions, Config, Limits, OpenError, RootUser, Timers};
 pub use credentials::TokenMark;
-pub use files::{FileDamage, find_damage};
 pub use freshness::{FRESHNESS_TICKS, Freshness};
 pub use host::{Start, Tick};
-pub use mark::{RECOVERY_MARK, RESTORED_MARK};
+pub use load_files::{FileDamage, find_damage};
+pub use preconditions::Expected;
+pub use recovery_mark::{RECOVERY_MARK, RESTORED_MARK};
 pub use status::Status;
-pub use subject::Expected;
 
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Input, Output};
 use crate::state::topology::TopologyChange;
-use ages::CredentialAges;
-use births::NewOpBound;
-use cleanups::PendingLogouts;
 use confirmation::Confirmation;
-use contact::PeerLiveness;
-use founding::FirstBootMembers;
+use credential_ages::CredentialAges;
+use first_boot::FirstBootMembers;
 use freshness::ReadIndexRounds;
-use grants::StaleGrants;
-use machine::StateMachine;
+use new_partitions::NewOpBound;
+use peer_liveness::PeerLiveness;
+use pending_logouts::PendingLogouts;
+use stale_grants::StaleGrants;
+use state_machine::StateMachine;
 use storage::{Storage, StorageEvent};
 use transfer::Install;
 use waiters::Waiters;
@@ -96,7 +96,7 @@ pub struct MetadataPlane {
     forwarding: Forwarding,
     waiters: Waiters,
     /// Client requests that wait for conflicting ops to be applied before they are admitted.
-    queued_requests: barrier::RequestQueue,
+    queued_requests: request_queue::RequestQueue,
     stale_grants: StaleGrants,
     ages: CredentialAges,
     removed_tokens: credentials::RemovedTokens,

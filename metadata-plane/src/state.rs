@@ -6,7 +6,7 @@
 //! log have the same state (protocol specification, chapter 05).
 
 pub(crate) mod assignment;
-mod gate;
+mod authorization;
 mod group_ops;
 pub mod groups;
 pub(crate) mod ids;

@@ -178,13 +178,12 @@ mod format {
     pub mod gap;
     pub(crate) mod gap_runs;
     pub(crate) mod index_search;
-    pub(crate) mod ledger;
     pub(crate) mod marker;
     pub mod offset_request;
     pub(crate) mod own_request;
     pub(crate) mod owner;
     pub(crate) mod paths;
-    pub(crate) mod plain;
+    pub(crate) mod payload_api;
     pub mod poll;
     pub(crate) mod poll_reply;
     pub mod purge_record;
@@ -192,11 +191,12 @@ mod format {
     pub(crate) mod removal;
     pub(crate) mod reply;
     mod segment;
+    pub(crate) mod segment_manifest;
     pub mod segments;
     pub(crate) mod staged;
     pub mod status;
     pub(crate) mod sums;
-    pub(crate) mod tail;
+    pub(crate) mod tail_log;
     #[cfg(test)]
     pub(crate) mod testing;
     pub(crate) mod walk;
@@ -204,35 +204,14 @@ mod format {
 pub mod recovery;
 /// State that all groups of a node share.
 mod node {
-    pub(crate) mod arrears;
-    pub(crate) mod barriers;
-    pub(crate) mod budgets;
-    pub(crate) mod clock;
+    pub(crate) mod cluster;
     pub(crate) mod context;
-    pub(crate) mod disk_rule;
-    pub(crate) mod disk_state;
-    pub(crate) mod files;
-    pub(crate) mod findings;
-    pub(crate) mod fingerprints;
-    pub(crate) mod holders;
-    pub(crate) mod incarnations;
+    pub(crate) mod disk;
     pub(crate) mod io;
-    pub(crate) mod lineage;
-    pub(crate) mod overreach;
-    pub(crate) mod pace;
-    pub(crate) mod pacing;
-    pub(crate) mod peer_record;
-    pub(crate) mod peers;
-    pub(crate) mod queues;
-    pub(crate) mod read_index;
-    pub(crate) mod reasons;
-    pub(crate) mod refused;
-    pub(crate) mod retention_policy;
-    pub(crate) mod rows;
-    pub(crate) mod script;
-    pub(crate) mod shared_file;
-    pub(crate) mod tail;
-    pub(crate) mod terms;
+    pub(crate) mod limits;
+    pub(crate) mod problems;
+    pub(crate) mod requests;
+    pub(crate) mod shared_files;
 }
 /// The replicated log of one partition and what its operations mean.
 mod log {
@@ -241,9 +220,10 @@ mod log {
     pub(crate) mod commit;
     pub mod dedup;
     mod gaps;
-    pub(crate) mod history;
     pub(crate) mod lease;
-    mod ledger;
+    pub(crate) mod login_window;
+    mod manifest;
+    pub(crate) mod message_status;
     pub(crate) mod partition;
     pub(crate) mod receipts;
     pub(crate) mod resident;
@@ -251,7 +231,6 @@ mod log {
     pub(crate) mod stats;
     #[cfg(test)]
     pub(crate) mod testing;
-    pub(crate) mod trail;
     pub(crate) mod unapplied;
 }
 mod storage;
@@ -260,36 +239,36 @@ mod clients {
     mod bookmarks;
     mod confirmations;
     pub(crate) mod decryption;
-    pub(crate) mod lines;
+    pub(crate) mod offset_stores;
     mod poll_job;
     pub(crate) mod polls;
-    pub(crate) mod rebuilt;
+    pub(crate) mod possible_duplicate;
     pub(crate) mod requests;
     mod retries;
-    mod roll;
-    pub(crate) mod stores;
+    mod segment_roll;
+    pub(crate) mod write_queues;
 }
 mod purge;
 /// State transfer: the serving side and the receiving side.
 mod transfer {
+    pub(crate) mod checksum_scheme;
     pub(crate) mod install;
-    mod kept;
     mod last_batch;
-    pub(crate) mod naming;
+    mod local_segments;
     pub(crate) mod offers;
     pub(crate) mod pull;
     mod pulled;
     mod spool;
-    mod tail;
+    mod tail_copy;
 }
 /// Reconciling a replica with its peers after a restart or a loss.
 mod restart {
     pub(crate) mod divergence;
     pub(crate) mod membership;
-    pub(crate) mod older;
+    pub(crate) mod older_primary;
 }
-mod healing;
 mod repair;
+mod segment_repair;
 
 mod group;
 mod plane;
@@ -301,7 +280,7 @@ pub use config::options::{ForceLead, Loss, LossCause, RecoveryOptions, ScrubTota
 pub use config::spec::{Config, GroupSpec};
 pub use format::checkpoint::CHECKPOINTS_FILE;
 pub use format::consumer_offsets::ConsumerKey;
-pub use format::plain::send_request;
+pub use format::payload_api::send_request;
 pub use format::poll::Strategy;
 pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
 pub use format::{
@@ -310,32 +289,32 @@ pub use format::{
 #[doc(hidden)]
 pub use group::QueueUse;
 pub use group::export::{Extent, Standing, SyncProgress};
+pub use group::preconditions::Prospect;
 pub use group::recency::Recency;
-pub use group::terms::Prospect;
 pub use group::{Kept, MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
-pub use node::arrears::{Arrears, DiskPace};
-pub use node::clock::MajorityClock;
-pub use node::disk_rule::DiskRule;
-pub use node::fingerprints::REMEMBERED_MAX;
+pub use node::cluster::clock::MajorityClock;
+pub use node::cluster::peer_record::PeerRecord;
+pub use node::disk::producer_throttle::DiskGrant;
+pub use node::disk::queues::QueueClass;
+pub use node::disk::rule::DiskRule;
+pub use node::disk::write_backlog::{Arrears, DiskPace};
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
-pub use node::pacing::DiskGrant;
-pub use node::peer_record::PeerRecord;
-pub use node::queues::QueueClass;
-pub use node::rows::REGISTRY_FILE;
-pub use node::terms::{StoreMode, Terms};
+pub use node::requests::fingerprints::REMEMBERED_MAX;
+pub use node::requests::preconditions::{StoreMode, Terms};
+pub use node::shared_files::rows::REGISTRY_FILE;
 pub use plane::PartitionPlane;
 pub use plane::conditions::{Conditions, Coordination, Features};
 pub use plane::handovers::Lead;
+pub use plane::multi_plane::Rows;
 pub use plane::offline;
 pub use plane::read_barriers::BarrierEnd;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
-pub use plane::siblings::Rows;
-pub use plane::usage::Hold;
+pub use plane::retained_data::Hold;
 pub use plane::watches::WatchReport;
-pub use recovery::ledger::Damage;
-pub use recovery::strays::FolderOwner;
+pub use recovery::file_state::Damage;
+pub use recovery::orphan_folders::FolderOwner;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -13,28 +13,28 @@ mod health;
 
 pub(crate) mod conditions;
 mod coordinator;
+mod deprecated_api;
 mod export;
 pub(crate) mod handovers;
 mod load;
 mod memory;
+pub(crate) mod multi_plane;
 pub mod offline;
 mod overview;
 mod parking;
 pub(crate) mod read_barriers;
 pub(crate) mod recovery_job;
-mod refusals;
-mod released;
+mod refused_groups;
+pub(crate) mod retained_data;
 mod scrub;
-mod serving;
 mod shared_files;
 mod shared_writes;
-pub(crate) mod siblings;
 mod slots;
 mod sweep;
-mod tail;
+mod tail_log;
 #[cfg(test)]
 mod tests;
-pub(crate) mod usage;
+mod transfer_serving;
 pub(crate) mod watches;
 mod writes;
 
@@ -50,12 +50,12 @@ use self::load::Load;
 use self::parking::{Kind, Parked, Parking, Request};
 use self::read_barriers::ReadBarriers;
 use self::recovery_job::PendingCommand;
-use self::refusals::Rereads;
+use self::refused_groups::Rereads;
 use self::scrub::Scrub;
-use self::serving::HashScan;
 use self::shared_files::Amnesia;
 use self::slots::Slot;
 use self::sweep::Sweep;
+use self::transfer_serving::HashScan;
 use self::watches::Watches;
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
@@ -65,11 +65,11 @@ use crate::format::status;
 use crate::group::Group;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
+use crate::node::disk::io_sequence::IoSequence;
+use crate::node::disk::queues::Queues;
 use crate::node::io::{Input, OffsetReply, Output, Outputs};
-use crate::node::queues::Queues;
-use crate::node::script::IoSequence;
-use crate::node::tail::Tail;
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
+use crate::node::shared_files::tail_log::Tail;
 
 /// The partition plane of one node. [A host](crate#what-a-host-must-do) needs only these methods:
 ///

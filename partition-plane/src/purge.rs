@@ -22,11 +22,11 @@ use crate::format::paths;
 use crate::format::removal::{self, Reason};
 use crate::format::segments::Segments;
 use crate::log::acks::WithholdReason;
-use crate::log::history::Replay;
+use crate::log::message_status::Replay;
 use crate::log::partition::Partition;
 use crate::log::stats::PartitionStats;
 use crate::node::context::{Context, while_busy};
-use crate::node::script::{IoSequence, Progress};
+use crate::node::disk::io_sequence::{IoSequence, Progress};
 use crate::storage::Storage;
 
 /// The purge state machine of one partition.

@@ -6,23 +6,23 @@
 //! its group. A damaged file costs only the data in it, and damaged data that leaves the folder is
 //! quarantined.
 
-mod chain;
 mod checkpoint;
-mod damage;
-pub(crate) mod fenced;
-mod found;
+mod error;
+pub(crate) mod file_state;
 mod gaps;
 mod kept_writes;
-pub(crate) mod ledger;
 mod offsets;
+pub(crate) mod orphan_folders;
+mod outcome;
 pub(crate) mod prepare_log;
 mod purge;
 mod quarantine;
 mod salvage;
 pub(crate) mod scan;
+mod segment_list;
 mod staging;
-pub(crate) mod strays;
-pub(crate) mod tail;
+pub(crate) mod tail_log;
+pub(crate) mod torn_folders;
 mod torn_index;
 mod verify;
 
@@ -34,10 +34,10 @@ use biplane_journal::{
 };
 use biplane_wire::{Checksum, Op, PartitionKey, View};
 
-use self::damage::Unreadable;
-pub use self::found::Recovered;
-pub(crate) use self::found::{RecoveryOutcome, Views};
+use self::error::Unreadable;
 pub use self::kept_writes::{KeptWrites, kept_writes};
+pub use self::outcome::Recovered;
+pub(crate) use self::outcome::{RecoveryOutcome, Views};
 use self::prepare_log::{LogError, RecoveredLog};
 use self::purge::Data;
 pub use self::verify::verify;
@@ -143,7 +143,7 @@ impl Folder<'_> {
             Err(SuperblockError::Disk(error)) => return self.unavailable(error.to_string()),
             Err(error) => return self.refused(error.to_string()),
         };
-        found.owner = match strays::read_owner(&self.paths, self.view) {
+        found.owner = match orphan_folders::read_owner(&self.paths, self.view) {
             Ok(owner) => owner,
             Err(error) => return self.unavailable(error.to_string()),
         };
@@ -238,7 +238,7 @@ impl Folder<'_> {
             .repairs
             .push(removal::put_in_place(successor, self.paths.dir().clone()));
         found.repairs.push(sync_dir(self.paths.parent()));
-        let marked = strays::superblock_revision(superblock.record);
+        let marked = orphan_folders::superblock_revision(superblock.record);
         if marked.is_some_and(|revision| revision != self.spec.created_revision) {
             found.outcome = RecoveryOutcome::Stale;
         } else {
@@ -291,7 +291,7 @@ impl Folder<'_> {
         let committed = recorded.map_or(Op::ZERO, |record| record.commit_max);
         // The log is created before the first flush, which precedes the first record in
         // `segments.end`. So such a record proves that the log existed.
-        let end = self.paths.file(crate::format::ledger::END_NAME);
+        let end = self.paths.file(crate::format::segment_manifest::END_NAME);
         let has_run = found.applied() > Op::ZERO || self.view.len(&end)? > Some(0);
         let name = prepare_log::directory(self.spec);
         let is_missing = self.view.len(&config.path)?.is_none();

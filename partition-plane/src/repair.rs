@@ -20,7 +20,7 @@ use crate::format::batch;
 use crate::log::partition::Partition;
 use crate::log::state::StampRefusal;
 use crate::node::context::{Context, while_busy};
-use crate::node::reasons::Divergence;
+use crate::node::problems::reasons::Divergence;
 use crate::purge::Purge;
 use crate::restart::divergence;
 use crate::transfer::pull::Transfer;

@@ -6,42 +6,42 @@
 //! (`deferral`). No state machine does I/O: each submits disk requests and handles their
 //! completions.
 
-mod anchor;
 pub(crate) mod checkpoints;
+mod deferral;
+mod early_sync;
 pub(crate) mod flush;
-mod held;
 mod offsets;
 pub(crate) mod opening;
+mod preallocation;
 mod receipts;
-mod recorder;
-mod reservation;
 pub(crate) mod retention;
-pub(crate) mod shed;
+pub(crate) mod segment_splitter;
+mod segment_table;
 pub(crate) mod superblock;
 mod sync;
-mod table;
-pub(crate) mod torn;
+mod tail_records;
+pub(crate) mod torn_folders;
 pub(crate) mod wal;
 
 use biplane_vsr::mutated;
 use biplane_wire::{Message, Op, Operation, PrepareHeader};
 
 use self::checkpoints::Checkpoints;
+use self::deferral::DeferredOps;
 use self::flush::Flusher;
-use self::held::DeferredOps;
 use self::offsets::OffsetWriter;
+use self::preallocation::Reservation;
 use self::receipts::ReceiptWriter;
-use self::recorder::{TailRecords, Traffic};
-use self::reservation::Reservation;
 use self::retention::Retention;
-use self::shed::{FileActivity, SegmentSplitter};
+use self::segment_splitter::{FileActivity, SegmentSplitter};
 use self::superblock::Superblock;
 use self::sync::{Syncer, Unsynced};
+use self::tail_records::{TailRecords, Traffic};
 use self::wal::PrepareLog;
-use crate::format::tail::Record;
+use crate::format::tail_log::Record;
 use crate::log::partition::Partition;
-use crate::node::arrears::{DiskPace, GroupBacklog, earlier};
 use crate::node::context::{Context, NEVER};
+use crate::node::disk::write_backlog::{DiskPace, GroupBacklog, earlier};
 
 /// The number of consecutive failures after which a write or sync is not expected to succeed soon.
 const FAILURES_MAX: u32 = 3;

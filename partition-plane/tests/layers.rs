@@ -5,8 +5,20 @@ use std::path::{Path, PathBuf};
 
 /// From the bottom up. A part is a folder, a file of the same name, or both.
 const PARTS: [&str; 14] = [
-    "config", "format", "recovery", "node", "log", "storage", "clients", "purge", "transfer",
-    "restart", "healing", "repair", "group", "plane",
+    "config",
+    "format",
+    "recovery",
+    "node",
+    "log",
+    "storage",
+    "clients",
+    "purge",
+    "transfer",
+    "restart",
+    "segment_repair",
+    "repair",
+    "group",
+    "plane",
 ];
 
 fn sources(folder: &Path) -> Vec<PathBuf> {

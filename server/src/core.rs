@@ -50,10 +50,9 @@ mod budget;
 mod checked_json;
 mod clients;
 pub(crate) mod cluster_identity;
-mod counters;
 #[doc(hidden)]
 pub mod disk;
-pub(crate) mod expected;
+mod disk_space;
 pub(crate) mod export;
 pub(crate) mod fair_share;
 #[doc(hidden)]
@@ -66,9 +65,9 @@ pub(crate) mod monitor;
 #[doc(hidden)]
 pub mod network;
 mod open;
-mod orphans;
-mod room;
-pub(crate) mod root_order;
+mod orphan_offsets;
+mod progress_counters;
+pub(crate) mod root_password_reset;
 mod setup;
 mod shard;
 mod shards;
@@ -78,6 +77,7 @@ mod topology;
 pub(crate) mod traces;
 pub(crate) mod used_keys;
 pub(crate) mod utc;
+pub(crate) mod write_preconditions;
 
 use std::collections::VecDeque;
 
@@ -105,7 +105,7 @@ use self::monitor::{Conditions, Monitor, Planes};
 use self::network::{Network, RoundTrips};
 pub use self::open::OpenFailure;
 pub(crate) use self::open::damaged_files;
-use self::orphans::Orphans;
+use self::orphan_offsets::Orphans;
 pub(crate) use self::setup::message_size_max;
 pub use self::setup::{Host, Policy, SERVER_VERSION, Setup};
 pub use self::shard::{Recovered, Recovery, ShardDone, ShardJob};
@@ -137,7 +137,7 @@ pub struct Core {
     is_disk_full: bool,
     lacks_inodes: bool,
     backlog: Backlog,
-    space: room::DiskSpace,
+    space: disk_space::DiskSpace,
     /// A readiness check is waiting until no shard is lent.
     is_check_wanted: bool,
     /// The peers that the shards know to be gone.

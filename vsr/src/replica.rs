@@ -19,35 +19,35 @@ macro_rules! transition {
 }
 use transition;
 
-mod access;
+mod accessors;
 mod amnesia;
 mod backup;
 mod boot;
-mod by_identity;
-mod by_position;
+mod coalesced_heartbeats;
 mod commit;
-mod crowding;
+mod congestion;
+mod election_by_position;
 mod first_boot;
-mod forced;
+mod forced_lead;
 mod handover;
+mod in_memory_log;
 mod invariants;
 mod outbound;
 mod persist;
-mod position;
-mod postpone;
 mod primary;
+mod probing;
 mod reconcile;
-mod recovery;
 mod repair;
+mod repair_by_identity;
 mod start_view;
+mod suffix;
 mod view_change;
-mod vote;
 
 use biplane_wire::{
     Checksum, FramePrefix, GroupId, Op, PrepareHeader, ReplicaFrame, ReplicaId, View,
 };
 
-pub use self::position::Resume;
+pub use self::in_memory_log::Resume;
 use crate::config::Config;
 use crate::constants::{VIEW_LAST, ticks_from_millis};
 use crate::io::{HaltReason, Input, Output};
@@ -95,7 +95,7 @@ struct Controls {
     /// See [`Replica::limit_pipeline`].
     depth_max: Option<u16>,
     /// See [`Replica::force_lead`].
-    forced: Option<Box<forced::ForcedLead>>,
+    forced: Option<Box<forced_lead::ForcedLead>>,
     /// Whether a forced lead was refused here, and the group has had no primary since.
     accepts_loss: bool,
     /// See [`Replica::hand_over`] and [`Replica::retire`]. It continues during the view change.

@@ -8,18 +8,18 @@
 pub(crate) mod amnesia;
 pub(crate) mod backup;
 pub(crate) mod census;
-mod early;
-pub(crate) mod elect;
+mod early_prepares;
 pub(crate) mod election;
 pub(crate) mod pipeline;
 pub(crate) mod primary;
+pub(crate) mod primary_elect;
 pub(crate) mod probe;
 
 use self::amnesia::Amnesia;
 use self::backup::Backup;
-use self::elect::PrimaryElect;
 use self::election::Election;
 use self::primary::Primary;
+use self::primary_elect::PrimaryElect;
 use self::probe::Probe;
 use crate::status::Status;
 

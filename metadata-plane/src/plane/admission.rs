@@ -13,10 +13,10 @@ use biplane_wire::{
 };
 
 use super::MetadataPlane;
-use super::barrier::Submission;
 use super::outcomes::Failure;
-use super::reuse;
-use super::subject::Expected;
+use super::preconditions::Expected;
+use super::request_queue::Submission;
+use super::reused_request_numbers;
 use super::waiters::{Origin, Waiter};
 use crate::io::{Outcome, Output};
 use crate::preflight::{prepare_body, retention};
@@ -107,7 +107,7 @@ impl MetadataPlane {
             Check::NoSession => out.push(evict(EvictionReason::NoSession)),
             Check::SessionTooLow => out.push(evict(EvictionReason::SessionTooLow)),
             Check::Drop(_) | Check::Replay(_)
-                if reuse::may_be_other_request(&self.machine.table, header) =>
+                if reused_request_numbers::may_be_other_request(&self.machine.table, header) =>
             {
                 self.refuse(token, header, ErrorCode::InvalidCommand, out);
             }

@@ -172,7 +172,8 @@ impl MetadataPlane {
     /// applied.
     #[doc(hidden)]
     pub fn are_users_changing(&self) -> bool {
-        !self.queued_requests.is_empty() || self.is_in_flight(super::barrier::changes_permissions)
+        !self.queued_requests.is_empty()
+            || self.is_in_flight(super::request_queue::changes_permissions)
     }
 
     /// Proposes `new` as the hash of root's password, if this replica is the primary and the

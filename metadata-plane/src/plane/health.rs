@@ -4,8 +4,8 @@
 use biplane_vsr::{HaltReason as ReplicaHalt, ReplicaSet, Unready};
 use biplane_wire::{Op, ReplicaId};
 
-use super::founding;
-use super::mark::{MarkState, MetadataLoss};
+use super::first_boot;
+use super::recovery_mark::{MarkState, MetadataLoss};
 use super::{MetadataPlane, RootUser};
 use crate::io::{HaltReason, Output};
 use crate::state::MetadataState;
@@ -162,7 +162,7 @@ impl MetadataPlane {
         for (peer, answer) in self.liveness.answers() {
             self.first_boot_members.on_answer(peer, answer);
         }
-        if let Some(view) = founding::interrupted_in(&self.liveness, &self.replica) {
+        if let Some(view) = first_boot::interrupted_in(&self.liveness, &self.replica) {
             // Forget the answers, so that each set of them causes only one attempt.
             self.liveness.forget_answers();
             self.replica

@@ -13,18 +13,18 @@ use biplane_vsr::{Boot, Delays, FirstBoot, Forward, Lag, Limits, LogEntry, Prng,
 use biplane_wire::{GroupId, Message, Op, PrepareHeader, View, xxh3};
 
 use super::MetadataPlane;
-use super::ages::CredentialAges;
-use super::barrier::RequestQueue;
-use super::births::NewOpBound;
-use super::cleanups::PendingLogouts;
 use super::config::{BootOptions, Config, OpenError};
 use super::confirmation::Confirmation;
-use super::contact::PeerLiveness;
-use super::files::FolderContents;
-use super::founding::FirstBootMembers;
-use super::grants::StaleGrants;
-use super::machine::StateMachine;
-use super::mark::{MetadataLoss, RecoveryMark};
+use super::credential_ages::CredentialAges;
+use super::first_boot::FirstBootMembers;
+use super::load_files::FolderContents;
+use super::new_partitions::NewOpBound;
+use super::peer_liveness::PeerLiveness;
+use super::pending_logouts::PendingLogouts;
+use super::recovery_mark::{MetadataLoss, RecoveryMark};
+use super::request_queue::RequestQueue;
+use super::stale_grants::StaleGrants;
+use super::state_machine::StateMachine;
 use super::storage::{FloorRecord, QUEUE_LOG, Storage};
 use super::waiters::Waiters;
 use crate::forwarding::Forwarding;

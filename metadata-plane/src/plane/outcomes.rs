@@ -8,7 +8,7 @@ use biplane_wire::{
 };
 
 use super::MetadataPlane;
-use super::machine::Committed;
+use super::state_machine::Committed;
 use super::waiters::{Origin, Waiter};
 use crate::io::{LogoutOutcome, Outcome, Output, RegisterOutcome};
 

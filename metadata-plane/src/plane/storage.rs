@@ -22,8 +22,8 @@ use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
 
 use super::config::OpenError;
-use super::disk::{folder, snapshot_path};
-use super::mark::{MarkState, RecoveryMark};
+use super::paths::{folder, snapshot_path};
+use super::recovery_mark::{MarkState, RecoveryMark};
 
 /// The ids of this plane's disk queues all have this bit, and differ in the lowest bits.
 const QUEUES: u64 = 1 << 61;

@@ -17,7 +17,7 @@ use biplane_wire::{
     StateTransferTargetHeader, Typed,
 };
 
-use super::grants::StaleGrants;
+use super::stale_grants::StaleGrants;
 use super::storage::{FloorRecord, SavedSnapshot};
 use super::{MetadataPlane, conflict};
 use crate::io::Output;
@@ -319,7 +319,7 @@ impl MetadataPlane {
             return;
         }
         // The answer to a query reports the links that this node has lost, and its first boot flag.
-        let flags = self.liveness.lost(self.ticks) | super::founding::answer_flags(&self.replica);
+        let flags = self.liveness.lost(self.ticks) | super::first_boot::answer_flags(&self.replica);
         if let Some(message) = self.replica.answer_query_with(frame.header(), flags) {
             return out.push(Output::Send { to: from, message });
         }

@@ -10,7 +10,7 @@ use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
 use super::bookmarks::{BOOKMARK_TICKS, Bookmark};
 use super::decryption::Decryption;
-use super::rebuilt::PossibleDuplicate;
+use super::possible_duplicate::PossibleDuplicate;
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
 use crate::format::cipher::Cipher;
 use crate::format::gap;
@@ -21,7 +21,7 @@ use crate::log::partition::Partition;
 use crate::log::state::LogState;
 use crate::node::context::Context;
 use crate::node::io::PollQuery;
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
 use crate::recovery::scan;
 
 /// Largest read of a poll, for a batch that does not fit a chunk.

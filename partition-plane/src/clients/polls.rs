@@ -10,7 +10,7 @@ use biplane_wire::PartitionKey;
 
 use super::bookmarks::Bookmarks;
 use super::poll_job::{JobStep, PollJob};
-use super::rebuilt::PossibleDuplicate;
+use super::possible_duplicate::PossibleDuplicate;
 use super::requests::reject;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::{Start, Strategy};
@@ -19,7 +19,7 @@ use crate::format::status;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 use crate::node::io::{Output, PollQuery};
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
 
 /// The minimum time between two warnings about a message that does not decrypt.
 const DECRYPT_WARNING_TICKS: u64 = ticks_from_secs(60);

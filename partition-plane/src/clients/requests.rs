@@ -15,11 +15,11 @@ use biplane_wire::{
 };
 
 use super::confirmations::{Confirmation, Confirmations, Wait};
-use super::lines::WriteKind;
-use super::rebuilt::PossibleDuplicate;
+use super::offset_stores::StoreDecision;
+use super::possible_duplicate::PossibleDuplicate;
 use super::retries::{self, Repeat};
-use super::roll::Roller;
-use super::stores::StoreDecision;
+use super::segment_roll::Roller;
+use super::write_queues::WriteKind;
 use crate::format::cipher;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::fingerprint::Digest;
@@ -35,7 +35,7 @@ use crate::log::partition::Partition;
 use crate::log::receipts::{BatchLocation, DuplicateCheck, Original};
 use crate::node::context::Context;
 use crate::node::io::Output;
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
 
 /// Each [`WriteKind`] may have this many times the pipeline's depth of writes prepared or queued.
 const ADMITTED_DEPTHS: usize = 3;

@@ -16,7 +16,7 @@ use crate::log::receipts::BatchLocation;
 use crate::log::resident::Resident;
 use crate::log::state::LogState;
 use crate::node::context::Context;
-use crate::node::fingerprints::RequestKey;
+use crate::node::requests::fingerprints::RequestKey;
 
 /// The minimum time between two warnings about a reused request number.
 const REUSE_WARNING_TICKS: u64 = ticks_from_secs(1);
@@ -224,8 +224,8 @@ mod tests {
     use crate::format::testing::{PARTITION, producer_batch};
     use crate::log::partition::Partition;
     use crate::log::testing::{apply_next, partition, request};
-    use crate::node::fingerprints::REMEMBERED_MAX;
     use crate::node::io::Output;
+    use crate::node::requests::fingerprints::REMEMBERED_MAX;
 
     struct Primary {
         part: Partition,
@@ -268,7 +268,7 @@ mod tests {
             let gate = Gate {
                 refusal: None,
                 space: None,
-                store: crate::clients::stores::StoreDecision::Write,
+                store: crate::clients::offset_stores::StoreDecision::Write,
                 created_after: None,
                 is_unadmitted: false,
             };

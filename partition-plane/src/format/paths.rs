@@ -11,7 +11,7 @@ use biplane_wire::{Op, PartitionKey};
 use super::checkpoint::CHECKPOINTS_FILE;
 use super::consumer_offsets::{self, ConsumerKey};
 use super::purge_record::{self, Floor};
-use super::{ledger, segments};
+use super::{segment_manifest, segments};
 
 /// Folder of all consumer offsets, below the partition folder.
 pub(crate) const OFFSETS: &str = "offsets";
@@ -103,7 +103,9 @@ impl Paths {
 
     /// Returns the path of `segments.end`.
     pub(crate) fn end(&self) -> DiskPath {
-        self.end.get_or_init(|| self.file(ledger::END_NAME)).clone()
+        self.end
+            .get_or_init(|| self.file(segment_manifest::END_NAME))
+            .clone()
     }
 
     pub(crate) fn checkpoints(&self) -> DiskPath {

@@ -7,7 +7,7 @@
 use biplane_journal::{Chunk, DiskOp, DiskPath};
 
 use super::paths::{self, Paths, STAGING};
-use super::tail;
+use super::tail_log;
 
 /// A file that no data folder has, so that reading it always fails.
 const NEVER_WRITTEN: &str = "refused-rename";
@@ -137,7 +137,7 @@ fn needs_reason(op: &DiskOp) -> bool {
         DiskOp::RemoveTree { .. } | DiskOp::Rename { .. } => {
             ![STAGING, ".tmp", ".next"].iter().any(has_suffix)
         }
-        _ => [".log", ".wal", tail::SUFFIX].iter().any(has_suffix),
+        _ => [".log", ".wal", tail_log::SUFFIX].iter().any(has_suffix),
     }
 }
 

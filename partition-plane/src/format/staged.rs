@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use biplane_journal::{Chunk, DiskOp};
 
 use super::gap_runs::GapRun;
-use super::ledger::{self, SUMMARY_WORDS};
 use super::paths::{self, Paths};
 use super::removal;
 use super::segment::Segment;
+use super::segment_manifest::{self, SUMMARY_WORDS};
 
 pub(crate) const PROGRESS_LOG_NAME: &str = "notes.staging";
 /// The maximum size of the log that startup reads, enough for about eight million segments.
@@ -83,9 +83,9 @@ impl StagedSegment {
             .flat_map(|run| [&run.bytes, &run.offsets]);
         let words = head
             .into_iter()
-            .chain(ledger::summary_words(&self.segment))
+            .chain(segment_manifest::summary_words(&self.segment))
             .chain(ranges.flat_map(|range| [range.start, range.end]));
-        let checksummed = ledger::encode_checksummed(MAGIC, words, revision);
+        let checksummed = segment_manifest::encode_checksummed(MAGIC, words, revision);
         [&(checksummed.len() as u64).to_le_bytes()[..], &checksummed].concat()
     }
 
@@ -94,7 +94,7 @@ impl StagedSegment {
         let (len, bytes) = bytes.split_first_chunk()?;
         let (checksummed, remaining) =
             bytes.split_at_checked(u64::from_le_bytes(*len).try_into().ok()?)?;
-        let words = ledger::decode_checksummed(MAGIC, checksummed, revision)?;
+        let words = segment_manifest::decode_checksummed(MAGIC, checksummed, revision)?;
         let (&[sum, relation, size, own_sum], rest) = words.split_first_chunk()?;
         let (summary, runs) = rest.split_at_checked(SUMMARY_WORDS)?;
         let own = Prefix { size, sum: own_sum };
@@ -103,7 +103,7 @@ impl StagedSegment {
             offsets: words[2]..words[3],
         };
         let staged = Self {
-            segment: ledger::summary_of(summary)?,
+            segment: segment_manifest::summary_of(summary)?,
             sum,
             relation: match relation {
                 0 => Relation::Replaces,

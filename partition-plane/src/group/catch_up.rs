@@ -14,8 +14,8 @@ use crate::format::own_request::OWN_TOKEN;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::repair::{Escalation, RepairStep};
+use crate::transfer::checksum_scheme::ChecksumScheme;
 use crate::transfer::install::{InstallEvent, Installed};
-use crate::transfer::naming::ChecksumScheme;
 use crate::transfer::offers::Offers;
 use crate::transfer::pull::Pull;
 

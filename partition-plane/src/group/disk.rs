@@ -11,11 +11,11 @@ use crate::format::removal::Reason;
 use crate::log::acks::WithholdReason;
 use crate::log::state::LogStorage;
 use crate::node::context::Context;
-use crate::node::rows::RegistryRow;
+use crate::node::shared_files::rows::RegistryRow;
 use crate::purge::PurgeEvent;
 use crate::recovery::Views;
 use crate::storage::retention::Generation;
-use crate::storage::shed::SplitProgress;
+use crate::storage::segment_splitter::SplitProgress;
 use crate::transfer::pull::Pull;
 
 impl Group {

@@ -10,8 +10,8 @@ use biplane_wire::{Op, ReplicaFrame, StateTransferTargetHeader};
 use super::Group;
 use crate::config::options::LossCause;
 use crate::node::context::Context;
-use crate::node::reasons::Divergence;
-use crate::restart::older::ProbeAction;
+use crate::node::problems::reasons::Divergence;
+use crate::restart::older_primary::ProbeAction;
 use crate::transfer::pull::Pull;
 
 impl Group {

@@ -6,13 +6,13 @@
 use biplane_wire::FrameBuffer;
 
 use super::Group;
-use crate::clients::lines::{QueuedWrite, WriteKind};
+use crate::clients::offset_stores::{self, StoreDecision};
 use crate::clients::requests::{Gate, Submitted, reject};
-use crate::clients::stores::{self, StoreDecision};
+use crate::clients::write_queues::{QueuedWrite, WriteKind};
 use crate::format::status::NOT_ACCEPTED;
-use crate::node::arrears::DiskPace;
 use crate::node::context::Context;
-use crate::node::terms::Terms;
+use crate::node::disk::write_backlog::DiskPace;
+use crate::node::requests::preconditions::Terms;
 use crate::storage::retention::rule;
 
 /// Counts of the client writes that one group has yet to answer. Tests check their limits with it.
@@ -114,7 +114,7 @@ impl Group {
     }
 
     fn decide_store(&self, write: &QueuedWrite) -> StoreDecision {
-        stores::decide(&write.request, write.terms.store, &self.part.state.offsets)
+        offset_stores::decide(&write.request, write.terms.store, &self.part.state.offsets)
     }
 
     /// Whether load is the only reason that a write cannot be admitted, and it may still wait.

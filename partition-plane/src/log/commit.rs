@@ -8,7 +8,7 @@
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Message, Op, Operation, PrepareHeader, v12};
 
-use super::history::Replay;
+use super::message_status::Replay;
 use super::partition::Partition;
 use super::receipts::BatchLocation;
 use super::resident::Resident;
@@ -20,7 +20,7 @@ use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::segments::BatchMeta;
 use crate::node::context::Context;
-use crate::node::reasons::Divergence;
+use crate::node::problems::reasons::Divergence;
 
 /// The time within which backups learn of a commit. Until then they cannot flush the op.
 const COMMIT_NOTICE_TICKS: u32 = ticks_from_millis(50) as u32;
@@ -347,7 +347,7 @@ impl Partition {
 mod tests {
     use super::*;
     use crate::config::options::JUMP_LEASE as LEASE;
-    use crate::log::history::MessageStatus;
+    use crate::log::message_status::MessageStatus;
     use crate::log::state::LogStorage;
     use crate::log::testing::{batch_request, partition};
 

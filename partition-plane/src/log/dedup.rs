@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use biplane_wire::PrepareHeader;
 
-use super::trail::LoginWindow;
+use super::login_window::LoginWindow;
 use crate::format::fingerprint::{Digest, Fingerprint};
-use crate::node::fingerprints::{Fingerprints, RequestKey};
+use crate::node::requests::fingerprints::{Fingerprints, RequestKey};
 
 /// Width of the window of one client, in request numbers.
 pub const WINDOW_BITS: u64 = 128;

@@ -15,10 +15,10 @@ use crate::config::options::{Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::format::paths::Paths;
 use crate::format::segments::{FlushPlan, Segment, Segments};
-use crate::format::tail::Incarnation;
+use crate::format::tail_log::Incarnation;
 use crate::node::context::Context;
-use crate::node::queues::Queues;
-use crate::recovery::ledger::{Faults, SegmentManifest};
+use crate::node::disk::queues::Queues;
+use crate::recovery::file_state::{Faults, SegmentManifest};
 
 /// Odd multiplier that spreads group ids over seeds and ticks.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;

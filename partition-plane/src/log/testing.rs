@@ -17,8 +17,8 @@ use crate::config::spec::{Config, GroupSpec};
 use crate::format::segments::Segment;
 use crate::format::testing::{PARTITION, producer_batch};
 use crate::node::context::Context;
+use crate::node::disk::queues::Queues;
 use crate::node::io::Output;
-use crate::node::queues::Queues;
 
 /// Returns replica 0 of a new, empty partition, which it leads.
 pub(crate) fn partition(replica_count: u8) -> (Partition, Context) {

@@ -6,9 +6,9 @@
 use biplane_vsr::{Delays, ReplicaSet};
 
 use super::handovers::Lead;
-use crate::node::arrears::DiskPace;
-use crate::node::clock::MajorityClock;
-use crate::node::pacing::DiskGrant;
+use crate::node::cluster::clock::MajorityClock;
+use crate::node::disk::producer_throttle::DiskGrant;
+use crate::node::disk::write_backlog::DiskPace;
 
 /// The input of [`PartitionPlane::tick`](crate::PartitionPlane::tick). What [`Conditions::new`]
 /// does not ask for has a safe default, for nodes that all run this release.

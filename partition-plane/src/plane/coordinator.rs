@@ -13,12 +13,12 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{Message, ReplicaFrame, ReplicaId};
 
 use super::conditions::Coordination;
-use crate::node::arrears::DiskPace;
-use crate::node::clock::MajorityClock;
+use crate::node::cluster::clock::MajorityClock;
+use crate::node::cluster::peer_record::PeerRecord;
 use crate::node::context::Context;
-use crate::node::disk_rule::DiskRule;
+use crate::node::disk::rule::DiskRule;
+use crate::node::disk::write_backlog::DiskPace;
 use crate::node::io::Output;
-use crate::node::peer_record::PeerRecord;
 
 #[derive(Debug, Default)]
 struct Peer {

@@ -10,7 +10,7 @@ use crate::format::poll::Strategy;
 use crate::group::Group;
 use crate::group::export::{Standing, SyncProgress};
 use crate::node::io::{Outputs, PollQuery};
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
 
 impl PartitionPlane {
     /// Returns this replica's view and, on the primary, the partition's committed content. The

@@ -9,7 +9,7 @@ use super::PartitionPlane;
 use super::coordinator::Coordinator;
 use crate::config::options::Loss;
 use crate::group::Group;
-use crate::node::arrears::Arrears;
+use crate::node::disk::write_backlog::Arrears;
 use crate::node::io::Outputs;
 
 impl PartitionPlane {

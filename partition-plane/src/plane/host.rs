@@ -12,9 +12,9 @@ use crate::config::log::Log;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::Config;
 use crate::group::Group;
-use crate::node::clock::MajorityClock;
+use crate::node::cluster::clock::MajorityClock;
 use crate::node::io::{Input, Outputs};
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
 
 impl PartitionPlane {
     /// Returns a plane without logs, with all safety rules enabled. The time is in microseconds

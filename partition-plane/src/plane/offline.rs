@@ -19,18 +19,20 @@ use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint};
 use crate::format::consumer_offsets::{self, ConsumerKey};
-use crate::format::ledger::{END_NAME, EndRecord, ScrubPosition, SegmentTable, TABLE_NAME};
 use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::paths::{INSTALL_MARKER, Paths};
 use crate::format::purge_record::{self, Floor};
+use crate::format::segment_manifest::{
+    END_NAME, EndRecord, ScrubPosition, SegmentTable, TABLE_NAME,
+};
 use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, index_name, log_name};
-use crate::format::tail::Record;
+use crate::format::tail_log::Record;
 use crate::log::lease::Lease;
-use crate::node::files::SharedFiles;
-use crate::node::rows::REGISTRY_FILE;
-use crate::recovery::ledger::Damage;
+use crate::node::shared_files::bundle::SharedFiles;
+use crate::node::shared_files::rows::REGISTRY_FILE;
+use crate::recovery::file_state::Damage;
 use crate::recovery::{self, Recovered, RecoveryOutcome};
 
 /// Bytes of a segment that are read at once.

@@ -15,7 +15,7 @@ use crate::format::poll_reply::PollReply;
 use crate::format::{reply, status};
 use crate::node::context::NEVER;
 use crate::node::io::{OffsetReply, Output, Outputs, PollQuery};
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
 
 /// A parked frame counts against the limits with its size rounded up to a multiple of this.
 const FOOTPRINT: usize = 4096;

@@ -16,9 +16,9 @@ use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::owner::Owner;
 use crate::group::Group;
-use crate::node::files::SharedFiles;
 use crate::node::io::Outputs;
-use crate::recovery::fenced::QuarantineScanner;
+use crate::node::shared_files::bundle::SharedFiles;
+use crate::recovery::torn_folders::QuarantineScanner;
 use crate::recovery::{self, Recovered, RecoveryOutcome};
 
 /// The maximum number of groups in one [`RecoveryJob`]. Batching saves thread switches, and the

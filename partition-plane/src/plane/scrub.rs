@@ -13,11 +13,11 @@ use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use crate::config::options::ScrubTotals;
-use crate::format::ledger::ScrubPosition;
-use crate::healing::{ScrubMode, ScrubStep};
+use crate::format::segment_manifest::ScrubPosition;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::recovery::ledger::Damage;
+use crate::recovery::file_state::Damage;
+use crate::segment_repair::{ScrubMode, ScrubStep};
 
 const TICKS_PER_SECOND: u64 = 1_000 / biplane_vsr::constants::TICK_MILLIS;
 const MICROS_PER_TICK: u64 = 10_000;

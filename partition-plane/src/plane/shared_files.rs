@@ -1,5 +1,5 @@
 //! Detects a replica that has lost data, by comparing its folder with the files that all partitions
-//! share (see [`crate::node::rows`]).
+//! share (see [`crate::node::shared_files::rows`]).
 //!
 //! A missing folder alone looks like a new partition. The shared *registry* lists the partitions
 //! that have run on this node, so it shows the difference. A replica that may have lost data is
@@ -12,11 +12,11 @@ use super::PartitionPlane;
 use crate::config::options::{ForceLead, Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::node::context::Context;
-use crate::node::files::SharedFiles;
-use crate::node::rows::{DormantViews, RegistryRow};
-use crate::node::shared_file::{self, Change, Row as _};
+use crate::node::shared_files::bundle::SharedFiles;
+use crate::node::shared_files::row_file::{self, Change, Row as _};
+use crate::node::shared_files::rows::{DormantViews, RegistryRow};
 use crate::recovery::scan::is_medium_error;
-use crate::recovery::{Recovered, RecoveryOutcome, Views, tail};
+use crate::recovery::{Recovered, RecoveryOutcome, Views, tail_log};
 
 /// What this node knows about data that it may have lost.
 #[derive(Debug, Default, Clone)]
@@ -233,8 +233,8 @@ impl PartitionPlane {
     ///
     /// A file cannot be read for a cause other than damage, such as a missing permission.
     pub fn check_shared_files(view: &dyn DiskView) -> Result<(), DiskError> {
-        let of_rows = [DormantViews::NAME, RegistryRow::NAME, Views::NAME].map(shared_file::path);
-        for path in of_rows.into_iter().chain(tail::paths(view)?) {
+        let of_rows = [DormantViews::NAME, RegistryRow::NAME, Views::NAME].map(row_file::path);
+        for path in of_rows.into_iter().chain(tail_log::paths(view)?) {
             match view.read(&path, 0, &mut [0]) {
                 Err(error) if error.kind != DiskErrorKind::NotFound && !is_medium_error(&error) => {
                     return Err(error);

@@ -11,8 +11,8 @@ use biplane_wire::Op;
 use super::PartitionPlane;
 use super::slots::Slot;
 use crate::group::Group;
-use crate::node::rows::{DormantViews, RegistryRow};
-use crate::node::shared_file::{Change, Row as _};
+use crate::node::shared_files::row_file::{Change, Row as _};
+use crate::node::shared_files::rows::{DormantViews, RegistryRow};
 use crate::recovery::Views;
 
 impl PartitionPlane {

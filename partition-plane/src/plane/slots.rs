@@ -22,11 +22,11 @@ use crate::format::paths::{self, Paths};
 use crate::format::removal::Reason;
 use crate::group::Group;
 use crate::node::context::Context;
+use crate::node::disk::io_sequence::{IoSequence, Progress};
+use crate::node::disk::queues::Queues;
 use crate::node::io::Output;
-use crate::node::queues::Queues;
-use crate::node::rows::RegistryRow;
-use crate::node::script::{IoSequence, Progress};
-use crate::recovery::strays::Disposal;
+use crate::node::shared_files::rows::RegistryRow;
+use crate::recovery::orphan_folders::Disposal;
 use crate::recovery::{Recovered, RecoveryOutcome};
 use crate::storage::opening::Opening;
 

@@ -19,10 +19,10 @@ use crate::config::history::History;
 use crate::config::spec::NodeIdentity;
 use crate::format::paths::{self, Paths};
 use crate::format::removal::Reason;
-use crate::node::queues::Queues;
-use crate::node::script::{IoSequence, Progress};
-use crate::recovery::fenced;
-use crate::recovery::strays::{self, Disposal, OrphanFolder};
+use crate::node::disk::io_sequence::{IoSequence, Progress};
+use crate::node::disk::queues::Queues;
+use crate::recovery::orphan_folders::{self, Disposal, OrphanFolder};
+use crate::recovery::torn_folders;
 
 /// The maximum number of folders into which the history id is written in one tick.
 const NAMED_PER_TICK: usize = 4;
@@ -51,12 +51,12 @@ impl fmt::Debug for Sweep {
 
 impl Sweep {
     pub(super) fn run(self, node: NodeIdentity, view: &dyn DiskView) -> Swept {
-        let listing = strays::list(view);
+        let listing = orphan_folders::list(view);
         for (group, path) in &listing.fenced {
             // The recovery of a partition has already dealt with its quarantined directories.
             let is_handled = self.known.contains(group) && listing.groups.contains(group);
             if (self.is_own)(*group) && !is_handled {
-                fenced::log_kept(path);
+                torn_folders::log_kept(path);
             }
         }
         let folders = listing.groups.into_iter();

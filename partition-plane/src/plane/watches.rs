@@ -10,9 +10,9 @@ use biplane_wire::v12::status::NOT_PRIMARY;
 
 use super::PartitionPlane;
 use super::slots::Slot;
-use crate::group::terms::Prospect;
+use crate::group::preconditions::Prospect;
 use crate::node::io::PollQuery;
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
 
 /// The first or a changed result of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,9 +7,9 @@ use biplane_wire::GroupId;
 use super::PartitionPlane;
 use super::parking::Parked;
 use super::slots::Slot;
-use crate::clients::lines::WriteKind;
+use crate::clients::write_queues::WriteKind;
 use crate::node::io::Outputs;
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
 
 impl PartitionPlane {
     /// Whether a send to this group should not wait at this node, for example because another node

@@ -12,7 +12,7 @@
 
 use biplane_journal::{Chunk, DiskOp};
 
-use super::damage::Unreadable;
+use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
 use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint, Entry};
 use crate::format::paths;

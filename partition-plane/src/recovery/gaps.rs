@@ -1,7 +1,7 @@
 //! Restores, at startup, the list of gap batches in a partition's segments. Retention needs it,
 //! because gap batches do not count towards a size limit.
 
-use super::damage::Unreadable;
+use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::gap::{self, GapSegment};

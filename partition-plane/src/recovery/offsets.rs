@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use super::damage::Unreadable;
+use super::error::Unreadable;
 use super::{Folder, RECORD_BYTES_MAX, Recovered, scan};
 use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
-use crate::format::ledger::SegmentTable;
 use crate::format::paths::{CONSUMERS, GROUPS, TOMBSTONE};
 use crate::format::removal;
+use crate::format::segment_manifest::SegmentTable;
 
 impl Folder<'_> {
     pub(super) fn read_offsets(

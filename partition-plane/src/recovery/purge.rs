@@ -8,14 +8,14 @@
 
 use biplane_wire::{Op, PrepareHeader};
 
-use super::damage::Unreadable;
+use super::error::Unreadable;
 use super::{Folder, RECORD_BYTES_MAX, Recovered, scan};
 use crate::format::checkpoint::Checkpoint;
-use crate::format::ledger;
 use crate::format::marker::Marker;
 use crate::format::paths::{self, OFFSETS};
 use crate::format::purge_record::{self, FILE_NAME, FLOOR_NAME, Floor};
 use crate::format::removal::Reason;
+use crate::format::segment_manifest;
 
 /// Whether the messages and consumer offsets in the folder survive recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,7 +153,7 @@ impl Folder<'_> {
         match progress {
             Progress::Finished => return Ok(Data::Stays),
             Progress::Interrupted => {
-                found.repairs.extend(ledger::reset(&self.paths));
+                found.repairs.extend(segment_manifest::reset(&self.paths));
                 let remove = |name: String| Reason::Purged.remove_file(self.paths.file(&name));
                 found.repairs.extend(segments.map(remove));
                 found.repairs.push(self.paths.sync_dir());
@@ -167,7 +167,7 @@ impl Folder<'_> {
                 // The manifest is cleared last. Once it is empty, the next startup would remove the
                 // remaining files instead of quarantining them.
                 self.quarantine(Reason::Damaged, segments.chain([OFFSETS.to_owned()]), found)?;
-                found.repairs.extend(ledger::reset(&self.paths));
+                found.repairs.extend(segment_manifest::reset(&self.paths));
             }
         }
         if let Some(record) = &mut found.superblock.record {

@@ -17,7 +17,7 @@ use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::paths::{self, Paths};
 use crate::format::sums;
-use crate::format::tail::Record;
+use crate::format::tail_log::Record;
 
 impl Recovered {
     /// Returns, in order, those `records` whose effect the files may lack, if the replica has no

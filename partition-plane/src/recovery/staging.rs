@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::damage::Unreadable;
+use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
 use crate::format::paths::STAGING;
 use crate::format::removal;

@@ -6,7 +6,7 @@
 
 use biplane_journal::Chunk;
 
-use super::damage::Unreadable;
+use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
 use crate::format::paths;
 use crate::format::segments::{INDEX_BYTES_MAX, INDEX_ENTRY_BYTES, IndexEntry};

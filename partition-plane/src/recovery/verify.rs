@@ -3,7 +3,7 @@
 
 use biplane_journal::{DiskError, DiskOp, DiskView};
 
-use super::ledger::Damage;
+use super::file_state::Damage;
 use super::{NodeIdentity, Recovered, RecoveryOutcome, recover, scan};
 use crate::config::limits::Limits;
 use crate::config::spec::GroupSpec;

@@ -14,7 +14,7 @@ use biplane_wire::{Op, PrepareHeader, ReplicaId, StartViewHeader, Suffix, Typed}
 
 use crate::format::batch::BatchHeader;
 use crate::log::partition::Partition;
-use crate::node::reasons::Divergence;
+use crate::node::problems::reasons::Divergence;
 use crate::recovery::Recovered;
 
 /// Remembers which ops the next view must contain, for a replica with a prepare log.

@@ -6,7 +6,7 @@
 use crate::config::options::LossCause;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::node::rows::RegistryRow;
+use crate::node::shared_files::rows::RegistryRow;
 
 /// What the registry says about one replica.
 #[derive(Debug)]

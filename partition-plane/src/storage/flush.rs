@@ -12,7 +12,7 @@ use biplane_journal::retry::Backoff;
 use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskPath, DiskVerb};
 use biplane_wire::Op;
 
-use super::anchor::RollNeed;
+use super::early_sync::RollNeed;
 use super::sync::Unsynced;
 use crate::config::limits::Limits;
 use crate::format::batch::BatchHeader;
@@ -23,7 +23,7 @@ use crate::log::partition::Partition;
 use crate::log::resident::Resident;
 use crate::log::state::LogState;
 use crate::node::context::{Context, NEVER};
-use crate::node::queues;
+use crate::node::disk::queues;
 
 /// Divides a group's cache of written prepares while all groups together exceed the memory limit.
 const MEMORY_PRESSURE_CACHE_DIVISOR: usize = 16;

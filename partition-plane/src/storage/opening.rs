@@ -13,15 +13,15 @@ use biplane_wire::{Op, View};
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::checkpoint::CHECKPOINTS_FILE;
-use crate::format::ledger;
 use crate::format::paths::{self, Paths};
 use crate::format::removal::{self, Reason};
+use crate::format::segment_manifest;
 use crate::format::segments::Segment;
 use crate::node::context::Context;
-use crate::node::queues::Queues;
-use crate::node::rows::DormantViews;
-use crate::node::script::{IoSequence, Progress};
-use crate::recovery::strays::Disposal;
+use crate::node::disk::io_sequence::{IoSequence, Progress};
+use crate::node::disk::queues::Queues;
+use crate::node::shared_files::rows::DormantViews;
+use crate::recovery::orphan_folders::Disposal;
 use crate::recovery::{Recovered, RecoveryOutcome, without_data};
 
 /// How the replica of an opened group starts.
@@ -216,7 +216,7 @@ fn repair_steps(
     }
     if recovered.segments.is_empty() {
         let start = first_offset(recovered);
-        steps.push(ledger::create(paths));
+        steps.push(segment_manifest::create(paths));
         steps.extend(paths.create_segment(start));
         recovered.segments.push(Segment::empty(start));
     }

@@ -18,11 +18,11 @@ use biplane_wire::{Op, View};
 
 use super::opening;
 use crate::format::checkpoint::CHECKPOINTS_FILE;
-use crate::format::{ledger, paths};
+use crate::format::{paths, segment_manifest};
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER, while_busy};
-use crate::node::rows::DormantViews;
-use crate::node::script::{IoSequence, Progress};
+use crate::node::disk::io_sequence::{IoSequence, Progress};
+use crate::node::shared_files::rows::DormantViews;
 use crate::recovery::{self, Recovered, Views};
 
 /// Where the views are stored.
@@ -281,7 +281,7 @@ impl Superblock {
         // durable.
         let create = |path| paths::write(path, 0, Vec::new(), false);
         steps.extend(part.paths.segment(0).map(create));
-        steps.push(ledger::create(&part.paths));
+        steps.push(segment_manifest::create(&part.paths));
         steps.extend(
             part.state
                 .is_in_memory()

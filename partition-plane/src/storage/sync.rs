@@ -12,17 +12,17 @@ use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskReply};
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Op, View};
 
-use super::anchor::EarlySync;
 use super::checkpoints::Checkpoints;
+use super::early_sync::EarlySync;
+use super::segment_table::{self, TableWriter};
 use super::superblock::Superblock;
-use super::table::{self, TableWriter};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::paths;
 use crate::format::segments::Segment;
 use crate::log::partition::Partition;
-use crate::node::arrears::earlier;
 use crate::node::context::{Context, NEVER};
-use crate::node::queues;
+use crate::node::disk::queues;
+use crate::node::disk::write_backlog::earlier;
 
 /// The flushed bytes at which a round begins without waiting for the sync delay.
 const ROUND_BYTES: u64 = 64 << 20;
@@ -281,9 +281,9 @@ impl Syncer {
         }
         (self.due, self.bytes) = (None, 0);
         let table = match self.table.decide(part, is_stopping, cx.now) {
-            table::TableAction::Replace(bytes, fingerprint) => Some((bytes, fingerprint)),
-            table::TableAction::Current => None,
-            table::TableAction::Later => {
+            segment_table::TableAction::Replace(bytes, fingerprint) => Some((bytes, fingerprint)),
+            segment_table::TableAction::Current => None,
+            segment_table::TableAction::Later => {
                 self.schedule(part, cx);
                 None
             }
@@ -516,7 +516,7 @@ impl Round {
     fn draft(&mut self, part: &Partition, cx: &mut Context) {
         self.stage = Stage::Drafting;
         if let Some((bytes, _)) = &mut self.table {
-            for step in table::draft(std::mem::take(bytes), &part.paths) {
+            for step in segment_table::draft(std::mem::take(bytes), &part.paths) {
                 self.waiting.push(cx.submit(part.queues.spool(), step));
             }
         }
@@ -528,7 +528,7 @@ impl Round {
             self.waiting.push(cx.submit(part.queues.files(), step));
         }
         if self.table.is_some() {
-            let rename = table::put_in_place(&part.paths);
+            let rename = segment_table::put_in_place(&part.paths);
             self.waiting.push(cx.submit(part.queues.files(), rename));
         }
         if let Some(op) = self.checkpoint_op {

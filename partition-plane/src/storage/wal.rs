@@ -5,13 +5,13 @@
 //! checkpoints that let the log *drain*, that is, drop the prepares whose effects are in synced
 //! files.
 
-mod tidying;
+mod compaction;
 
 use biplane_journal::{AppendRefusal, DiskCompletion, DiskError, Wal, WalOutput};
 use biplane_vsr as vsr;
 use biplane_wire::{Message, Op, PrepareHeader};
 
-use self::tidying::{CheckpointTarget, Compaction, CompactionReason};
+use self::compaction::{CheckpointTarget, Compaction, CompactionReason};
 use super::offsets::OffsetWriter;
 use super::superblock::Superblock;
 use super::sync::Syncer;
@@ -20,7 +20,7 @@ use crate::log::admission::LogSpace;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 use crate::node::io::Output;
-use crate::node::reasons::Halt;
+use crate::node::problems::reasons::Halt;
 
 /// An upper bound on the bytes that a record of the log needs in addition to its frame.
 const RECORD_OVERHEAD: u64 = 64;
@@ -64,7 +64,7 @@ impl PrepareLog {
     pub(crate) fn memory(&self, part: &Partition) -> usize {
         self.wal
             .as_ref()
-            .map_or(0, |wal| tidying::memory(wal, part) as usize)
+            .map_or(0, |wal| compaction::memory(wal, part) as usize)
     }
 
     pub(crate) fn want_memory(&mut self) {

@@ -13,9 +13,9 @@ use biplane_state_transfer::{
 };
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
-use super::kept::{self, Source};
 use super::last_batch::LastBatch;
-use super::tail::TailCopy;
+use super::local_segments::{self, Source};
+use super::tail_copy::TailCopy;
 use crate::config::options::LossCause;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::gap_runs::GapRuns;
@@ -26,11 +26,11 @@ use crate::format::segments::{Segment, Segments};
 use crate::format::staged::PROGRESS_LOG_NAME;
 use crate::format::sums::Sums;
 use crate::log::dedup::{self, Dedup};
-use crate::log::history::Replay;
+use crate::log::message_status::Replay;
 use crate::log::partition::Partition;
 use crate::log::stats::PartitionStats;
 use crate::node::context::Context;
-use crate::node::script::{IoSequence, Progress};
+use crate::node::disk::io_sequence::{IoSequence, Progress};
 use crate::recovery::scan::{self, BatchId};
 use crate::storage::Storage;
 use crate::storage::superblock::Superblock;
@@ -317,7 +317,7 @@ impl Install {
                 let prefix = self.kept_prefix(part);
                 let removal = self.removal(prefix, part, cx);
                 let relisted = prefix.and_then(|prefix| {
-                    kept::rewrite_manifest(prefix, before, &self.gap_runs, part, cx)
+                    local_segments::rewrite_manifest(prefix, before, &self.gap_runs, part, cx)
                 });
                 self.write(relisted.unwrap_or(reset).into_iter().chain(removal), part);
                 cx.provider.forget(part.id());

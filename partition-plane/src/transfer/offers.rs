@@ -19,14 +19,14 @@ use biplane_wire::{
     ClientId, FrameBuffer, Op, ReplicaId, RequestStateChunkHeader, RequestStateTransferHeader,
 };
 
-use super::naming::ChecksumScheme;
+use super::checksum_scheme::ChecksumScheme;
 use crate::format::gap::GapSegment;
 use crate::format::marker::Marker;
 use crate::format::segments::Segment;
 use crate::format::walk::Hole;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
-use crate::node::terms::Terms;
+use crate::node::requests::preconditions::Terms;
 use crate::recovery::scan;
 
 /// The sending side of a partition's state transfers.

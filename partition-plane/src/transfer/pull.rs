@@ -18,14 +18,14 @@ use biplane_wire::{
     HEADER_SIZE, Op, ReplicaId, StateChunkHeader, StateTransferTargetHeader, Typed,
 };
 
+use super::checksum_scheme::{self, ChecksumScheme};
 use super::install::Install;
-use super::kept::{self, Source};
-use super::naming::{self, ChecksumScheme};
+use super::local_segments::{self, Source};
 use super::pulled::SpoolError;
 use super::spool::Spool;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
-use crate::node::reasons::Divergence;
+use crate::node::problems::reasons::Divergence;
 use crate::recovery::Recovered;
 
 /// The number of retry intervals for which a replica must be up to date without a transfer before
@@ -195,8 +195,8 @@ impl Transfer {
             return;
         };
         let mut out = Vec::new();
-        let is_summed = offer.entries.iter().any(naming::is_summed);
-        if is_summed && (!self.spool.is_idle() || kept::awaits_sums(offer, part)) {
+        let is_summed = offer.entries.iter().any(checksum_scheme::is_summed);
+        if is_summed && (!self.spool.is_idle() || local_segments::awaits_sums(offer, part)) {
             return;
         }
         self.stage = Stage::Pulling;
@@ -253,7 +253,7 @@ impl Transfer {
             Pull::Chunk(from, chunk) => ignored = self.puller.on_chunk(from, chunk, out).err(),
             Pull::Staged(done) => match self.spool.complete(done, part, cx) {
                 Ok(()) => {}
-                Err(SpoolError::PrefixMismatch(entry)) if naming::is_summed(&entry) => {
+                Err(SpoolError::PrefixMismatch(entry)) if checksum_scheme::is_summed(&entry) => {
                     self.puller.pull_whole(&entry, out)
                 }
                 Err(SpoolError::PrefixMismatch(entry) | SpoolError::NoSegment(entry)) => {

@@ -6,8 +6,8 @@ use biplane_journal::{Chunk, DiskOp};
 use biplane_state_transfer::{SegmentWalk, WalkedBatch};
 use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
+use super::checksum_scheme;
 use super::last_batch::LastBatch;
-use super::naming;
 use crate::format::gap_runs::GapRunFinder;
 use crate::format::paths::{self, Paths};
 use crate::format::segments::{BatchMeta, INDEX_ENTRY_BYTES};
@@ -165,7 +165,7 @@ impl Pulled {
     }
 
     pub(super) fn matches_entry(&self, entry: &ManifestEntry) -> bool {
-        naming::matches_entry(entry, &self.staged.segment, Some(self.staged.sum))
+        checksum_scheme::matches_entry(entry, &self.staged.segment, Some(self.staged.sum))
     }
 
     /// Adds the next chunk, and returns the number of bytes that wait to be written.
@@ -253,7 +253,7 @@ impl Pulled {
             if work.ending == Some(Ending::Interrupted) {
                 return Ok(Need::Save(Ending::Interrupted));
             }
-            if !naming::is_summed(&work.entry) {
+            if !checksum_scheme::is_summed(&work.entry) {
                 // The puller has already verified the digest.
                 self.staged.segment.digest = Some(work.entry.checksum);
             } else if biplane_vsr::mutated!(DigestUnchecked) {

@@ -15,15 +15,15 @@ use biplane_journal::{DiskCompletion, DiskOp};
 use biplane_state_transfer::{MemorySpool, Offer, Puller, artifact_kind};
 use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
-use super::kept::{self, Source};
-use super::naming;
+use super::checksum_scheme;
+use super::local_segments::{self, Source};
 use super::pulled::{Chunks, Ending, Need, Pulled, SpoolError};
 use crate::format::removal;
 use crate::format::segments::Segment;
 use crate::format::staged::{ProgressLog, Relation, StagedSegment};
 use crate::log::partition::Partition;
-use crate::node::budgets::Budgets;
 use crate::node::context::Context;
+use crate::node::limits::budgets::Budgets;
 use crate::recovery::scan::BATCH_IDS_MAX;
 
 /// The number of disk requests in progress at which no further chunk is requested.
@@ -126,7 +126,7 @@ impl Spool {
             Some(pulled) if pulled.is_usable(part) && pulled.matches_entry(entry) => {
                 Some(Source::Pulled(pulled))
             }
-            _ => kept::matching(entry, part).map(Source::Own),
+            _ => local_segments::matching(entry, part).map(Source::Own),
         };
         segments_of(offer).map(source).collect()
     }
@@ -195,7 +195,7 @@ impl Spool {
 
     /// Updates `prefix` from the last local segment.
     pub(super) fn refresh_prefix(&mut self, part: &Partition) {
-        self.prefix = kept::last(part).map(Box::new);
+        self.prefix = local_segments::last(part).map(Box::new);
     }
 
     /// Returns that segment, unless a pulled tail did not match it.
@@ -208,7 +208,7 @@ impl Spool {
         let own = part.segments.get(pulled.staged.segment.start);
         pulled.is_usable(part)
             && (pulled.staged.local_bytes() == 0
-                || own.is_some_and(|own| kept::is_intact(own, part)))
+                || own.is_some_and(|own| local_segments::is_intact(own, part)))
     }
 
     /// Tells the puller which segments it need not pull, for an offer that uses digests.
@@ -222,7 +222,7 @@ impl Spool {
         puller.hold_prefix(self.fitting_prefix().and(part.current_prefix()).cloned());
         let own = part
             .stored_segments()
-            .filter(|own| kept::is_intact(own, part));
+            .filter(|own| local_segments::is_intact(own, part));
         let staged = self
             .segments
             .values()
@@ -250,7 +250,8 @@ impl Spool {
             .get(&entry.frontier)
             .filter(|pulled| Self::is_reusable(pulled, part));
         if pulled.is_some_and(|pulled| pulled.matches_entry(entry))
-            || kept::matching(entry, part).is_some_and(|own| kept::is_intact(own, part))
+            || local_segments::matching(entry, part)
+                .is_some_and(|own| local_segments::is_intact(own, part))
         {
             return entry.length;
         }
@@ -318,7 +319,7 @@ impl Spool {
     ) -> Option<()> {
         let start = entry.frontier;
         let is_resumed = self.segments.get(&start).is_some_and(|pulled| {
-            naming::is_summed(entry)
+            checksum_scheme::is_summed(entry)
                 && offset > 0
                 && pulled.staged.segment.size == offset
                 && pulled.is_usable(part)
@@ -386,7 +387,7 @@ impl Spool {
         cx: &mut Context,
     ) -> bool {
         self.known_digests
-            .extend((!naming::is_summed(entry)).then_some(*entry));
+            .extend((!checksum_scheme::is_summed(entry)).then_some(*entry));
         self.write_gathered(entry.frontier, part, cx);
         self.segments
             .get_mut(&entry.frontier)

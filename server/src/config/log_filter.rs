@@ -1,5 +1,7 @@
 //! The directives of `logging.level` and `RUST_LOG`, as operators write them.
 
+mod renamed;
+
 use tracing_subscriber::filter::LevelFilter;
 
 const CRATE: &str = "biplane_server::";
@@ -35,7 +37,8 @@ pub(crate) fn normalized(directives: &str) -> String {
             _ => level.trim(),
         };
         let text = format!("{}{level}", target.trim());
-        current_target(&text).unwrap_or(text)
+        let text = current_target(&text).unwrap_or(text);
+        renamed::current(&text).unwrap_or(text)
     };
     directives
         .split(',')

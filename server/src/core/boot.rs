@@ -11,7 +11,7 @@
 mod folder;
 pub(crate) mod formats;
 pub(crate) mod levels;
-pub(crate) mod orders;
+pub(crate) mod operator_commands;
 mod salvage;
 
 use std::io;
@@ -23,11 +23,11 @@ use tracing::warn;
 
 pub(crate) use self::folder::read;
 pub use self::folder::{FileError, Folder};
-pub use self::orders::{Order, OrderKind};
+pub use self::operator_commands::{Order, OrderKind};
 pub use super::agreement::ROOT_FILE;
 pub(crate) use super::agreement::{Origin, stored_history_id};
-use super::counters::{self, Counters};
-use super::root_order::RootPasswordReset;
+use super::progress_counters::{self, Counters};
+use super::root_password_reset::RootPasswordReset;
 use super::{Core, OpenFailure, Output, Setup, checked_json};
 
 /// The marker that exists from a stop that wrote and synced everything until the next start.
@@ -118,7 +118,11 @@ fn reconcile_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), 
         lapsed: stored.lapsed,
         ..Counters::default()
     };
-    folder::write(folder, counters::FILE, &checked_json::encode(&reset))
+    folder::write(
+        folder,
+        progress_counters::FILE,
+        &checked_json::encode(&reset),
+    )
 }
 
 /// Syncs the whole folder after an unclean stop. What a killed process has written may be only in

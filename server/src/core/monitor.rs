@@ -2,19 +2,19 @@
 //! lines about data loss and catching up. The monitor only reads the planes, and never changes
 //! them.
 
+mod blocked_retention;
 mod catch_up;
+pub(crate) mod consumer_stalls;
 pub(crate) mod core_report;
 mod damage;
 pub(crate) mod group_page;
 mod health;
-mod holds;
 mod losses;
 mod planes;
 pub(crate) mod readiness;
-pub(crate) mod stalls;
 pub(crate) mod traffic;
 pub(crate) mod usage;
-mod views;
+mod view_changes;
 mod warnings;
 
 use biplane_metadata_plane::MetadataPlane;
@@ -44,10 +44,10 @@ pub(super) struct Monitor {
     catch_ups_due: u64,
     /// The number of partitions that were fenced (their files could not be used) since the start.
     fenced: u64,
-    views: views::Views,
+    views: view_changes::Views,
     pub(super) traffic: traffic::Traffic,
     pub(super) audit: Audit,
-    stalls: stalls::Stalls,
+    stalls: consumer_stalls::Stalls,
     /// Warnings about consumer offsets that block retention.
     retention_warnings: warnings::Warnings,
     /// The tick at which those offsets are checked next.
@@ -253,7 +253,7 @@ impl super::Core {
         self.monitor.audit.record(actor, event, outcome, self.tick);
     }
 
-    pub(crate) fn stalls(&self) -> &stalls::Stalls {
+    pub(crate) fn stalls(&self) -> &consumer_stalls::Stalls {
         &self.monitor.stalls
     }
 

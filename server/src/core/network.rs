@@ -7,16 +7,16 @@
 //! shortcuts: backups to which a primary sends its prepares directly, because the replication ring
 //! reaches them through a slow link.
 
+mod bandwidth_probe;
 mod control_queue;
-mod ended;
+mod deleted_partitions;
 mod fair_queue;
 mod flow;
-mod fullness;
-mod gauge;
 mod link;
 mod peak;
 mod ring;
 mod round_trip;
+mod saturation;
 mod scheduler;
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-pub use self::ended::Ended;
+pub use self::deleted_partitions::Ended;
 use self::link::{Link, RingPath};
 use self::ring::Node;
 pub(super) use self::round_trip::{Echo, Moment, RoundTrips};
@@ -136,7 +136,7 @@ impl Network {
         };
         match Mark::of(frame.message().header_bytes()) {
             Some(Mark::Padding) => {
-                let receipt = gauge::receipt(chunk.header(), config);
+                let receipt = bandwidth_probe::receipt(chunk.header(), config);
                 out.extend(receipt.map(|receipt| Output::SendPartition(from, receipt)));
             }
             Some(Mark::Receipt) => {

@@ -15,10 +15,10 @@ use super::clients::{Clients, Pending, Sessions, Work};
 use super::disk::Backlog;
 use super::monitor::Monitor;
 use super::network::Network;
-use super::orphans::Orphans;
+use super::orphan_offsets::Orphans;
 use super::shards::Shards;
 use super::stop::Stop;
-use super::{Core, Input, Output, SHARDS_MAX, Setup, boot, room, topology};
+use super::{Core, Input, Output, SHARDS_MAX, Setup, boot, disk_space, topology};
 
 /// Why the files of a node cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -138,7 +138,7 @@ impl Core {
             is_disk_full: false,
             lacks_inodes: false,
             backlog,
-            space: room::DiskSpace::default(),
+            space: disk_space::DiskSpace::default(),
             is_check_wanted: false,
             gone_peers: ReplicaSet::EMPTY,
             work: VecDeque::new(),

@@ -8,7 +8,7 @@
 pub(super) mod export;
 mod forwards;
 mod job;
-mod prepares;
+mod prepare_budget;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +24,8 @@ use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 use self::export::Task;
 use self::forwards::{Forwards, is_acknowledgement};
 pub use self::job::{ShardDone, ShardJob};
-use self::prepares::PrepareBudget;
-pub(super) use self::prepares::ShardMemory;
+use self::prepare_budget::PrepareBudget;
+pub(super) use self::prepare_budget::ShardMemory;
 use super::budget::Shares;
 use super::invariants::{Leftover, first_left};
 

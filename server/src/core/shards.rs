@@ -16,9 +16,9 @@
 //! depends on the number of shards.
 
 mod lending;
-mod polls;
+mod partitions;
+mod poll_admission;
 mod routing;
-mod view;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -27,10 +27,10 @@ use biplane_partition_plane::{self as plane, Arrears, PartitionPlane};
 use biplane_wire::GroupId;
 
 use self::lending::{Lending, Queue};
-use self::polls::Polls;
+pub(crate) use self::partitions::Partitions;
+use self::partitions::ScrubPasses;
+use self::poll_admission::Polls;
 use self::routing::PartialAnswer;
-pub(crate) use self::view::Partitions;
-use self::view::ScrubPasses;
 use super::budget::Shares;
 use super::invariants::{Leftover, first_left};
 use super::shard::{Input, Output, Recovery, Shard, ShardMemory, index_of};

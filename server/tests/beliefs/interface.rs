@@ -27,7 +27,7 @@ const OTHERS: &[&str] = &[
     // Redo files, once their writes are synced in place.
     "journal/src/group_commit",
     // Marks and orders; damaged metadata and redo files.
-    "metadata-plane/src/plane/mark.rs",
+    "metadata-plane/src/plane/recovery_mark.rs",
     "metadata-plane/src/plane/open.rs",
     "server/src/core/agreement/small_file.rs",
     "server/src/core/boot",

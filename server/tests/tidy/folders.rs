@@ -9,12 +9,14 @@ const FOLDERS: &[(&str, &[&str])] = &[
         "core::clients",
         &[
             // Data and conversions, which know no `Step`.
-            "admission attempts claims delivery moves holds unplaced route_views sequence request",
-            "early_sends keyed_logins managed pending session options records codec reply",
+            "admission attempts claims delivery assignment_history in_flight unlocated_members",
+            "route_views send_order request early_sends v12_logins on_behalf pending session",
+            "options v12_records codec reply",
             "step",
             // Handlers.
-            "audited identity resolve system members crowding frozen groups sends polls",
-            "offsets purges reads writes read_state waiting links login revoked",
+            "audit_events credentials resolve system members session_eviction frozen groups sends",
+            "polls offsets purges metadata_reads metadata_writes read_state waiting_reads",
+            "session_links login revoked_sessions",
             "dispatch",
         ],
     ),

@@ -14,7 +14,7 @@ use crate::log::{PrepareEntry, Trust, chains};
 use crate::mutation::mutated;
 use crate::plane::{Plane, Source};
 use crate::role::Role;
-use crate::role::elect::{Fetched, PrimaryElect};
+use crate::role::primary_elect::{Fetched, PrimaryElect};
 use crate::suffix_merge::Vote;
 
 impl Replica {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use biplane_wire::{HEADER_SIZE, Message, PrepareOkHeader};
 
-use super::early::EarlyPrepares;
+use super::early_prepares::EarlyPrepares;
 use crate::constants::ACKNOWLEDGEMENT_FRAMES_MAX;
 
 #[derive(Debug, Default)]

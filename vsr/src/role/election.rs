@@ -8,7 +8,7 @@
 use biplane_wire::ReplicaId;
 
 use super::census::Census;
-use super::elect::PrimaryElect;
+use super::primary_elect::PrimaryElect;
 use crate::config::Config;
 use crate::quorum::{Quorums, ReplicaSet};
 use crate::suffix_merge::Vote;

@@ -4,7 +4,7 @@
 use super::*;
 use crate::config::cipher::Cipher;
 use crate::log::testing::{apply_next, batch_request, partition};
-use crate::node::arrears::DiskPace;
+use crate::node::disk::write_backlog::DiskPace;
 
 fn gate(accepts: bool) -> Gate {
     Gate {

@@ -12,7 +12,7 @@ use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, QueueId};
 use crate::format::{paths, removal};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::node::queues;
+use crate::node::disk::queues;
 
 /// The name of the draft. A restart removes a leftover one.
 const DRAFT_FILE: &str = "checkpoints.tmp";

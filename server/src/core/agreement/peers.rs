@@ -17,9 +17,9 @@ use super::report::{
     Condition, FolderAge, FreezeStatus, HistoryStatus, Origin, Report, Settings, Version,
 };
 use crate::core::Output;
-use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Moment, OutboundLinks, RoundTrips};
+use crate::core::progress_counters::Counters;
 use crate::core::used_keys::UsedKeys;
 
 /// The report intervals for which a report still describes its sender's current condition.

@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::freeze_status::{FreezeProgress, FreezeStatus};
 pub(super) use self::history_status::{Ballot, ConfirmedId, HistoryStatus};
 pub(crate) use self::origin::Origin;
-use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::network::{Echo, OutboundLinks, Waits};
+use crate::core::progress_counters::Counters;
 use crate::core::used_keys::UsedKeys;
 
 /// The size in bytes above which a received report is dropped.

@@ -9,8 +9,8 @@ use biplane_journal::DiskView;
 use super::folder::{self, FileError, Folder};
 use super::formats::{LEVELS_MARKER, RUNTIME};
 use crate::core::checked_json;
-use crate::core::counters::{self, Counters};
 use crate::core::level::{FILE, Level, Record};
+use crate::core::progress_counters::{self, Counters};
 
 /// Refuses a folder that a later build has used at a feature level that this one would misread.
 pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
@@ -41,7 +41,11 @@ pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
     if Record::read(folder.view()).is_some_and(|record| record.level <= Level::FIRST) {
         let mut stale = Counters::read(folder.view());
         stale.record_own_lapse();
-        folder::write(folder, counters::FILE, &checked_json::encode(&stale))?;
+        folder::write(
+            folder,
+            progress_counters::FILE,
+            &checked_json::encode(&stale),
+        )?;
         folder::remove(folder, &[FILE])?;
     }
     Ok(())

@@ -9,8 +9,8 @@ use biplane_wire::{
     ResultSection, result,
 };
 
-use super::records;
 use super::request::{Origin, Protocol};
+use super::v12_records;
 use crate::core::io::ClientFrame;
 use crate::core::setup::Policy;
 
@@ -120,7 +120,7 @@ fn convert_write(
             return Message::from_parts(header, &result::rejection(status::REQUEST_TOO_OLD));
         }
     } else if let (Some(code), Ok(ResultSection::Success(payload))) = (created, section)
-        && let Ok(payload) = records::new_records(metadata, policy, code, &[], payload.to_vec())
+        && let Ok(payload) = v12_records::new_records(metadata, policy, code, &[], payload.to_vec())
     {
         return Message::from_parts(header, &result::success(&payload));
     }

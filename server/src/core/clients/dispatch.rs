@@ -16,19 +16,22 @@ use biplane_wire::{
 
 use super::admission::Admission;
 use super::codec::{self, is_bind, is_cancel, is_write};
-use super::crowding::SessionEviction;
+use super::credentials::{self, user_of};
 use super::frozen::{Frozen, reads_partition};
 use super::groups::Groups;
-use super::identity::{self, user_of};
 use super::login::{self, Logins, ReadIndexWait};
 use super::pending::{Forwarded, Pending, Wait};
 use super::reply::{self, ReplyPosition};
 use super::route_views::RouteViews;
 use super::sends::Sends;
 use super::session::{Bound, Origin, Protocol, Request, Session, Sessions, Turn, transport_id};
+use super::session_eviction::SessionEviction;
 use super::step::{Refusal, Served, Step, has_metadata};
-use super::waiting::Reads;
-use super::{audited, links, members, offsets, polls, purges, reads, resolve, revoked, writes};
+use super::waiting_reads::Reads;
+use super::{
+    audit_events, members, metadata_reads, metadata_writes, offsets, polls, purges, resolve,
+    revoked_sessions, session_links,
+};
 use crate::core::cluster_identity::KEYWORD;
 use crate::core::invariants::Leftover;
 use crate::core::io::{ClientInput, ConnectionId, Input};
@@ -124,7 +127,7 @@ impl Clients {
             }
             ClientInput::Caller(address, token) => step.sessions.set_caller(id, address, token),
             ClientInput::Resume => step.sessions.resume(id),
-            ClientInput::Closed => links::on_closed(step, &mut self.reads, id),
+            ClientInput::Closed => session_links::on_closed(step, &mut self.reads, id),
         }
     }
 
@@ -134,8 +137,8 @@ impl Clients {
         }
         self.groups.on_tick(step);
         self.sends.forget_deleted(step.metadata);
-        links::check_leases(step);
-        if step.tick.is_multiple_of(revoked::CHECK_TICKS) {
+        session_links::check_leases(step);
+        if step.tick.is_multiple_of(revoked_sessions::CHECK_TICKS) {
             self.end_revoked(step);
         }
         self.crowding.evict_for_refused_logins(step);
@@ -157,14 +160,14 @@ impl Clients {
                 self.logins.end_early_register(step, connection);
             }
             Some((ReadIndexWait::Identify(number, credential), freshness)) => {
-                identity::check_credential(step, number, credential, freshness);
+                credentials::check_credential(step, number, credential, freshness);
             }
             None => match step.sessions.next_turn(step.metadata.commit_min()) {
                 Some(Turn::Request(request)) => self.dispatch(step, request),
                 Some(Turn::Read(number)) => {
                     if let Some(origin) = self.reads.on_turn(step, &mut self.groups, number) {
                         let reason = EvictionReason::NoSession;
-                        links::evict_client(step, &mut self.reads, &origin, reason);
+                        session_links::evict_client(step, &mut self.reads, &origin, reason);
                     }
                 }
                 None => return false,
@@ -244,7 +247,7 @@ impl Clients {
                     reason,
                     None,
                 );
-                links::send_eviction(step, &mut self.reads, origin, frame);
+                session_links::send_eviction(step, &mut self.reads, origin, frame);
             }
         }
     }
@@ -266,8 +269,8 @@ impl Clients {
             self.reads.cancel(step, &origin);
         } else if step.sessions.is_closing(origin.connection) {
             step.refuse(&origin, ErrorCode::TransientNotAccepted);
-        } else if is_known && !identity::is_alive(step, bound) {
-            links::evict_client(step, &mut self.reads, &origin, EvictionReason::NoSession);
+        } else if is_known && !credentials::is_alive(step, bound) {
+            session_links::evict_client(step, &mut self.reads, &origin, EvictionReason::NoSession);
         } else if let Some(code) = codec::unserved(header, request.frame.body()) {
             step.refuse(&origin, code);
         } else if reads_state && is_behind && !step.metadata.is_recovering() {
@@ -298,13 +301,16 @@ impl Clients {
             (SendMessages, Some(_)) if step.agreement.refuses_sends() => return TRY_AGAIN,
             (SendMessages, Some(bound)) => self.sends.send(step, request, bound)?,
             (StoreConsumerOffset | DeleteConsumerOffset, Some(bound)) => {
-                offsets::write_offset(step, &mut self.groups, &request, bound)
-                    .map_err(|refusal| audited::refused(step, &origin, &request.frame, refusal))?;
+                offsets::write_offset(step, &mut self.groups, &request, bound).map_err(
+                    |refusal| audit_events::refused(step, &origin, &request.frame, refusal),
+                )?;
             }
             (operation, Some(_)) if operation.is_internal() => {
                 return Err(Refusal::Evict(EvictionReason::InvalidRequestOperation));
             }
-            (_, Some(bound)) => writes::write_metadata(step, &mut self.groups, request, bound)?,
+            (_, Some(bound)) => {
+                metadata_writes::write_metadata(step, &mut self.groups, request, bound)?
+            }
         }
         Ok(())
     }
@@ -334,7 +340,7 @@ impl Clients {
             (_, Some(bound)) => {
                 let frame = request.frame.clone();
                 self.serve_command(step, request, bound)
-                    .map_err(|refusal| audited::refused(step, &origin, &frame, refusal))?;
+                    .map_err(|refusal| audit_events::refused(step, &origin, &frame, refusal))?;
             }
         }
         Ok(())
@@ -382,7 +388,7 @@ impl Clients {
             _ if code.operation() != Operation::NonReplicated => {
                 Err(ErrorCode::FeatureUnavailable.into())
             }
-            _ => reads::read(step, groups, request, code, bound),
+            _ => metadata_reads::read(step, groups, request, code, bound),
         }
     }
 
@@ -395,14 +401,14 @@ impl Clients {
                     self.dispatch(step, request);
                 }
                 Some(Wait::Identify(number, name, freshness)) => {
-                    identity::on_verified(step, number, &name, freshness, &result);
+                    credentials::on_verified(step, number, &name, freshness, &result);
                 }
                 _ => {}
             },
             // A credential that already has a session here is treated like a connection that has
             // logged in: on an up-to-date metadata primary it needs no read index.
-            Input::Recognize(number, credential) if identity::has_all_changes(step.metadata) => {
-                identity::check_credential(step, number, credential, Freshness::Current);
+            Input::Recognize(number, credential) if credentials::has_all_changes(step.metadata) => {
+                credentials::check_credential(step, number, credential, Freshness::Current);
             }
             Input::Recognize(number, credential) | Input::Identify(number, credential) => {
                 let wait = ReadIndexWait::Identify(number, credential);
@@ -439,15 +445,15 @@ impl Clients {
                 },
             ) => {
                 crate::core::traces::record_outcome(&span, &outcome);
-                audited::on_outcome(step, change, outcome, &message);
-                writes::on_written(step, &origin, follow_up, message, outcome);
+                audit_events::on_outcome(step, change, outcome, &message);
+                metadata_writes::on_written(step, &origin, follow_up, message, outcome);
             }
             (Some(Wait::Metadata(origin, ..)), Metadata::Evicted { reason, .. }) => {
                 let bound = step.sessions.unbind(origin.connection);
                 if let Some(ended) = bound.filter(|it| user_of(step.metadata, it.user).is_err()) {
                     step.end_session(ended.client, ended.epoch);
                 }
-                links::evict_client(step, &mut self.reads, &origin, reason);
+                session_links::evict_client(step, &mut self.reads, &origin, reason);
             }
             (Some(Wait::Metadata(origin, ..)), _) => step.finish(&origin, None),
             (Some(Wait::Register(origin, user, client)), Metadata::Registered { outcome, .. }) => {
@@ -498,7 +504,7 @@ impl Clients {
                     ..
                 } => {
                     // The replica may have forgotten this send, so the client must reconnect.
-                    links::renew_link(step, &mut self.reads, origin.connection);
+                    session_links::renew_link(step, &mut self.reads, origin.connection);
                     step.refuse(&origin, ErrorCode::TransientNotAccepted);
                 }
                 Partition::Reply { status: 0, .. } if step.admission() == Admission::Sealed => {
@@ -536,7 +542,7 @@ impl Clients {
     }
 
     pub(in crate::core) fn end_revoked(&mut self, step: &mut Step<'_>) {
-        revoked::end_sessions(step, &mut self.reads);
+        revoked_sessions::end_sessions(step, &mut self.reads);
     }
 
     /// Prepares to disconnect: the node answers the requests that it has read, and refuses others.

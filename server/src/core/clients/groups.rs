@@ -20,13 +20,13 @@ use biplane_wire::request::ConsumerGroupRequest;
 use biplane_wire::response::{PolledMessages, SyncReply};
 use biplane_wire::{ClientId, Codec as _, GroupId, Op, ReplicaId, v12};
 
-use super::holds::{InFlightMessages, membership_status};
+use super::assignment_history::{AssignmentHistory, Connected};
+use super::in_flight::{InFlightMessages, membership_status};
 use super::members::{self, node_of};
-use super::moves::{AssignmentHistory, Connected};
 use super::pending::{Pending, Wait};
 use super::resolve::{Ownership, Target};
 use super::step::{Step, Work};
-use super::unplaced::UnlocatedMembers;
+use super::unlocated_members::UnlocatedMembers;
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Cursor, Question};

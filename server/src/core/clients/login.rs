@@ -18,13 +18,13 @@ use biplane_wire::{
 use tracing::{debug, warn};
 
 use super::attempts::Attempts;
-use super::identity::{Verifier, has_all_changes, user_of};
+use super::credentials::{Verifier, has_all_changes, user_of};
 use super::pending::{Pending, Wait};
 use super::reply::{self, ReplyPosition};
 use super::session::{Bound, Origin, Request};
 use super::step::{FeatureGate, Served, Step, Work, has_metadata};
-use super::waiting::Reads;
-use super::{audited, links};
+use super::waiting_reads::Reads;
+use super::{audit_events, session_links};
 use crate::core::agreement::Feature;
 use crate::core::audit;
 use crate::core::audit::logins::PresentedCredential;
@@ -48,7 +48,7 @@ enum CredentialCheck {
 fn session_id(origin: &Origin, user: Account, secret: Option<Secret<'_>>) -> Option<ClientId> {
     let client = origin.header.client();
     match secret {
-        Some(secret) => Some(links::key(client, secret, user)),
+        Some(secret) => Some(session_links::key(client, secret, user)),
         None => (!v12::is_key(client)).then_some(client),
     }
 }
@@ -92,8 +92,13 @@ impl Logins {
                 _ => Ok((None, it)),
             });
         let Ok((secret, body)) = decoded else {
-            audited::login_refused(step, &origin, &PresentedCredential::Malformed, "");
-            return links::evict_client(step, reads, &origin, EvictionReason::MalformedLogin);
+            audit_events::login_refused(step, &origin, &PresentedCredential::Malformed, "");
+            return session_links::evict_client(
+                step,
+                reads,
+                &origin,
+                EvictionReason::MalformedLogin,
+            );
         };
         let is_stuck = step.metadata.is_recovering()
             || secret.is_some()
@@ -129,8 +134,13 @@ impl Logins {
                 self.register(step, reads, origin, user.account, secret);
             }
             CredentialCheck::Refused(reason) => {
-                audited::login_refused(step, &origin, &presented_credential(&body, reason), "");
-                links::evict_client(step, reads, &origin, reason);
+                audit_events::login_refused(
+                    step,
+                    &origin,
+                    &presented_credential(&body, reason),
+                    "",
+                );
+                session_links::evict_client(step, reads, &origin, reason);
             }
         }
     }
@@ -196,7 +206,7 @@ impl Logins {
         secret: Option<Secret<'_>>,
     ) {
         let Some(client) = session_id(&origin, user, secret) else {
-            return links::evict_client(step, reads, &origin, EvictionReason::SessionError);
+            return session_links::evict_client(step, reads, &origin, EvictionReason::SessionError);
         };
         if let Err(code) = has_metadata(step.metadata) {
             return step.reject(&origin, Operation::Register, code);
@@ -302,9 +312,9 @@ pub(super) fn bind_session(
     if freshness != Freshness::Current || step.metadata.is_recovering() {
         return Err(ErrorCode::TransientNotAccepted.into());
     }
-    let bound = links::find_session(step, &wanted).ok_or(ErrorCode::Unauthenticated)?;
+    let bound = session_links::find_session(step, &wanted).ok_or(ErrorCode::Unauthenticated)?;
     user_of(step.metadata, bound.user)?;
-    links::link(step, reads, &request.origin, bound);
+    session_links::link(step, reads, &request.origin, bound);
     confirm_login(step, &request.origin, bound);
     Ok(())
 }
@@ -335,7 +345,7 @@ pub(super) fn check_version(
         return true;
     }
     let object = format!("protocol {}", client.protocol);
-    if audited::login_refused(step, origin, &PresentedCredential::Malformed, &object) {
+    if audit_events::login_refused(step, origin, &PresentedCredential::Malformed, &object) {
         warn!(
             sdk = client.sdk_name.as_str(),
             sdk_version = client.sdk_version.as_str(),
@@ -353,7 +363,7 @@ pub(super) fn check_version(
         reason,
         Some(served),
     );
-    links::send_eviction(step, reads, origin, frame);
+    session_links::send_eviction(step, reads, origin, frame);
     false
 }
 
@@ -406,7 +416,7 @@ fn record_token(
     secret: Option<Secret<'_>>,
 ) {
     if let Some(secret) = secret {
-        let key = links::key(origin.header.client(), secret, user.account);
+        let key = session_links::key(origin.header.client(), secret, user.account);
         step.sessions.v12_logins.begin(key, user.token, step.tick);
     } else if let Some(session) = step.sessions.get_mut(origin.connection)
 // Another user's login leaves the session as it is, and must not clear its token.
@@ -443,10 +453,10 @@ pub(super) fn on_registered(
                 (None, true) => return,
                 (None, false) => return step.end_session(client, bound.epoch),
                 (Some(_), true) => {
-                    links::link(step, reads, origin, bound);
+                    session_links::link(step, reads, origin, bound);
                     let has_token = step.sessions.v12_logins.token_of(client).is_some();
                     if has_token && !step.metadata.replica().is_primary() {
-                        audited::record(step, origin, "login", audit::AuditResult::LoggedIn);
+                        audit_events::record(step, origin, "login", audit::AuditResult::LoggedIn);
                     }
                 }
                 (Some(session), false) => {
@@ -458,7 +468,7 @@ pub(super) fn on_registered(
         }
         RegisterOutcome::Transient(code) => step.reject(origin, Operation::Register, code),
         RegisterOutcome::OwnedByAnotherUser => {
-            links::evict_client(step, reads, origin, EvictionReason::SessionError);
+            session_links::evict_client(step, reads, origin, EvictionReason::SessionError);
         }
     }
 }
@@ -512,7 +522,7 @@ pub(super) fn on_logged_out(
     let (header, mut position) = (&origin.header, step.position(origin));
     let frame = match outcome {
         LogoutOutcome::LoggedOut { commit } => {
-            links::unlink(step, reads, origin.connection);
+            session_links::unlink(step, reads, origin.connection);
             (position.op, position.commit) = (epoch, commit.max(position.commit));
             reply::success(header, header.client(), position, &[])
         }

@@ -15,7 +15,7 @@ use biplane_wire::{
 };
 
 use super::groups::Groups;
-use super::holds::membership_status;
+use super::in_flight::membership_status;
 use super::pending::Wait;
 use super::resolve::{self, Ownership, resolve};
 use super::route_views::RouteViews;

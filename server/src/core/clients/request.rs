@@ -9,7 +9,7 @@ use biplane_vsr::constants::TICK_MICROS;
 use biplane_wire::{Message, RequestHeader, Typed};
 
 use super::attempts::{Attempt, AttemptHistory};
-use super::sequence::WAIT_TICKS;
+use super::send_order::WAIT_TICKS;
 use crate::core::io::{ConnectionId, JobResult};
 use crate::core::shard::Answer;
 

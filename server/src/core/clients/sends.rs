@@ -13,10 +13,10 @@ use biplane_wire::v12::{Producer, status};
 use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Op, Partitioning, SendMessages};
 
 use super::pending::Wait;
-use super::sequence::Predecessor;
+use super::send_order::Predecessor;
 use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Refusal, Served, Step, has_topology, routed};
-use super::{audited, resolve};
+use super::{audit_events, resolve};
 
 /// How long a send waits for its partition to open on this node.
 const OPEN_TICKS: u64 = ticks_from_secs(3);
@@ -64,7 +64,9 @@ impl Sends {
     ) -> Served {
         let group = self
             .destination(step, &mut request, bound)
-            .map_err(|code| audited::refused(step, &request.origin, &request.frame, code.into()))?;
+            .map_err(|code| {
+                audit_events::refused(step, &request.origin, &request.frame, code.into())
+            })?;
         let origin = &request.origin;
         let id = origin.connection;
         let number = origin.header.request().0;

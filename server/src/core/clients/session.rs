@@ -14,13 +14,13 @@ use biplane_metadata_plane::TokenMark;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientCode, ClientId, Op, Operation, RequestHeader, RequestNumber, Typed, v12};
 
+use super::assignment_history::Connected;
 use super::attempts::{Attempts, WriteOutcome};
 use super::claims::Claims;
 use super::early_sends::EarlySends;
-use super::keyed_logins::V12Logins;
-use super::moves::Connected;
 pub(super) use super::request::{Origin, Protocol, Request};
-use super::sequence::{SendOrder, content_of};
+use super::send_order::{SendOrder, content_of};
+use super::v12_logins::V12Logins;
 use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 
 /// The most requests queued behind the one being served. Further ones get `TransientNotAccepted`.

@@ -14,7 +14,7 @@ use biplane_wire::response::{
 };
 use biplane_wire::{ClientCode, Codec as _, Counted, ErrorCode, Text32};
 
-use super::identity::user_of;
+use super::credentials::user_of;
 use super::session::{Origin, Session};
 use super::step::Step;
 use crate::config::Member;

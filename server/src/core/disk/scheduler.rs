@@ -6,7 +6,7 @@
 //! many syncs wait, they share one sync of the whole file system. While writes or syncs are late,
 //! uncached reads and state transfers run one at a time.
 
-mod restraint;
+mod bulk_throttle;
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use biplane_journal::{Chunk, DiskOp, DiskRequest, GroupCommit, QueueId};
 use biplane_partition_plane::QueueClass;
 
-use self::restraint::{BulkThrottle, LATE_TICKS};
+use self::bulk_throttle::{BulkThrottle, LATE_TICKS};
 
 const URGENT_THREADS: usize = 8;
 const WRITE_THREADS: usize = 4;

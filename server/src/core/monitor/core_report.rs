@@ -41,7 +41,7 @@ pub(crate) struct CoreReport {
     pub(crate) reasons: Readiness,
     /// Problems that an operator should fix, apart from readiness.
     pub(crate) warnings: Vec<super::Notice>,
-    pub(crate) view_changes: super::views::ViewChanges,
+    pub(crate) view_changes: super::view_changes::ViewChanges,
     /// Whether an operator has told the node to lead no group.
     pub(crate) drained: bool,
     pub(crate) freeze: FreezeReport,

@@ -7,10 +7,10 @@
 
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
+use super::bandwidth_probe::BandwidthProbe;
 use super::flow::Flow;
-use super::fullness::Saturation;
-use super::gauge::BandwidthProbe;
 use super::peak::Peak;
+use super::saturation::Saturation;
 use super::{LinkLoad, OutboundLink, Waits};
 
 /// A shortcut stays while the waits on the ring exceed twice its own wait by this much.

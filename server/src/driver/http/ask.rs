@@ -19,7 +19,7 @@ use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::context::ContextJson;
-use crate::core::expected;
+use crate::core::write_preconditions;
 use crate::core::{ClientFrame, ClientInput, ConnectionId, Credential, Identified, Input};
 use crate::driver::connection::{ClientEvent, HttpReply};
 use crate::driver::os::mailbox::Post;
@@ -79,7 +79,7 @@ impl Kind {
     /// A metadata write with conditions.
     pub(crate) fn expecting(self, expected: Expected) -> Self {
         Self {
-            context: expected::to_context(expected),
+            context: write_preconditions::to_context(expected),
             ..self
         }
     }

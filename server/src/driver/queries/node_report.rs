@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use biplane_wire::{ErrorCode, ReplicaId};
 use serde::Serialize;
 
-use crate::core::monitor::stalls::Stalls;
+use crate::core::monitor::consumer_stalls::Stalls;
 use crate::core::monitor::traffic::Traffic;
 use crate::core::monitor::usage::{ConsumerRow, ROWS_MAX, TopicRow, UsagePage, UsageQuery};
 use crate::core::monitor::{ClientCounts, CoreReport, Planes};

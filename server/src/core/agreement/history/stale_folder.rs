@@ -20,10 +20,10 @@ use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{FolderAge, Report};
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::checked_json;
-use crate::core::counters::Counters;
 use crate::core::level::{Level, Record};
 use crate::core::monitor::Notice;
 use crate::core::network::Moment;
+use crate::core::progress_counters::Counters;
 
 /// The view change timeouts for which an old copy waits for peers with newer folders. An election
 /// waits as long for absent nodes.

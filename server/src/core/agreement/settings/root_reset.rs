@@ -10,7 +10,7 @@ use biplane_metadata_plane::{MetadataPlane, io};
 
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::audit::{Actor, Audit, AuditEvent, AuditResult};
-use crate::core::root_order::RootPasswordReset;
+use crate::core::root_password_reset::RootPasswordReset;
 
 pub(super) struct RootReset {
     /// The pending reset, with the hash that it replaces and the new one.

@@ -1,0 +1,240 @@
+//! The replicated state machine of the metadata group: the metadata, the client table, and the
+//! numbers for new partitions.
+//!
+//! Committed prepares are applied here. The consensus core also calls it, through the `Plane`
+//! trait, to ask whether it may accept a prepare or release a queued request.
+
+use std::collections::BTreeMap;
+
+use biplane_vsr::sessions::{Check, ClientTable, Session};
+use biplane_vsr::{Durability, Plane, Promotion, Source};
+use biplane_wire::{
+    ClientId, DecodeError, FrameBuffer, Message, Op, Operation, PrepareHeader, RequestNumber,
+    RoutedRequestHeader, v12,
+};
+
+use super::rebalance::PLACEHOLDER;
+use crate::io::SessionChange;
+use crate::preflight::GroupNumbers;
+use crate::reply;
+use crate::state::topology::TopologyChange;
+use crate::state::{MetadataState, Prepared, decode_prepared};
+
+/// The code with which a queued request is denied. It is a dummy: when the core returns the
+/// request, the plane chooses the real answer.
+const ANSWERED_BY_PLANE: u32 = 0;
+
+/// The replicated state, and a copy of the plane's status that the core's callbacks need. The plane
+/// refreshes that copy before it runs the core.
+pub(crate) struct StateMachine {
+    pub(crate) state: MetadataState,
+    pub(crate) table: ClientTable,
+    pub(crate) numbers: GroupNumbers,
+    /// The timestamp of the last op that was applied here, or 0 if it is not known.
+    pub(crate) applied_timestamp: u64,
+    /// The table already contains the effects of all ops up to this one, because it came by state
+    /// transfer and is newer than the snapshot.
+    pub(crate) table_frontier: Op,
+    /// Whether this replica is a caught-up primary that may append to its log.
+    pub(crate) caught_up: bool,
+    /// The highest op that fits into the prepare log on disk.
+    pub(crate) op_limit: Op,
+    /// Whether a full pipeline of prepares fits into the log above its head, and the log is not
+    /// waiting for disk space.
+    pub(crate) has_log_capacity: bool,
+    /// Whether the records that the log had at boot are synced and listed in the witness.
+    pub(crate) is_log_open: bool,
+    /// The number of Registers that a primary has prepared and not applied. They are counted only
+    /// while the table is nearly full.
+    pub(crate) registers: usize,
+    /// The number of logins that have found the table full. `None` without
+    /// [`Start::keeps_sessions`](super::Start::keeps_sessions).
+    pub(crate) logins_refused: Option<u64>,
+    /// For each of these clients, a request that is known not to be in the log. It counts as new,
+    /// although a higher request number has committed.
+    pub(crate) unlogged: BTreeMap<ClientId, RequestNumber>,
+}
+
+/// The result of applying a committed prepare.
+pub(crate) struct Committed {
+    pub(crate) reply: Message,
+    pub(crate) code: u32,
+    pub(crate) topology: Vec<TopologyChange>,
+    pub(crate) session: Option<SessionChange>,
+}
+
+impl StateMachine {
+    /// Applies a committed prepare and caches its reply.
+    pub(crate) fn commit(&mut self, prepare: &Message) -> Result<Committed, DecodeError> {
+        let header = prepare.header::<PrepareHeader>();
+        let operation = header.operation();
+        let applied = self.state.apply(&Prepared {
+            operation,
+            client: header.client(),
+            user_id: header.user_id(),
+            timestamp: header.timestamp(),
+            body: prepare.body(),
+        })?;
+        self.applied_timestamp = header.timestamp();
+        let reply = reply::committed(header, &applied);
+        let in_table = header.op() <= self.table_frontier;
+        let client = header.client();
+        let session = match operation {
+            Operation::Register => {
+                if !in_table {
+                    self.table.commit_register(header, reply.clone());
+                }
+                let (session, user_id) = (header.op().0, header.user_id());
+                Some(SessionChange::Registered {
+                    client,
+                    session,
+                    user_id,
+                })
+            }
+            Operation::Logout => {
+                if !in_table {
+                    self.table.commit_logout(header);
+                }
+                Some(SessionChange::Ended { client })
+            }
+            _ => {
+                if !in_table && client != ClientId(0) {
+                    self.table.commit_request(header, &reply);
+                }
+                None
+            }
+        };
+        Ok(Committed {
+            reply,
+            code: applied.code(),
+            topology: applied.topology,
+            session,
+        })
+    }
+
+    /// Whether a logout still has something to end: the session, or the memberships of a client
+    /// whose session a full table has evicted.
+    pub(crate) fn has_session(&self, client: ClientId, epoch: u64) -> bool {
+        match self.table.get(client) {
+            Some(session) => session.epoch == epoch,
+            None => self.state.memberships_of(client).next().is_some(),
+        }
+    }
+
+    /// Returns the existing session for a repeated login of protocol 0.12. That login must not
+    /// start a new epoch, because the session's other connections use the current one.
+    pub(crate) fn reusable_session(&self, client: ClientId, user_id: u32) -> Option<&Session> {
+        (self.table.get(client)).filter(|it| v12::is_key(client) && it.user_id == user_id)
+    }
+
+    /// Classifies a request by the client table: new, a retry, or without a valid session.
+    pub(crate) fn check(&self, request: &RoutedRequestHeader) -> Check<'_> {
+        let checksum = request.request_checksum();
+        let check = self.table.check(
+            request.client(),
+            request.session(),
+            request.request(),
+            checksum,
+        );
+        let unlogged = self.unlogged.get(&request.client());
+        match check {
+            Check::AlreadyApplied if unlogged == Some(&request.request()) => Check::New,
+            check => check,
+        }
+    }
+
+    /// Records that a request is not in the log, so that `check` treats it as new.
+    pub(crate) fn record_unlogged(&mut self, request: &RoutedRequestHeader) {
+        // Drop the entries of ended sessions, which keeps the map bounded.
+        self.unlogged
+            .retain(|client, _| self.table.get(*client).is_some());
+        self.unlogged.insert(request.client(), request.request());
+    }
+
+    /// Whether that many more sessions would evict one.
+    pub(crate) fn overflows_with(&self, registers: usize) -> bool {
+        self.table.len() + registers > self.table.capacity()
+    }
+
+    /// Whether a login of `client` is refused because it would evict a session.
+    pub(crate) fn is_full_for(&self, client: ClientId) -> bool {
+        self.logins_refused.is_some()
+            && self.table.get(client).is_none()
+            && self.overflows_with(self.registers + 1)
+    }
+
+    /// Whether a queued request is still valid. The state may have changed while it waited.
+    fn may_prepare(&self, request: &RoutedRequestHeader) -> bool {
+        match request.operation() {
+            Operation::Register
+                if self
+                    .reusable_session(request.client(), request.user_id())
+                    .is_some() =>
+            {
+                false
+            }
+            Operation::Register if self.is_full_for(request.client()) => false,
+            Operation::Register => self
+                .table
+                .check_register(request.client(), request.user_id())
+                .is_ok(),
+            Operation::Logout => self.has_session(request.client(), request.session()),
+            // A server proposes these ops itself, so they have no session.
+            Operation::CompleteConsumerGroupRevocation => true,
+            _ if [ClientId(0), PLACEHOLDER].contains(&request.client()) => true,
+            _ => matches!(self.check(request), Check::New),
+        }
+    }
+}
+
+impl Plane for StateMachine {
+    fn durability(&self, _prepare: &PrepareHeader) -> Durability {
+        Durability::Disk
+    }
+
+    fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]) {
+        // Bodies are final before admission, so this only updates the bookkeeping.
+        self.numbers.raise_from(header.operation(), body);
+        self.unlogged.remove(&header.client());
+        self.registers += usize::from(header.operation() == Operation::Register);
+    }
+
+    fn accept(&mut self, prepare: &Message, source: Source) -> Result<(), &'static str> {
+        let header = prepare.header::<PrepareHeader>();
+        if header.op() > self.op_limit {
+            return Err("the log is full until a checkpoint is done");
+        }
+        // Do not acknowledge a body that cannot be applied, or it might commit. A prepare that the
+        // cluster has already agreed on is accepted unchecked, because the log would otherwise have
+        // a gap for ever.
+        if source == Source::Live && decode_prepared(header.operation(), prepare.body()).is_err() {
+            return Err("the body does not decode");
+        }
+        self.numbers.raise_from(header.operation(), prepare.body());
+        Ok(())
+    }
+
+    fn may_acknowledge(&self) -> bool {
+        self.is_log_open
+    }
+
+    fn truncated(&mut self, _from: Op, _removed: &[Message]) {
+        // The partition numbers of a truncated prepare stay used, since gaps in them are harmless.
+    }
+
+    fn promote(&mut self, request: &FrameBuffer) -> Promotion {
+        let header = request.header::<RoutedRequestHeader>();
+        // A request that commits after the eviction of its session may leave no trace in the table,
+        // and its retry would be applied again.
+        let may_be_evicted = !matches!(header.operation(), Operation::Register | Operation::Logout)
+            && self.overflows_with(self.registers);
+        if !self.caught_up || !self.has_log_capacity || may_be_evicted {
+            return Promotion::Wait;
+        }
+        if self.may_prepare(header) {
+            Promotion::Prepare
+        } else {
+            Promotion::Deny(ANSWERED_BY_PLANE)
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Decides whether a request to store a consumer offset produces an op.
+//!
+//! The host chooses a [`StoreMode`], for example to keep a late request from lowering the offset.
+//! The comparison happens here because only the primary knows the stores in flight.
+
+use biplane_wire::{FrameBuffer, RoutedRequestHeader};
+
+use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
+use crate::log::admission;
+use crate::node::requests::preconditions::StoreMode;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StoreDecision {
+    /// The request becomes an op.
+    Write,
+    /// The store of this key succeeds without an op.
+    Skip(ConsumerKey),
+    /// The outcome depends on a store that has not committed yet.
+    Wait,
+    /// The store would advance the offset, which only the partition's owner in the consumer group
+    /// may do.
+    NotOwned,
+}
+
+/// Decides on a request. Any request other than an offset store gets `Write`.
+pub(crate) fn decide(
+    request: &FrameBuffer,
+    mode: StoreMode,
+    offsets: &ConsumerOffsets,
+) -> StoreDecision {
+    if mode == StoreMode::Overwrite {
+        return StoreDecision::Write;
+    }
+    let operation = request.header::<RoutedRequestHeader>().operation();
+    match admission::stored(operation, request.body()) {
+        Some((key, offset)) => compare(key, offset, mode, offsets),
+        None => StoreDecision::Write,
+    }
+}
+
+fn compare(
+    key: ConsumerKey,
+    offset: u64,
+    mode: StoreMode,
+    offsets: &ConsumerOffsets,
+) -> StoreDecision {
+    // The highest value that the offset can reach through the stores in flight, if there are any.
+    let ceiling = offsets.ceiling(key);
+    match mode {
+        StoreMode::Overwrite => StoreDecision::Write,
+        StoreMode::Discard => StoreDecision::Skip(key),
+        // Write even if this equals the committed offset, which a store in flight may be lowering.
+        StoreMode::Raise if ceiling == Some(offset) => StoreDecision::Write,
+        _ if Some(offset) <= offsets.committed(key) => StoreDecision::Skip(key),
+        _ if Some(offset) <= ceiling => StoreDecision::Wait,
+        StoreMode::Raise => StoreDecision::Write,
+        StoreMode::Confirm => StoreDecision::NotOwned,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::StoreDecision::{NotOwned, Wait, Write};
+    use super::StoreMode::{Confirm, Discard, Raise};
+    use super::*;
+
+    const KEY: ConsumerKey = ConsumerKey::Group(1);
+    const SKIP: StoreDecision = StoreDecision::Skip(KEY);
+
+    #[test]
+    fn a_store_is_compared_with_the_committed_offset_and_with_those_under_way() {
+        for (mode, under_way, expected) in [
+            (Raise, None, [SKIP, SKIP, Write, Write, Write]),
+            (Raise, Some(2), [SKIP, Write, Write, Write, Write]),
+            (Raise, Some(7), [SKIP, SKIP, Wait, Write, Write]),
+            (Confirm, None, [SKIP, SKIP, NotOwned, NotOwned, NotOwned]),
+            (Confirm, Some(7), [SKIP, SKIP, Wait, Wait, NotOwned]),
+            (Discard, Some(7), [SKIP; 5]),
+        ] {
+            let mut offsets = ConsumerOffsets::new(1);
+            offsets.store(KEY, 5);
+            if let Some(offset) = under_way {
+                offsets.promise_offset(KEY, offset);
+            }
+            let decisions = [4, 5, 6, 7, 8].map(|offset| compare(KEY, offset, mode, &offsets));
+            assert_eq!(decisions, expected, "{mode:?} behind {under_way:?}");
+        }
+    }
+}

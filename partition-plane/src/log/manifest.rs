@@ -1,0 +1,131 @@
+//! Builds the updates of a running partition's segment manifest.
+//!
+//! The manifest is two files. The *end file* says how far the segments are written and synced, and
+//! the *table* summarises the sealed segments. With them, a start need not read the segments, and
+//! can distinguish damage from a write that never reached the disk.
+
+use std::collections::BTreeSet;
+
+use biplane_journal::DiskOp;
+
+use super::partition::Partition;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::paths;
+use crate::format::segment_manifest::{self, EndRecord, SegmentTable};
+use crate::format::segments::Segment;
+use crate::node::context::Context;
+
+impl Partition {
+    /// Whether a flush completes only once the end file is synced. A single node has neither peers
+    /// nor a prepare log, so nothing else distinguishes an acknowledged `persisted` message from a
+    /// torn write.
+    pub(crate) fn syncs_end_file_on_flush(&self, cx: &Context) -> bool {
+        !cx.is_replicated() && self.spec.options.needs_prepare_log()
+    }
+
+    /// Returns the next write of the end file. All such writes go through the partition's file
+    /// queue.
+    pub(crate) fn write_end(&mut self, sync: bool, cx: &Context) -> DiskOp {
+        let manifest = &mut self.manifest;
+        // The file has two slots, chosen by the sequence number. While one is unsynced, overwrite
+        // that same slot, so that a power cut cannot tear both.
+        manifest.sequence += if manifest.is_end_unsynced { 2 } else { 1 };
+        manifest.written = manifest.written.max(self.segments.next_offset());
+        manifest.is_end_unsynced = cx.is_replicated() && !sync;
+        let end = EndRecord {
+            sequence: manifest.sequence,
+            page_cache_id: cx.options.page_cache_id,
+            first: self.segments.start(),
+            written: manifest.written,
+            synced: manifest.synced.clone(),
+            sum: manifest.synced_sum,
+            scrubbed: manifest.scrubbed,
+            checkpoint_op: manifest.checkpoint_op,
+        };
+        end.write(&self.paths, self.spec.created_revision, sync)
+    }
+
+    pub(crate) fn table(&self) -> SegmentTable {
+        self.table_of(|_| true)
+    }
+
+    /// Returns the table with only the sealed segments whose start offset `is_listed` accepts.
+    pub(crate) fn table_of(&self, is_listed: impl Fn(u64) -> bool) -> SegmentTable {
+        let sealed = self.segments.iter().take(self.segments.count() - 1);
+        let sealed = sealed.filter(|segment| {
+            is_listed(segment.start) && !self.faults.estimated.contains(&segment.start)
+        });
+        let sealed: Vec<_> = sealed.map(Segment::summary).collect();
+        SegmentTable {
+            sums: sealed
+                .iter()
+                .map(|segment| self.segments.sums.of(segment))
+                .collect(),
+            sealed,
+            ..self.table_without_segments()
+        }
+    }
+
+    /// Returns the table without segment summaries: gap batches, damaged segments and offset files.
+    pub(crate) fn table_without_segments(&self) -> SegmentTable {
+        let keys = Vec::from_iter(self.manifest.offset_files.iter().copied());
+        // One segment without gap batches needs no table.
+        let gap_runs = self.segments.gap_runs.complete();
+        SegmentTable {
+            gap_runs: gap_runs.filter(|runs| !runs.is_empty() || self.segments.count() > 1),
+            damaged: self.faults.segments().into_iter().collect(),
+            has_exact_keys: self.manifest.keeps_tombstones && !keys.is_empty(),
+            keys,
+            ..SegmentTable::default()
+        }
+    }
+
+    /// Returns the disk operations that remove one segment from the manifest. A start then reads
+    /// that segment in full, until the next background sync lists it again.
+    pub(crate) fn unlist(&mut self, start: u64, cx: &Context) -> [DiskOp; 3] {
+        let synced = self.manifest.synced.clone();
+        let table = self.table_of(|other| other != start && other < synced.start);
+        let bytes = table.encode(self.spec.created_revision);
+        // The write may or may not succeed, so record a fingerprint that matches no table.
+        self.manifest.table = u64::MAX;
+        if synced.start == start {
+            self.manifest.synced = Segment::empty(start);
+        }
+        // The end file is written twice, to replace both of its slots.
+        let steps = [
+            paths::replace(self.paths.file(segment_manifest::TABLE_NAME), bytes),
+            self.write_end(true, cx),
+            self.write_end(true, cx),
+        ];
+        self.manifest.synced = synced;
+        steps
+    }
+
+    /// Resets the manifest and the known damage, except for damage in the segments that `stay`. The
+    /// returned operations must run before any that removes a segment.
+    pub(crate) fn reset_manifest(&mut self, stay: impl Fn(u64) -> bool) -> [DiskOp; 2] {
+        self.manifest.reset();
+        self.faults.retain(stay);
+        self.faults.lost_offsets.clear();
+        segment_manifest::reset(&self.paths)
+    }
+
+    /// Returns the consumer offsets that may have a file. The caller must remove or replace all
+    /// those files.
+    pub(crate) fn take_offset_files(&mut self) -> BTreeSet<ConsumerKey> {
+        let mut keys = std::mem::take(&mut self.manifest.offset_files);
+        keys.extend(self.state.offsets.keys());
+        keys.extend(self.state.offsets.dirty_keys());
+        keys
+    }
+
+    /// Returns the offset of the last message that a poll may return. On a single node a message is
+    /// visible only once it is written, because after a kill its offset would go to another
+    /// message.
+    pub(crate) fn last_visible(&self, cx: &Context) -> Option<u64> {
+        match cx.is_replicated() {
+            true => self.last_committed(),
+            false => self.segments.last_offset(),
+        }
+    }
+}

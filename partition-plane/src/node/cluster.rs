@@ -1,0 +1,19 @@
+//! What a node knows about the rest of the cluster, and which frames it accepts from it.
+//!
+//! - `peers`: which peers are connected, and which features they support.
+//! - `peer_record`: the barriers, the clock and the links of one peer, kept once for a node.
+//! - `barriers`: lets frames pass only between replicas of one incarnation of a partition.
+//! - `incarnation_guard`: the same by view numbers, for peers that send no barriers.
+//! - `clock`: the time that a majority of the nodes supports.
+//! - `folder_owners`: ties each partition folder to the cluster's history and to one creation.
+//! - `read_index`: whether this node's topic options are up to date.
+//! - `retention_policy`: the time and the features by which retention runs.
+
+pub(crate) mod barriers;
+pub(crate) mod clock;
+pub(crate) mod folder_owners;
+pub(crate) mod incarnation_guard;
+pub(crate) mod peer_record;
+pub(crate) mod peers;
+pub(crate) mod read_index;
+pub(crate) mod retention_policy;

@@ -1,0 +1,69 @@
+//! The state of the node's disk as the groups see it: its free space, whether it keeps up, and
+//! their write backlog.
+//!
+//! The plane updates it on each tick. Groups consult it to refuse sends, withhold acknowledgements,
+//! or sync early.
+
+use std::collections::BTreeSet;
+
+use biplane_wire::GroupId;
+
+use super::producer_throttle::DiskGrant;
+use super::write_backlog::{DiskPace, PlaneBacklog};
+
+#[derive(Default)]
+pub(crate) struct DiskState {
+    /// Whether the disk is too full for messages, so that sends are refused.
+    pub(crate) is_full: bool,
+    /// Whether only the host's reserve is left, which is too small for all deferred messages.
+    pub(crate) is_exhausted: bool,
+    /// Whether inodes are so scarce that a consumer's first offset, which creates a file, is
+    /// refused.
+    pub(crate) lacks_inodes: bool,
+    /// Whether the disk keeps up with the write backlog of all planes of the node.
+    pub(crate) pace: DiskPace,
+    pub(crate) backlog: PlaneBacklog,
+    grant: DiskGrant,
+    /// The total bytes that had entered the backlog when the current grant arrived.
+    accepted_before: u64,
+    preallocating: BTreeSet<GroupId>,
+}
+
+impl DiskState {
+    /// Whether the disk is behind for a reason other than a lack of space. A full disk blocks only
+    /// sends, because consumer offsets and drop markers are what frees it.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.pace != DiskPace::KeepsUp && !self.is_full
+    }
+
+    pub(crate) fn renew_grant(&mut self, grant: DiskGrant) {
+        self.grant = grant;
+        self.accepted_before = self.backlog.totals().accepted_bytes();
+    }
+
+    /// Whether acknowledgements of messages are withheld, because the disk is behind or this tick's
+    /// grant is used up.
+    pub(crate) fn withholds_send_acks(&self) -> bool {
+        let accepted = self.backlog.totals().accepted_bytes();
+        self.pace != DiskPace::KeepsUp
+            || accepted >= self.accepted_before.saturating_add(self.grant.bytes)
+    }
+
+    /// Whether the backlog is so large that groups sync without a pause. Each of the node's
+    /// `planes` has an equal share of the threshold.
+    pub(crate) fn is_loaded(&self, planes: usize) -> bool {
+        self.backlog.totals().backlog() >= self.grant.sync_from / planes as u64
+    }
+
+    /// Whether a group reserves the space of a whole segment when the segment begins.
+    pub(crate) fn preallocates(&self, group: GroupId) -> bool {
+        self.preallocating.contains(&group)
+    }
+
+    pub(crate) fn set_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
+        match is_preallocating {
+            true => self.preallocating.insert(group),
+            false => self.preallocating.remove(&group),
+        };
+    }
+}

@@ -1,0 +1,44 @@
+//! Collects the problems that groups detect, such as damage, possible losses and diverged logs.
+//!
+//! A group cannot call the plane or the host, so it leaves its findings here until they fetch them.
+
+use biplane_wire::GroupId;
+
+use super::offset_out_of_range::OutOfRangePolls;
+use super::reasons::Divergence;
+use crate::config::options::{Loss, ScrubTotals};
+
+/// The number of losses, beyond one for each group, that are kept for a host which does not fetch
+/// them.
+const LOSSES_SURPLUS: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) scrub: ScrubTotals,
+    pub(crate) out_of_range: OutOfRangePolls,
+    losses: Vec<Loss>,
+    resets: Vec<(GroupId, Divergence)>,
+}
+
+impl Findings {
+    pub(crate) fn record_loss(&mut self, loss: Loss) {
+        self.losses.push(loss);
+    }
+
+    pub(crate) fn bound_losses(&mut self, groups: usize) {
+        self.losses.truncate(groups + LOSSES_SURPLUS);
+    }
+
+    pub(crate) fn take_losses(&mut self) -> Vec<Loss> {
+        std::mem::take(&mut self.losses)
+    }
+
+    /// Asks the plane to quarantine the group's folder, and to open the group again without data.
+    pub(crate) fn ask_reset(&mut self, group: GroupId, reason: Divergence) {
+        self.resets.push((group, reason));
+    }
+
+    pub(crate) fn take_resets(&mut self) -> Vec<(GroupId, Divergence)> {
+        std::mem::take(&mut self.resets)
+    }
+}

@@ -1,0 +1,62 @@
+//! The messages between the planes (shards) of a node and the writer of the tail log.
+//!
+//! Planes may run on different threads, so they share no state. The host relays these values
+//! between them.
+
+use std::collections::BTreeMap;
+
+use crate::format::tail_log::{Incarnation, Record};
+
+/// A message to or from the writer.
+#[derive(Debug, Clone)]
+pub(crate) enum Relayed {
+    /// A batch for the writer, from the plane with this index.
+    Batch(usize, TailBatch),
+    /// The writer's new status, for all other planes.
+    Status(Status),
+}
+
+/// What the groups of a plane have asked of the tail log in one tick.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TailBatch {
+    pub(super) records: Vec<Record>,
+    /// The tick at which the op of the first record was applied.
+    pub(super) applied_at: Option<u64>,
+    /// Partitions, each with the serial number of its last covered record.
+    pub(super) covers: Vec<(Incarnation, u64)>,
+    /// Records from before the restart that damage keeps from being replayed. They must be
+    /// quarantined before they are removed.
+    pub(super) stranded: Vec<Record>,
+    /// The number of partitions that had their first small write of this sync delay.
+    pub(super) quiet_partitions: usize,
+    pub(super) wants_sync: bool,
+}
+
+impl TailBatch {
+    pub(super) fn is_empty(&self) -> bool {
+        self.records.is_empty()
+            && self.covers.is_empty()
+            && self.stranded.is_empty()
+            && self.quiet_partitions == 0
+            && !self.wants_sync
+    }
+}
+
+/// What the writer reports to the planes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Status {
+    pub(super) intake: Intake,
+    /// For each plane, the serial number up to which its records are synced or covered.
+    pub(super) synced: BTreeMap<usize, u64>,
+}
+
+/// Whether the log accepts records.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Intake {
+    /// Too few partitions would share its writes, or the log is full.
+    #[default]
+    Closed,
+    Open,
+    /// A write or a sync has failed, so the partitions flush their deferred ops.
+    Failed,
+}

@@ -1,0 +1,65 @@
+//! Connects the node's tail log to the plane's groups. When that log fails, the groups flush the
+//! ops that they had deferred. When a partition is deleted, its records are released so that the
+//! log can drop them.
+
+use biplane_vsr::mutated;
+
+use super::PartitionPlane;
+use super::slots::Slot;
+use crate::group::Group;
+use crate::node::disk::write_backlog::PlaneBacklog;
+use crate::node::shared_files::tail_log::{Intake, Relayed, Tail, TailContext};
+
+impl PartitionPlane {
+    /// Runs a step of the tail log. Every step must go through here, so that the deferring groups
+    /// flush if the log fails.
+    pub(super) fn step_tail(
+        &mut self,
+        step: impl FnOnce(&mut Tail, &mut TailContext<'_>, &mut PlaneBacklog),
+    ) {
+        let before = self.cx.files.tail.intake();
+        self.cx.with_tail_log(step);
+        if before != Intake::Failed && self.cx.files.tail.intake() == Intake::Failed {
+            for deferring in self.cx.deferrals.all() {
+                self.visit(deferring, Group::flush_deferred);
+            }
+        }
+    }
+
+    pub(super) fn receive_for_tail(&mut self, all: Vec<Relayed>) {
+        for relayed in all {
+            self.step_tail(|tail, context, _| tail.receive(relayed, context));
+        }
+    }
+
+    pub(super) fn tick_tail(&mut self) {
+        let tail = &mut self.cx.files.tail;
+        for incarnation @ (group, _) in tail.inherited.gone() {
+            // A closing group may still copy its records into its quarantined folder.
+            if !self.closing.contains(&group)
+                && let Some(serial) = tail.inherited.take(incarnation)
+            {
+                tail.cover(incarnation, serial);
+            }
+        }
+        self.step_tail(Tail::tick);
+    }
+
+    /// Marks the records of deleted partitions. After a [sweep](Self::sweep), those are all records
+    /// that have no log.
+    pub(super) fn sweep_tail(&mut self) {
+        let inherited = &mut self.cx.files.tail.inherited;
+        for incarnation @ (group, revision) in inherited.incarnations() {
+            let is_kept = match self.slots.get(&group) {
+                Some(Slot::Refused(_)) if mutated!(UnopenedRecordsVoided) => false,
+                // The records may belong to the refused folder, although another partition now has
+                // its name.
+                Some(Slot::Refused(_)) => true,
+                slot => slot.and_then(Slot::revision) == Some(revision),
+            };
+            if !is_kept {
+                inherited.mark_gone(incarnation);
+            }
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! What a replica knows about its files: how far they are synced (the segment manifest), and where
+//! they are damaged (the faults). Recovery computes both, and the running replica keeps them
+//! current.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Range;
+
+use biplane_wire::{GroupId, Op};
+
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::segment_manifest::ScrubPosition;
+use crate::format::segments::{self, Segment};
+use crate::format::walk::Hole;
+
+/// The in-memory state from which `segments.end` and `segments.table` are written.
+#[derive(Debug, Clone)]
+pub(crate) struct SegmentManifest {
+    /// The synced part of a segment. All earlier segments are completely synced.
+    pub(crate) synced: Segment,
+    pub(crate) synced_sum: Option<u64>,
+    /// The segments that start below this offset have a synced index. On a single node, a flush
+    /// advances `synced` without syncing the index.
+    pub(crate) indexed_below: u64,
+    pub(crate) scrubbed: ScrubPosition,
+    /// The sequence number of the last write of `segments.end`.
+    pub(crate) sequence: u64,
+    /// In a cluster: that write had no sync of its own, and no background sync has followed yet.
+    pub(crate) is_end_unsynced: bool,
+    /// The offset after the last message that was submitted to the disk.
+    pub(crate) written: u64,
+    /// The fingerprint of `segments.table` as it is on disk.
+    pub(crate) table: u64,
+    /// The start of the segment that was active when the directory was last synced.
+    pub(crate) dir_synced_for: Option<u64>,
+    /// Whether bytes after `synced` were found at startup, or their sync failed. They may then not
+    /// be on the disk, even under a policy that syncs every flush.
+    pub(crate) has_unsynced: bool,
+    /// Whether a sync has failed. The operating system may have dropped the bytes after `synced`,
+    /// and would report the next sync as a success. So they must be written again.
+    pub(crate) needs_rewrite: bool,
+    /// The start of the last segment whose first batch was synced ahead of a sync round.
+    pub(crate) early_synced: Option<u64>,
+    /// Whether startup found segments without `segments.end`, and no sync round has made that file
+    /// durable since.
+    pub(crate) lacks_end: bool,
+    /// The number of purges and installs. Work that began under an earlier number is obsolete.
+    pub(crate) epoch: u64,
+    /// The op in `purge.floor`.
+    pub(crate) purged_at: Op,
+    /// An op for which `checkpoints` has a synced entry, or a later one. Zero if that is unknown.
+    pub(crate) checkpoint_op: Op,
+    /// The consumer offsets whose file was written, and whose removal has not begun.
+    pub(crate) offset_files: BTreeSet<ConsumerKey>,
+    /// Whether deleting such a file leaves a tombstone, so that the table may set `has_exact_keys`.
+    pub(crate) keeps_tombstones: bool,
+}
+
+impl SegmentManifest {
+    pub(crate) fn new() -> Self {
+        Self {
+            synced: Segment::empty(0),
+            synced_sum: None,
+            indexed_below: 0,
+            scrubbed: ScrubPosition::default(),
+            sequence: 0,
+            is_end_unsynced: false,
+            written: 0,
+            table: 0,
+            dir_synced_for: None,
+            has_unsynced: false,
+            needs_rewrite: false,
+            early_synced: None,
+            lacks_end: false,
+            epoch: 0,
+            purged_at: Op::ZERO,
+            checkpoint_op: Op::ZERO,
+            offset_files: BTreeSet::new(),
+            keeps_tombstones: false,
+        }
+    }
+
+    /// Forgets what was synced. It accompanies the disk ops that clear the two manifest files.
+    pub(crate) fn reset(&mut self) {
+        *self = Self {
+            epoch: self.epoch + 1,
+            scrubbed: self.scrubbed,
+            purged_at: self.purged_at,
+            offset_files: std::mem::take(&mut self.offset_files),
+            keeps_tombstones: self.keeps_tombstones,
+            ..Self::new()
+        };
+    }
+
+    pub(crate) fn on_failed_sync(&mut self) {
+        (self.has_unsynced, self.needs_rewrite) = (true, true);
+    }
+
+    /// Records that a sync of `segments.end` has completed, which followed the write with this
+    /// sequence number.
+    pub(crate) fn on_end_synced(&mut self, sequence: u64) {
+        self.is_end_unsynced &= self.sequence != sequence;
+    }
+
+    /// Returns the bytes of a segment that are not known to be synced.
+    pub(crate) fn unsynced(&self, segment: &Segment) -> Range<u64> {
+        let synced = match segment.start.cmp(&self.synced.start) {
+            std::cmp::Ordering::Less => segment.size,
+            std::cmp::Ordering::Equal => self.synced.size,
+            std::cmp::Ordering::Greater => 0,
+        };
+        synced..segment.size
+    }
+}
+
+/// The only part of a segment that needs to be verified.
+#[derive(Debug, Clone)]
+pub(crate) struct SuspectRange {
+    pub(crate) bytes: Range<u64>,
+    /// Whether a read has failed there, and no known hole explains that yet.
+    pub(crate) is_unexplained: bool,
+}
+
+/// The known and the suspected damage in a partition's files. Segments are identified by their
+/// start offset.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Faults {
+    /// The known holes, ascending.
+    pub(crate) holes: Vec<Hole>,
+    /// Segments with a sign of damage, which are verified at once.
+    pub(crate) suspects: BTreeSet<u64>,
+    /// The ranges to verify, for those suspects and segments with holes that need no complete
+    /// verification.
+    pub(crate) suspect_ranges: BTreeMap<u64, SuspectRange>,
+    /// Segments that are verified at once for another reason.
+    pub(crate) unchecked: BTreeSet<u64>,
+    /// Segments whose index has lost entries. The first poll that needs such an index triggers a
+    /// verification.
+    pub(crate) coarse: BTreeSet<u64>,
+    /// Segments whose end is lost and was not recorded. Their size is an estimate, and their
+    /// offsets may include those of further missing segments.
+    pub(crate) estimated: BTreeSet<u64>,
+    /// The segment and byte position at which a peer's request last found no batch.
+    last_peer_miss: Option<(u64, u64)>,
+    /// Consumer offsets whose file is damaged or missing.
+    pub(crate) lost_offsets: BTreeSet<ConsumerKey>,
+}
+
+impl Faults {
+    pub(crate) fn is_damaged(&self) -> bool {
+        !self.holes.is_empty() || !self.suspects.is_empty() || !self.lost_offsets.is_empty()
+    }
+
+    pub(crate) fn holes_in(&self, segment: u64) -> impl Iterator<Item = &Hole> {
+        self.holes.iter().filter(move |it| it.segment == segment)
+    }
+
+    /// Whether a segment has a hole or is a suspect.
+    pub(crate) fn affects(&self, segment: u64) -> bool {
+        self.suspects.contains(&segment) || self.holes_in(segment).next().is_some()
+    }
+
+    /// Returns the segments for which [`Self::affects`] is true.
+    pub(crate) fn segments(&self) -> BTreeSet<u64> {
+        let holed = self.holes.iter().map(|hole| hole.segment);
+        holed.chain(self.suspects.iter().copied()).collect()
+    }
+
+    /// Marks a segment as a suspect, because a reader has found no valid batch within these bytes.
+    pub(crate) fn suspect_at(&mut self, segment: u64, mut bytes: Range<u64>) {
+        let is_first = !self.affects(segment);
+        if !self.suspects.insert(segment) {
+            return;
+        }
+        match self.suspect_ranges.get(&segment) {
+            Some(known) => {
+                bytes = bytes.start.min(known.bytes.start)..bytes.end.max(known.bytes.end)
+            }
+            None if is_first => {}
+            // The segment has holes without a recorded range, so all of it is verified.
+            None => return,
+        }
+        self.suspect_ranges.insert(
+            segment,
+            SuspectRange {
+                bytes,
+                is_unexplained: true,
+            },
+        );
+    }
+
+    /// Replaces the holes of a segment after a verification. Returns how many of them are new.
+    pub(crate) fn set_holes(&mut self, group: GroupId, segment: u64, holes: Vec<Hole>) -> u64 {
+        let found = holes
+            .iter()
+            .filter(|hole| self.is_new(hole))
+            .inspect(|hole| {
+                let (first, last) = (hole.offsets.start, hole.offsets.end - 1);
+                let file = segments::log_name(segment);
+                tracing::warn!(%group, segment, first, last, file, "messages are damaged");
+            });
+        let found = found.count() as u64;
+        self.suspects.remove(&segment);
+        self.suspect_ranges.remove(&segment);
+        self.holes.retain(|hole| hole.segment != segment);
+        self.holes.extend(holes);
+        self.holes
+            .sort_by_key(|hole| (hole.segment, hole.bytes.start));
+        found
+    }
+
+    pub(crate) fn is_new(&self, hole: &Hole) -> bool {
+        self.holes.iter().all(|known| known.offsets != hole.offsets)
+    }
+
+    /// Schedules a verification, because a peer's request found no batch at `position`. The peer
+    /// will repeat its request, but the segment is verified only once.
+    pub(crate) fn on_peer_miss(&mut self, segment: u64, position: u64) {
+        if self.last_peer_miss.replace((segment, position)) != Some((segment, position)) {
+            self.unchecked.insert(segment);
+        }
+    }
+
+    /// Forgets the faults of the segments for which `stays` is false.
+    pub(crate) fn retain(&mut self, stays: impl Fn(u64) -> bool) {
+        self.holes.retain(|hole| stays(hole.segment));
+        self.suspect_ranges.retain(|start, _| stays(*start));
+        for set in [
+            &mut self.suspects,
+            &mut self.unchecked,
+            &mut self.coarse,
+            &mut self.estimated,
+        ] {
+            set.retain(|start| stays(*start));
+        }
+    }
+
+    pub(crate) fn damage(&self, group: GroupId) -> impl Iterator<Item = Damage> {
+        let offsets = self.lost_offsets.iter();
+        let holes = self.holes.iter().map(move |it| Damage::of_hole(group, it));
+        holes.chain(offsets.map(move |key| Damage::of_file(group, key.file())))
+    }
+}
+
+/// A damaged or missing part of a partition's files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Damage {
+    /// The partition.
+    pub group: GroupId,
+    /// The path of the file, relative to the partition's folder.
+    pub file: String,
+    /// The messages that cannot be read; `None` for a file without messages.
+    pub offsets: Option<Range<u64>>,
+    /// Whether other files have all that this one had, so that no data is missing.
+    pub is_redundant: bool,
+}
+
+impl Damage {
+    pub(crate) fn of_hole(group: GroupId, hole: &Hole) -> Self {
+        Self {
+            group,
+            file: segments::log_name(hole.segment),
+            offsets: Some(hole.offsets.clone()),
+            is_redundant: false,
+        }
+    }
+
+    pub(crate) fn of_file(group: GroupId, file: String) -> Self {
+        Self {
+            group,
+            file,
+            offsets: None,
+            is_redundant: false,
+        }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.offsets {
+            Some(it) => write!(f, "offsets {} to {} in {}", it.start, it.end - 1, self.file),
+            None => f.write_str(&self.file),
+        }
+    }
+}

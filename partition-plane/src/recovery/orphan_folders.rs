@@ -1,0 +1,238 @@
+//! Finds partition folders that belong to no current partition, and decides whether to remove or
+//! quarantine them. They appear when a node misses or does not finish a deletion, and partition ids
+//! are reused.
+//!
+//! A folder is removed only if metadata proves that its partition was deleted, or if it has no
+//! data.
+
+use biplane_journal::{DiskError, DiskPath, DiskView, SuperblockRecord, load_superblock};
+use biplane_wire::GroupId;
+
+use super::quarantine::fence_number;
+use super::{Folder, NodeIdentity, Recovered, RecoveryOutcome, SUPERBLOCKS, scan, torn_folders};
+use crate::config::history::Kinship;
+use crate::format::owner::{self, Owner};
+use crate::format::paths::Paths;
+use crate::format::removal::{self, Reason};
+use crate::format::{purge_record, segment_manifest};
+
+/// What to do with a folder that belongs to no current partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Disposal {
+    Remove,
+    /// Move it to the quarantine folder with this number.
+    Quarantine(u64),
+}
+
+/// A folder for whose ids metadata has no partition.
+#[derive(Debug)]
+pub(crate) struct OrphanFolder {
+    pub(crate) group: GroupId,
+    pub(crate) revision: Option<u64>,
+    pub(crate) disposal: Disposal,
+}
+
+impl OrphanFolder {
+    /// Reads a folder and decides its disposal, given the history and revision of the metadata.
+    /// Returns `None` if the folder is empty or cannot be read.
+    pub(crate) fn read(
+        group: GroupId,
+        (history_id, revision): (Option<u64>, u64),
+        node: NodeIdentity,
+        view: &dyn DiskView,
+    ) -> Option<Self> {
+        let paths = Paths::new(group.unpack()?);
+        let owner = read_owner(&paths, view).ok()?;
+        let superblock = load_superblock(view, paths.dir(), &node.journal());
+        let marked = superblock
+            .ok()
+            .and_then(|loaded| superblock_revision(loaded.record));
+        let is_empty = view.list(paths.dir()).ok()?.is_empty();
+        let may_remove = was_deleted(owner, history_id, revision)
+            || owner.is_none() && !may_hold_data(paths.dir(), view);
+        (!is_empty).then(|| Self {
+            group,
+            revision: owner.map(|owner| owner.revision).or(marked),
+            disposal: if may_remove {
+                Disposal::Remove
+            } else {
+                Disposal::Quarantine(fence_number(&paths, view))
+            },
+        })
+    }
+}
+
+/// Whether metadata at `revision`, which lacks the owner, proves that the owner was deleted. It
+/// must be of the same history, and newer than the owner's creation.
+fn was_deleted(owner: Option<Owner>, history_id: Option<u64>, revision: u64) -> bool {
+    owner.is_some_and(|owner| {
+        owner.revision < revision && owner.compare_history(history_id) == Kinship::Same
+    })
+}
+
+/// Returns `false` if each file below `folder` is empty, or only describes other files.
+fn may_hold_data(folder: &DiskPath, view: &dyn DiskView) -> bool {
+    const DESCRIPTIONS: [&str; 6] = [
+        owner::FILE_NAME,
+        segment_manifest::END_NAME,
+        segment_manifest::TABLE_NAME,
+        purge_record::FILE_NAME,
+        ".index",
+        ".tmp",
+    ];
+    let Ok(entries) = view.list(folder) else {
+        return true;
+    };
+    entries.iter().any(|entry| match folder.join(&entry.name) {
+        Ok(path) if entry.is_dir => may_hold_data(&path, view),
+        Ok(path) => {
+            let is_description = DESCRIPTIONS.iter().any(|it| entry.name.ends_with(it));
+            !is_description && view.len(&path) != Ok(Some(0))
+        }
+        Err(_) => true,
+    })
+}
+
+/// The partition that a folder belongs to, as its `owner` file records it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FolderOwner {
+    /// See [`Log::created_revision`](crate::Log::created_revision).
+    pub created_revision: u64,
+    /// See [`Log::created_at`](crate::Log::created_at).
+    pub created_at: u64,
+    /// The id of its [`History`](crate::History), if that was known.
+    pub history_id: Option<u64>,
+}
+
+impl FolderOwner {
+    /// The name of that file. A folder without it is identified by its revision alone.
+    pub const FILE: &str = owner::FILE_NAME;
+
+    /// Reads the owner of a partition's folder. Returns `None` if the file is missing or cannot be
+    /// read.
+    pub fn read(group: GroupId, view: &dyn DiskView) -> Option<Self> {
+        let owner = read_owner(&Paths::new(group.unpack()?), view).ok()??;
+        Some(Self {
+            created_revision: owner.revision,
+            created_at: owner.created_at,
+            history_id: owner.history_id,
+        })
+    }
+}
+
+/// The partition folders of all topics.
+#[derive(Default)]
+pub(crate) struct Listing {
+    /// The partitions that have a folder.
+    pub(crate) groups: Vec<GroupId>,
+    /// The quarantine folders.
+    pub(crate) fenced: Vec<(GroupId, DiskPath)>,
+    /// The folders whose removal has begun.
+    pub(crate) deleted: Vec<(GroupId, DiskPath)>,
+}
+
+pub(crate) fn list(view: &dyn DiskView) -> Listing {
+    let names = |folder: &str| {
+        let entries = DiskPath::new(folder)
+            .ok()
+            .and_then(|path| view.list(&path).ok());
+        entries.into_iter().flatten().map(|entry| entry.name)
+    };
+    let numbers = |folder: String| names(&folder).filter_map(|name| name.parse::<u32>().ok());
+    let mut listing = Listing::default();
+    for stream in numbers("streams".to_owned()) {
+        for topic in numbers(format!("streams/{stream}/topics")) {
+            let parent = format!("streams/{stream}/topics/{topic}/partitions");
+            let group_of = |id| GroupId::partition(stream, topic, id);
+            for name in names(&parent) {
+                listing.groups.extend(name.parse().ok().and_then(group_of));
+                let entry = |partition: Option<u32>| {
+                    let group = group_of(partition?)?;
+                    Some((group, DiskPath::new(&format!("{parent}/{name}")).ok()?))
+                };
+                listing
+                    .fenced
+                    .extend(entry(torn_folders::partition_of(&name)));
+                (listing.deleted).extend(entry(removal::deleted_partition(&name)));
+            }
+        }
+    }
+    listing
+}
+
+pub(super) fn read_owner(paths: &Paths, view: &dyn DiskView) -> Result<Option<Owner>, DiskError> {
+    let bytes = scan::read(view, &paths.file(owner::FILE_NAME), 0, owner::FILE_BYTES)?;
+    Ok(Owner::decode(&bytes))
+}
+
+/// Returns the created revision that a partition's superblock records. It is kept in a field that
+/// otherwise only the metadata group uses.
+pub(super) fn superblock_revision(record: Option<SuperblockRecord>) -> Option<u64> {
+    let mark = record?.checkpoint_checksum;
+    (!mark.is_zero()).then_some(mark.0 as u64)
+}
+
+impl Folder<'_> {
+    /// Returns the result that replaces `found` if the folder belongs to another partition.
+    pub(super) fn of_another(&self, found: &Recovered) -> Option<Recovered> {
+        let revision = self.spec.created_revision;
+        let marked = superblock_revision(found.superblock.record);
+        let predates_owners = || self.view.len(&self.paths.file(owner::FILE_NAME)) == Ok(None);
+        let is_owner = match (self.owner, found.owner) {
+            (Some(own), Some(stored)) => own.is_same_partition(stored),
+            // A folder from a release without `owner` files cannot belong to a partition that is
+            // being created now.
+            (Some(_), None) => !(self.spec.is_new && marked.is_some() && predates_owners()),
+            (None, stored) => stored.is_none_or(|stored| stored.revision == revision),
+        };
+        if is_owner && marked.is_none_or(|marked| marked == revision) {
+            return None;
+        }
+        let is_deleted = match self.owner {
+            Some(own) => was_deleted(found.owner, own.history_id, revision),
+            None => marked.or(found.owner.map(|owner| owner.revision)) < Some(revision),
+        };
+        Some(Recovered::stale(&self.paths, self.disposal(is_deleted)))
+    }
+
+    /// For a folder with neither an `owner` file nor a superblock, returns the disposal that
+    /// applies if it belongs to another partition. Only the partition registry can tell whether it
+    /// is this partition's folder, and has lost both.
+    pub(super) fn disposal_if_unnamed(&self, found: &Recovered) -> Option<Disposal> {
+        let is_absent = |name: &&str| self.view.len(&self.paths.file(name)) == Ok(None);
+        let is_unnamed = found.owner.is_none()
+            && !matches!(
+                found.outcome,
+                RecoveryOutcome::Absent | RecoveryOutcome::Stale
+            )
+            && SUPERBLOCKS.iter().all(is_absent)
+            && read_owner(&self.paths, self.view) == Ok(None)
+            && (self.view.list(self.paths.dir())).is_ok_and(|entries| !entries.is_empty());
+        is_unnamed.then(|| self.disposal(!may_hold_data(self.paths.dir(), self.view)))
+    }
+
+    fn disposal(&self, may_remove: bool) -> Disposal {
+        if may_remove {
+            Disposal::Remove
+        } else {
+            Disposal::Quarantine(self.fence_number())
+        }
+    }
+}
+
+impl Recovered {
+    /// Returns the result for a folder that belongs to another partition.
+    pub(crate) fn stale(paths: &Paths, disposal: Disposal) -> Self {
+        let mut stale = Self::empty(RecoveryOutcome::Stale);
+        stale.disposal = disposal;
+        if let Disposal::Quarantine(number) = disposal {
+            let rename = Reason::Foreign.move_away(paths.dir().clone(), paths.fenced(number));
+            stale.repairs.push(rename);
+            stale.add_quarantine_reason(
+                "the folder is of a partition that metadata does not know".to_owned(),
+            );
+        }
+        stale
+    }
+}

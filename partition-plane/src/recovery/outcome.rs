@@ -1,0 +1,298 @@
+//! The result of recovering a partition folder: whether the folder is usable, the state in it, and
+//! the repairs that must run first. The plane opens the replica from this value.
+
+use biplane_journal::{DiskOp, LoadedSuperblock, SuperblockRecord};
+use biplane_vsr as vsr;
+use biplane_wire::{Message, Op, View};
+
+use super::file_state::{Faults, SegmentManifest};
+use super::orphan_folders::Disposal;
+use super::prepare_log::RecoveredLog;
+use super::scan::BatchId;
+use super::tail_log;
+use super::torn_folders::TornFolder;
+use crate::format::checkpoint::Checkpoint;
+use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::gap_runs::GapRuns;
+use crate::format::owner::Owner;
+use crate::format::purge_record::Floor;
+use crate::format::segments::Segment;
+use crate::format::staged::{ProgressLog, StagedSegment};
+use crate::format::sums::Sums;
+use crate::format::tail_log::Record;
+
+/// The view state that the consensus core of one group has asked to persist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Views {
+    /// The revision that created the partition.
+    pub(crate) revision: u64,
+    pub(crate) view: View,
+    pub(crate) log_view: View,
+    pub(crate) commit_max: Op,
+}
+
+impl Views {
+    pub(crate) fn of(revision: u64, record: &SuperblockRecord) -> Self {
+        Self {
+            revision,
+            view: record.view,
+            log_view: record.log_view,
+            commit_max: record.commit_max,
+        }
+    }
+
+    /// Returns the input that tells the replica that these views are durable.
+    pub(crate) fn persisted(self) -> vsr::Input {
+        vsr::Input::ViewPersisted {
+            view: self.view,
+            log_view: self.log_view,
+            commit_max: self.commit_max,
+        }
+    }
+
+    /// Returns `record` with these views in it.
+    pub(crate) fn over(self, record: SuperblockRecord) -> SuperblockRecord {
+        SuperblockRecord {
+            view: self.view,
+            log_view: self.log_view,
+            commit_max: self.commit_max,
+            ..record
+        }
+    }
+}
+
+/// What the plane may do with a folder.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum RecoveryOutcome {
+    /// There is no folder: the partition is new on this node.
+    Absent,
+    /// The files are good, or will be after the repairs.
+    Usable,
+    /// The folder belongs to another partition with the same ids. It is removed or quarantined, and
+    /// then counts as absent.
+    Stale,
+    /// The data is damaged. The plane quarantines it under this number, and the replica joins
+    /// empty.
+    Quarantine { number: u64, reason: String },
+    /// The folder cannot be used and must not be touched. Requests are rejected.
+    Refused { reason: String },
+    /// The folder cannot be read now, which says nothing about its content. It counts as `Refused`
+    /// until it can be read.
+    Unavailable { reason: String },
+}
+
+/// The result of [`recover`](super::recover).
+#[derive(Debug)]
+pub struct Recovered {
+    pub(crate) outcome: RecoveryOutcome,
+    pub(crate) superblock: LoadedSuperblock,
+    pub(crate) owner: Option<Owner>,
+    /// What to do with the folder if its partition is deleted before it opens.
+    pub(crate) disposal: Disposal,
+    /// What to do with a folder that names no partition, if it turns out to belong to another one.
+    pub(crate) disposal_if_foreign: Option<Disposal>,
+    /// The view state from a shared file, if it is later than the superblock's.
+    pub(crate) views: Option<Views>,
+    pub(crate) segments: Vec<Segment>,
+    pub(crate) sums: Sums,
+    /// The segments that an interrupted state transfer has pulled.
+    pub(crate) staged: Vec<StagedSegment>,
+    pub(crate) progress_log: ProgressLog,
+    pub(crate) gap_runs: GapRuns,
+    /// Whether `segments.table` should list the gap runs, and does not.
+    pub(crate) lacks_gap_runs: bool,
+    /// The ids of the last batches on disk, ascending.
+    pub(crate) batch_ids: Vec<BatchId>,
+    pub(crate) offsets: Vec<(ConsumerKey, u64)>,
+    /// The purge generation of the files.
+    pub(crate) applied_generation: u64,
+    /// Whether that generation is above the one in metadata, and no checksum confirms it.
+    pub(crate) is_generation_unverified: bool,
+    /// The generation and op of the last purge.
+    pub(crate) purged: Option<Floor>,
+    /// Whether `purge.floor` says that this purge has finished.
+    pub(super) is_purge_finished: bool,
+    pub(crate) log: RecoveredLog,
+    /// Whether an install was interrupted. Parts of both the old and the new state may be missing.
+    pub(crate) is_partial: bool,
+    /// The checkpoint at which a replica without a prepare log restarts, or `None` if it has no
+    /// position.
+    pub(crate) checkpoint: Option<Checkpoint>,
+    /// The length of the `checkpoints` file after the repairs, or `None` in a folder from an older
+    /// release.
+    pub(crate) checkpoints_len: Option<u64>,
+    /// Offsets below this one may have been assigned, although no file in the folder says so.
+    pub(crate) offset_floor: u64,
+    /// The node's refilled revision when this recovery began. Partitions created up to that
+    /// revision may have run here before the node lost its data.
+    pub(crate) refilled_revision: Option<u64>,
+    /// The number in the file `refills`.
+    pub(crate) refills: u64,
+    /// The content of the file `receipts`.
+    pub(crate) receipts: Vec<u8>,
+    /// The disk ops that must run, in order, before the replica starts.
+    pub(crate) repairs: Vec<DiskOp>,
+    /// Why some files or bytes are quarantined.
+    pub(crate) quarantine_reason: Option<String>,
+    pub(crate) torn_folders: Vec<TornFolder>,
+    pub(crate) manifest: SegmentManifest,
+    pub(crate) faults: Faults,
+    /// Whether `segments.table` lists other offset files than the folder has.
+    pub(crate) has_outdated_keys: bool,
+    /// The deleted consumer offsets that have left a tombstone.
+    pub(crate) tombstones: Vec<ConsumerKey>,
+    /// Whether the files have all writes of the last process, synced or not, because the page cache
+    /// has survived.
+    pub(super) has_all_writes: bool,
+    /// Damaged or missing files that may have cost data.
+    pub(crate) lost_files: Vec<&'static str>,
+    /// Damaged or missing files whose content other files have too.
+    pub(crate) redundant_files: Vec<&'static str>,
+    /// Damaged files that the repairs replace.
+    pub(crate) damaged_files: Vec<String>,
+    /// Whether the repairs drop index entries of the synced segment that are wrong, and not merely
+    /// unwritten.
+    pub(super) drops_wrong_entries: bool,
+    /// Whether the superblock or the prepare log is discarded, which makes the replica amnesic. The
+    /// segments stay.
+    pub(crate) is_amnesic: bool,
+    /// On a single node: messages were written at least up to this offset, and are gone.
+    pub(crate) lost_through: Option<u64>,
+    /// On a single node: the first offset from which polls skip messages that were lost in a power
+    /// cut.
+    pub(crate) skipped: Option<u64>,
+}
+
+impl Recovered {
+    pub(crate) fn empty(outcome: RecoveryOutcome) -> Self {
+        Self {
+            outcome,
+            superblock: LoadedSuperblock {
+                record: None,
+                sequence: 0,
+            },
+            owner: None,
+            disposal: Disposal::Remove,
+            disposal_if_foreign: None,
+            views: None,
+            segments: Vec::new(),
+            sums: Sums::default(),
+            staged: Vec::new(),
+            progress_log: ProgressLog::default(),
+            gap_runs: GapRuns::default(),
+            lacks_gap_runs: false,
+            batch_ids: Vec::new(),
+            offsets: Vec::new(),
+            applied_generation: 0,
+            is_generation_unverified: false,
+            purged: None,
+            is_purge_finished: false,
+            log: RecoveredLog::default(),
+            is_partial: false,
+            // A replica without files has acknowledged nothing, so it has forgotten nothing.
+            checkpoint: Some(Checkpoint {
+                is_member: true,
+                ..Checkpoint::default()
+            }),
+            checkpoints_len: Some(0),
+            offset_floor: 0,
+            refilled_revision: None,
+            refills: 0,
+            receipts: Vec::new(),
+            repairs: Vec::new(),
+            quarantine_reason: None,
+            torn_folders: Vec::new(),
+            manifest: SegmentManifest::new(),
+            faults: Faults::default(),
+            has_outdated_keys: false,
+            tombstones: Vec::new(),
+            has_all_writes: false,
+            lost_files: Vec::new(),
+            redundant_files: Vec::new(),
+            damaged_files: Vec::new(),
+            drops_wrong_entries: false,
+            is_amnesic: false,
+            lost_through: None,
+            skipped: None,
+        }
+    }
+
+    /// Adds a reason to the report of what is quarantined.
+    pub(super) fn add_quarantine_reason(&mut self, reason: String) {
+        self.quarantine_reason = Some(match self.quarantine_reason.take() {
+            Some(before) => format!("{before}; {reason}"),
+            None => reason,
+        });
+    }
+
+    /// Whether the log of the last view is gone with its files.
+    pub(crate) fn has_lost_log(&self) -> bool {
+        self.is_amnesic || matches!(self.outcome, RecoveryOutcome::Quarantine { .. })
+    }
+
+    /// Returns the op up to which the prepare log need not be applied again: the files have the
+    /// effects of those ops, or a purge has discarded them.
+    pub(crate) fn applied(&self) -> Op {
+        let recorded = self.superblock.record.map(|record| record.checkpoint_op);
+        let purged = self.purged.map(|floor| floor.op);
+        recorded.max(purged).unwrap_or_default()
+    }
+
+    /// Whether the prepare log has lost a record whose effect the other files lack.
+    pub(crate) fn has_damaged_prepares(&self) -> bool {
+        let mut entries = self.log.entries().into_iter();
+        entries.any(|entry| matches!(entry, vsr::LogEntry::Damaged(op) if op > self.applied()))
+    }
+
+    /// Returns the prepares above the applied op, from the prepare log or from the last clean stop.
+    pub(crate) fn unapplied(&self, applied: Op) -> impl Iterator<Item = &Message> {
+        let saved = self.checkpoint.iter().flat_map(|it| &it.prepares);
+        self.log.prepares_above(applied).chain(saved)
+    }
+
+    /// Returns those of the partition's tail log `records` that continue the checkpoint. If there
+    /// are any, the replica has run since the checkpoint, so what a clean stop saved in it is
+    /// outdated.
+    pub(crate) fn continue_with(&mut self, records: &[Record]) -> Vec<Record> {
+        let Some(checkpoint) = &mut self.checkpoint else {
+            return Vec::new();
+        };
+        let chain = tail_log::continuing(checkpoint, records);
+        if !chain.is_empty() {
+            checkpoint.prepares.clear();
+            checkpoint.is_member = false;
+        }
+        chain
+    }
+
+    /// Returns the consumer offsets. It prefers those of the checkpoint, because the offset files
+    /// may be ahead of it or behind it.
+    pub(crate) fn committed_offsets(&self) -> Vec<(ConsumerKey, u64)> {
+        match self
+            .checkpoint
+            .as_ref()
+            .filter(|_| self.checkpoints_len > Some(0))
+        {
+            Some(checkpoint) => checkpoint.offsets.clone().into_iter().collect(),
+            None => {
+                let has_messages = self.segments.last().is_some_and(|segment| segment.next > 0);
+                let mut offsets = self.offsets.clone();
+                offsets
+                    .retain(|(key, offset)| has_messages || key.clamp_to_end(*offset, 0).is_some());
+                offsets
+            }
+        }
+    }
+
+    /// Returns why the folder cannot be used, or why a part of it is quarantined.
+    pub fn refusal(&self) -> Option<&str> {
+        match &self.outcome {
+            RecoveryOutcome::Quarantine { reason, .. }
+            | RecoveryOutcome::Refused { reason }
+            | RecoveryOutcome::Unavailable { reason } => Some(reason),
+            RecoveryOutcome::Absent | RecoveryOutcome::Usable | RecoveryOutcome::Stale => {
+                self.quarantine_reason.as_deref()
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Preallocates disk space for a topic with `preallocate_segments`.
+//!
+//! The space of a whole segment is reserved when the segment begins. If the segment is sealed
+//! before it is full, the unused part is freed.
+
+use biplane_journal::{DiskCompletion, DiskErrorKind};
+
+use crate::format::paths;
+use crate::format::removal::Reason;
+use crate::log::partition::Partition;
+use crate::node::context::Context;
+use crate::node::disk::queues;
+
+/// The number of sealed segments that the previous process may have left with reserved space: its
+/// active segment, and the empty one that marks a gap.
+const INHERITED: usize = 2;
+
+/// The reserved space of one group. No flush waits for its requests.
+#[derive(Debug, Default)]
+pub(crate) struct Reservation {
+    /// The manifest epoch and the start offset of the last segment for which space was reserved.
+    active: Option<(u64, u64)>,
+    /// The start offsets of earlier segments that may still have reserved space.
+    closed: Vec<u64>,
+    /// The tokens of the truncations in flight.
+    truncations: Vec<u64>,
+}
+
+impl Reservation {
+    pub(super) fn is_idle(&self) -> bool {
+        self.truncations.is_empty()
+    }
+
+    /// Reserves the space of a new active segment, and frees the unused space of earlier ones.
+    pub(super) fn advance(&mut self, part: &Partition, cx: &mut Context) {
+        let start = part.segments.active().start;
+        let active = (part.manifest.epoch, start);
+        let earlier = self.active.replace(active);
+        match earlier {
+            Some(earlier) if earlier == active => return self.free_unused(part, cx),
+            Some((_, closed)) => self.closed.push(closed),
+            None => {
+                let last = part.segments.iter().rev().skip(1).take(INHERITED);
+                self.closed.extend(last.map(|segment| segment.start));
+            }
+        }
+        self.free_unused(part, cx);
+        let size = part.spec.options.segment_size;
+        let reserve = paths::write(part.paths.log(start), size, Vec::new(), false);
+        cx.submit(part.queues.files(), reserve);
+    }
+
+    /// Truncates sealed segments to their size. A truncation includes a sync, which could consume
+    /// an error that a sync round must see. So it waits until the segment is synced.
+    fn free_unused(&mut self, part: &Partition, cx: &mut Context) {
+        if part.manifest.has_unsynced || part.faults.is_damaged() {
+            return;
+        }
+        let is_synced =
+            |start: &mut u64| !part.state.is_in_memory() || *start < part.manifest.synced.start;
+        for segment in self
+            .closed
+            .extract_if(.., is_synced)
+            .filter_map(|start| part.segments.get(start))
+        {
+            if segment.start < part.segments.active().start
+                && segment.size < part.spec.options.segment_size
+            {
+                let cut = Reason::Unused.truncate(part.paths.log(segment.start), segment.size);
+                self.truncations.push(cx.submit(part.queues.removal(), cut));
+            }
+        }
+    }
+
+    pub(crate) fn complete(&mut self, done: &DiskCompletion, part: &mut Partition) {
+        if queues::take_token(&mut self.truncations, done.token)
+            && let Err(error) = &done.result
+            && error.kind != DiskErrorKind::NotFound
+        {
+            tracing::warn!(group = %part.id(), %error, "freeing reserved space failed");
+            part.manifest.on_failed_sync();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::testing::{complete, partition};
+
+    #[test]
+    fn a_cut_waits_for_unsynced_bytes_and_its_failure_is_a_failed_sync() {
+        let ((mut part, mut cx), mut reservation) = (partition(3), Reservation::default());
+        part.segments.begin_at(9);
+        part.manifest.synced = part.segments.active().summary();
+        for has_unsynced in [true, false] {
+            part.manifest.has_unsynced = has_unsynced;
+            reservation.advance(&part, &mut cx);
+            for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
+                reservation.complete(&done, &mut part);
+            }
+            assert_eq!(part.manifest.needs_rewrite, !has_unsynced);
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Decides when to compact a prepare log, by a checkpoint long before the log is half full.
+//!
+//! A compaction frees memory, shrinks the file, or removes messages that retention or a purge has
+//! already removed from the segments.
+
+use biplane_journal::Wal;
+use biplane_vsr::constants::ticks_from_secs;
+use biplane_wire::Op;
+
+use crate::format::batch::BatchHeader;
+use crate::log::partition::Partition;
+use crate::node::context::{Context, NEVER};
+use crate::node::limits::budgets::COMPACTION_PERIOD_TICKS;
+use crate::storage::retention::rule;
+
+/// The time between two checks of a log that may be worth a rewrite.
+const CHECK_TICKS: u64 = ticks_from_secs(5);
+/// The file sizes from which an idle log and a busy log are rewritten.
+const IDLE_BYTES: u64 = 1 << 20;
+const BUSY_BYTES: u64 = 16 << 20;
+/// The file size from which any log is rewritten while a peer is disconnected. It is larger,
+/// because a restarted replica can serve repair only from its log.
+const PEER_ABSENT_BYTES: u64 = 24 << 20;
+/// The memory that each record needs apart from its prepare: its location, and its witness row.
+const RECORD_MEMORY: u64 = 256;
+
+/// An applied op whose messages are in the segments, so that it can become a checkpoint.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct CheckpointTarget {
+    pub(super) op: Op,
+    /// No batch from this op on has a lower offset.
+    offset: u64,
+    /// The epoch of the segment manifest. `None` stands for drained records that a restart has
+    /// found, whose content is unknown.
+    pub(super) epoch: Option<u64>,
+}
+
+impl CheckpointTarget {
+    /// Returns the newest op whose messages are written.
+    pub(super) fn newest(part: &Partition) -> Option<Self> {
+        let resident = &part.state.resident;
+        let (op, offset) = match part.resident_on_disk().checked_sub(1) {
+            Some(newest) => (resident[newest].op, resident[newest].base_offset),
+            // The newest written op was evicted from memory.
+            None => (resident.front()?.op.previous()?, 0),
+        };
+        let epoch = Some(part.manifest.epoch);
+        Some(Self { op, offset, epoch })
+    }
+
+    /// Returns the point at which a restart or an install has left the replica.
+    pub(super) fn initial(op: Op, part: &Partition) -> Self {
+        let batch = part.replica.log().iter().find_map(BatchHeader::of_prepare);
+        Self {
+            op,
+            offset: batch.map_or(part.state.committed_next, |batch| batch.base_offset),
+            epoch: Some(part.manifest.epoch),
+        }
+    }
+}
+
+/// Why a log is compacted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CompactionReason {
+    Memory,
+    Size,
+    /// Retention, a purge or an install has removed messages that the file may have.
+    Removal,
+}
+
+/// The state behind that decision, for one log.
+#[derive(Debug, Default)]
+pub(super) struct Compaction {
+    /// The file has no record older than this point.
+    oldest: CheckpointTarget,
+    /// The last checkpoint that was taken to shrink the file.
+    shrunk_at: Op,
+    /// The tick of the next check, and the applied op at the previous check.
+    check: Option<(u64, Op)>,
+    is_memory_wanted: bool,
+}
+
+impl Compaction {
+    pub(super) fn open(wal: &Wal, part: &Partition) -> Self {
+        let applied = part.replica.commit_min();
+        if wal.dead_ops() > 0 || wal.first_op().is_some_and(|first| first < applied) {
+            return Self::default();
+        }
+        Self {
+            oldest: CheckpointTarget::initial(applied, part),
+            shrunk_at: applied,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn wake(&self) -> u64 {
+        self.check.map_or(NEVER, |(tick, _)| tick)
+    }
+
+    pub(super) fn want_memory(&mut self) {
+        self.is_memory_wanted = true;
+    }
+
+    /// Returns the reason to begin a compaction now, if there is one.
+    pub(super) fn reason(
+        &mut self,
+        wal: &Wal,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> Option<CompactionReason> {
+        let is_wanted = std::mem::take(&mut self.is_memory_wanted) && is_possible(part, cx);
+        self.check(wal, part, cx)
+            .or(is_wanted.then_some(CompactionReason::Memory))
+    }
+
+    fn check(&mut self, wal: &Wal, part: &Partition, cx: &mut Context) -> Option<CompactionReason> {
+        if self.check.is_some_and(|(tick, _)| cx.now < tick) {
+            return None;
+        }
+        let earlier = self.check.take().map(|(_, op)| op);
+        let applied = part.replica.commit_min();
+        let has_removed = applied > self.oldest.op
+            && (self.oldest.epoch != Some(part.manifest.epoch)
+                || self.oldest.offset < part.segments.start());
+        let idle_bytes = IDLE_BYTES.min(cx.limits.wal_bytes_max / 4);
+        if !has_removed && (wal.file_len() < idle_bytes || applied <= self.shrunk_at) {
+            return None;
+        }
+        self.check = Some((next_check_tick(cx), applied));
+        // The first check only starts the timer. A log is idle if it applied nothing between two
+        // checks.
+        let is_idle = earlier? == applied;
+        let bytes_min = match cx.peers.absent().is_empty() {
+            true if is_idle => idle_bytes,
+            true => BUSY_BYTES,
+            false => PEER_ABSENT_BYTES,
+        };
+        let is_healthy = part.replica.is_normal() && part.replica.is_member();
+        if !(has_removed || wal.file_len() >= bytes_min) || !is_healthy || !is_possible(part, cx) {
+            return None;
+        }
+        if !cx.budgets.try_begin_compaction(cx.now) {
+            self.check = earlier.map(|op| (cx.now + COMPACTION_PERIOD_TICKS, op));
+            return None;
+        }
+        Some(if has_removed {
+            CompactionReason::Removal
+        } else {
+            CompactionReason::Size
+        })
+    }
+
+    /// Records that the checkpoint at `mark` is durable. Returns the least number of drained bytes
+    /// that make a rewrite of the file worthwhile.
+    pub(super) fn finish(
+        &mut self,
+        reason: CompactionReason,
+        mark: CheckpointTarget,
+        wal: &Wal,
+        part: &Partition,
+    ) -> u64 {
+        self.is_memory_wanted = false;
+        match reason {
+            CompactionReason::Removal => {
+                self.oldest = mark;
+                1
+            }
+            CompactionReason::Size => {
+                self.shrunk_at = mark.op;
+                // Appends wait while the live records are copied, so a busy log must have few of
+                // them.
+                let live_share = if mark.op == part.replica.op_head() {
+                    2
+                } else {
+                    9
+                };
+                wal.file_len() - wal.file_len() / live_share
+            }
+            // A drain frees only the prepares. The memory of the records needs a rewrite.
+            CompactionReason::Memory if record_memory(wal, mark.op) > memory(wal, part) / 2 => {
+                wal.file_len() / 2
+            }
+            CompactionReason::Memory => u64::MAX,
+        }
+    }
+}
+
+/// Returns the bytes that only the log keeps in memory.
+pub(super) fn memory(wal: &Wal, part: &Partition) -> u64 {
+    let applied = part.replica.commit_min();
+    let resident_from = part
+        .state
+        .resident
+        .front()
+        .map_or(applied, |entry| entry.op);
+    wal.bytes_below(resident_from) + record_memory(wal, applied)
+}
+
+fn record_memory(wal: &Wal, below: Op) -> u64 {
+    let live = wal
+        .first_op()
+        .map_or(0, |first| below.0.saturating_sub(first.0));
+    (live + wal.dead_ops() as u64) * RECORD_MEMORY
+}
+
+/// Whether a compaction is safe now. A rewrite needs free space, and a restart needs the marker of
+/// an unfinished removal to stay in the log.
+fn is_possible(part: &Partition, cx: &Context) -> bool {
+    !cx.disk.is_full
+        && !part.needs_state()
+        && part.replica.commit_min() >= part.state.void_through
+        && rule::count_below(&part.segments, part.state.drops.applied) == 0
+}
+
+/// Returns the tick of the next check. All logs of a node check at the same ticks, so that their
+/// rewrites retire the redo file only once. Nodes that started together use different ticks, so
+/// that a quorum can keep appending.
+fn next_check_tick(cx: &Context) -> u64 {
+    let node = cx.identity;
+    let phase = CHECK_TICKS * u64::from(node.replica.0) / u64::from(node.replica_count);
+    (cx.now + CHECK_TICKS - phase).next_multiple_of(CHECK_TICKS) + phase
+}

@@ -1,0 +1,321 @@
+//! Checks and rewrites metadata writes, such as `CreateTopic`, and submits them to this node's
+//! metadata replica (spec chapter 07 section 6.1). What is not deterministic, such as hashing a
+//! password or generating a token, happens here, before the write enters the log. A backup replies
+//! `TransientNotAccepted`, and never forwards a write.
+
+use std::sync::Arc;
+
+use biplane_metadata_plane::io::{Input, Outcome};
+use biplane_metadata_plane::preflight::{self, Caller, Needs, Supplied};
+use biplane_metadata_plane::reply::splice_token;
+use biplane_partition_plane::SealedEnd;
+use biplane_vsr::sessions::Session;
+use biplane_wire::request::{DeleteSegments, TruncatePartition};
+use biplane_wire::{
+    Codec as _, ErrorCode, GroupId, Message, Operation, ReplyHeader, body_seal, v12,
+};
+
+use super::admission::Admission;
+use super::credentials::has_revoked_token;
+use super::groups::Groups;
+use super::pending::{AuditedChange, FollowUp, Wait};
+use super::session::{Bound, Origin, Protocol, Request};
+use super::step::{FeatureGate, Refusal, Served, Step, Work, routed};
+use super::{audit_events, on_behalf, options, purges};
+use crate::core::agreement::Feature;
+use crate::core::io::{Job, JobResult};
+use crate::core::shard::{Answer, Question};
+use crate::core::traces;
+use crate::core::write_preconditions;
+
+impl From<preflight::Refusal> for Refusal {
+    fn from(refusal: preflight::Refusal) -> Self {
+        match refusal {
+            preflight::Refusal::Status(code) => code.into(),
+            preflight::Refusal::Evict(reason) => Self::Evict(reason),
+        }
+    }
+}
+
+pub(super) fn write_metadata(
+    step: &mut Step<'_>,
+    groups: &mut Groups,
+    request: Request,
+    bound: Bound,
+) -> Served {
+    let origin = request.origin;
+    let frame = request.frame.clone();
+    // An HTTP write may have waited for its turn since the listener checked its token.
+    let session = step.sessions.get(origin.connection);
+    let served = match session.is_some_and(|session| has_revoked_token(step.metadata, session)) {
+        true => Err(ErrorCode::Unauthenticated.into()),
+        false => check_and_submit(step, groups, request, bound),
+    };
+    served.map_err(|refusal| audit_events::refused(step, &origin, &frame, refusal))
+}
+
+fn check_and_submit(
+    step: &mut Step<'_>,
+    groups: &mut Groups,
+    request: Request,
+    bound: Bound,
+) -> Served {
+    let origin = request.origin;
+    let is_patch = origin.header.operation_byte() == v12::UPDATE_RESOURCE;
+    let mut operation = match origin.header.operation() {
+        _ if is_patch => Operation::UpdateStream,
+        operation => operation,
+    };
+    // A retry skips the checks below, which might refuse it by now. The client table answers it.
+    let is_replay = |it: &Session| origin.header.request() <= it.watermark;
+    if origin.protocol == Protocol::V12
+        && step.metadata.session(bound.client).is_some_and(is_replay)
+    {
+        if operation == Operation::DeleteSegments {
+            operation = Operation::TruncatePartition;
+        }
+        submit_metadata(step, &request, bound, operation, &[], None, None);
+        return Ok(());
+    }
+    if operation == Operation::DeleteSegments {
+        delete_segments(step, request, bound);
+        return Ok(());
+    }
+    // This check comes first, to avoid hashing a password for a write that cannot be accepted.
+    if !step.metadata.replica().is_primary() || matches!(request.job, Some(JobResult::Failed)) {
+        step.reject(&origin, operation, ErrorCode::TransientNotAccepted);
+        return Ok(());
+    }
+    let (state, body) = (step.metadata.state(), request.frame.body());
+    let converted = match origin.protocol {
+        Protocol::V11 => Ok(None),
+        _ if !is_patch => options::creation(operation, body, step.policy.identity.replica_count()),
+        _ => match options::update(state, body) {
+            Ok(it) if it.keeps_name && step.metadata.are_names_changing() => {
+                step.queue_until_metadata(request);
+                return Ok(());
+            }
+            update => update.map(|it| {
+                operation = it.operation;
+                Some(it.body)
+            }),
+        },
+    };
+    let converted = converted.map_err(Refusal::Status)?;
+    let body = converted.as_deref().unwrap_or(body);
+    if options::has_resize_policy(operation, body) {
+        if origin.protocol == Protocol::V11 {
+            return Err(ErrorCode::UnsupportedOptionKey.into());
+        }
+        step.require(Feature::FixedPartitions, ErrorCode::InvalidOptionValue)?;
+    }
+    let subject = on_behalf::subject(&origin, body);
+    let owner = match subject {
+        Some(_) if step.metadata.are_users_changing() => {
+            step.queue_until_metadata(request);
+            return Ok(());
+        }
+        Some(subject) => on_behalf::authorize(state, bound.user.id, operation, subject)?,
+        None => bound.user.id,
+    };
+    let caller = Caller {
+        user_id: Some(owner),
+        client: bound.client,
+        tokens_max: step.policy.tokens_max,
+    };
+    let needs = preflight::needs(state, &caller, operation, body)?;
+    let (in_flight, token_hash): (Vec<u32>, _);
+    let mut secret = None;
+    let supplied = match (needs, &request.job) {
+        (Needs::Nothing, _) => Ok(Supplied::Nothing),
+        (Needs::InFlight { target }, _) => {
+            in_flight = groups.partitions_in_flight(step, &target);
+            Ok(Supplied::InFlight(&in_flight))
+        }
+        (Needs::TokenHash, Some(JobResult::Text(token))) => {
+            token_hash = blake3::hash(token.as_bytes()).to_hex();
+            secret = Some(token.clone());
+            Ok(Supplied::TokenHash(token_hash.as_str()))
+        }
+        (Needs::TokenHash, _) => Err(Job::GenerateToken),
+        (Needs::PasswordHash { .. }, Some(JobResult::Text(hash))) => {
+            Ok(Supplied::PasswordHash(hash))
+        }
+        (Needs::PasswordHash { password }, _) => Err(Job::HashPassword(password.to_owned())),
+        (
+            Needs::PasswordChange {
+                stored_hash,
+                current,
+                new,
+            },
+            job,
+        ) => match (job, stored_hash.filter(|_| subject.is_none())) {
+            (None, Some(hash)) => Err(Job::VerifyPassword(
+                current.to_owned(),
+                Some(Arc::from(hash)),
+            )),
+            (None | Some(JobResult::Verified(Some(_))), _) => {
+                Err(Job::HashPassword(new.to_owned()))
+            }
+            (Some(JobResult::Text(hash)), _) => Ok(Supplied::PasswordChange(Some(hash))),
+            (Some(_), _) => Ok(Supplied::PasswordChange(None)),
+        },
+    };
+    let rewrite = match step.agreement.gate(Feature::RetentionMarkers) {
+        FeatureGate::Open => preflight::rewrite_for_early_rolls,
+        FeatureGate::Undecided | FeatureGate::ClosedBy(_) => preflight::rewrite,
+    };
+    match supplied.map(|supplied| rewrite(state, &caller, operation, body, supplied)) {
+        Ok(rewritten) => {
+            let change = Some(audit_events::change(step, origin, operation, body));
+            submit_metadata(
+                step,
+                &request,
+                bound,
+                operation,
+                &rewritten?,
+                secret,
+                change,
+            );
+        }
+        Err(job) => step.run_job(request, job),
+    }
+    Ok(())
+}
+
+/// Rewrites `DeleteSegments` to `TruncatePartition`. The number of segments becomes an offset here,
+/// because only a partition replica knows its segments.
+fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
+    let (origin, operation) = (request.origin, Operation::TruncatePartition);
+    let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
+        return step.refuse(&origin, ErrorCode::InvalidCommand);
+    };
+    // If a purge committed first, the offset would name messages that are yet to be sent.
+    if step.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
+        return step.queue_until_metadata(request);
+    }
+    let streams = step.metadata.state().streams();
+    let group = (streams.topic(&wanted.stream, &wanted.topic).ok())
+        .and_then(|(stream, topic)| GroupId::partition(stream.id, topic.id, wanted.partition))
+        .filter(|group| streams.partition(*group).is_some())
+        .map(|group| (group, streams.revision()));
+    let up_to_offset = match (group, &request.answer) {
+        // For an unknown partition the write commits as a rejection, so offset 0 does no harm.
+        (None, _) => 0,
+        (Some(group), Some(Answer::SealedEnd(of, end))) if group == *of => match end {
+            SealedEnd::UpTo(offset) => *offset,
+            SealedEnd::Nothing => 0,
+            SealedEnd::Lagging | SealedEnd::Unknown => {
+                return step.reject(&origin, operation, ErrorCode::TransientNotAccepted);
+            }
+        },
+        (Some(group), _) => {
+            let question = Question::SealedEnd(group, wanted.count);
+            return step.ask_shard(request, question);
+        }
+    };
+    let truncate = TruncatePartition {
+        stream: wanted.stream,
+        topic: wanted.topic,
+        partition: wanted.partition,
+        up_to_offset,
+    };
+    let change = audit_events::change(
+        step,
+        origin,
+        Operation::DeleteSegments,
+        request.frame.body(),
+    );
+    submit_metadata(
+        step,
+        &request,
+        bound,
+        operation,
+        &truncate.encode(),
+        None,
+        Some(change),
+    );
+}
+
+fn submit_metadata(
+    step: &mut Step<'_>,
+    request: &Request,
+    bound: Bound,
+    operation: Operation,
+    body: &[u8],
+    secret: Option<String>,
+    change: Option<Box<AuditedChange>>,
+) {
+    let origin = request.origin;
+    let follow_up = match (secret, operation) {
+        (Some(token), _) => FollowUp::AddToken(token),
+        (_, Operation::PurgeStream | Operation::PurgeTopic) => {
+            FollowUp::AwaitMarkers(request.frame.clone())
+        }
+        _ => FollowUp::Reply,
+    };
+    let mut header = routed(&origin, bound, GroupId::METADATA);
+    header.set_operation(operation);
+    // The client table recognises a retry by its checksum. A body with a password gets none,
+    // because a fast hash of a password must not be stored.
+    let has_password = matches!(operation, Operation::CreateUser | Operation::ChangePassword);
+    if origin.protocol == Protocol::V11 && header.request_checksum().is_zero() && !has_password {
+        header.set_request_checksum(body_seal(request.frame.body()));
+    }
+    let request = Message::from_parts(header, body).into_unique();
+    let span = traces::metadata_operation(operation, bound.user.id);
+    let token = step
+        .pending
+        .add(Wait::Metadata(origin, follow_up, span, change));
+    let is_http = origin.protocol == Protocol::Http;
+    let absent_through = step.sessions.get(origin.connection).and_then(|session| {
+        let number = header.request().0;
+        session.attempts.absent_through(number, origin.attempt?)
+    });
+    let context = origin.context().filter(|_| is_http);
+    step.work.push_back(match (context, absent_through) {
+        (Some(context), _) => {
+            Work::SubmitIf(write_preconditions::of_context(context), token, request)
+        }
+        (None, Some(op)) => Work::SubmitOvertaken(op, token, request),
+        (None, None) => Work::Metadata(Input::Submit { token, request }),
+    });
+}
+
+/// Handles the metadata plane's reply to a write.
+pub(super) fn on_written(
+    step: &mut Step<'_>,
+    origin: &Origin,
+    follow_up: FollowUp,
+    mut message: Message,
+    outcome: Outcome,
+) {
+    // The reply must not echo a checksum that this node added to the request.
+    if origin.header.request_checksum().is_zero() {
+        let mut echo = *message.header::<ReplyHeader>();
+        echo.set_request_checksum(origin.header.request_checksum());
+        message = Message::from_parts(echo, message.body());
+    }
+    if let Outcome::Committed { op, code, .. } = outcome {
+        if step.admission() == Admission::Sealed {
+            // The final backup of a freeze may lack this write, so it is not confirmed.
+            return step.refuse(origin, ErrorCode::TransientNotCommitted);
+        }
+        if let Some(session) = step.sessions.get_mut(origin.connection) {
+            session.watermark = session.watermark.max(op);
+        }
+        match follow_up {
+            FollowUp::AddToken(token) if code == 0 => message = splice_token(&message, &token),
+            FollowUp::AwaitMarkers(frame) if code == 0 => {
+                return purges::on_purge_committed(step, origin, frame, message);
+            }
+            _ => {}
+        }
+    }
+    // The retry of a token's creation is the only write that is refused although it has committed.
+    let is_committed = matches!(
+        outcome,
+        Outcome::Committed { .. } | Outcome::Refused(ErrorCode::PersonalAccessTokenAlreadyExists)
+    );
+    step.pass_on(origin, message, is_committed);
+}

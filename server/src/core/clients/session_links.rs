@@ -1,0 +1,170 @@
+//! Binds connections to sessions of protocol 0.12, closes connections, and expires sessions (spec
+//! chapter 12 section 10). A 0.12 session has a connection, called a link, to every node. It
+//! outlives each link, and ends when its lease expires at the metadata primary.
+//!
+//! The session is registered under a key that is derived from the client's secret, so every node
+//! can verify a bind with the unchanged client table of 0.11. Operators see keys, but a key alone
+//! grants nothing.
+
+use std::collections::BTreeMap;
+
+use biplane_vsr::constants::ticks_from_millis;
+use biplane_wire::v12::{self, BindSession, Secret};
+use biplane_wire::{ClientId, EvictionReason};
+
+use super::credentials::account_of;
+use super::reply;
+use super::session::{Bound, LINKS_MAX, Origin, Protocol};
+use super::step::Step;
+use super::waiting_reads::Reads;
+use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
+use crate::core::shard;
+
+/// The interval at which leases are checked.
+const LEASE_TICKS: u64 = ticks_from_millis(200);
+/// The bits of a key that depend on the user.
+const USER_BITS: u128 = u32::MAX as u128;
+
+fn digest(context: &str, secret: Secret<'_>, subject: u128) -> u128 {
+    let mut hasher = blake3::Hasher::new_derive_key(context);
+    let mut bytes = [0; 16];
+    hasher.update(secret.bytes()).update(&subject.to_le_bytes());
+    hasher.finalize_xof().fill(&mut bytes);
+    u128::from_le_bytes(bytes)
+}
+
+/// Derives the key of a session. It consists of the tag that marks keys, a 72-bit hash of the
+/// secret and the client id, and a 32-bit hash of the secret and the user.
+pub(super) fn key(client: ClientId, secret: Secret<'_>, user: Account) -> ClientId {
+    let account = u128::from(user.id) << 64 | u128::from(user.created_at);
+    let of_client = digest("biplane 2026 session key, client", secret, client.0) >> 24;
+    let of_user = digest("biplane 2026 session key, user", secret, account);
+    ClientId(v12::KEYS.start().0 | of_client & !USER_BITS | of_user & USER_BITS)
+}
+
+/// Finds the session whose secret a bind presents. The bind does not name the user, so this scans
+/// the keys that differ only in the user's bits.
+pub(super) fn find_session(step: &Step<'_>, wanted: &BindSession<'_>) -> Option<Bound> {
+    let key_of = |user| key(wanted.client, wanted.secret, user);
+    let any = key_of(Account::ROOT).0;
+    let users = step.metadata.state().users().by_id();
+    let keys = ClientId(any & !USER_BITS)..=ClientId(any | USER_BITS);
+    step.metadata.sessions(keys).find_map(|it| {
+        let (user, client, epoch) = (account_of(users.get(&it.user_id)?), it.client, it.epoch);
+        let fits = key_of(user) == client && [0, epoch].contains(&wanted.session);
+        fits.then_some(Bound::new(user, client, epoch))
+    })
+}
+
+/// Makes the connection of a login or bind a link of its session. Closes the oldest link if the
+/// session has too many.
+pub(super) fn link(step: &mut Step<'_>, reads: &mut Reads, origin: &Origin, bound: Bound) {
+    unlink(step, reads, origin.connection);
+    let links = step.sessions.connections_of(bound.client);
+    let oldest = links.rev().nth(LINKS_MAX - 1);
+    if let Some(oldest) = oldest {
+        disconnect(step, reads, oldest);
+    }
+    step.sessions.bind(origin, bound);
+}
+
+/// Removes the session from a connection and ends its waiting reads. The connection stays open.
+pub(super) fn unlink(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+    reads.end_waiting_reads(step, id, None);
+    step.sessions.unbind(id);
+}
+
+/// Closes a connection at once.
+pub(super) fn disconnect(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+    if step.sessions.get(id).is_some() {
+        step.out.push(Output::Close(id));
+        on_closed(step, reads, id);
+    }
+}
+
+/// Cleans up after a closed connection. A 0.11 session ends with its connection.
+pub(super) fn on_closed(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+    // The memory budget no longer counts the writes of a closed connection, so they are withdrawn
+    // from their partitions.
+    if step.sessions.has_unanswered(id) {
+        for (group, tokens) in step.pending.forwarded_writes(id) {
+            step.send_to_shard(shard::Input::Withdraw(group, tokens));
+        }
+    }
+    let bound = step.sessions.close(id);
+    reads.end_waiting_reads(step, id, None);
+    if let Some(bound) = bound.filter(|it| !v12::is_key(it.client)) {
+        step.end_session(bound.client, bound.epoch);
+    }
+}
+
+/// Closes a link so that the client reconnects. It first answers the admitted writes, so that none
+/// has an unknown outcome.
+pub(super) fn renew_link(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+    if let Some(session) = step.sessions.get_mut(id) {
+        session.is_closing = true;
+        reads.end_waiting_reads(step, id, None);
+    }
+}
+
+/// On the metadata primary, ends the sessions that it has not heard from for 1.2 heartbeat
+/// intervals. An open link renews the lease, unless silent group members are to be evicted.
+pub(super) fn check_leases(step: &mut Step<'_>) {
+    let (metadata, now) = (step.metadata, step.tick);
+    if !metadata.replica().is_primary() || metadata.is_cut_off() || metadata.is_recovering() {
+        return step.sessions.set_leases(BTreeMap::new());
+    }
+    if !now.is_multiple_of(LEASE_TICKS) {
+        return;
+    }
+    let lease = step.policy.heartbeat_ticks * 6 / 5;
+    let sessions = metadata.sessions(v12::KEYS).map(|it| (it.client, it.epoch));
+    let mut leases = BTreeMap::new();
+    for (key, epoch) in sessions {
+        let must_send_requests = step.policy.evicts_silent_members
+            && metadata.state().memberships_of(key).next().is_some();
+        let links = step.sessions.connections_of(key);
+        let links = links.filter_map(|id| step.sessions.get(id));
+        let last_request = links.map(|link| link.last_active).max();
+        if last_request.is_some() && !must_send_requests {
+            continue;
+        }
+        let since = step.sessions.unheard_since(key);
+        let heard = since.map_or(now, |tick| last_request.unwrap_or(0).max(tick));
+        match now - heard > lease {
+            true => step.end_session(key, epoch),
+            false => _ = leases.insert(key, heard),
+        }
+    }
+    step.sessions.set_leases(leases);
+}
+
+/// Replies with an eviction that names the request's client.
+pub(super) fn evict_client(
+    step: &mut Step<'_>,
+    reads: &mut Reads,
+    origin: &Origin,
+    why: EvictionReason,
+) {
+    let frame = reply::eviction(
+        step.metadata,
+        step.policy,
+        origin.header.client(),
+        why,
+        None,
+    );
+    send_eviction(step, reads, origin, frame);
+}
+
+/// Sends an eviction. It also closes a 0.12 connection, which ends the reads that wait on it.
+pub(super) fn send_eviction(
+    step: &mut Step<'_>,
+    reads: &mut Reads,
+    origin: &Origin,
+    frame: ClientFrame,
+) {
+    step.finish(origin, Some(frame));
+    if origin.protocol == Protocol::V12 {
+        disconnect(step, reads, origin.connection);
+    }
+}
