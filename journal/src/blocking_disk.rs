@@ -122,9 +122,12 @@ impl Disk for BlockingDisk {
 
 impl DiskView for BlockingDisk {
     fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
-        let len = fs::metadata(self.locate(path)).and_then(|found| match found.is_dir() {
-            true => Err(ErrorKind::IsADirectory.into()),
-            false => Ok(Some(found.len())),
+        let len = fs::metadata(self.locate(path)).and_then(|found| {
+            if found.is_dir() {
+                Err(ErrorKind::IsADirectory.into())
+            } else {
+                Ok(Some(found.len()))
+            }
         });
         or_absent(len).map_err(failure(DiskVerb::Read, path))
     }

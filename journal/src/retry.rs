@@ -203,9 +203,10 @@ mod tests {
             };
             assert!(steps.submit(QueueId(1), now, || unreachable!()).is_none());
             submitted.push(format!("{}{now}", request.op.path().name()));
-            match outcomes.next().unwrap() {
-                true => steps.succeed(),
-                false => steps.fail(now, Pause::DoublingTo(5)),
+            if outcomes.next().unwrap() {
+                steps.succeed()
+            } else {
+                steps.fail(now, Pause::DoublingTo(5))
             }
         }
         assert_eq!(submitted, ["a0", "a2", "a6", "a11", "b12", "b14"]);

@@ -208,9 +208,10 @@ impl Wal {
         out: &mut Vec<WalOutput>,
     ) -> Result<(), AppendRefusal> {
         let op = prepare.header::<PrepareHeader>().op();
-        match self.slots.contains_key(&op.0) {
-            true => self.append_within(u64::MAX, prepare, out),
-            false => self.append(prepare, out),
+        if self.slots.contains_key(&op.0) {
+            self.append_within(u64::MAX, prepare, out)
+        } else {
+            self.append(prepare, out)
         }
     }
 

@@ -301,9 +301,10 @@ impl PartitionPlane {
         if let Some(wake) = wake {
             self.schedule.set(id, wake);
         }
-        match is_idle {
-            true => self.active.remove(&id),
-            false => self.active.insert(id),
+        if is_idle {
+            self.active.remove(&id)
+        } else {
+            self.active.insert(id)
         };
         self.review_watches(id);
         self.read_barriers.review(id, &mut self.slots, &self.cx);

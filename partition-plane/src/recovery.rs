@@ -356,9 +356,10 @@ impl Folder<'_> {
 /// of its last view.
 pub(crate) fn without_data(record: SuperblockRecord) -> SuperblockRecord {
     SuperblockRecord {
-        log_view: match biplane_vsr::mutated!(EmptyFolderClaimsView) {
-            true => record.log_view,
-            false => View(0),
+        log_view: if biplane_vsr::mutated!(EmptyFolderClaimsView) {
+            record.log_view
+        } else {
+            View(0)
         },
         commit_max: Op::ZERO,
         checkpoint_op: Op::ZERO,

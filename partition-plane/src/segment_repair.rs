@@ -90,20 +90,26 @@ impl SegmentRepair {
 
     /// Returns the next tick at which these state machines must run.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
-        match part.faults.suspects.is_empty() && part.faults.unchecked.is_empty() {
-            true if self.verifier.has_result() => 0,
-            true if part.faults.is_damaged() => self.repairer.wake(),
-            true => NEVER,
-            false => 0,
+        if part.faults.suspects.is_empty() && part.faults.unchecked.is_empty() {
+            if self.verifier.has_result() {
+                0
+            } else if part.faults.is_damaged() {
+                self.repairer.wake()
+            } else {
+                NEVER
+            }
+        } else {
+            0
         }
     }
 
     /// Returns why damage makes the replica not ready, if it does.
     pub(crate) fn unready(&self, part: &Partition) -> Option<Unready> {
         let is_exhausted = self.repairer.is_exhausted() && !part.faults.holes.is_empty();
-        match is_exhausted && !self.is_accepting {
-            true => Some(Unready::DamageUnrepaired),
-            false => part.faults.is_damaged().then_some(Unready::Damaged),
+        if is_exhausted && !self.is_accepting {
+            Some(Unready::DamageUnrepaired)
+        } else {
+            part.faults.is_damaged().then_some(Unready::Damaged)
         }
     }
 

@@ -224,9 +224,10 @@ impl Storage {
         let header = prepare.header::<PrepareHeader>();
         // A restart can replay a record only if it chains to the checkpoint or to the previous
         // record.
-        let is_chained = match self.deferred.is_empty() {
-            true => self.checkpoints.is_parent_of(header),
-            false => part.replica.applied_identity() == Some(header.parent()),
+        let is_chained = if self.deferred.is_empty() {
+            self.checkpoints.is_parent_of(header)
+        } else {
+            part.replica.applied_identity() == Some(header.parent())
         };
         let has_effect =
             header.operation() != Operation::SendMessages || part.is_new_batch(prepare);
@@ -318,9 +319,10 @@ impl Storage {
     /// Schedules the sync and the checkpoint after a completed flush. Messages that a log still has
     /// do not count as write backlog.
     pub(crate) fn on_flushed(&mut self, written: Unsynced, part: &mut Partition, cx: &mut Context) {
-        match self.deferred.has_all(part) {
-            true => self.syncer.on_written(None, part, cx),
-            false => self.syncer.on_flush(written, part, cx),
+        if self.deferred.has_all(part) {
+            self.syncer.on_written(None, part, cx)
+        } else {
+            self.syncer.on_flush(written, part, cx)
         }
         self.write_checkpoint(part, cx);
     }
@@ -340,13 +342,17 @@ impl Storage {
         let unsynced = self.syncer.unsynced();
         let unsynced_since = earlier(unwritten, unsynced.since);
         let unsynced_since = earlier(unsynced_since, self.deferred.unsynced_since(part));
-        let unwritten_since = match part.state.is_in_memory() {
+        let unwritten_since = if part.state.is_in_memory() {
+            if self.checkpoints.lacks_entries() {
+                // A restart truncates the messages that no checkpoint covers.
+                unsynced_since
+            } else {
+                unwritten
+            }
+        } else {
             // A killed process loses no acknowledged op here: a prepare log has it, or its reply
             // waits for the write.
-            false => None,
-            // A restart truncates the messages that no checkpoint covers.
-            true if self.checkpoints.lacks_entries() => unsynced_since,
-            true => unwritten,
+            None
         };
         let counts_as_backlog = unflushed.is_some() && !part.spec.options.needs_prepare_log();
         let debt = GroupBacklog {

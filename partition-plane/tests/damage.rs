@@ -204,9 +204,10 @@ fn on_a_single_node_damage_costs_only_its_offsets_and_only_once_it_is_accepted()
         assert_eq!(world.send(&[text(COUNT)]), COUNT);
         for n in 0..=COUNT {
             let reply = world.poll(0, poll_query(Strategy::Offset(n), 1));
-            match lost.contains(&n) {
-                true => assert_eq!(reply.status, status::NOT_ACCEPTED),
-                false => assert_eq!(messages(&reply), [(n, text(n))]),
+            if lost.contains(&n) {
+                assert_eq!(reply.status, status::NOT_ACCEPTED)
+            } else {
+                assert_eq!(messages(&reply), [(n, text(n))])
             }
         }
         stop(&mut world);

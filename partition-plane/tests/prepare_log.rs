@@ -64,9 +64,10 @@ fn a_background_sync_takes_no_completion_of_the_log() {
         let at = world.primary().unwrap();
         for number in 1..before + 20 {
             world.submit(at, send_request(0x77, number, &[vec![1; 20]]));
-            match number < before {
-                true => world.settle(),
-                false => world.tick(1),
+            if number < before {
+                world.settle()
+            } else {
+                world.tick(1)
             }
         }
         let replica = world.nodes[at].plane.as_ref().unwrap().replica(group());

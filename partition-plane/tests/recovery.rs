@@ -111,9 +111,10 @@ fn a_lost_disk_is_refilled_without_a_write_when_the_last_record_is_damaged() {
         (0..3).for_each(|at| world.crash(at, false));
         for at in damaged {
             let disk = &mut world.nodes[*at].disk;
-            match is_cut {
-                true => disk.put(&log, &[]),
-                false => assert!(disk.flip(&log, 300, 1)),
+            if is_cut {
+                disk.put(&log, &[])
+            } else {
+                assert!(disk.flip(&log, 300, 1))
             }
         }
         (0..3).for_each(|at| world.boot(at));
@@ -534,9 +535,10 @@ fn primary_with_a_full_disk_or_without_contact_gives_way() {
         let mut world = filled(3, DurabilityPolicy::Replicated, 10);
         let old = world.primary().unwrap();
         let conditions = &mut world.nodes[old].conditions;
-        match is_full {
-            true => conditions.is_disk_full = true,
-            false => conditions.coordination = host::by_host(u64::MAX, true),
+        if is_full {
+            conditions.is_disk_full = true
+        } else {
+            conditions.coordination = host::by_host(u64::MAX, true)
         }
         world.tick_node(old);
         let token = world.submit(old, send_request(0x77, 1, &[text(10)]));

@@ -194,9 +194,10 @@ fn an_update_reaches_an_incarnation_that_waits_for_the_old_folder_to_go() {
         begin(&mut node, next.clone());
         send_early(&mut node);
         (next.is_new, next.purge_generation) = (false, 3);
-        match is_opened_again {
-            true => begin(&mut node, next),
-            false => node.step(Input::UpdateGroup(next)),
+        if is_opened_again {
+            begin(&mut node, next)
+        } else {
+            node.step(Input::UpdateGroup(next))
         }
         node.tick(5);
         assert_eq!(node.plane.status(group()).unwrap().purge_generation, 3);

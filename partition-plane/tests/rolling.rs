@@ -154,9 +154,10 @@ fn a_power_cut_at_any_sync_leaves_no_hole_and_takes_no_more_than_the_bound() {
                     let file = biplane_wire::xxh3(change.path.as_str().as_bytes());
                     let is_data = change.kind == UnsyncedKind::Data;
                     let mut random = Random::new(file ^ (tick * 8 + seed));
-                    match random.chance(50) || !is_data && seed % 2 == 0 {
-                        true => Fate::Keep,
-                        false => Fate::Lose,
+                    if random.chance(50) || !is_data && seed % 2 == 0 {
+                        Fate::Keep
+                    } else {
+                        Fate::Lose
                     }
                 };
                 let end = end_after_power_cut(world, &mut fate);

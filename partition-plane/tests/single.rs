@@ -277,10 +277,7 @@ fn no_power_loss_leaves_a_hole_between_two_segments() {
         disk.crash(&mut |change: &Unsynced| {
             let is_lost =
                 change.kind == UnsyncedKind::Data && Some(&change.path) != newest.as_ref();
-            match is_lost {
-                true => Fate::Lose,
-                false => Fate::Keep,
-            }
+            if is_lost { Fate::Lose } else { Fate::Keep }
         });
         let mut again = Single::with_disk(Limits::tiny(), disk);
         again.open(GroupSpec {

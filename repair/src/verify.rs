@@ -109,11 +109,12 @@ pub fn verify(prepare: &Message, expected: &Expectation) -> Verdict {
         .is_some_and(|parent| differ(parent, own))
     {
         let named = expected.identity.is_some_and(|named| !named.is_zero());
-        return match named && !expected.above_committed {
-            true => Verdict::Displaces {
+        return if named && !expected.above_committed {
+            Verdict::Displaces {
                 from: header.op().next(),
-            },
-            false => Verdict::Reject(Defect::ParentAbove),
+            }
+        } else {
+            Verdict::Reject(Defect::ParentAbove)
         };
     }
     Verdict::Accept

@@ -473,9 +473,10 @@ impl Identity {
     }
 
     fn with_roster_port(&self, address: SocketAddr, port: impl Fn(&Ports) -> u16) -> SocketAddr {
-        match self.clustered {
-            true => SocketAddr::new(address.ip(), port(&self.own().ports)),
-            false => address,
+        if self.clustered {
+            SocketAddr::new(address.ip(), port(&self.own().ports))
+        } else {
+            address
         }
     }
 

@@ -155,9 +155,10 @@ fn last_record_outlasts(how: Harm, is_on_primary: bool) {
     cluster.kill(&[absent]);
     create_streams(&mut client, 2..3);
     cluster.kill_all();
-    let (damaged, late) = match is_on_primary {
-        true => (primary, backup),
-        false => (backup, primary),
+    let (damaged, late) = if is_on_primary {
+        (primary, backup)
+    } else {
+        (backup, primary)
     };
     harm(&cluster.data(damaged).join(LOG), 0, &stream(2), how);
     let views = |cluster: &Cluster| cluster.log(damaged).matches("view change").count();

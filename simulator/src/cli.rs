@@ -114,9 +114,12 @@ impl Arguments {
         words: impl Iterator<Item = String>,
     ) -> Result<(Self, Vec<Expectation<Bug>>), String> {
         let command = Self::augment_args(clap::Command::new("simulate"))
-            .mut_args(|it| match it.get_action().takes_values() {
-                true => it.allow_hyphen_values(true),
-                false => it,
+            .mut_args(|it| {
+                if it.get_action().takes_values() {
+                    it.allow_hyphen_values(true)
+                } else {
+                    it
+                }
             })
             .args([arg!(--smoke), arg!(--"no-bundles")])
             .args_override_self(true)

@@ -443,9 +443,10 @@ impl Disk for VirtualDisk {
     fn submit(&mut self, request: DiskRequest) {
         let is_cached = self.cold_bytes(&request.op) == Some(0);
         if let Some(device) = &mut self.device {
-            match is_cached {
-                true => device.scheduler.submit_cached(request),
-                false => device.scheduler.submit(request),
+            if is_cached {
+                device.scheduler.submit_cached(request)
+            } else {
+                device.scheduler.submit(request)
             }
             return self.start_jobs();
         }

@@ -129,18 +129,20 @@ impl Sweep<'_> {
         let runs = self.arguments.runs;
         // With a limit of time the profiles take turns, or the last ones would get none.
         let in_turn = self.arguments.minutes.is_some();
-        let (outer, inner) = match in_turn {
-            true => (runs, profiles as u64),
-            false => (profiles as u64, runs),
+        let (outer, inner) = if in_turn {
+            (runs, profiles as u64)
+        } else {
+            (profiles as u64, runs)
         };
         for first in 0..outer {
             for second in 0..inner {
                 if self.is_over() {
                     return None;
                 }
-                let (profile, run) = match in_turn {
-                    true => (second, first),
-                    false => (first, second),
+                let (profile, run) = if in_turn {
+                    (second, first)
+                } else {
+                    (first, second)
                 };
                 let ended = self.one(profile as usize, run);
                 if ended.is_some() {

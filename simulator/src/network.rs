@@ -457,14 +457,14 @@ impl Network {
         let connection = self.connections[self.pair(node, peer)];
         let index = self.at(node, peer);
         let direction = &mut self.directions[index];
-        let is_news = match connected {
+        let is_news = if connected {
             // As the mesh does, also where a connection replaces one whose break went unnoticed.
-            true => {
-                connection.up
-                    && connection.epoch == epoch
-                    && (!direction.sender_sees || direction.seen_epoch != epoch)
-            }
-            false => !connection.up && direction.sender_sees,
+
+            connection.up
+                && connection.epoch == epoch
+                && (!direction.sender_sees || direction.seen_epoch != epoch)
+        } else {
+            !connection.up && direction.sender_sees
         };
         if is_news {
             direction.sender_sees = connected;

@@ -142,9 +142,10 @@ impl Wire {
         // Barriers and receipts have no body.
         let is_of_link = message.command() == Command::StateChunk
             && (message.body().is_empty() || mark == Some(Mark::Padding));
-        match group.is_some_and(|group| group.is_metadata()) && !is_of_link {
-            true => self.scheduler.push_metadata(message),
-            false => self.scheduler.push_partition(message),
+        if group.is_some_and(|group| group.is_metadata()) && !is_of_link {
+            self.scheduler.push_metadata(message)
+        } else {
+            self.scheduler.push_partition(message)
         }
     }
 

@@ -525,9 +525,10 @@ impl World {
                 return self.counters.add("objections not heard", 1);
             }
             self.log(|| format!("VIOLATION {violation}"));
-            let first = match self.script.is_running {
-                true => &mut self.script.violation,
-                false => &mut self.failure,
+            let first = if self.script.is_running {
+                &mut self.script.violation
+            } else {
+                &mut self.failure
             };
             first.get_or_insert(Verdict::Safety(violation));
         }

@@ -312,9 +312,10 @@ impl Puller {
         let manifest = Manifest::decode(target.body()).map_err(PullIgnored::Manifest)?;
         let entries: Vec<ManifestEntry> = manifest.iter().collect();
         let bytes_max = limits.segment_bytes_max;
-        let checked = match Mark::Sums.is_in(header.nonce()) && manifest::is_summed(&entries) {
-            true => manifest::check_summed(&entries, header.commit_op(), bytes_max),
-            false => check_offer(plane, &entries, header.commit_op(), bytes_max),
+        let checked = if Mark::Sums.is_in(header.nonce()) && manifest::is_summed(&entries) {
+            manifest::check_summed(&entries, header.commit_op(), bytes_max)
+        } else {
+            check_offer(plane, &entries, header.commit_op(), bytes_max)
         };
         if let Err(defect) = checked {
             if defect.fails_attempt(plane) {

@@ -6,9 +6,10 @@ use biplane_wire::{GroupId, Op};
 use crate::support::{golden, partition_group};
 
 fn plane_of(group: GroupId) -> PlaneKind {
-    match group.is_metadata() {
-        true => PlaneKind::Metadata,
-        false => PlaneKind::Partition,
+    if group.is_metadata() {
+        PlaneKind::Metadata
+    } else {
+        PlaneKind::Partition
     }
 }
 

@@ -48,9 +48,10 @@ impl Lag {
         }
         // Until the replica has caught up, its target includes the uncommitted ops: an earlier
         // primary may have acknowledged them to clients.
-        let known = match self.has_caught_up {
-            true => replica.commit_max(),
-            false => replica.commit_max().max(replica.op_head()),
+        let known = if self.has_caught_up {
+            replica.commit_max()
+        } else {
+            replica.commit_max().max(replica.op_head())
         };
         if self.target.is_none() && applied < known {
             self.target = Some(Target {

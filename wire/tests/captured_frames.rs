@@ -128,9 +128,10 @@ fn rebuild_transfer(frame: &ReplicaFrame) -> Message {
             built.set_commit_op(h.commit_op());
             built.set_group(h.group());
             built.set_commit_max(h.commit_max());
-            match h.available() {
-                true => built.set_offer(),
-                false => built.set_refusal(h.unavailable_transient()),
+            if h.available() {
+                built.set_offer()
+            } else {
+                built.set_refusal(h.unavailable_transient())
             }
             Message::sealed(built, typed.body())
         }

@@ -311,9 +311,10 @@ impl<F: Default> Tree<F> {
             for part in &mut change {
                 part.is_waiting |= part.directory == id;
             }
-            match change.iter().all(|part| part.is_waiting) {
-                true => self.make_durable(&change),
-                false => self.changes.push((number, change)),
+            if change.iter().all(|part| part.is_waiting) {
+                self.make_durable(&change)
+            } else {
+                self.changes.push((number, change))
             }
         }
         Ok(())

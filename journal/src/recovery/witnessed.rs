@@ -222,14 +222,14 @@ impl Testimony {
             return Ok(file_len);
         }
         let mut tail = found.split_off(found.partition_point(|it| it.offset < self.durable_len));
-        let kept_len = match is_strict {
+        let kept_len = if is_strict {
             // Sectors reach the disk in any order, so whole records may follow the first bad one.
-            true => {
-                let kept = tail.iter().take_while(|it| intact(it).is_some()).count();
-                let torn = tail.split_off(kept);
-                torn.first().map_or(file_len, |first| first.offset)
-            }
-            false => cut_torn_tail(scanner, &mut tail, file_len)?,
+
+            let kept = tail.iter().take_while(|it| intact(it).is_some()).count();
+            let torn = tail.split_off(kept);
+            torn.first().map_or(file_len, |first| first.offset)
+        } else {
+            cut_torn_tail(scanner, &mut tail, file_len)?
         };
         found.append(&mut tail);
         Ok(kept_len)

@@ -62,9 +62,10 @@ impl Witness {
 
     /// One tick; whether the rows that have gathered are due now.
     pub(super) fn tick(&mut self) -> bool {
-        self.waited = match self.is_behind() && !self.is_strict {
-            true => self.waited.saturating_add(1),
-            false => 0,
+        self.waited = if self.is_behind() && !self.is_strict {
+            self.waited.saturating_add(1)
+        } else {
+            0
         };
         self.waited >= TRAIL_TICKS
     }
@@ -80,9 +81,10 @@ impl Witness {
             InFlight::Rewrite { written, then, .. } if self.exists => {
                 let rows = written.iter().map(|(op, stored)| {
                     let is_replaced = matches!(then, Then::Replaced { op: it, .. } if it == op);
-                    match is_replaced {
-                        true => Row::of_either(*op),
-                        false => Row::new(*op, stored.content.message(), ANYWHERE),
+                    if is_replaced {
+                        Row::of_either(*op)
+                    } else {
+                        Row::new(*op, stored.content.message(), ANYWHERE)
                     }
                 });
                 Some(self.replace(rows))

@@ -177,9 +177,10 @@ impl MetadataPlane {
         let waiter = Waiter::Request { token, echo };
         // A Register in flight could evict this request's session. From the core's queue, the
         // request is released only when that cannot happen.
-        let admitted = match self.is_table_nearly_full() {
-            true => self.enqueue(request, waiter),
-            false => self.admit(request, waiter),
+        let admitted = if self.is_table_nearly_full() {
+            self.enqueue(request, waiter)
+        } else {
+            self.admit(request, waiter)
         };
         if let Err(refusal) = admitted {
             self.refuse(token, &header, Failure::from(refusal).code(), out);

@@ -93,11 +93,11 @@ impl MetadataPlane {
     /// Returns the latest time at which a user can have been created, by the current wall clock.
     pub fn created_by(&self, user: &User) -> u64 {
         let since = self.ages.users.get(&user.id).unwrap_or(&self.ages.loaded);
-        match user.created_at > self.wall_micros {
-            true => self
-                .wall_micros
-                .saturating_sub((self.ticks - since) * TICK_MICROS),
-            false => user.created_at,
+        if user.created_at > self.wall_micros {
+            self.wall_micros
+                .saturating_sub((self.ticks - since) * TICK_MICROS)
+        } else {
+            user.created_at
         }
     }
 

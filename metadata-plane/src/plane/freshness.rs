@@ -124,9 +124,10 @@ impl MetadataPlane {
         let lacks_ops = !self.rounds.answered.is_empty()
             || self.replica.commit_max() > self.replica.op_head()
             || unapplied.any(is_change);
-        match lacks_ops && !self.is_cut_off() {
-            true => Freshness::Behind,
-            false => Freshness::Unknown,
+        if lacks_ops && !self.is_cut_off() {
+            Freshness::Behind
+        } else {
+            Freshness::Unknown
         }
     }
 
@@ -190,9 +191,10 @@ impl MetadataPlane {
                 }
                 break;
             }
-            let op = match replica.leads() {
-                true => round.head,
-                false => round.commit.max(replica.op_head()),
+            let op = if replica.leads() {
+                round.head
+            } else {
+                round.commit.max(replica.op_head())
             };
             // Merge rounds that wait for the same op. The queue of a replica that cannot apply then
             // grows with the ops, and not with the requests.

@@ -177,16 +177,18 @@ impl MetadataPlane {
             return;
         }
         let is_amnesic = self.storage.mark().loss() >= MetadataLoss::SinceRestore;
-        let is_over = match is_amnesic {
-            true => self.replica.is_refilled(),
-            false => self.has_recovered_state(),
+        let is_over = if is_amnesic {
+            self.replica.is_refilled()
+        } else {
+            self.has_recovered_state()
         };
         if is_over || self.replica.is_caught_up_primary() {
             // The partitions have lost nothing if only the snapshot was lost, or if no node had any
             // data to refill from.
-            let revision = match is_amnesic && self.replica.is_normal() {
-                true => self.machine.state.streams().revision(),
-                false => 0,
+            let revision = if is_amnesic && self.replica.is_normal() {
+                self.machine.state.streams().revision()
+            } else {
+                0
             };
             self.with_disk(out, |storage, disk| storage.clear_mark(revision, disk));
         }

@@ -294,9 +294,10 @@ fn read(
         }
         let has_lost_data = found.is_empty() || !found.files.log.existed;
         let is_trusted = options.is_none() || biplane_vsr::mutated!(EmptyNodeLeads);
-        let loss = match has_lost_data && !is_trusted {
-            true => MetadataLoss::AcknowledgedOps,
-            false => found.loss,
+        let loss = if has_lost_data && !is_trusted {
+            MetadataLoss::AcknowledgedOps
+        } else {
+            found.loss
         };
         RecoveryMark::read(disk, loss, steps.clone())?
     };

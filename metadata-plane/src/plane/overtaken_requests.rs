@@ -62,9 +62,10 @@ impl MetadataPlane {
                 return LogSearchResult::Uncertain;
             };
             if prepare.client() == request.client() && prepare.request() == request.request() {
-                return match op <= self.replica.commit_min() {
-                    true => LogSearchResult::Applied,
-                    false => LogSearchResult::Uncertain,
+                return if op <= self.replica.commit_min() {
+                    LogSearchResult::Applied
+                } else {
+                    LogSearchResult::Uncertain
                 };
             }
         }

@@ -184,10 +184,7 @@ impl PeerLiveness {
         };
         let is_eager = (1..interval).contains(&(now - self.last_stable_tick))
             || self.peers.iter().zip(0..).any(is_undecided);
-        let pause = match is_eager {
-            true => EAGER_TICKS,
-            false => interval,
-        };
+        let pause = if is_eager { EAGER_TICKS } else { interval };
         if now - self.asked_at < pause {
             return;
         }

@@ -97,12 +97,13 @@ impl RecoveryMark {
             (_, Some(_)) => MetadataLoss::AcknowledgedOps,
         };
         let mut steps = Steps::from(vec![DiskOp::CreateDirs { path: folder()? }]);
-        steps.extend(
-            (loss != MetadataLoss::Nothing).then(|| match first_boot_peers.is_empty() {
-                true => set(loss),
-                false => set_with(first_boot_peers),
-            }),
-        );
+        steps.extend((loss != MetadataLoss::Nothing).then(|| {
+            if first_boot_peers.is_empty() {
+                set(loss)
+            } else {
+                set_with(first_boot_peers)
+            }
+        }));
         if !renames.is_empty() {
             // The renames need a sync of the folder. Replacing the mark does that, and unlike a
             // bare sync it is safe to retry.

@@ -90,9 +90,10 @@ fn run(folder: &Path, id: u8, secret: &str, creates: bool) -> Fallible {
         ..TopicOptions::default()
     };
     let log = Log::new(node.group, CREATED_REVISION, options);
-    match creates {
-        true => node.plane.create(log, &mut node.out),
-        false => node.plane.rejoin(log, &mut node.out),
+    if creates {
+        node.plane.create(log, &mut node.out)
+    } else {
+        node.plane.rejoin(log, &mut node.out)
     }
 
     let (events, inbox) = sync_channel(QUEUE_FRAMES);

@@ -462,9 +462,14 @@ impl PollJob {
     /// Continues after a read that did not complete the poll: in this segment, the next, or memory.
     fn continue_at(&mut self, location: Location, part: &Partition, cx: &mut Context) -> JobStep {
         if self.selection.count() > 0 {
-            return match location.position < location.size {
-                true if !self.is_in_memory(&part.state) => self.read_segment(location, part, cx),
-                _ => self.advance(part, cx),
+            return if location.position < location.size {
+                if !self.is_in_memory(&part.state) {
+                    self.read_segment(location, part, cx)
+                } else {
+                    self.advance(part, cx)
+                }
+            } else {
+                self.advance(part, cx)
             };
         }
         if location.position < location.size {

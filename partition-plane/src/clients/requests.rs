@@ -257,12 +257,12 @@ impl Clients {
                     sender == producer || other == user && sender.id == producer.id
                 })
             });
-        match is_busy {
-            true => Err(status::NOT_ACCEPTED),
-            false => part
-                .state
+        if is_busy {
+            Err(status::NOT_ACCEPTED)
+        } else {
+            part.state
                 .receipts
-                .check_producer(user, producer, batch, growth, cx.now),
+                .check_producer(user, producer, batch, growth, cx.now)
         }
     }
 

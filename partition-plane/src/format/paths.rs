@@ -181,9 +181,10 @@ impl Paths {
     pub(crate) fn write_offset(&self, key: ConsumerKey, offset: u64, sync: bool) -> DiskOp {
         let bytes = consumer_offsets::encode_file(offset);
         let (path, data) = (self.offset(key), vec![Chunk::Bytes(bytes.into())]);
-        match sync {
-            true => DiskOp::Replace { path, data },
-            false => write(path, 0, data, false),
+        if sync {
+            DiskOp::Replace { path, data }
+        } else {
+            write(path, 0, data, false)
         }
     }
 }

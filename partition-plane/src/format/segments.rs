@@ -71,9 +71,10 @@ impl FlushPlan {
     /// memory will have.
     pub(crate) fn index_strides(&mut self, active: &Segment) {
         for part in &mut self.parts {
-            let mut segment = match part.creates {
-                true => Segment::empty(part.start),
-                false => active.summary(),
+            let mut segment = if part.creates {
+                Segment::empty(part.start)
+            } else {
+                active.summary()
             };
             let known = segment.index.len();
             self.batches[part.batches.clone()]
@@ -219,9 +220,10 @@ impl Segments {
     /// Returns the bytes of the first `count` segments that count towards a size limit. Gap batches
     /// do not.
     pub(crate) fn counted_bytes(&self, count: usize) -> u64 {
-        let bytes = match count < self.count() {
-            true => self.totals().bytes(count),
-            false => self.bytes(),
+        let bytes = if count < self.count() {
+            self.totals().bytes(count)
+        } else {
+            self.bytes()
         };
         let discounted: BTreeSet<_> = self
             .gap_runs

@@ -52,9 +52,10 @@ impl Group {
     /// replace do not count. Both may wait for peers, and a node whose disk counts as stalled falls
     /// silent.
     pub(super) fn report_backlog(&mut self, cx: &mut Context) {
-        match self.transfer.is_installing() || self.purge.is_reached() {
-            true => self.storage.clear_backlog(cx),
-            false => self.storage.report_backlog(&self.part, cx),
+        if self.transfer.is_installing() || self.purge.is_reached() {
+            self.storage.clear_backlog(cx)
+        } else {
+            self.storage.report_backlog(&self.part, cx)
         }
     }
 

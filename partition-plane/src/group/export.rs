@@ -85,9 +85,10 @@ impl Group {
             }
             self.settle(cx);
         }
-        match self.storage.is_failing(&self.part, cx) {
-            true => SyncProgress::Failing,
-            false => SyncProgress::Pending,
+        if self.storage.is_failing(&self.part, cx) {
+            SyncProgress::Failing
+        } else {
+            SyncProgress::Pending
         }
     }
 
@@ -100,9 +101,10 @@ impl Group {
             && part.faults.lost_offsets.is_empty();
         let segments = &part.segments;
         // A single node acknowledges and serves only what it has written.
-        let end = match cx.is_replicated() {
-            true => part.state.committed_next,
-            false => segments.next_offset(),
+        let end = if cx.is_replicated() {
+            part.state.committed_next
+        } else {
+            segments.next_offset()
         };
         let first = segments.first_offset().unwrap_or(segments.next_offset());
         self.membership.is_member().then(|| Standing {

@@ -84,13 +84,13 @@ impl Group {
     pub(crate) fn memory_use(&self) -> MemoryUse {
         let (state, replica) = (&self.part.state, &self.part.replica);
         let held = self.storage.deferred.bytes(&self.part);
-        let unflushed = match self.storage.deferred.is_waiting() {
-            true => held,
-            false => self
-                .part
+        let unflushed = if self.storage.deferred.is_waiting() {
+            held
+        } else {
+            self.part
                 .unwritten_ops()
                 .map(|entry| entry.message.size())
-                .sum(),
+                .sum()
         };
         let last = state.resident.back().filter(|_| unflushed == 0);
         let last = last.map_or(0, |entry| entry.message.size());
@@ -102,9 +102,10 @@ impl Group {
             unflushed: unflushed.saturating_sub(held),
             held: held.min(unflushed) + self.storage.deferred.tail_log_bytes(),
             cached,
-            last: match state.resident.is_empty() {
-                true => self.last_applied().map_or(0, Message::size),
-                false => last,
+            last: if state.resident.is_empty() {
+                self.last_applied().map_or(0, Message::size)
+            } else {
+                last
             },
             logged: self.storage.log.memory(&self.part),
             for_polls: self.polls.memory() + size_of_val(&self.part.segments.active().index[..]),

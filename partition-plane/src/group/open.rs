@@ -302,9 +302,10 @@ fn state_of(found: &Recovered, applied: Op, log_storage: LogStorage, cx: &Contex
         committed_next: end,
         // Repair may bring the messages of deleted segments back into memory.
         retained_from: found.segments.first().map_or(0, |segment| segment.start),
-        replay: match end > 0 && log_storage != LogStorage::Memory {
-            true => Replay::Against(found.batch_ids.clone()),
-            false => Replay::Over,
+        replay: if end > 0 && log_storage != LogStorage::Memory {
+            Replay::Against(found.batch_ids.clone())
+        } else {
+            Replay::Over
         },
         message_status: MessageStatus::recovered(found.is_partial),
         log_storage,

@@ -133,20 +133,20 @@ impl Group {
         cx: &mut Context,
     ) -> bool {
         let part = &mut self.part;
-        let action = match part.replica.is_answer(header) {
-            true => {
-                part.replica
-                    .take_answer(header, &mut part.state, &mut cx.scratch.vsr);
-                Some(ProbeAction::Nothing)
-            }
-            false => self.older.on_answer(header, part),
+        let action = if part.replica.is_answer(header) {
+            part.replica
+                .take_answer(header, &mut part.state, &mut cx.scratch.vsr);
+            Some(ProbeAction::Nothing)
+        } else {
+            self.older.on_answer(header, part)
         };
         let Some(action) = action else {
             return false;
         };
-        match vsr::PeerQuery::shows_positions(header) {
-            true => cx.peers.mark_current(header.frame.replica()),
-            false => cx.peers.mark_older(header.frame.replica()),
+        if vsr::PeerQuery::shows_positions(header) {
+            cx.peers.mark_current(header.frame.replica())
+        } else {
+            cx.peers.mark_older(header.frame.replica())
         };
         match action {
             ProbeAction::Nothing => {}

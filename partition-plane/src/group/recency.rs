@@ -104,9 +104,10 @@ impl Group {
         let replica = &mut self.part.replica;
         // A poll with auto-commit is answered before its offset store commits, so the read must
         // wait for the whole log.
-        let op = match self.clients.has_auto_commits() {
-            true => replica.op_head(),
-            false => replica.commit_max(),
+        let op = if self.clients.has_auto_commits() {
+            replica.op_head()
+        } else {
+            replica.commit_max()
         };
         replica.broadcast_commit_now(&mut cx.scratch.vsr);
         if let Some(answer) = replica.answer_read_query(request, op) {

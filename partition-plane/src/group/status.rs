@@ -64,23 +64,25 @@ impl Group {
     /// it is applied, even if the files do not reflect that yet.
     pub(crate) fn stats(&self, cx: &Context) -> PartitionStats {
         let segments_count = u32::try_from(self.part.segments_count()).unwrap_or(u32::MAX);
-        match self.purge.is_wanted() {
-            true => PartitionStats {
+        if self.purge.is_wanted() {
+            PartitionStats {
                 segments_count: 1,
                 ..PartitionStats::default()
-            },
-            false => PartitionStats {
+            }
+        } else {
+            PartitionStats {
                 segments_count,
                 current_offset: self.part.last_visible(cx).unwrap_or(0),
                 ..self.part.message_stats()
-            },
+            }
         }
     }
 
     pub(crate) fn sealed_ends(&self) -> Vec<u64> {
-        match self.purge.is_wanted() {
-            true => Vec::new(),
-            false => self.part.sealed_ends(),
+        if self.purge.is_wanted() {
+            Vec::new()
+        } else {
+            self.part.sealed_ends()
         }
     }
 

@@ -20,9 +20,10 @@ pub(crate) struct WithheldAcks(u8);
 
 impl WithheldAcks {
     pub(crate) fn withhold_if(&mut self, reason: WithholdReason, applies: bool) {
-        match applies {
-            true => self.withhold(reason),
-            false => self.resume(reason),
+        if applies {
+            self.withhold(reason)
+        } else {
+            self.resume(reason)
         }
     }
 

@@ -102,9 +102,10 @@ impl Partition {
             state.refuse_stamp(op, from, expected);
             return NextStep::Wait;
         }
-        match may_be_later {
-            true => NextStep::Wait,
-            false => NextStep::Diverged(Divergence::OtherMessages { from }),
+        if may_be_later {
+            NextStep::Wait
+        } else {
+            NextStep::Diverged(Divergence::OtherMessages { from })
         }
     }
 

@@ -83,9 +83,10 @@ impl Dedup {
             return Verdict::New;
         };
         let is_forgotten = biplane_vsr::mutated!(DedupForgetsNewest) && request == entry.watermark;
-        match entry.covers(request) && !is_forgotten {
-            true => Verdict::Duplicate,
-            false => Verdict::New,
+        if entry.covers(request) && !is_forgotten {
+            Verdict::Duplicate
+        } else {
+            Verdict::New
         }
     }
 

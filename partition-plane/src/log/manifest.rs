@@ -123,9 +123,10 @@ impl Partition {
     /// visible only once it is written, because after a kill its offset would go to another
     /// message.
     pub(crate) fn last_visible(&self, cx: &Context) -> Option<u64> {
-        match cx.is_replicated() {
-            true => self.last_committed(),
-            false => self.segments.last_offset(),
+        if cx.is_replicated() {
+            self.last_committed()
+        } else {
+            self.segments.last_offset()
         }
     }
 }

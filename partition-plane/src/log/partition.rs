@@ -72,16 +72,18 @@ impl Partition {
             },
             timers: cx.timers,
             // It marks the answers to this start's probes. Other kinds of replica pick their own.
-            incarnation: match is_member && state.is_persisted() {
-                true => u128::from(seed) << 1 | 1,
-                false => 0,
+            incarnation: if is_member && state.is_persisted() {
+                u128::from(seed) << 1 | 1
+            } else {
+                0
             },
             seed,
         };
         let (never, extent) = (vsr::FirstBoot::Never, state.committed_next);
-        let mut replica = match is_member {
-            true => vsr::Replica::open(config, boot)?,
-            false => vsr::Replica::open_amnesic(config, boot, never, extent)?,
+        let mut replica = if is_member {
+            vsr::Replica::open(config, boot)?
+        } else {
+            vsr::Replica::open_amnesic(config, boot, never, extent)?
         };
         replica.limit_pipeline(cx.peers.depth_max);
         let key = spec.group.unpack().expect("only partitions are opened");

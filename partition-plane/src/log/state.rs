@@ -419,9 +419,10 @@ impl vsr::Plane for LogState {
     fn extent(&self) -> u64 {
         // Elections compare this number, so messages that are about to be purged or are only part
         // of a state must not count.
-        match self.has_pending_purge || self.message_status.is_incomplete() {
-            true => 0,
-            false => self.committed_next,
+        if self.has_pending_purge || self.message_status.is_incomplete() {
+            0
+        } else {
+            self.committed_next
         }
     }
 

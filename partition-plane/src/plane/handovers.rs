@@ -134,9 +134,10 @@ impl PartitionPlane {
     }
 
     pub(super) fn mark_spread(&mut self, group: GroupId, is_spread: bool) {
-        match is_spread {
-            true => self.handovers.spread.insert(group),
-            false => self.handovers.spread.remove(&group),
+        if is_spread {
+            self.handovers.spread.insert(group)
+        } else {
+            self.handovers.spread.remove(&group)
         };
     }
 
@@ -216,9 +217,10 @@ impl PartitionPlane {
             plane.handovers.under_way.clear();
             plane.handovers.backoffs.clear();
             for group in plane.slots.keys().copied().collect::<Vec<_>>() {
-                match plane.leads(group) {
-                    true => plane.enqueue(group, 0),
-                    false => plane.command(group, PendingCommand::Stop),
+                if plane.leads(group) {
+                    plane.enqueue(group, 0)
+                } else {
+                    plane.command(group, PendingCommand::Stop)
                 }
             }
             plane.begin_handovers();
@@ -311,9 +313,10 @@ impl PartitionPlane {
             }
             self.handovers.queue.pop_first();
             self.handovers.queued.remove(&next.group);
-            match self.handovers.is_stopping || lead == Lead::Leave(None) {
-                true => self.hand_over(next.group),
-                false => self.begin_attempt(next.group),
+            if self.handovers.is_stopping || lead == Lead::Leave(None) {
+                self.hand_over(next.group)
+            } else {
+                self.begin_attempt(next.group)
             }
         }
     }

@@ -99,9 +99,10 @@ fn add_pins(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
 
 /// Returns how many of the oldest segments would be deleted if no consumer offset were stored.
 fn count_due(part: &Partition, cx: &Context) -> usize {
-    let expired = match cx.limits.retention_enabled {
-        true => Pass::of(part, cx).due_below(&part.segments),
-        false => 0,
+    let expired = if cx.limits.retention_enabled {
+        Pass::of(part, cx).due_below(&part.segments)
+    } else {
+        0
     };
     rule::count_below(&part.segments, expired.max(rule::requested_below(part)))
 }

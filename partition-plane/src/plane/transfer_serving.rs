@@ -38,9 +38,10 @@ pub(super) struct HashScan {
 impl HashScan {
     /// Handles a peer that connected or disconnected.
     pub(super) fn on_peer(&mut self, connected: bool, now: u64) {
-        match connected {
-            true => self.until = now.saturating_add(BACK_TICKS),
-            false => (self.cursor, self.paused_until) = (None, now),
+        if connected {
+            self.until = now.saturating_add(BACK_TICKS)
+        } else {
+            (self.cursor, self.paused_until) = (None, now)
         }
     }
 }

@@ -144,9 +144,10 @@ impl Folder<'_> {
     ) -> Result<bool, Unreadable> {
         let count = found.segments.partition_point(|it| it.start <= next);
         let (start, synced) = (found.segments[count - 1].start, &found.manifest.synced);
-        let (known, known_sum) = match synced.start == start {
-            true => (synced.clone(), found.manifest.synced_sum),
-            false => (Segment::empty(start), Some(0)),
+        let (known, known_sum) = if synced.start == start {
+            (synced.clone(), found.manifest.synced_sum)
+        } else {
+            (Segment::empty(start), Some(0))
         };
         let size = found.segments[count - 1].size;
         let (mut last, added) = self.scan_to(known.clone(), size, next)?;

@@ -89,9 +89,10 @@ impl RecoveredLog {
 /// Returns how the log syncs its witness. With a group commit, a record and its witness row share
 /// one sync.
 fn witnessing(options: &RecoveryOptions) -> Witnessing {
-    match options.has_group_commit {
-        true => Witnessing::Paired,
-        false => Witnessing::Strict,
+    if options.has_group_commit {
+        Witnessing::Paired
+    } else {
+        Witnessing::Strict
     }
 }
 

@@ -17,15 +17,17 @@ impl Folder<'_> {
         let has_progress_log = entries
             .iter()
             .any(|entry| entry.name == PROGRESS_LOG_NAME && !entry.is_dir);
-        let kept = match has_progress_log && self.node.replica_count > 1 {
-            true => self.read_progress_log(found)?,
-            false => BTreeSet::new(),
+        let kept = if has_progress_log && self.node.replica_count > 1 {
+            self.read_progress_log(found)?
+        } else {
+            BTreeSet::new()
         };
         for entry in entries.iter().filter(|entry| !kept.contains(&entry.name)) {
             let path = self.paths.file(&entry.name);
-            found.repairs.push(match entry.is_dir {
-                true => removal::discard_folder(path),
-                false => removal::discard(path),
+            found.repairs.push(if entry.is_dir {
+                removal::discard_folder(path)
+            } else {
+                removal::discard(path)
             });
         }
         if has_progress_log {

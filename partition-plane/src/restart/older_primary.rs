@@ -80,10 +80,11 @@ impl OlderPrimaryProbe {
         }
         self.may_lack_base &= !cx.peers.current().contains(primary);
         let is_known = cx.peers.has_shown_release(primary);
-        let is_needed = match replica.is_detached() {
+        let is_needed = if replica.is_detached() {
             // The query also tells a current primary that even an empty state is worth offering.
-            true => replica.commit_max() == Op::ZERO,
-            false => self.may_lack_base || part.state.has_pending_purge && !is_known,
+            replica.commit_max() == Op::ZERO
+        } else {
+            self.may_lack_base || part.state.has_pending_purge && !is_known
         };
         self.due = cx.now + RETRY_TICKS;
         if is_needed {

@@ -200,9 +200,10 @@ impl Fetch {
                     return Fetched::Pending;
                 }
                 if let Some((edge, hole)) = self.edge.zip(hole) {
-                    return match offset == offset_at(edge, hole) {
-                        true => self.at_edge(edge, hole, it.body(), part),
-                        false => Fetched::Pending,
+                    return if offset == offset_at(edge, hole) {
+                        self.at_edge(edge, hole, it.body(), part)
+                    } else {
+                        Fetched::Pending
                     };
                 }
                 // A peer whose own copy is damaged here answers from a later byte.
@@ -233,9 +234,10 @@ impl Fetch {
             if estimate::is_estimated(hole, part) && end > hole.offsets.start {
                 return Fetched::Gap(end);
             }
-            return match edge == Edge::Front && end >= hole.offsets.end && hole.is_payload_free() {
-                true => Fetched::Skipped,
-                false => Fetched::Refused,
+            return if edge == Edge::Front && end >= hole.offsets.end && hole.is_payload_free() {
+                Fetched::Skipped
+            } else {
+                Fetched::Refused
             };
         }
         self.bytes = body.to_vec();
@@ -261,10 +263,13 @@ impl Fetch {
             _ => is_segment(entry) && entry.frontier == start,
         });
         match self.artifact {
-            Some(_) if start == OFFSETS => match self.ask(OFFSETS_BYTES_MAX, part, cx) {
-                true => Fetched::Pending,
-                false => Fetched::Refused,
-            },
+            Some(_) if start == OFFSETS => {
+                if self.ask(OFFSETS_BYTES_MAX, part, cx) {
+                    Fetched::Pending
+                } else {
+                    Fetched::Refused
+                }
+            }
             Some((_, entry)) => {
                 let starts = manifest.iter().filter(is_segment).map(|it| it.frontier);
                 Fetched::Listed(Some((

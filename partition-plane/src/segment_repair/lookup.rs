@@ -175,9 +175,10 @@ fn after_skipped(offset: u64, part: &Partition) -> u64 {
         .iter()
         .filter(|run| run.covers_skipped_offsets());
     skipped_runs.fold(part.skip_gaps(offset), |offset, run| {
-        match run.offsets.contains(&offset) {
-            true => part.skip_gaps(run.offsets.end),
-            false => offset,
+        if run.offsets.contains(&offset) {
+            part.skip_gaps(run.offsets.end)
+        } else {
+            offset
         }
     })
 }

@@ -146,9 +146,10 @@ impl Repairer {
             if is_accepting && is_out_of_rounds && self.accept(part, cx) {
                 return;
             }
-            match conditions.is_pulling || conditions.is_superseded {
-                true => self.pause_until = cx.now + 1,
-                false => self.ask_next(conditions, part, cx),
+            if conditions.is_pulling || conditions.is_superseded {
+                self.pause_until = cx.now + 1
+            } else {
+                self.ask_next(conditions, part, cx)
             }
         }
     }
@@ -198,9 +199,10 @@ impl Repairer {
         (self.cursor, self.fetch) = ((0, (0, 0)), None);
         self.has_asked_all = cx.peers.absent().is_empty();
         let was_out_of_rounds = self.rounds >= ROUNDS_MAX;
-        self.rounds = match cx.is_replicated() {
-            true => self.rounds.saturating_add(part.replica.is_normal().into()),
-            false => ROUNDS_MAX,
+        self.rounds = if cx.is_replicated() {
+            self.rounds.saturating_add(part.replica.is_normal().into())
+        } else {
+            ROUNDS_MAX
         };
         let pause = u64::from(cx.limits.repair_retry_ticks).div_ceil(2).max(1);
         self.pause_until = match cx.is_replicated() {

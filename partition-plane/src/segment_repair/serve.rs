@@ -263,9 +263,10 @@ impl Server {
             .find(|(_, search)| search.token == done.token)
             && let Some(mut search) = self.searches.remove(&peer)
         {
-            let step = match conditions.is_locked || search.epoch != part.manifest.epoch {
-                true => Step::Answer(Vec::new()),
-                false => search.lookup.on_read(bytes, part, cx),
+            let step = if conditions.is_locked || search.epoch != part.manifest.epoch {
+                Step::Answer(Vec::new())
+            } else {
+                search.lookup.on_read(bytes, part, cx)
             };
             self.search((peer, search.nonce), search.lookup, step, part, cx);
             return true;

@@ -392,9 +392,10 @@ impl Job {
         if has_new_sum || !segment.sealed && segment.summary() != before {
             storage.syncer.on_written(None, part, cx);
         }
-        match has_index {
-            true => part.segments.unpin_index(whole.start),
-            false => part.segments.pin_index(whole.start),
+        if has_index {
+            part.segments.unpin_index(whole.start)
+        } else {
+            part.segments.pin_index(whole.start)
         }
         report(found, part, storage, cx)
     }

@@ -255,9 +255,10 @@ impl DeferredOps {
         // memory.
         let is_kept = part.is_new_batch(prepare) || !part.is_flushed();
         let bytes = if is_kept { prepare.size() } else { 0 };
-        let tail_log_bytes = match part.state.is_in_memory() {
-            true => prepare.size() - bytes,
-            false => 0,
+        let tail_log_bytes = if part.state.is_in_memory() {
+            prepare.size() - bytes
+        } else {
+            0
         };
         let charge = bytes + tail_log_bytes + files_bytes;
         let total = self.0.as_ref().map_or(0, |deferral| deferral.bytes) + bytes;

@@ -77,9 +77,10 @@ impl TableWriter {
             at_tick: now,
             flushed: 0,
         };
-        match fingerprint == part.manifest.table {
-            true => TableAction::Current,
-            false => TableAction::Replace(bytes, fingerprint),
+        if fingerprint == part.manifest.table {
+            TableAction::Current
+        } else {
+            TableAction::Replace(bytes, fingerprint)
         }
     }
 }

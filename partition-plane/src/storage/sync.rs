@@ -320,9 +320,10 @@ impl Syncer {
             offsets: std::mem::take(&mut self.offsets),
             backlog: std::mem::take(&mut self.backlog),
         });
-        match std::mem::take(&mut part.manifest.needs_rewrite) {
-            true => round.rewrite(0, 0, part, cx),
-            false => round.sync(part, cx),
+        if std::mem::take(&mut part.manifest.needs_rewrite) {
+            round.rewrite(0, 0, part, cx)
+        } else {
+            round.sync(part, cx)
         }
         self.begun += 1;
         self.round = Some(round);

@@ -127,9 +127,10 @@ impl TailRecords {
         let Some(Recorded { serial, .. }) = self.newest.take() else {
             return;
         };
-        let round = match cx.is_closed || cx.files.tail.intake() == Intake::Failed {
-            true => syncer.request_round_now(cx),
-            false => syncer.schedule_round(part, cx),
+        let round = if cx.is_closed || cx.files.tail.intake() == Intake::Failed {
+            syncer.request_round_now(cx)
+        } else {
+            syncer.schedule_round(part, cx)
         };
         self.covers.retain(|earlier| earlier.round < round);
         self.covers.push_back(Cover { serial, round });

@@ -47,9 +47,10 @@ impl ChecksumScheme {
     ) -> Self {
         // An older peer needs generated gap batches for skipped offsets, which have no sums.
         let needs_gap_segments = !cx.peers.know_jumps && part.segments.gaps().next().is_some();
-        match cx.peers.know_sums && asks_for_sums(request) && !needs_gap_segments {
-            true => Self::preferred(part, cx),
-            false => Self::Digests,
+        if cx.peers.know_sums && asks_for_sums(request) && !needs_gap_segments {
+            Self::preferred(part, cx)
+        } else {
+            Self::Digests
         }
     }
 

@@ -460,18 +460,18 @@ impl Install {
         {
             return false;
         }
-        let is_short = match part.state.is_in_memory() {
-            true => part
-                .stored_segments()
+        let is_short = if part.state.is_in_memory() {
+            part.stored_segments()
                 .filter_map(|own| part.segments.gap_runs.messages_end(own))
-                .any(|end| self.lacks_message_before(end)),
+                .any(|end| self.lacks_message_before(end))
+        } else {
             // After a restart the segments may be ahead of the applied op, and so of an offer.
-            false => LastBatch::of(part)
+            LastBatch::of(part)
                 .zip(self.end().prepare)
                 .is_some_and(|(own, prepare)| {
                     own.timestamp <= prepare.header::<PrepareHeader>().timestamp()
                         && self.lacks_message_before(own.end)
-                }),
+                })
         };
         is_short || self.differs
     }

@@ -117,9 +117,10 @@ pub(super) fn rewrite_manifest(
     let own = part
         .stored_segments()
         .rfind(|own| starts.contains(&own.start))?;
-    let (synced, sum) = match own.start == before.synced.start {
-        true => (before.synced, before.synced_sum),
-        false => (own.summary(), part.segments.sums.of(own)),
+    let (synced, sum) = if own.start == before.synced.start {
+        (before.synced, before.synced_sum)
+    } else {
+        (own.summary(), part.segments.sums.of(own))
     };
     // The install keeps an empty segment only if it directly follows messages.
     let ends: BTreeSet<_> = part

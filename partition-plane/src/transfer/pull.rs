@@ -427,9 +427,10 @@ impl Transfer {
         let install = Install::new(plan, offsets, listed.into_iter(), purge_applied, part);
         // An install keeps the prepare log, which may have batches of the fork that no segment has
         // yet. So such a replica cannot install over it.
-        match part.state.is_persisted() && install.is_of_fork(part) {
-            true => Err(OfferRefusal::Forked),
-            false => Ok(install),
+        if part.state.is_persisted() && install.is_of_fork(part) {
+            Err(OfferRefusal::Forked)
+        } else {
+            Ok(install)
         }
     }
 

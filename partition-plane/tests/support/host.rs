@@ -19,9 +19,10 @@ pub fn give(
     let is_new = spec.is_new;
     let mut log = Log::from(spec);
     log.has_same_disk = log.created_revision > refilled_revision;
-    match is_new {
-        true => plane.create(log, out),
-        false => plane.rejoin(log, out),
+    if is_new {
+        plane.create(log, out)
+    } else {
+        plane.rejoin(log, out)
     }
 }
 

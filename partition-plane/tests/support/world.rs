@@ -191,9 +191,10 @@ impl World {
     pub fn crash(&mut self, at: usize, lose: bool) {
         let node = &mut self.nodes[at];
         node.plane = None;
-        match lose {
-            true => node.disk.crash_losing_all(),
-            false => node.disk.crash_keeping_all(),
+        if lose {
+            node.disk.crash_losing_all()
+        } else {
+            node.disk.crash_keeping_all()
         }
         self.net.retain(|(from, to, _)| *from != at && *to != at);
         let replica = ReplicaId(u8::try_from(at).unwrap());

@@ -70,9 +70,10 @@ pub(crate) fn build(group: GroupId, op: u64, parent: Checksum, body: &[u8]) -> M
     header.set_op(Op(op));
     header.set_commit(Op(op - 1));
     header.set_timestamp(1_000 + op);
-    header.set_operation(match group.is_metadata() {
-        true => Operation::CreateStream,
-        false => Operation::SendMessages,
+    header.set_operation(if group.is_metadata() {
+        Operation::CreateStream
+    } else {
+        Operation::SendMessages
     });
     header.set_group(group);
     prepare::build_with_body(header, body)
@@ -106,9 +107,10 @@ impl Server {
     pub(crate) fn new(group: GroupId, from: u64, commit_max: u64, head: u64) -> Self {
         let mut log = chain(group, head);
         log.retain(|op, _| *op >= from);
-        let plane = match group.is_metadata() {
-            true => PlaneKind::Metadata,
-            false => PlaneKind::Partition,
+        let plane = if group.is_metadata() {
+            PlaneKind::Metadata
+        } else {
+            PlaneKind::Partition
         };
         let facts = ServeFacts {
             cluster: CLUSTER,
@@ -191,9 +193,10 @@ pub(crate) struct Backup {
 impl Backup {
     /// A backup of view 3 (primary 0 of three) that applied `commit_min` of `commit_max`.
     pub(crate) fn new(group: GroupId, commit_min: u64, commit_max: u64, seed: u64) -> Self {
-        let plane = match group.is_metadata() {
-            true => PlaneKind::Metadata,
-            false => PlaneKind::Partition,
+        let plane = if group.is_metadata() {
+            PlaneKind::Metadata
+        } else {
+            PlaneKind::Partition
         };
         let requester = Requester::new(RequesterConfig {
             cluster: CLUSTER,

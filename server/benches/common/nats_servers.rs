@@ -97,9 +97,10 @@ impl NatsServers {
         fs::write(&config, text).expect("the configuration file");
         let log = server::log(self.folder.path(), node);
         let log = File::options().create(true).append(true).open(log);
-        let program = match Path::new(DEBIAN_PROGRAM).exists() {
-            true => DEBIAN_PROGRAM,
-            false => "nats-server",
+        let program = if Path::new(DEBIAN_PROGRAM).exists() {
+            DEBIAN_PROGRAM
+        } else {
+            "nats-server"
         };
         let process = Command::new(program)
             .arg("--config")

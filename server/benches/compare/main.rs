@@ -171,9 +171,10 @@ async fn compare(mut arguments: Arguments) {
         mode: arguments.mode,
         dir: arguments.dir.unwrap_or_else(std::env::temp_dir),
     };
-    let loads = match arguments.loads.is_empty() {
-        true => Load::ALL.to_vec(),
-        false => arguments.loads,
+    let loads = if arguments.loads.is_empty() {
+        Load::ALL.to_vec()
+    } else {
+        arguments.loads
     };
     if arguments.writes.is_chosen() {
         return writes::compare(

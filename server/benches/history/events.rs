@@ -66,9 +66,10 @@ enum Event {
 }
 
 pub(crate) fn compare(program: &Path, history: &History) -> Report {
-    let events = match history.only.is_empty() {
-        true => Event::value_variants(),
-        false => &history.only[..],
+    let events = if history.only.is_empty() {
+        Event::value_variants()
+    } else {
+        &history.only[..]
     };
     let sections = memory::budget(256) + NO_SCRUB + QUICK_CLEANER;
     let mut cluster = Cluster::launch(program, 3, Disks::Plain, &sections);
@@ -241,9 +242,12 @@ impl<'a> Stage<'a> {
         };
         let cost = self.measure(|cluster| {
             limit(cluster, size);
-            wait_until("retention", PATIENCE, || match segments[0].exists() {
-                true => Err("the oldest segment is still there".to_owned()),
-                false => cluster.are_equal(),
+            wait_until("retention", PATIENCE, || {
+                if segments[0].exists() {
+                    Err("the oldest segment is still there".to_owned())
+                } else {
+                    cluster.are_equal()
+                }
             });
         });
         limit(self.cluster, u64::MAX);

@@ -12,9 +12,12 @@ const FIRST_PARTITION: &str = "streams/0/topics/0/partitions/0";
 /// A running node may remove any of them.
 fn files_below(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let expand = |path: PathBuf| match path.is_dir() {
-        true => files_below(&path),
-        false => vec![path],
+    let expand = |path: PathBuf| {
+        if path.is_dir() {
+            files_below(&path)
+        } else {
+            vec![path]
+        }
     };
     entries.map(|entry| entry.path()).flat_map(expand).collect()
 }

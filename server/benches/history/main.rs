@@ -131,9 +131,10 @@ fn main() -> ExitCode {
     }
     let program = arguments.binary.clone();
     let program = program.unwrap_or_else(support::server::program_under_test);
-    let rows = match arguments.rows.is_empty() {
-        true => Row::value_variants(),
-        false => &arguments.rows[..],
+    let rows = if arguments.rows.is_empty() {
+        Row::value_variants()
+    } else {
+        &arguments.rows[..]
     };
     let mut missed = Vec::new();
     for &row in rows {

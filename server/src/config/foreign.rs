@@ -174,9 +174,10 @@ impl Judge {
                 )
             }
         };
-        match is_harmless {
-            true => Verdict::Harmless(reason),
-            false => Verdict::Demand(format!("can only be {wanted}: {reason}")),
+        if is_harmless {
+            Verdict::Harmless(reason)
+        } else {
+            Verdict::Demand(format!("can only be {wanted}: {reason}"))
         }
     }
 }

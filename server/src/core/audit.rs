@@ -153,9 +153,10 @@ struct Period {
 impl Period {
     fn begin(&mut self, ticks_min: u64, now: u64) {
         let is_flood = std::mem::take(&mut self.has_omitted) && now < self.ends_at + ticks_min;
-        self.ticks = match is_flood {
-            true => (2 * self.ticks).min(PERIOD_TICKS_MAX),
-            false => ticks_min,
+        self.ticks = if is_flood {
+            (2 * self.ticks).min(PERIOD_TICKS_MAX)
+        } else {
+            ticks_min
         };
         self.ends_at = now + self.ticks;
     }

@@ -88,9 +88,12 @@ impl Core {
                 // A node that lags cannot tell a deleted partition from one that it does not know
                 // yet.
                 let knows = metadata.commit_min().0 >= query.op;
-                let status = |it: &Incarnation| match knows && !exists(metadata, it) {
-                    true => SurveyStatus::Superseded,
-                    false => SurveyStatus::Unknown,
+                let status = |it: &Incarnation| {
+                    if knows && !exists(metadata, it) {
+                        SurveyStatus::Superseded
+                    } else {
+                        SurveyStatus::Unknown
+                    }
                 };
                 let survey = Survey {
                     cluster: self.policy.identity.cluster_name.clone(),
@@ -163,13 +166,14 @@ fn exists(metadata: &MetadataPlane, wanted: &Incarnation) -> bool {
 
 fn metadata_status(metadata: &MetadataPlane) -> SurveyStatus {
     let replica = metadata.replica();
-    match replica.is_primary() {
-        true => SurveyStatus::Leads(PrimaryState {
+    if replica.is_primary() {
+        SurveyStatus::Leads(PrimaryState {
             view: replica.view().0,
             head: replica.op_head().0,
             applied: replica.commit_min().0,
             ..PrimaryState::default()
-        }),
-        false => SurveyStatus::InView(replica.view().0),
+        })
+    } else {
+        SurveyStatus::InView(replica.view().0)
     }
 }

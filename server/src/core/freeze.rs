@@ -89,27 +89,30 @@ impl Record {
     }
 
     pub(super) fn freeze(self, view: View, now_micros: u64) -> Self {
-        match self.is_frozen() {
-            true => self.repeat(view),
-            false => Self {
+        if self.is_frozen() {
+            self.repeat(view)
+        } else {
+            Self {
                 since: now_micros.max(self.since + 1),
                 ..self.next_command(view, Phase::Closing)
-            },
+            }
         }
     }
 
     pub(super) fn thaw(self, view: View) -> Self {
-        match self.is_frozen() {
-            true => self.next_command(view, Phase::Thawing),
-            false => self.repeat(view),
+        if self.is_frozen() {
+            self.next_command(view, Phase::Thawing)
+        } else {
+            self.repeat(view)
         }
     }
 
     /// Repeats the last command in a later view, so that it outranks an unannounced opposite one.
     fn repeat(self, view: View) -> Self {
-        match view.0 > self.view {
-            true => self.next_command(view, self.phase),
-            false => self,
+        if view.0 > self.view {
+            self.next_command(view, self.phase)
+        } else {
+            self
         }
     }
 
@@ -128,12 +131,13 @@ impl Record {
         // An undo and a repeated freeze have crossed. Applications may have been served in between,
         // so the freeze gets a new id and must complete again.
         let is_revived = !self.is_frozen() && merged.is_frozen() && merged.since == self.since;
-        match is_revived && self != Self::default() {
-            true => Self {
+        if is_revived && self != Self::default() {
+            Self {
                 since: merged.since + 1,
                 ..merged.next_command(View(0), merged.phase.min(Phase::Sealed))
-            },
-            false => merged,
+            }
+        } else {
+            merged
         }
     }
 }

@@ -335,9 +335,10 @@ impl Shard {
             Input::Rows(rows) => self.plane.note_rows_written(rows, &mut self.plane_out),
             Input::ReleaseRows => self.plane.release_rows(&mut self.plane_out),
         }
-        match is_prepare_of_three {
-            true => self.forwards.buffer(&mut self.plane_out),
-            false => self.forwards.release(&mut self.plane_out),
+        if is_prepare_of_three {
+            self.forwards.buffer(&mut self.plane_out)
+        } else {
+            self.forwards.release(&mut self.plane_out)
         }
         self.collect_outputs(out);
     }

@@ -82,9 +82,10 @@ impl Phases {
             };
             (status, span)
         });
-        match is_ready {
-            true => self.unready = None,
-            false => _ = self.unready.get_or_insert_with(|| exported!("not ready")),
+        if is_ready {
+            self.unready = None
+        } else {
+            _ = self.unready.get_or_insert_with(|| exported!("not ready"))
         }
     }
 }

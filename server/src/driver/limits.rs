@@ -184,9 +184,10 @@ impl Limits {
             );
         }
         let most = self.shares.requests / 2;
-        let oversize = match bytes > most {
-            true => Some(self.oversize.take(1).await),
-            false => None,
+        let oversize = if bytes > most {
+            Some(self.oversize.take(1).await)
+        } else {
+            None
         };
         RequestMemory {
             _bytes: self.requests.take(bytes.min(most)).await,

@@ -121,9 +121,10 @@ impl Threads {
 
     /// Returns the number of threads that get work.
     pub(crate) fn in_use(&self) -> usize {
-        match self.follows_load {
-            true => self.used.load(Ordering::Relaxed),
-            false => self.count(),
+        if self.follows_load {
+            self.used.load(Ordering::Relaxed)
+        } else {
+            self.count()
         }
     }
 

@@ -72,9 +72,10 @@ impl Common {
 
     /// Prints a result for programs or for people. Names in `text` must be escaped already.
     fn show(&self, json: &Value, text: impl FnOnce() -> String) {
-        match self.json {
-            true => println!("{}", terminal::json(json)),
-            false => println!("{}", text().trim_end()),
+        if self.json {
+            println!("{}", terminal::json(json))
+        } else {
+            println!("{}", text().trim_end())
         }
     }
 }

@@ -219,13 +219,13 @@ impl Cluster {
     ) -> Outcome<Value> {
         let joint = if target.contains('?') { '&' } else { '?' };
         let target = format!("{target}{joint}created_at={}", seen["created_at"]);
-        self.ask(method, &target, body)
-            .map_err(|error| match error.has_status(404) {
-                true => {
-                    "it was deleted in the meantime; whatever has its place is untouched".into()
-                }
-                false => error,
-            })
+        self.ask(method, &target, body).map_err(|error| {
+            if error.has_status(404) {
+                "it was deleted in the meantime; whatever has its place is untouched".into()
+            } else {
+                error
+            }
+        })
     }
 
     /// A read that misses nothing that was acknowledged before.

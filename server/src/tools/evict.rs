@@ -57,9 +57,12 @@ fn evict(args: &EvictArgs) -> Outcome<()> {
         }
         Err(_) => cluster.ask("DELETE", &target, &Value::Null),
     };
-    evicted.map_err(|error| match error.has_status(404) {
-        true => format!("client {client} has no session; `biplane evict` lists the members").into(),
-        false => error,
+    evicted.map_err(|error| {
+        if error.has_status(404) {
+            format!("client {client} has no session; `biplane evict` lists the members").into()
+        } else {
+            error
+        }
     })?;
     println!("client {client} is evicted");
     Ok(())

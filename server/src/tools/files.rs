@@ -40,12 +40,13 @@ pub(super) enum Owner {
 impl Owner {
     pub(super) fn of(path: &Path) -> Result<Self, FileError> {
         let found = fs::metadata(path).at(path)?;
-        Ok(match found.uid() == rustix::process::geteuid().as_raw() {
-            true => Self::Process,
-            false => Self::Other {
+        Ok(if found.uid() == rustix::process::geteuid().as_raw() {
+            Self::Process
+        } else {
+            Self::Other {
                 user: found.uid(),
                 group: found.gid(),
-            },
+            }
         })
     }
 

@@ -121,12 +121,11 @@ pub fn print_completions(matches: &ArgMatches, mut command: Command) -> ExitCode
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "biplane", &mut script);
     let script = String::from_utf8_lossy(&script);
-    match args.json {
-        true => {
-            let answer = json!({ "shell": args.shell.to_string(), "script": script });
-            println!("{}", terminal::json(&answer));
-        }
-        false => print!("{script}"),
+    if args.json {
+        let answer = json!({ "shell": args.shell.to_string(), "script": script });
+        println!("{}", terminal::json(&answer));
+    } else {
+        print!("{script}")
     }
     ExitCode::SUCCESS
 }

@@ -52,9 +52,10 @@ impl Progress {
     pub(super) fn add(&self, amount: u64) {
         let mut state = self.state.lock();
         state.done = state.done.saturating_add(amount).min(state.total);
-        let period = match self.is_terminal && state.has_shown {
-            true => BAR_PERIOD,
-            false => LINE_PERIOD,
+        let period = if self.is_terminal && state.has_shown {
+            BAR_PERIOD
+        } else {
+            LINE_PERIOD
         };
         if state.shown_at.elapsed() >= period {
             self.show(&mut state);

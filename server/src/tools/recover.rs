@@ -229,9 +229,10 @@ impl Stopped {
     /// Adds to an order, and lists the groups that it covers now, or says `all`.
     fn order(&self, kind: OrderKind, groups: &[GroupId], all: &str) -> Result<String, FolderError> {
         let order = BootFolder::of(self.folder.path()).run(|it| Order::give(it, kind, groups))?;
-        Ok(match order.all {
-            true => all.to_owned(),
-            false => order.names().join(", "),
+        Ok(if order.all {
+            all.to_owned()
+        } else {
+            order.names().join(", ")
         })
     }
 
@@ -320,15 +321,14 @@ fn adopt(
         BootFolder::of(node.folder.path())
             .run(|files| boot::adopt(files, &partition_folder(*group)))?;
     }
-    let peers = match node.is_single_node() {
-        true => "",
-        false => {
-            "\nBefore any start, give EVERY node its directory of the same restored cluster, and \
+    let peers = if node.is_single_node() {
+        ""
+    } else {
+        "\nBefore any start, give EVERY node its directory of the same restored cluster, and \
              adopt it there.\nIf a node still has its own, move these away instead: they are \
              refilled from that node.\nThe restored nodes must have stopped cleanly. If one has \
              files streams/*.tail, these directories LACK its newest messages:\nstart and stop \
              that cluster, then copy and adopt them again."
-        }
     };
     let names = Vec::from_iter(found.into_keys().map(group_number)).join(", ");
     Ok(format!(
@@ -392,9 +392,10 @@ fn accept_damage(location: &Location, partitions: &[GroupId]) -> Result<String, 
     }
     let kind = OrderKind::AcceptDamage;
     let groups = node.order(kind, partitions, "every partition")?;
-    let peers = match node.is_single_node() {
-        true => "",
-        false => "It first asks the other nodes for a good copy, so they should all be running.\n",
+    let peers = if node.is_single_node() {
+        ""
+    } else {
+        "It first asks the other nodes for a good copy, so they should all be running.\n"
     };
     Ok(format!(
         "The next start of this node, and only that one, verifies and accepts damage in: \
@@ -422,9 +423,10 @@ fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverE
         .filter(|root| !root.password_hash.is_empty())
         .ok_or_else(|| RecoverError::NoRoot("it is missing".to_owned()))?;
     let node = Stopped::open(location)?;
-    let password = match is_given {
-        true => terminal::read_password("New password of root: "),
-        false => random_text::<16>(),
+    let password = if is_given {
+        terminal::read_password("New password of root: ")
+    } else {
+        random_text::<16>()
     };
     let password = password.map_err(|error| RecoverError::Password(error.to_string()))?;
     let new_hash = passwords::hash(&password)
@@ -434,12 +436,11 @@ fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverE
         new_hash,
     };
     BootFolder::of(&folder).run(|folder| boot::order_root_password(folder, &order))?;
-    let lead = match node.is_single_node() {
-        true => "",
-        false => {
-            "It first takes the lead, which needs a majority. A primary of 0.4.0 or older does not \
+    let lead = if node.is_single_node() {
+        ""
+    } else {
+        "It first takes the lead, which needs a majority. A primary of 0.4.0 or older does not \
              hand over:\nupgrade or stop that node.\n"
-        }
     };
     let text = format!(
         "Start the node. It sets the password of {:?}, and logs recover_root_password.\n{lead}\

@@ -264,9 +264,10 @@ fn attempt(
         (false, None) => Budget::unlimited,
     };
     // A standby's backup is still being fed, and its finish reads little.
-    let access = match record.is_followed {
-        true => Access::List,
-        false => Access::Read,
+    let access = if record.is_followed {
+        Access::List
+    } else {
+        Access::Read
     };
     let work = |source: Source<'_>| {
         check_order(node, record, &source, args)?;
@@ -343,9 +344,10 @@ fn complete(
     check_generation(node, state, &standby.record, source, args)?;
     // Of a plain restore that was interrupted, nobody expects anything.
     let is_kept = standby.record.is_followed;
-    match is_kept {
-        true => standby.record.aim_at(source.manifest()),
-        false => standby.record.whole = None,
+    if is_kept {
+        standby.record.aim_at(source.manifest())
+    } else {
+        standby.record.whole = None
     }
     match history::check(&standby.target, &standby.record, source, Direction::Either) {
         Err(RestoreError::OtherHistory(_)) if !is_kept => standby.record = Record::default(),
@@ -379,9 +381,10 @@ fn complete(
         }
     }
     if finished.is_err() {
-        let _ = match is_kept {
-            true => standby.target.give_back(),
-            false => standby.target.abandon(),
+        let _ = if is_kept {
+            standby.target.give_back()
+        } else {
+            standby.target.abandon()
         };
     }
     let (copied_bytes, forecast) = finished?;

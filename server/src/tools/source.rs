@@ -121,9 +121,10 @@ impl Finding {
         let partition = self.group.map(|group| words::partition(state, group));
         let offsets = self.offsets.as_ref().map(words::offsets);
         let place: Vec<String> = partition.into_iter().chain(offsets).collect();
-        match place.is_empty() {
-            true => self.text.clone(),
-            false => format!("{}: {}", place.join(", "), self.text),
+        if place.is_empty() {
+            self.text.clone()
+        } else {
+            format!("{}: {}", place.join(", "), self.text)
         }
     }
 }

@@ -108,9 +108,12 @@ fn lead(args: LeadArgs) -> Result<String, SteerError> {
         &Value::Null,
     )?;
     let count = |it: &Value, name: &str| it["partitions"][name].as_u64().unwrap_or(0);
-    let left = |it: &Value| match it["metadata"]["leads"] == true {
-        true => (1 + count(it, "groups")).saturating_sub(led(it) + count(it, "spread")),
-        false => 1 + count(it, "groups"),
+    let left = |it: &Value| {
+        if it["metadata"]["leads"] == true {
+            (1 + count(it, "groups")).saturating_sub(led(it) + count(it, "spread"))
+        } else {
+            1 + count(it, "groups")
+        }
     };
     let report = wait(ask, left)?;
     let but = match count(&report, "spread") {

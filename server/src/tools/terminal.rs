@@ -94,9 +94,12 @@ pub(super) fn json(value: &impl Serialize) -> String {
     if !text.contains(is_unprintable) {
         return text;
     }
-    let escape = |letter: char| match is_unprintable(letter) {
-        true => format!("\\u{:04x}", u32::from(letter)),
-        false => letter.to_string(),
+    let escape = |letter: char| {
+        if is_unprintable(letter) {
+            format!("\\u{:04x}", u32::from(letter))
+        } else {
+            letter.to_string()
+        }
     };
     text.chars().map(escape).collect()
 }
@@ -119,14 +122,15 @@ const LINE_BYTES_MAX: u64 = 256;
 
 /// A password from a prompt, or else from the next line of standard input.
 pub(super) fn read_password(prompt: &str) -> Outcome<String> {
-    let line = match io::stdin().is_terminal() {
-        true => ask_secret(prompt),
-        false => io::stdin()
+    let line = if io::stdin().is_terminal() {
+        ask_secret(prompt)
+    } else {
+        io::stdin()
             .lock()
             .take(LINE_BYTES_MAX)
             .lines()
             .next()
-            .and_then(Result::ok),
+            .and_then(Result::ok)
     };
     let fitting = line.filter(|line| (3..=100).contains(&line.len()));
     fitting.ok_or_else(|| "a password has 3 to 100 bytes".into())

@@ -71,9 +71,12 @@ fn the_chunks_of_one_partition_travel_at_once() {
         ("PUT", site.backup(place())),
         ("GET", program("verify", place())),
     ] {
-        s3.inject(move |request| match request.is(method, ".batches") {
-            true => Fault::Hold,
-            false => Fault::None,
+        s3.inject(move |request| {
+            if request.is(method, ".batches") {
+                Fault::Hold
+            } else {
+                Fault::None
+            }
         });
         let mut command = s3.serves(command);
         let run = std::thread::spawn(move || succeeds(&mut command));
@@ -226,9 +229,12 @@ fn a_web_identity_is_exchanged_again_when_its_keys_expire() {
     assert!(!told.contains("first.token"), "{told}");
 
     s3.state().web_token = "first.token".into();
-    s3.inject(|request| match request.is("PUT", ".snapshot") {
-        true => Fault::Hold,
-        false => Fault::None,
+    s3.inject(|request| {
+        if request.is("PUT", ".snapshot") {
+            Fault::Hold
+        } else {
+            Fault::None
+        }
     });
     let run = std::thread::spawn(move || succeeds(&mut backup));
     s3.wait_held(1);

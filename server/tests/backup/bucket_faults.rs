@@ -43,9 +43,12 @@ fn held_at(
     command: Command,
 ) -> JoinHandle<String> {
     let mut command = s3.serves(command);
-    s3.inject(move |request| match request.is(method, ending) {
-        true => Fault::Hold,
-        false => Fault::None,
+    s3.inject(move |request| {
+        if request.is(method, ending) {
+            Fault::Hold
+        } else {
+            Fault::None
+        }
     });
     let run = thread::spawn(move || ends_with(code, &mut command));
     s3.wait_held(1);
@@ -124,9 +127,12 @@ fn a_store_that_stays_down_ends_a_command_and_is_not_called_damaged() {
     let (site, s3) = two_generations();
     let before = whole(&s3);
     let fail = |method: &'static str, ending: &'static str, fault| {
-        s3.inject(move |request| match request.is(method, ending) {
-            true => fault,
-            false => Fault::None,
+        s3.inject(move |request| {
+            if request.is(method, ending) {
+                fault
+            } else {
+                Fault::None
+            }
         });
     };
     let denied = Fault::Status(403, "AccessDenied");
@@ -209,9 +215,12 @@ fn a_run_that_was_taken_for_dead_commits_nothing() {
         late.args(["--timeout", "1h"]);
         let late = held_at(&s3, ("PUT", ending), 1, late);
         let renewal = s3.keys(".claim")[0].replace(".claim", ".alive");
-        s3.inject(move |request| match request.is("PUT", &renewal) {
-            true => Fault::CutBefore,
-            false => Fault::None,
+        s3.inject(move |request| {
+            if request.is("PUT", &renewal) {
+                Fault::CutBefore
+            } else {
+                Fault::None
+            }
         });
         s3.state().clock += LONG;
         // This removes a chunk that the late manifest names.

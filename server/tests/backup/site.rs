@@ -368,9 +368,10 @@ pub(crate) fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
-        match path.is_dir() {
-            true => found.append(&mut files(&path)),
-            false => drop(found.insert(path.clone(), fs::read(path).expect("a file"))),
+        if path.is_dir() {
+            found.append(&mut files(&path))
+        } else {
+            drop(found.insert(path.clone(), fs::read(path).expect("a file")))
         }
     }
     found

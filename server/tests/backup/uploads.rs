@@ -61,10 +61,16 @@ fn a_conflict_of_conditional_writes_is_repeated_with_its_condition() {
     // The first manifest must be absent, and the second must replace a known one.
     for _ in 0..2 {
         let mut conflict = Some(Fault::Status(409, "ConditionalRequestConflict"));
-        s3.inject(move |request| match request.is("PUT", "backup.manifest") {
-            true if request.is_conditional() => conflict.take().unwrap_or(Fault::None),
-            true => Fault::Status(403, "ConditionMissing"),
-            false => Fault::None,
+        s3.inject(move |request| {
+            if request.is("PUT", "backup.manifest") {
+                if request.is_conditional() {
+                    conflict.take().unwrap_or(Fault::None)
+                } else {
+                    Fault::Status(403, "ConditionMissing")
+                }
+            } else {
+                Fault::None
+            }
         });
         succeeds(&mut s3.serves(site.backup(place())));
     }

@@ -72,9 +72,10 @@ fn losing_answers(node: SocketAddr, mut meanwhile: Command) -> SocketAddr {
             server.write_all(&request).unwrap();
             let mut answer = Vec::new();
             server.read_to_end(&mut answer).unwrap();
-            match request.starts_with(b"DELETE") {
-                true => assert!(meanwhile.output().unwrap().status.success()),
-                false => drop(caller.write_all(&answer)),
+            if request.starts_with(b"DELETE") {
+                assert!(meanwhile.output().unwrap().status.success())
+            } else {
+                drop(caller.write_all(&answer))
             }
         }
     });

@@ -70,9 +70,12 @@ fn commands_pass_a_dead_node_but_repeat_no_change_that_may_have_arrived() {
 
     let dying = backend(|line| line.starts_with("HEAD").then_some("200 OK"));
     // Some proxies answer 503 when a node dies with the request.
-    let proxied = backend(|line| match line.starts_with("HEAD") {
-        true => Some("200 OK"),
-        false => Some("503 Unavailable\nupstream reset: connection termination"),
+    let proxied = backend(|line| {
+        if line.starts_with("HEAD") {
+            Some("200 OK")
+        } else {
+            Some("503 Unavailable\nupstream reset: connection termination")
+        }
     });
     let mut tokens = 0;
     for dying in [dying, proxied] {
@@ -118,12 +121,18 @@ fn a_password_is_enough_where_the_nodes_share_no_key() {
 fn a_login_passes_a_frozen_node_behind_an_http_balancer() {
     static HAS_SWALLOWED: AtomicBool = AtomicBool::new(false);
     // Every ping meets a live node. The first login gets no answer, and the next a refusal.
-    let address = backend(|line| match line.contains("/users/login") {
-        false => Some("200 OK"),
-        true if HAS_SWALLOWED.swap(true, Ordering::Relaxed) => Some("403 Forbidden"),
-        true => loop {
-            thread::park();
-        },
+    let address = backend(|line| {
+        if line.contains("/users/login") {
+            if HAS_SWALLOWED.swap(true, Ordering::Relaxed) {
+                Some("403 Forbidden")
+            } else {
+                loop {
+                    thread::park();
+                }
+            }
+        } else {
+            Some("200 OK")
+        }
     });
     let cluster = Deployment::new(Setup::new(1));
     let site = Site {

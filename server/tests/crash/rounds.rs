@@ -96,9 +96,10 @@ async fn nothing_acknowledged_is_lost_when_processes_die() {
     let mut figures = Figures::default();
     for round in 1..=rounds {
         sleep(Duration::from_millis(random.between(0, 1_500))).await;
-        let extent = match round % READ_AGAIN_ROUNDS == 0 || round == rounds {
-            true => Extent::Acknowledged,
-            false => Extent::New,
+        let extent = if round % READ_AGAIN_ROUNDS == 0 || round == rounds {
+            Extent::Acknowledged
+        } else {
+            Extent::New
         };
         // The second round takes all, so that the shortest run has both kinds.
         let all = round == 2 || random.one_in(3);

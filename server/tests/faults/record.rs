@@ -264,9 +264,10 @@ impl Record {
         self.judge(at, |partition| {
             let due = partition.facts.undelivered;
             partition.facts.undelivered = due.max(first + messages.len() as u64);
-            match first <= due {
-                true => Ok(()),
-                false => Err(format!("auto-commit skips from offset {due} to {first}")),
+            if first <= due {
+                Ok(())
+            } else {
+                Err(format!("auto-commit skips from offset {due} to {first}"))
             }
         });
     }
@@ -313,9 +314,10 @@ impl Record {
                 return Ok(());
             };
             facts.answered.insert(key, offset);
-            match facts.attempted.contains(&(consumer, offset)) {
-                true => Ok(()),
-                false => Err(format!("consumer {consumer} never stored {offset}")),
+            if facts.attempted.contains(&(consumer, offset)) {
+                Ok(())
+            } else {
+                Err(format!("consumer {consumer} never stored {offset}"))
             }
         });
     }

@@ -50,9 +50,10 @@ fn idle_connections_on_every_port_take_nothing_that_the_node_or_a_login_needs() 
         .into_iter()
         .enumerate()
     {
-        let (table, limit) = match address == node.http {
-            true => ("http_connections", 122),
-            false => ("anonymous_connections", 614),
+        let (table, limit) = if address == node.http {
+            ("http_connections", 122)
+        } else {
+            ("anonymous_connections", 614)
         };
         assert_eq!(node.limit(table, ""), limit);
         let before = node.reached(table);

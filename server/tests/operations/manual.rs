@@ -206,10 +206,12 @@ pub(crate) fn recover_from_losing_most_disks(variation: Variation) {
         let is_whole = it.cluster.wait("status 0, or a refusal", |cluster| {
             let status = cluster.status(survivor);
             let refuses = |line: &str| line.contains("force-lead") && line.contains("refus");
-            match status.status.success() {
-                true => Ok(true),
-                false if cluster.log(survivor)[logged..].lines().any(refuses) => Ok(false),
-                false => Err(text(&status)),
+            if status.status.success() {
+                Ok(true)
+            } else if cluster.log(survivor)[logged..].lines().any(refuses) {
+                Ok(false)
+            } else {
+                Err(text(&status))
             }
         });
         if is_whole {

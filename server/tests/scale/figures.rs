@@ -179,9 +179,12 @@ fn thousands_of_partitions_cost_little() {
         start.elapsed().as_secs_f64()
     );
     thread::sleep(Duration::from_secs(rest / 4));
-    let said = std::array::from_fn(|node| match node == primary {
-        true => count_ready(&cluster, node),
-        false => 0,
+    let said = std::array::from_fn(|node| {
+        if node == primary {
+            count_ready(&cluster, node)
+        } else {
+            0
+        }
     });
     let start = Instant::now();
     cluster.start(primary);

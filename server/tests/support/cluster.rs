@@ -87,9 +87,10 @@ impl Cluster {
         let is_quic = transport == Transport::Quic;
         let mut nodes = Deployment::new(Setup {
             name: "end-to-end",
-            listeners: match is_quic {
-                true => &[Listener::WebSocket, Listener::Quic],
-                false => &[Listener::WebSocket],
+            listeners: if is_quic {
+                &[Listener::WebSocket, Listener::Quic]
+            } else {
+                &[Listener::WebSocket]
             },
             sections: format!("{LOG_FILES}{sections}"),
             shared_secret: false,

@@ -341,9 +341,10 @@ impl Deployment {
         };
         wait_until("a frozen node", LIMIT, || {
             let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()));
-            match tasks.into_iter().flatten().flatten().any(is_running) {
-                true => Err("a thread still runs".to_owned()),
-                false => Ok(()),
+            if tasks.into_iter().flatten().flatten().any(is_running) {
+                Err("a thread still runs".to_owned())
+            } else {
+                Ok(())
             }
         });
     }

@@ -37,9 +37,10 @@ impl Outages {
     /// It lies behind a jump for which the test has given no cause.
     pub(crate) fn position(&self, offset: u64) -> Result<u64, String> {
         let history = self.0.lock().unwrap();
-        match offset < JUMP || history.has_lost_majority && history.may_have_forgotten {
-            true => Ok(offset % JUMP),
-            false => Err(format!("offset {offset} has jumped after only {history:?}")),
+        if offset < JUMP || history.has_lost_majority && history.may_have_forgotten {
+            Ok(offset % JUMP)
+        } else {
+            Err(format!("offset {offset} has jumped after only {history:?}"))
         }
     }
 

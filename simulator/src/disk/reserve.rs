@@ -35,9 +35,10 @@ impl Reserve {
 
     pub(crate) fn set_waived(&mut self, is_waived: bool) {
         if let Self::Released(left) | Self::Waived(left) = *self {
-            *self = match is_waived {
-                true => Self::Waived(left),
-                false => Self::Released(left),
+            *self = if is_waived {
+                Self::Waived(left)
+            } else {
+                Self::Released(left)
             };
         }
     }

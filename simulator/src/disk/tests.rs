@@ -282,9 +282,10 @@ fn a_failed_sync_is_not_repaired_by_a_later_one() {
         run(&mut disk, DiskOp::Sync { path: path(name) });
         disk.crash(CrashMode::Subset);
         let left = content(&disk, name).expect("durable");
-        match name.ends_with(".log") {
-            true => lost += u32::from(left.is_empty()),
-            false => assert_eq!(left, [0; 10]),
+        if name.ends_with(".log") {
+            lost += u32::from(left.is_empty())
+        } else {
+            assert_eq!(left, [0; 10])
         }
     }
     assert!(lost > 0);

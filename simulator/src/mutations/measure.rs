@@ -99,17 +99,21 @@ pub fn line(
     };
     let shown: Vec<String> = counts
         .iter()
-        .map(|&count| match count > expected.seeds {
-            true => "-".to_owned(),
-            false => count.to_string(),
+        .map(|&count| {
+            if count > expected.seeds {
+                "-".to_owned()
+            } else {
+                count.to_string()
+            }
         })
         .collect();
     let survives = counts.iter().any(|&count| count > expected.seeds);
     counts.sort_unstable();
     let median = counts[counts.len() / 2];
-    let mut settings = match expected.settings.is_empty() {
-        true => String::new(),
-        false => format!(" `{}`", expected.settings.join(" ")),
+    let mut settings = if expected.settings.is_empty() {
+        String::new()
+    } else {
+        format!(" `{}`", expected.settings.join(" "))
     };
     settings.extend(expected.witness.map(|seed| format!(", seed {seed}")));
     let text = format!(

@@ -52,9 +52,10 @@ impl Bounds {
             let alike = |(place, had): (&(u8, u64, &str), &u64)| {
                 ((place.1, place.2) == (bound.group.0, bound.what)).then_some(*had)
             };
-            let most = match bound.may_return {
-                true => self.at_rest.iter().filter_map(alike).max()?,
-                false => before,
+            let most = if bound.may_return {
+                self.at_rest.iter().filter_map(alike).max()?
+            } else {
+                before
             };
             (bound.is > most).then_some((bound, before))
         });

@@ -334,9 +334,10 @@ impl Losses {
         let judged = headers.clone().try_for_each(|header| {
             let op = header.op();
             group.judge(key, count, header, |node, memory| {
-                match catching_up.contains(&node) {
-                    true => memory.synced >= op,
-                    false => memory.applied >= op,
+                if catching_up.contains(&node) {
+                    memory.synced >= op
+                } else {
+                    memory.applied >= op
                 }
             })
         });

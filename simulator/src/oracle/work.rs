@@ -190,13 +190,14 @@ impl Work {
                 {
                     return object("gets the messages of", batch);
                 }
-                match query.auto_commit {
-                    true => self.stored(call.cursor, last),
-                    false => self.batches.push(Batch {
+                if query.auto_commit {
+                    self.stored(call.cursor, last)
+                } else {
+                    self.batches.push(Batch {
                         poll: call,
                         last,
                         served_at: self.tick,
-                    }),
+                    })
                 }
             }
             _ => {}

@@ -161,9 +161,10 @@ impl Connections {
             header.set_client(ClientId(id.into()));
         }
         let frame = decode_client(Message::from_parts(header, body)).expect("a valid request");
-        let input = match is_single {
-            true => ClientInput::ReadAs(Account::ROOT, frame),
-            false => ClientInput::Request(frame),
+        let input = if is_single {
+            ClientInput::ReadAs(Account::ROOT, frame)
+        } else {
+            ClientInput::Request(frame)
         };
         self.inputs.push(Input::Client(id, input));
     }

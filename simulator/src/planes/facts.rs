@@ -64,9 +64,10 @@ impl Facts {
             Operation::SendMessages => settings.durability,
             _ => settings.consumer_offset_durability,
         });
-        match group.is_metadata() || policy == Some(TopicDurability::Persisted) {
-            true => Durability::Disk,
-            false => Durability::Memory,
+        if group.is_metadata() || policy == Some(TopicDurability::Persisted) {
+            Durability::Disk
+        } else {
+            Durability::Memory
         }
     }
 }

@@ -55,9 +55,10 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
         _ => config.replica_count,
     };
     let is_last = config.replica + 1 == config.replica_count;
-    let keys = match variation.holds_level && is_last && !seed.is_multiple_of(5) {
-        true => &HOLDING,
-        false => &DEFAULTS,
+    let keys = if variation.holds_level && is_last && !seed.is_multiple_of(5) {
+        &HOLDING
+    } else {
+        &DEFAULTS
     };
     let mut setup = Setup::of_node(keys, identity(config, nodes), root, host);
     shrink_sizes(&mut setup, config, variation);

@@ -191,9 +191,10 @@ impl Reader {
         let mut header = sdk.header(session, Operation::NonReplicated, context);
         header.set_code(read.code);
         let request = Request::new(header, &encode(read), Intent::Read(read.clone()));
-        let timeout = match read.wait > 0 && sdk.chance(200_000) {
-            true => sdk.pick(&[0, read.wait / 2]),
-            false => read.wait + LINK_TIMEOUT,
+        let timeout = if read.wait > 0 && sdk.chance(200_000) {
+            sdk.pick(&[0, read.wait / 2])
+        } else {
+            read.wait + LINK_TIMEOUT
         };
         let reply = sdk.exchange(link, &request, sdk.now() + timeout).await;
         if reply.is_some() || read.code == POLL {

@@ -89,9 +89,10 @@ pub(super) async fn run(sdk: Sdk, is_idempotent: bool) {
     let mut sequences = Sequences::default();
     let mut send = async |key, abandons| {
         let batch = sdk.with(|it| Batch::draw(it, key));
-        match is_idempotent {
-            true => sequences.send(&sdk, &batch).await,
-            false => sdk.write(&batch.write(None, abandons)).await,
+        if is_idempotent {
+            sequences.send(&sdk, &batch).await
+        } else {
+            sdk.write(&batch.write(None, abandons)).await
         }
     };
     while sdk.think(task).await {

@@ -141,9 +141,10 @@ impl Sdk {
             }
             self.pause().await;
         }
-        match is_uncertain || last == status::REQUEST_TOO_OLD {
-            true => Outcome::Uncertain,
-            false => Outcome::Refused(last),
+        if is_uncertain || last == status::REQUEST_TOO_OLD {
+            Outcome::Uncertain
+        } else {
+            Outcome::Refused(last)
         }
     }
 }

@@ -251,9 +251,10 @@ impl PlanesWorkload {
     }
 
     fn ack(&self, prng: &mut Prng) -> AckLevel {
-        match self.options.upkeep && prng.chance(500_000) {
-            true => AckLevel::NoAck,
-            false => AckLevel::Quorum,
+        if self.options.upkeep && prng.chance(500_000) {
+            AckLevel::NoAck
+        } else {
+            AckLevel::Quorum
         }
     }
 

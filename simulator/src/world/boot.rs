@@ -181,9 +181,10 @@ impl World {
         // The head, or the first batches: the rest of a large file is empty.
         let end = [24, 64 << 10][prng.index(2)];
         let position = prng.below(end);
-        let damage = match prng.chance(500_000) {
-            true => Damage::Unreadable,
-            false => Damage::rot(position, prng),
+        let damage = if prng.chance(500_000) {
+            Damage::Unreadable
+        } else {
+            Damage::rot(position, prng)
         };
         if !disk.damage(&path, position, damage) {
             return;

@@ -254,13 +254,10 @@ impl World {
                 };
                 if sent && planes && *code == 0 {
                     let messages = &mut self.oracles.messages;
-                    let judged = match repeated {
-                        true => messages.confirmed_again(
-                            node,
-                            key,
-                            (what.client, what.request, first_id),
-                        ),
-                        false => messages.confirmed(node, key, header.op(), purges),
+                    let judged = if repeated {
+                        messages.confirmed_again(node, key, (what.client, what.request, first_id))
+                    } else {
+                        messages.confirmed(node, key, header.op(), purges)
                     };
                     self.judge(judged);
                     if repeated {

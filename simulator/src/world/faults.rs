@@ -118,9 +118,10 @@ impl World {
         };
         // Now and then the others have to go on without it.
         let is_long = self.options.correlated && self.phase == Phase::Safety;
-        let mean = match is_long && self.fault_prng.chance(150_000) {
-            true => 10 * mean,
-            false => mean,
+        let mean = if is_long && self.fault_prng.chance(150_000) {
+            10 * mean
+        } else {
+            mean
         };
         let wait = 10 * MILLISECOND + self.fault_prng.exponential(mean);
         self.queue.after(wait, Event::Start { node });

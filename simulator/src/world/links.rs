@@ -61,14 +61,15 @@ impl World {
         let pairs = (0..count).flat_map(|a| (0..count).map(move |b| (a, b)));
         let pairs: Vec<(u8, u8)> = pairs.filter(|(a, b)| a != b).collect();
         let whole_nodes = self.fault_prng.chance(500_000);
-        let mut members: Vec<Vec<(u8, u8)>> = match whole_nodes {
-            true => (0..count)
+        let mut members: Vec<Vec<(u8, u8)>> = if whole_nodes {
+            (0..count)
                 .map(|node| {
                     let touches = |pair: &&(u8, u8)| pair.0 == node || pair.1 == node;
                     pairs.iter().filter(touches).copied().collect()
                 })
-                .collect(),
-            false => pairs.iter().map(|&pair| vec![pair]).collect(),
+                .collect()
+        } else {
+            pairs.iter().map(|&pair| vec![pair]).collect()
         };
         self.fault_prng.shuffle(&mut members);
         let most = members.len() as u64;
@@ -130,9 +131,10 @@ impl World {
         }
         flapping.left -= 1;
         flapping.is_cut = !flapping.is_cut;
-        let cuts = match flapping.is_cut {
-            true => flapping.cuts.clone(),
-            false => Cuts::none(self.options.replicas),
+        let cuts = if flapping.is_cut {
+            flapping.cuts.clone()
+        } else {
+            Cuts::none(self.options.replicas)
         };
         let mean = flapping.mean;
         self.cut(cuts);

@@ -45,13 +45,16 @@ impl Operator {
             .or(faults.misdirect)
             .or(faults.lost_write);
         Self {
-            procedures: match variation.has_operator && options.machine == MachineKind::Planes {
-                false => &[],
-                true if options.replicas < 3 || loses_records.is_some() => &[Restart],
-                true if variation.has_recovery => {
+            procedures: if variation.has_operator && options.machine == MachineKind::Planes {
+                if options.replicas < 3 || loses_records.is_some() {
+                    &[Restart]
+                } else if variation.has_recovery {
                     &[Restart, KillAndReplaceDisk, StopAndRestoreCopy]
+                } else {
+                    &[Restart, StopAndReplaceDisk, KillAndReplaceDisk]
                 }
-                true => &[Restart, StopAndReplaceDisk, KillAndReplaceDisk],
+            } else {
+                &[]
             },
             prng: streams.stream("operator"),
             todo: Vec::new(),

@@ -64,9 +64,12 @@ impl World {
                 .list(path)
                 .unwrap_or_default();
             let files = entries.iter().flat_map(|entry| path.join(&entry.name));
-            let mut with_messages = files.filter_map(|file| match is_segment(&file) {
-                true => Some(file),
-                false => file.join(PREPARE_LOG).ok(),
+            let mut with_messages = files.filter_map(|file| {
+                if is_segment(&file) {
+                    Some(file)
+                } else {
+                    file.join(PREPARE_LOG).ok()
+                }
             });
             return with_messages.try_for_each(|file| self.judge_segment(node, group, &file, 0));
         }
@@ -92,9 +95,12 @@ impl World {
         kept: usize,
     ) -> Result<(), Violation> {
         let disk = &self.nodes[usize::from(node)].disk;
-        let content = disk.content(path).map(|bytes| match is_segment(path) {
-            true => bytes,
-            false => durable::logged_batches(disk, path, &bytes),
+        let content = disk.content(path).map(|bytes| {
+            if is_segment(path) {
+                bytes
+            } else {
+                durable::logged_batches(disk, path, &bytes)
+            }
         });
         let Some(bytes) = content.filter(|bytes| !self.mixups.is_planted(bytes)) else {
             return Ok(());

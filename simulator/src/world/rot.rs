@@ -58,20 +58,22 @@ impl World {
         };
         let path = DiskPath::new(&path).expect("it is on a disk");
         // The end of a file is where damage looks most like an interrupted write.
-        let position = match self.fault_prng.chance(300_000) {
-            true => len - 1 - self.fault_prng.below(len.min(SECTOR)),
-            false => self.fault_prng.below(len),
+        let position = if self.fault_prng.chance(300_000) {
+            len - 1 - self.fault_prng.below(len.min(SECTOR))
+        } else {
+            self.fault_prng.below(len)
         };
         let at = position % SECTOR;
-        let (damage, bytes) = match self.fault_prng.chance(200_000) {
-            true => (
+        let (damage, bytes) = if self.fault_prng.chance(200_000) {
+            (
                 Damage::Unreadable,
                 position - at..len.min(position - at + SECTOR),
-            ),
-            false => (
+            )
+        } else {
+            (
                 Damage::rot(position, &mut self.fault_prng),
                 position..position + 1,
-            ),
+            )
         };
         if self.claim(role, node, &path, &bytes) {
             self.log(|| format!("n{node} {path} goes bad at {bytes:?}"));

@@ -98,9 +98,10 @@ impl World {
                 if matches!(*segment, Segment::Close) {
                     self.sdks.connections.remove(&link);
                 }
-                match is_up {
-                    true => self.give(link.node, Arrival::Sdk(link, segment)),
-                    false => self.reply_to_sdk(link, None),
+                if is_up {
+                    self.give(link.node, Arrival::Sdk(link, segment))
+                } else {
+                    self.reply_to_sdk(link, None)
                 }
             }
             SdkEvent::ToClient(link, reply) => {

@@ -126,9 +126,10 @@ impl World {
                 if let Order::Close(_) = *order {
                     self.v12.connections.remove(&link);
                 }
-                match is_up {
-                    true => self.give(link.node, Arrival::Link(order)),
-                    false => self.send_to_client(link, None),
+                if is_up {
+                    self.give(link.node, Arrival::Link(order))
+                } else {
+                    self.send_to_client(link, None)
                 }
             }
             LinkEvent::ToClient(link, reply) => {

@@ -429,9 +429,10 @@ impl World {
         if (before.transfer_stage, after.transfer_stage)
             == (TransferStage::Installing, TransferStage::Idle)
         {
-            let plane = match group.is_metadata() {
-                true => "transfers installed: metadata",
-                false => "transfers installed: partition",
+            let plane = if group.is_metadata() {
+                "transfers installed: metadata"
+            } else {
+                "transfers installed: partition"
             };
             counters.add(plane, 1);
         }

@@ -128,12 +128,11 @@ impl World {
         let Some(bytes) = disk.bytes_at(&source.path, &place(source)) else {
             return false;
         };
-        let struck = match is_read {
-            true => disk.misplace(&meant.path, &place(&meant), &bytes, Stray::Misread),
-            false => {
-                disk.misplace(&other.path, &place(&other), &bytes, Stray::Misplaced)
-                    && disk.unwrite(&meant.path, &place(&meant), Stray::Misplaced)
-            }
+        let struck = if is_read {
+            disk.misplace(&meant.path, &place(&meant), &bytes, Stray::Misread)
+        } else {
+            disk.misplace(&other.path, &place(&other), &bytes, Stray::Misplaced)
+                && disk.unwrite(&meant.path, &place(&meant), Stray::Misplaced)
         };
         if struck {
             self.oracles.promises.damaged(node, &meant);

@@ -112,9 +112,10 @@ impl World {
 
     fn passage(&self, (from, to): Link) -> Passage {
         let is_paused = |node: u8| self.nodes[usize::from(node)].paused;
-        match self.network.passes(from, to) && !is_paused(from) && !is_paused(to) {
-            true => Passage::Open,
-            false => Passage::Blocked,
+        if self.network.passes(from, to) && !is_paused(from) && !is_paused(to) {
+            Passage::Open
+        } else {
+            Passage::Blocked
         }
     }
 

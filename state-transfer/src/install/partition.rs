@@ -146,9 +146,10 @@ pub fn check_partition(
         Checkpoint::Known { checksum, .. } => Some(*checksum),
     };
     let generation = offsets.purge_generation;
-    let frontier = match purge_advances {
-        true => FrontierWrite::Reset(next_offset),
-        false => FrontierWrite::AtLeast(next_offset),
+    let frontier = if purge_advances {
+        FrontierWrite::Reset(next_offset)
+    } else {
+        FrontierWrite::AtLeast(next_offset)
     };
     Ok(PartitionInstall {
         commit_op: offer.commit_op,

@@ -199,9 +199,10 @@ impl Provider {
             let is_wanted = pending
                 .iter()
                 .any(|((of, _), pending)| of == group && pending.reads);
-            job.idle = match is_wanted {
-                true => 0,
-                false => job.idle.saturating_add(1),
+            job.idle = if is_wanted {
+                0
+            } else {
+                job.idle.saturating_add(1)
             };
             job.ahead || job.idle < idle_max
         });

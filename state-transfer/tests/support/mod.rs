@@ -70,9 +70,10 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(group: GroupId, seed: u64) -> Self {
-        let plane = match group.is_metadata() {
-            true => PlaneKind::Metadata,
-            false => PlaneKind::Partition,
+        let plane = if group.is_metadata() {
+            PlaneKind::Metadata
+        } else {
+            PlaneKind::Partition
         };
         let puller = Puller::new(PullerConfig {
             cluster: CLUSTER,

@@ -124,9 +124,10 @@ impl CommitPoint {
 
     /// Returns the commit point to record with the older log view that the superblock still has.
     pub(crate) fn of_recorded_log_view(&self) -> Op {
-        match mutated!(LaterCommitRecorded) {
-            true => self.logged,
-            false => self.recorded,
+        if mutated!(LaterCommitRecorded) {
+            self.logged
+        } else {
+            self.recorded
         }
     }
 }

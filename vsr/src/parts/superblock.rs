@@ -106,10 +106,12 @@ impl Superblock {
     /// never move back.
     pub(crate) fn persisted(&mut self, done: Record) {
         let views = |it: &Record| (it.view, it.log_view);
-        self.durable.commit = match done.has_views_of(&self.durable) {
-            true => self.durable.commit.max(done.commit),
-            false if views(&done) < views(&self.durable) => self.durable.commit,
-            false => done.commit,
+        self.durable.commit = if done.has_views_of(&self.durable) {
+            self.durable.commit.max(done.commit)
+        } else if views(&done) < views(&self.durable) {
+            self.durable.commit
+        } else {
+            done.commit
         };
         self.durable.view = self.durable.view.max(done.view);
         self.durable.log_view = self.durable.log_view.max(done.log_view);

@@ -158,9 +158,10 @@ impl Replica {
                 self.timers.stop(TimerName::Probe);
                 self.start_normal();
                 let view = self.view();
-                cx.out.push(Output::Role(match self.leads() {
-                    true => RoleChange::Primary { view },
-                    false => RoleChange::Backup { view },
+                cx.out.push(Output::Role(if self.leads() {
+                    RoleChange::Primary { view }
+                } else {
+                    RoleChange::Backup { view }
                 }));
             }
             Some(JoinMode::Election) => self.enter_view_change(self.view().next(), &mut cx),

@@ -117,11 +117,14 @@ impl Replica {
             return;
         };
         let (own, elect) = (self.config.replica, self.primary());
-        let peers = match elect == own {
-            true => peers.without(own),
-            false if self.compares_peers() => peers.without(own),
-            false if self.is_member() || in_memory.current_peers.contains(elect) => return,
-            false => peers.minus(peers.without(elect)),
+        let peers = if elect == own {
+            peers.without(own)
+        } else if self.compares_peers() {
+            peers.without(own)
+        } else if self.is_member() || in_memory.current_peers.contains(elect) {
+            return;
+        } else {
+            peers.minus(peers.without(elect))
         };
         let Some(election) = self.role.election_mut() else {
             return;

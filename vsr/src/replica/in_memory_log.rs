@@ -46,12 +46,11 @@ impl Replica {
     /// When the replica has no peers.
     pub fn resume(&mut self, resume: Resume) {
         assert!(self.config.replica_count > 1, "positions are for groups");
-        let view = match self.is_normal() {
-            true => self.view(),
-            false => {
-                self.views.lose_log(resume.log_view.max(resume.view));
-                resume.view
-            }
+        let view = if self.is_normal() {
+            self.view()
+        } else {
+            self.views.lose_log(resume.log_view.max(resume.view));
+            resume.view
         };
         self.ensure_incarnation();
         let mut in_memory = Box::new(InMemory::new(view, self.commit_min()));

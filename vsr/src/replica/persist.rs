@@ -45,9 +45,10 @@ impl Replica {
         // A requested record may reach the disk at any time, and records never move back.
         let recorded = self.superblock.requested();
         let is_older = !self.adoption.is_complete() && recorded.log_view < self.views.log_view();
-        let (log_view, commit) = match is_older && !mutated!(LogViewBeforeBodies) {
-            true => (recorded.log_view, self.commit.of_recorded_log_view()),
-            false => (self.views.log_view(), self.commit.of_log_view()),
+        let (log_view, commit) = if is_older && !mutated!(LogViewBeforeBodies) {
+            (recorded.log_view, self.commit.of_recorded_log_view())
+        } else {
+            (self.views.log_view(), self.commit.of_log_view())
         };
         let wanted = Record {
             view: self.view(),

@@ -302,16 +302,17 @@ impl Amnesia {
         let is_unchanged = self.first_boot == FirstBoot::Restored
             && floor == View(0)
             && self.query.answers().all(|peer| !peer.is_normal);
-        self.stage = match has_waited || (is_group_empty || is_unchanged) && is_complete {
-            true => AmnesiaStage::GroupEmpty(self.choose_join_mode(
+        self.stage = if has_waited || (is_group_empty || is_unchanged) && is_complete {
+            AmnesiaStage::GroupEmpty(self.choose_join_mode(
                 floor,
                 config.replica,
                 config.replica_count,
-            )),
-            false => AmnesiaStage::Following {
+            ))
+        } else {
+            AmnesiaStage::Following {
                 floor,
                 adopted: None,
-            },
+            }
         };
         if has_waited && !is_complete {
             let others = ReplicaSet::all(config.replica_count).without(config.replica);
@@ -369,9 +370,10 @@ impl Amnesia {
             // This replica may have led view 0 before it lost its disk, and a peer may have, or
             // still receive, a prepare from then. So it leads view 0 only if every peer is blank
             // and has no log.
-            match self.is_blank() && answered.minus(self.without_log).is_empty() {
-                true => JoinMode::FirstView,
-                false => JoinMode::Probe,
+            if self.is_blank() && answered.minus(self.without_log).is_empty() {
+                JoinMode::FirstView
+            } else {
+                JoinMode::Probe
             }
         } else if answered.contains(primary) {
             JoinMode::FirstView

@@ -94,9 +94,10 @@ impl Election {
     pub(crate) fn after_failure(&self, config: &Config, was_own_turn: bool, now: u64) -> Self {
         let failed = FailedViews {
             count: self.failed.count.saturating_add(1),
-            complete: match self.voters.len() + 1 == config.replica_count {
-                true => self.failed.complete.saturating_add(1),
-                false => 0,
+            complete: if self.voters.len() + 1 == config.replica_count {
+                self.failed.complete.saturating_add(1)
+            } else {
+                0
             },
             lacked_ops: self.failed.lacked_ops || was_own_turn,
             since: self.failed.since,

@@ -121,9 +121,10 @@ impl Primary {
     }
 
     pub(crate) fn heartbeat_interval(&self, timers: &Timers) -> u32 {
-        match self.idle_heartbeats >= HEARTBEATS_UNTIL_IDLE {
-            true => timers.commit_idle,
-            false => timers.commit,
+        if self.idle_heartbeats >= HEARTBEATS_UNTIL_IDLE {
+            timers.commit_idle
+        } else {
+            timers.commit
         }
     }
 

@@ -86,9 +86,10 @@ impl PrimaryElect {
         let fetched = self.fetched.into_iter();
         let uncommitted = fetched.filter(|it| it.op > commit_max && !mutated!(FetchedIsOwn));
         for Fetched { op, fills_damage } in uncommitted {
-            let trust = match fills_damage {
-                true => Trust::Suspect,
-                false => Trust::Stray,
+            let trust = if fills_damage {
+                Trust::Suspect
+            } else {
+                Trust::Stray
             };
             log.set_trust(op, trust);
         }

@@ -74,9 +74,10 @@ impl Probe {
     /// Returns what the next expiry of the probe timer would start. An amnesic replica never stops
     /// probing.
     pub(crate) fn begins(mut self, config: &Config, is_amnesic: bool) -> Option<Begins> {
-        match self.count_attempt(config) || is_amnesic {
-            true => (self.attempts == 1).then_some(Begins::Question),
-            false => Some(Begins::Election),
+        if self.count_attempt(config) || is_amnesic {
+            (self.attempts == 1).then_some(Begins::Question)
+        } else {
+            Some(Begins::Election)
         }
     }
 

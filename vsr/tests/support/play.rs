@@ -419,9 +419,10 @@ impl Play {
             Some(need) => {
                 let sources: Vec<u8> = need.sources.iter().map(|source| source.0).collect();
                 let range = format!("{:?} {}..{}", need.kind, need.from, need.to);
-                match sources.is_empty() {
-                    true => range,
-                    false => format!("{range} from {sources:?}"),
+                if sources.is_empty() {
+                    range
+                } else {
+                    format!("{range} from {sources:?}")
                 }
             }
         };

@@ -41,9 +41,10 @@ fn an_answer_and_its_repeat_wait_for_a_disk_that_is_behind() {
         clients.submit((6, batch_request(1)), gate(true), &mut part, &mut cx);
         clients.follow_disk(&part, &mut cx);
         assert!(cx.out.is_empty());
-        match is_cut_off {
-            true => cx.is_cut_off = true,
-            false => cx.disk.pace = DiskPace::KeepsUp,
+        if is_cut_off {
+            cx.is_cut_off = true
+        } else {
+            cx.disk.pace = DiskPace::KeepsUp
         }
         clients.follow_disk(&part, &mut cx);
         let answers = cx.out.iter().map(|output| match output {

@@ -67,9 +67,10 @@ impl MajorityClock {
         Self {
             bounds,
             median,
-            check: match nodes > 1 && !has_peer && silent_peers == 0 {
-                true => Check::Missing,
-                false => Check::Done,
+            check: if nodes > 1 && !has_peer && silent_peers == 0 {
+                Check::Missing
+            } else {
+                Check::Done
             },
             reached: reached_by(&clocks).unwrap_or(0),
         }

@@ -34,9 +34,10 @@ impl RetentionPolicy {
     }
 
     pub(crate) fn set_prompt(&mut self, group: GroupId, is_prompt: bool) {
-        match is_prompt {
-            true => self.prompt.insert(group),
-            false => self.prompt.remove(&group),
+        if is_prompt {
+            self.prompt.insert(group)
+        } else {
+            self.prompt.remove(&group)
         };
     }
 }

@@ -115,9 +115,10 @@ impl IoSequence {
         }
         self.steps.succeed();
         self.tick(cx);
-        match self.steps.is_done() {
-            true => Progress::Done,
-            false => Progress::Running,
+        if self.steps.is_done() {
+            Progress::Done
+        } else {
+            Progress::Running
         }
     }
 }

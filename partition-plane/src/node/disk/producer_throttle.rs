@@ -86,15 +86,18 @@ impl Rate {
     }
 
     fn bytes_per_tick(&self, now: &Arrears) -> u64 {
-        match self.bytes < MEASURED_BYTES_MIN {
-            // There is no measurement yet, but a faster disk would already have finished the syncs
-            // in flight.
-            true if self.open_ticks > 0 => {
+        if self.bytes < MEASURED_BYTES_MIN {
+            if self.open_ticks > 0 {
+                // There is no measurement yet, but a faster disk would already have finished the syncs
+                // in flight.
+
                 let most = (self.bytes + now.syncing_bytes) / (self.ticks + self.open_ticks);
                 most.min(ASSUMED_RATE)
+            } else {
+                ASSUMED_RATE
             }
-            true => ASSUMED_RATE,
-            false => self.bytes / self.ticks,
+        } else {
+            self.bytes / self.ticks
         }
     }
 }

@@ -97,9 +97,10 @@ impl DiskRule {
         self.throttle
             .on_tick(&self.backlog, &arrears, self.bounds.of_syncs());
         self.backlog = arrears;
-        self.ticks_with_space = match is_disk_full {
-            true => 0,
-            false => self.ticks_with_space + 1,
+        self.ticks_with_space = if is_disk_full {
+            0
+        } else {
+            self.ticks_with_space + 1
         };
         self.pace()
     }

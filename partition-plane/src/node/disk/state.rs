@@ -61,9 +61,10 @@ impl DiskState {
     }
 
     pub(crate) fn set_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
-        match is_preallocating {
-            true => self.preallocating.insert(group),
-            false => self.preallocating.remove(&group),
+        if is_preallocating {
+            self.preallocating.insert(group)
+        } else {
+            self.preallocating.remove(&group)
         };
     }
 }

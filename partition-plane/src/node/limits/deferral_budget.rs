@@ -60,9 +60,10 @@ impl DeferralBudget {
     /// run short.
     pub(crate) fn set_free_bytes(&mut self, bytes: u64) -> Vec<GroupId> {
         let had_space = std::mem::replace(&mut self.has_space, bytes >= self.free_bytes_min);
-        match had_space && !self.has_space {
-            true => self.all(),
-            false => Vec::new(),
+        if had_space && !self.has_space {
+            self.all()
+        } else {
+            Vec::new()
         }
     }
 

@@ -15,9 +15,10 @@ fn only_a_removal_is_done_when_its_folder_is_missing() {
     ] {
         let (part, mut cx) = partition(3);
         let steps = vec![paths::sync_dir(part.paths.parent())];
-        let mut script = match is_removal {
-            true => IoSequence::start_removal(part.queues, steps, &mut cx),
-            false => IoSequence::start(part.queues, steps, &mut cx),
+        let mut script = if is_removal {
+            IoSequence::start_removal(part.queues, steps, &mut cx)
+        } else {
+            IoSequence::start(part.queues, steps, &mut cx)
         };
         let done = complete(&mut cx, Some(error)).remove(0);
         assert_eq!(script.complete(&done, "a test", &mut cx), expected);

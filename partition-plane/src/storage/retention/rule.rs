@@ -38,9 +38,10 @@ impl Pass {
             now_micros: cx.retention.clock_or(cx.wall_micros),
             expired_count: 0,
             expiry: expiry(options),
-            size: match is_prompt {
-                true => share(options).map(Size::Keep),
-                false => sealed_bytes_max(options, &cx.limits).map(Size::SealedMax),
+            size: if is_prompt {
+                share(options).map(Size::Keep)
+            } else {
+                sealed_bytes_max(options, &cx.limits).map(Size::SealedMax)
             },
             includes_active: is_prompt && ends_active_segment(part),
         }

@@ -147,9 +147,10 @@ impl Split {
     fn verify_batch(&mut self, bytes: &[u8]) -> Result<usize, BatchError> {
         let header = batch::verify_first(bytes)?;
         let is_of_tail = self.position >= self.gap_run.bytes.end;
-        let fits = match is_of_tail {
-            true => header.base_offset == self.tail.next,
-            false => gap::is_gap(bytes),
+        let fits = if is_of_tail {
+            header.base_offset == self.tail.next
+        } else {
+            gap::is_gap(bytes)
         };
         if !fits || header.base_offset != self.offset {
             return Err(BatchError::Layout);

@@ -130,10 +130,10 @@ impl Compaction {
         // The first check only starts the timer. A log is idle if it applied nothing between two
         // checks.
         let is_idle = earlier? == applied;
-        let bytes_min = match cx.peers.absent().is_empty() {
-            true if is_idle => idle_bytes,
-            true => BUSY_BYTES,
-            false => PEER_ABSENT_BYTES,
+        let bytes_min = if cx.peers.absent().is_empty() {
+            if is_idle { idle_bytes } else { BUSY_BYTES }
+        } else {
+            PEER_ABSENT_BYTES
         };
         let is_healthy = part.replica.is_normal() && part.replica.is_member();
         if !(has_removed || wal.file_len() >= bytes_min) || !is_healthy || !is_possible(part, cx) {

@@ -38,9 +38,10 @@ impl Rig {
         };
         part.segments.apply(part.segments.plan(vec![batch]));
         part.state.committed_next = 1;
-        part.state.log_storage = match persisted {
-            true => LogStorage::PrepareLog,
-            false => LogStorage::Memory,
+        part.state.log_storage = if persisted {
+            LogStorage::PrepareLog
+        } else {
+            LogStorage::Memory
         };
         part.state.offsets.restore(ConsumerKey::Consumer(1), 0);
         let offsets = ConsumerOffsets {

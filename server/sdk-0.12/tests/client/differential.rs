@@ -81,10 +81,11 @@ proptest! {
     ) {
         let mut body = seed.get(&seeds::seeds()).clone();
         let (kind, at) = (body.remove(0), at.index(body.len()));
-        match is_cut {
-            true => body.truncate(at),
-            false => body[at] = byte,
-        }
+        if is_cut {
+body.truncate(at)
+} else {
+body[at] = byte
+}
         let [ours, theirs] = read(kind, &body);
         // Ours also check the bounds of a waiting read, which Apache Iggy does after decoding.
         let is_stricter = matches!(kind, 5 | 6) && ours.is_none() && !is_cut;

@@ -73,9 +73,10 @@ impl PresentedCredential {
                 let Some((owner, mark)) = metadata.trace_token(hash.to_hex().as_str()) else {
                     return (None, None, Reason::InvalidToken);
                 };
-                let reason = match is_deleted(owner, mark) {
-                    true => Reason::DeletedToken,
-                    false => Reason::ExpiredToken,
+                let reason = if is_deleted(owner, mark) {
+                    Reason::DeletedToken
+                } else {
+                    Reason::ExpiredToken
                 };
                 (users.by_id().get(&owner), Some(mark), reason)
             }

@@ -110,9 +110,10 @@ impl Order {
 
     /// Returns the groups as an operator writes them.
     pub(crate) fn names(&self) -> Vec<String> {
-        match self.all {
-            true => vec![ALL.to_owned()],
-            false => self.groups.iter().copied().map(group_number).collect(),
+        if self.all {
+            vec![ALL.to_owned()]
+        } else {
+            self.groups.iter().copied().map(group_number).collect()
         }
     }
 

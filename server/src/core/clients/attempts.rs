@@ -83,12 +83,12 @@ impl Attempts {
     }
 
     pub(super) fn begin(&mut self, number: u64, applied: Op) -> Attempt {
-        let history = match self.record_arrival(number) {
-            true => AttemptHistory::Unadmitted,
-            false => self
-                .refused
+        let history = if self.record_arrival(number) {
+            AttemptHistory::Unadmitted
+        } else {
+            self.refused
                 .remove(&number)
-                .unwrap_or(AttemptHistory::Unknown),
+                .unwrap_or(AttemptHistory::Unknown)
         };
         // Another attempt may still be in flight. If that one is refused later, its refusal must
         // not mark the number as unadmitted.

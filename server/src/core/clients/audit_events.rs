@@ -41,9 +41,10 @@ fn event(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (AuditEvent, &'static
     let caller = step.sessions.user_of(origin.connection).unwrap_or(u32::MAX);
     let Some(subject) = on_behalf::subject(origin, body) else {
         let is_snapshot = header.code() == ClientCode::GetSnapshot.as_u32();
-        let right = match is_snapshot && origin.protocol == Protocol::V12 {
-            true => "manage_servers",
-            false => right_for(header),
+        let right = if is_snapshot && origin.protocol == Protocol::V12 {
+            "manage_servers"
+        } else {
+            right_for(header)
         };
         return (describe(state, header, body, caller), right);
     };

@@ -238,9 +238,10 @@ impl<'a> Verifier<'a> {
     fn answer(&self, number: u64, owner: Result<Identified, ErrorCode>) -> Output {
         // A refusal is only transient, since the ops that this node lacks may make the credential
         // valid.
-        match self.freshness == Freshness::Behind || self.metadata.is_recovering() {
-            true => Output::Identified(number, owner.or(Err(ErrorCode::TransientNotAccepted))),
-            false => Output::Identified(number, owner),
+        if self.freshness == Freshness::Behind || self.metadata.is_recovering() {
+            Output::Identified(number, owner.or(Err(ErrorCode::TransientNotAccepted)))
+        } else {
+            Output::Identified(number, owner)
         }
     }
 }

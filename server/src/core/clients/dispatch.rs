@@ -96,9 +96,10 @@ impl Clients {
                     origin.is_ordered = false;
                     let session = step.sessions.get(id);
                     origin.protocol = session.map_or(origin.protocol, Session::protocol);
-                    match is_cancel(&origin.header) {
-                        true => self.reads.cancel(step, &origin),
-                        false => step.refuse(&origin, ErrorCode::TransientNotAccepted),
+                    if is_cancel(&origin.header) {
+                        self.reads.cancel(step, &origin)
+                    } else {
+                        step.refuse(&origin, ErrorCode::TransientNotAccepted)
                     }
                 }
             }
@@ -377,10 +378,13 @@ impl Clients {
             C::PollMessages => polls::poll(step, groups, &request, bound, false),
             C::PollMessagesOnPrimary => polls::poll(step, groups, &request, bound, true),
             C::GetConsumerOffset => offsets::get_offset(step, &request, bound),
-            C::GetPollRouting => match PollMessages::decode(request.frame.body())?.auto_commit {
-                true => polls::route(step, groups, request, bound),
-                false => INVALID_COMMAND,
-            },
+            C::GetPollRouting => {
+                if PollMessages::decode(request.frame.body())?.auto_commit {
+                    polls::route(step, groups, request, bound)
+                } else {
+                    INVALID_COMMAND
+                }
+            }
             C::GetConsumerOffsetRouting => polls::route(step, groups, request, bound),
             C::AttachConsumerSession => polls::attach(step, request, bound),
             C::FlushUnsavedBuffer => Err(ErrorCode::FeatureUnavailable.into()),

@@ -227,11 +227,16 @@ impl Groups {
         if target.ownership == Ownership::Full {
             delivery.record_store(offset, may_poll_elsewhere);
         }
-        Some(match is_owner {
-            true if delivery.ends_at(offset) => StoreMode::Raise,
-            true => StoreMode::Overwrite,
-            false if may_finish => StoreMode::Raise,
-            false => StoreMode::Confirm,
+        Some(if is_owner {
+            if delivery.ends_at(offset) {
+                StoreMode::Raise
+            } else {
+                StoreMode::Overwrite
+            }
+        } else if may_finish {
+            StoreMode::Raise
+        } else {
+            StoreMode::Confirm
         })
     }
 

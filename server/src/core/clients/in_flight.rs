@@ -285,9 +285,10 @@ impl InFlightMessages {
                     return false;
                 }
             }
-            let limit = match v12::is_key(member) {
-                true => timeout_ticks.min(V12_HANDOVER_TICKS),
-                false => timeout_ticks,
+            let limit = if v12::is_key(member) {
+                timeout_ticks.min(V12_HANDOVER_TICKS)
+            } else {
+                timeout_ticks
             };
             now - moved.tick < limit
         });

@@ -480,9 +480,10 @@ fn confirm_login(step: &mut Step<'_>, origin: &Origin, bound: Bound) {
         "logged in"
     );
     step.out.push(Output::LoggedIn(origin.connection));
-    let (version, client) = match v12::is_key(bound.client) {
-        true => (v12::VERSION, origin.header.client()),
-        false => (ProtocolVersion::CURRENT, bound.client),
+    let (version, client) = if v12::is_key(bound.client) {
+        (v12::VERSION, origin.header.client())
+    } else {
+        (ProtocolVersion::CURRENT, bound.client)
     };
     let body = LoginReply {
         user_id: bound.user.id,

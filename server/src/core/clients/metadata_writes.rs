@@ -47,9 +47,10 @@ pub(super) fn write_metadata(
     let frame = request.frame.clone();
     // An HTTP write may have waited for its turn since the listener checked its token.
     let session = step.sessions.get(origin.connection);
-    let served = match session.is_some_and(|session| has_revoked_token(step.metadata, session)) {
-        true => Err(ErrorCode::Unauthenticated.into()),
-        false => check_and_submit(step, groups, request, bound),
+    let served = if session.is_some_and(|session| has_revoked_token(step.metadata, session)) {
+        Err(ErrorCode::Unauthenticated.into())
+    } else {
+        check_and_submit(step, groups, request, bound)
     };
     served.map_err(|refusal| audit_events::refused(step, &origin, &frame, refusal))
 }

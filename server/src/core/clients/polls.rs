@@ -113,9 +113,10 @@ pub(super) fn poll(
         // Only the primary can store the offset, and the listener forwards a refused poll.
         primary_only: primary_only || can_forward && wanted.auto_commit,
     };
-    let recency = match is_http || query.strategy == Strategy::Next {
-        true => Recency::Arrival,
-        false => Recency::Start,
+    let recency = if is_http || query.strategy == Strategy::Next {
+        Recency::Arrival
+    } else {
+        Recency::Start
     };
     let group = target.group;
     if !query.primary_only && !step.pass_barrier(request, group, recency)? {

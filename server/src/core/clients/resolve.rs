@@ -98,9 +98,10 @@ pub(super) fn preconditions(
         Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
         Ordering::Greater => {
             let claim = Claim::Incarnation(group, context.incarnation);
-            return Err(match is_of_other_history(step, origin.connection, claim) {
-                true => status::HISTORY_UNAVAILABLE,
-                false => ErrorCode::TransientNotAccepted.as_u32(),
+            return Err(if is_of_other_history(step, origin.connection, claim) {
+                status::HISTORY_UNAVAILABLE
+            } else {
+                ErrorCode::TransientNotAccepted.as_u32()
             });
         }
         Ordering::Equal => {}

@@ -116,9 +116,12 @@ impl Sends {
     ) -> Result<GroupId, ErrorCode> {
         // Protocol 0.11 has one error code for everything that is not found.
         let is_v12 = request.origin.protocol == Protocol::V12;
-        let for_protocol = |code| match is_v12 {
-            true => code,
-            false => ErrorCode::ResourceNotFound,
+        let for_protocol = |code| {
+            if is_v12 {
+                code
+            } else {
+                ErrorCode::ResourceNotFound
+            }
         };
         let (wanted, _) = SendMessages::decode_metadata(request.frame.body())
             .map_err(|it| for_protocol(it.code()))?;
@@ -183,9 +186,10 @@ fn keep_early(step: &mut Step<'_>, mut request: Request, group: GroupId) {
     if request.is_late(step.tick) || refuses_sends(step, group) {
         step.refuse(&origin, ErrorCode::TransientNotAccepted);
     } else if !(origin.is_in_sequence && step.sessions.early().keep(request, step.out)) {
-        let code = match origin.is_unadmitted() {
-            true => ErrorCode::TransientNotAccepted,
-            false => ErrorCode::TransientNotCommitted,
+        let code = if origin.is_unadmitted() {
+            ErrorCode::TransientNotAccepted
+        } else {
+            ErrorCode::TransientNotCommitted
         };
         step.refuse(&origin, code);
     }

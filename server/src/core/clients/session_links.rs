@@ -131,9 +131,10 @@ pub(super) fn check_leases(step: &mut Step<'_>) {
         }
         let since = step.sessions.unheard_since(key);
         let heard = since.map_or(now, |tick| last_request.unwrap_or(0).max(tick));
-        match now - heard > lease {
-            true => step.end_session(key, epoch),
-            false => _ = leases.insert(key, heard),
+        if now - heard > lease {
+            step.end_session(key, epoch)
+        } else {
+            _ = leases.insert(key, heard)
         }
     }
     step.sessions.set_leases(leases);

@@ -104,17 +104,19 @@ pub(in crate::core) struct Step<'a> {
 /// Fails with `TransientNotAccepted` while the metadata is being recovered. It is incomplete then,
 /// and would yield "not found", "invalid credentials" or a login with root's initial password.
 pub(super) fn has_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
-    match metadata.is_recovering() {
-        true => Err(ErrorCode::TransientNotAccepted),
-        false => Ok(()),
+    if metadata.is_recovering() {
+        Err(ErrorCode::TransientNotAccepted)
+    } else {
+        Ok(())
     }
 }
 
 /// Fails with `TransientNotAccepted` until it is known which partitions exist.
 pub(super) fn has_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
-    match metadata.is_topology_settled() {
-        true => Ok(()),
-        false => Err(ErrorCode::TransientNotAccepted),
+    if metadata.is_topology_settled() {
+        Ok(())
+    } else {
+        Err(ErrorCode::TransientNotAccepted)
     }
 }
 
@@ -276,9 +278,10 @@ impl Step<'_> {
     /// `TransientNotAccepted` once it has waited too long.
     pub(super) fn queue_until_metadata(&mut self, mut request: Request) {
         let limit = self.tick + self.policy.catch_up_ticks;
-        match self.tick < *request.deadline.get_or_insert(limit) {
-            true => self.sessions.queue_until_metadata(request),
-            false => self.refuse(&request.origin, ErrorCode::TransientNotAccepted),
+        if self.tick < *request.deadline.get_or_insert(limit) {
+            self.sessions.queue_until_metadata(request)
+        } else {
+            self.refuse(&request.origin, ErrorCode::TransientNotAccepted)
         }
     }
 

@@ -80,9 +80,12 @@ pub(super) fn node_record<'a>(
 /// metadata primary as the leader.
 pub(super) fn cluster_metadata(step: &Step<'_>, origin: &Origin) -> Vec<u8> {
     let leader = metadata_leader(step.metadata);
-    let role = |member: &Member| match leader == Some(member.replica) {
-        true => NodeRole::Primary,
-        false => NodeRole::Backup,
+    let role = |member: &Member| {
+        if leader == Some(member.replica) {
+            NodeRole::Primary
+        } else {
+            NodeRole::Backup
+        }
     };
     let record = |member| node_record(step, member, origin, role(member));
     let nodes = Counted(step.policy.identity.roster.iter().map(record).collect());

@@ -135,9 +135,10 @@ fn put_details(
 /// Returns the options with the values in effect. A 0.11 update stores an option as it was sent,
 /// while the record's own fields have the resulting value.
 fn in_effect(topic: &TopicRecord<'_>, Options32(block): Options32<'_>) -> TlvBuilder {
-    let compression = match topic.compression == Compression::Gzip.as_u8() {
-        true => Compression::Gzip,
-        false => Compression::None,
+    let compression = if topic.compression == Compression::Gzip.as_u8() {
+        Compression::Gzip
+    } else {
+        Compression::None
     };
     let mut out = TlvBuilder::new();
     for (key, value) in block.iter() {

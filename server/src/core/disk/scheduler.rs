@@ -221,9 +221,10 @@ impl Scheduler {
 
     /// Submits a read that the page cache can answer, which need not wait behind uncached reads.
     pub fn submit_cached(&mut self, read: DiskRequest) {
-        match self.is_idle(read.queue) && Class::of(&read).is_bulk() {
-            true => self.make_ready(read.queue, Class::Other, VecDeque::from([read])),
-            false => self.submit(read),
+        if self.is_idle(read.queue) && Class::of(&read).is_bulk() {
+            self.make_ready(read.queue, Class::Other, VecDeque::from([read]))
+        } else {
+            self.submit(read)
         }
     }
 

@@ -288,9 +288,10 @@ impl Planes<'_> {
             let status = replica.status();
             totals.add(&status);
             if status.primary != self.metadata.primary() {
-                match self.partitions.of(group).preferred_primary(group) == Some(status.primary) {
-                    true => totals.spread += 1,
-                    false => totals.led_elsewhere += 1,
+                if self.partitions.of(group).preferred_primary(group) == Some(status.primary) {
+                    totals.spread += 1
+                } else {
+                    totals.led_elsewhere += 1
                 }
             }
             corrupt += replica.ignored().get(Ignored::Corrupt);

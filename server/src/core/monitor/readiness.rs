@@ -264,9 +264,10 @@ impl Readiness {
             return self;
         };
         let why = "of another history or partition, such as one from a restored node";
-        reason.message = match count < reason.count {
-            true => format!("{}, and for {count} of them it is {why}", reason.message),
-            false => format!("the partition's directory is {why}"),
+        reason.message = if count < reason.count {
+            format!("{}, and for {count} of them it is {why}", reason.message)
+        } else {
+            format!("the partition's directory is {why}")
         };
         let advice = "start any nodes that are down; if this lasts, stop the node, and see what \
                       `biplane verify` says of each directory. Put the node's own back, or keep a \

@@ -286,9 +286,10 @@ impl<'a> Planes<'a> {
             .flat_map(|stream| stream.topics().values().map(move |topic| (stream, topic)))
             .filter(|(_, it)| matches_id_or_name(query.topic.as_ref(), it.id, &it.name))
             .collect();
-        match lacks_stream || query.topic.is_some() && selected_topics.is_empty() {
-            true => Err(ErrorCode::ResourceNotFound),
-            false => Ok(selected_topics),
+        if lacks_stream || query.topic.is_some() && selected_topics.is_empty() {
+            Err(ErrorCode::ResourceNotFound)
+        } else {
+            Ok(selected_topics)
         }
     }
 

@@ -26,9 +26,10 @@ impl Views {
     /// view of the group's current incarnation, and reaching it is no view change.
     pub(super) fn record(&mut self, group: GroupId, view: View, created: View) {
         let last = self.last.insert(group, view);
-        let count = match group.is_metadata() {
-            true => &mut self.changes.metadata,
-            false => &mut self.changes.partitions,
+        let count = if group.is_metadata() {
+            &mut self.changes.metadata
+        } else {
+            &mut self.changes.partitions
         };
         *count += u64::from(last.is_some_and(|last| view > last.max(created)));
     }

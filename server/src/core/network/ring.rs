@@ -132,10 +132,11 @@ fn arrivals(ring: &[Node<'_>], position: usize) -> impl Iterator<Item = u64> {
     (1..ring.len()).scan(0, move |waited, step| {
         let before = &ring[(position + step - 1) % ring.len()];
         let node = &ring[(position + step) % ring.len()];
-        *waited = match primary.outbound(node.id).is_shortcut {
-            true => primary.live(node),
+        *waited = if primary.outbound(node.id).is_shortcut {
+            primary.live(node)
+        } else {
             // Single groups may bypass the previous node, so the direct wait counts too.
-            false => primary.live(node).max(*waited + before.live(node)),
+            primary.live(node).max(*waited + before.live(node))
         };
         Some(*waited)
     })

@@ -296,9 +296,10 @@ impl Scheduler {
     /// Appends the frames of the next write to `batch`, which then has at most `frames_max`. Call
     /// [`Self::written`] once the connection has taken them.
     pub fn take(&mut self, batch: &mut Vec<Message>, frames_max: usize) {
-        let frames_max = match self.burst.is_lasting() {
-            true => frames_max.min(batch.len() + CROWDED_WRITE_FRAMES),
-            false => frames_max,
+        let frames_max = if self.burst.is_lasting() {
+            frames_max.min(batch.len() + CROWDED_WRITE_FRAMES)
+        } else {
+            frames_max
         };
         while batch.len() < frames_max
             && self.writing.bytes < WRITE_BYTES
@@ -354,9 +355,10 @@ impl Scheduler {
         }
         let is_shared = !self.live.is_empty() && !self.catch_up.is_empty();
         let is_live_due = !self.live.is_empty() && (!is_shared || self.live_lead <= 0);
-        let (queue, kind) = match is_live_due {
-            true => (&mut self.live, Body::Live),
-            false => (&mut self.catch_up, Body::CatchUp),
+        let (queue, kind) = if is_live_due {
+            (&mut self.live, Body::Live)
+        } else {
+            (&mut self.catch_up, Body::CatchUp)
         };
         if before < u64::MAX {
             queue.peek().filter(|next| next.since < before)?;
@@ -384,9 +386,10 @@ impl Scheduler {
     /// is for [`Input::LinkLoad`](crate::core::Input::LinkLoad).
     pub fn tick(&mut self, sent_bytes: u64, received: Moved) -> LinkLoad {
         let has_moved = std::mem::replace(&mut self.sent.bytes, sent_bytes) != sent_bytes;
-        self.stalled_ticks = match has_moved || self.bytes == 0 {
-            true => 0,
-            false => self.stalled_ticks.saturating_add(1),
+        self.stalled_ticks = if has_moved || self.bytes == 0 {
+            0
+        } else {
+            self.stalled_ticks.saturating_add(1)
         };
         self.clock += u64::from(self.stalled_ticks < STALL_TICKS);
         let waits = self.waits();
@@ -396,9 +399,10 @@ impl Scheduler {
         }
         let is_crowded = has_moved && (writes_control || self.burst.is_lasting());
         LinkLoad {
-            crowded_ticks: match is_crowded {
-                true => self.waited([self.writing.control_since, self.control.oldest()]),
-                false => 0,
+            crowded_ticks: if is_crowded {
+                self.waited([self.writing.control_since, self.control.oldest()])
+            } else {
+                0
             },
             backlog_ticks: waits.live,
             sent: self.sent,

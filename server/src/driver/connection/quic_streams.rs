@@ -322,9 +322,10 @@ impl<'a> Streams<'a> {
         // quinn frees a stream when its reply is acknowledged, which a client delays by up to 25
         // ms. So the next stream is granted before; the lower limit takes nothing back.
         let streams = self.lease.as_ref().map_or(1, |_| self.windows.streams);
-        let uncounted = match self.is_multiplexed {
-            true => (self.open.len() + self.in_flight.len()).min(OPEN_MAX),
-            false => self.in_flight.len().min(UNACKNOWLEDGED_MAX),
+        let uncounted = if self.is_multiplexed {
+            (self.open.len() + self.in_flight.len()).min(OPEN_MAX)
+        } else {
+            self.in_flight.len().min(UNACKNOWLEDGED_MAX)
         };
         for limit in [streams + uncounted, streams] {
             (self.link.connection).set_max_concurrent_bi_streams(number(limit));

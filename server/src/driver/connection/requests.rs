@@ -104,9 +104,10 @@ impl<'a> Requests<'a> {
             .size_max()
             .min(self.state.message_size_max as usize);
         let fits = size <= size_max;
-        let (message, mut ticket) = match fits {
-            true => self.receive(size).await?,
-            false => Box::pin(self.discard(size, size_max)).await?,
+        let (message, mut ticket) = if fits {
+            self.receive(size).await?
+        } else {
+            Box::pin(self.discard(size, size_max)).await?
         };
         match check(message) {
             Ok(request) => {
@@ -114,9 +115,10 @@ impl<'a> Requests<'a> {
                     ticket.busy = self.client.protect();
                 }
                 let header = *request.header();
-                let input = match fits {
-                    true => ClientInput::Request(request),
-                    false => ClientInput::Oversized(request),
+                let input = if fits {
+                    ClientInput::Request(request)
+                } else {
+                    ClientInput::Oversized(request)
                 };
                 let event = ClientEvent::Request(self.id, input, ticket);
                 self.state.events.send(event).await.then_some(Some(header))
@@ -170,9 +172,10 @@ impl<'a> Requests<'a> {
 
     async fn receive(&mut self, size: usize) -> Option<(Message, Ticket)> {
         // The deframer refuses a smaller size.
-        let ticket = match size >= HEADER_SIZE {
-            true => Some(self.admit(size).await?),
-            false => None,
+        let ticket = if size >= HEADER_SIZE {
+            Some(self.admit(size).await?)
+        } else {
+            None
         };
         let (client, mut receiving) = (self.client, None);
         loop {
@@ -245,9 +248,10 @@ impl<'a> Requests<'a> {
                     self.own.take(cost).await
                 }
             };
-            let memory = match is_alone && size <= SMALL_REQUEST_MAX {
-                true => None,
-                false => Some(limits.admit_request(size).await),
+            let memory = if is_alone && size <= SMALL_REQUEST_MAX {
+                None
+            } else {
+                Some(limits.admit_request(size).await)
             };
             ticket(own, memory)
         };

@@ -170,14 +170,13 @@ impl Incoming {
             self.next_frame().await?;
         }
         let wanted = self.left.min(out.len());
-        let count = match self.unread.is_empty() && wanted >= self.buffer.len() {
-            true => nonzero(self.reader.read(&mut out[..wanted]).await?)?,
-            false => {
-                self.fill(1).await?;
-                let taken = self.take(wanted.min(self.unread.len()));
-                out[..taken.len()].copy_from_slice(taken);
-                taken.len()
-            }
+        let count = if self.unread.is_empty() && wanted >= self.buffer.len() {
+            nonzero(self.reader.read(&mut out[..wanted]).await?)?
+        } else {
+            self.fill(1).await?;
+            let taken = self.take(wanted.min(self.unread.len()));
+            out[..taken.len()].copy_from_slice(taken);
+            taken.len()
         };
         unmask(&mut out[..count], &mut self.mask);
         self.left -= count;

@@ -62,9 +62,10 @@ impl Web {
             }
         };
         let is_issued = matches!(credential, Credential::Issued(_));
-        let owner = match endpoint == Endpoint::Send && self.sessions.knows(&key) {
-            true => self.check(credential, Input::Recognize).await,
-            false => self.identify(credential).await,
+        let owner = if endpoint == Endpoint::Send && self.sessions.knows(&key) {
+            self.check(credential, Input::Recognize).await
+        } else {
+            self.identify(credential).await
         };
         match owner {
             Ok(owner) => Ok(Caller {

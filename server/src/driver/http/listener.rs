@@ -309,9 +309,10 @@ impl Connection {
     ) -> Result<(Vec<u8>, Option<RequestMemory>), Answer> {
         let limits = &self.web.limits;
         let too_large = || {
-            count(match limit == ANONYMOUS_REQUEST_MAX {
-                true => &limits.counts.anonymous_request_size,
-                false => &limits.counts.http_body_size,
+            count(if limit == ANONYMOUS_REQUEST_MAX {
+                &limits.counts.anonymous_request_size
+            } else {
+                &limits.counts.http_body_size
             });
             let reason = "The body is larger than this node accepts";
             Answer::transport(413, "payload_too_large", reason).closing()
@@ -434,9 +435,10 @@ impl Web {
             }
             Found::Nothing => return Err(Answer::empty(404)),
         };
-        let caller = match route.is_public {
-            true => None,
-            false => Some(self.authenticate(head, route.endpoint).await?),
+        let caller = if route.is_public {
+            None
+        } else {
+            Some(self.authenticate(head, route.endpoint).await?)
         };
         Ok(Admitted {
             route,

@@ -149,8 +149,9 @@ fn open(root: &Path, name: &Path) -> io::Result<(File, Metadata)> {
     }
     let file = File::from(file);
     let metadata = file.metadata()?;
-    match metadata.is_file() {
-        true => Ok((file, metadata)),
-        false => Err(refused()),
+    if metadata.is_file() {
+        Ok((file, metadata))
+    } else {
+        Err(refused())
     }
 }

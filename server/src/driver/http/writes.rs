@@ -156,9 +156,10 @@ impl Web {
             }
             let refused = !doubtful && !self.status.is_primary();
             if refused || started.elapsed() >= REPLAY_BUDGET {
-                return Err(Answer::error(match doubtful {
-                    true => ErrorCode::TransientNotCommitted,
-                    false => ErrorCode::TransientNotAccepted,
+                return Err(Answer::error(if doubtful {
+                    ErrorCode::TransientNotCommitted
+                } else {
+                    ErrorCode::TransientNotAccepted
                 }));
             }
             runtime::sleep(REPLAY_PAUSE).await;

@@ -53,9 +53,10 @@ impl Share {
     /// Takes `amount` if that needs no wait.
     pub(crate) fn try_take(self: &Arc<Self>, amount: usize) -> Option<Lease> {
         let mut state = self.state.lock();
-        match state.waiting.is_empty() {
-            true => self.lease(&mut state, amount.min(self.capacity)),
-            false => None,
+        if state.waiting.is_empty() {
+            self.lease(&mut state, amount.min(self.capacity))
+        } else {
+            None
         }
     }
 

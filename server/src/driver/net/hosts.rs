@@ -274,9 +274,10 @@ fn in_order(mut addresses: Vec<IpAddr>) -> io::Result<Vec<IpAddr>> {
     addresses.sort_by_key(IpAddr::is_ipv6);
     addresses.dedup();
     addresses.truncate(ADDRESSES_MAX);
-    match addresses.is_empty() {
-        true => Err(io::Error::other("the name has no address")),
-        false => Ok(addresses),
+    if addresses.is_empty() {
+        Err(io::Error::other("the name has no address"))
+    } else {
+        Ok(addresses)
     }
 }
 

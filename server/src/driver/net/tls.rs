@@ -81,9 +81,10 @@ pub enum TlsError {
 
 /// A tool has a flag in place of a key.
 fn place(key: &str) -> String {
-    match key.starts_with("--") {
-        true => key.to_owned(),
-        false => format!("configuration key {key}"),
+    if key.starts_with("--") {
+        key.to_owned()
+    } else {
+        format!("configuration key {key}")
     }
 }
 

@@ -79,12 +79,13 @@ impl Encryption {
         let used = UsedKeys::read(&FileView::of(folder.path()));
         let is_encrypted = stored.is_some() || !used.is_empty();
         if !config.encryption.enabled {
-            return match is_encrypted {
-                true => Err(refused(
+            return if is_encrypted {
+                Err(refused(
                     "enabled",
                     "is false, but the messages are encrypted",
-                )),
-                false => Ok(None),
+                ))
+            } else {
+                Ok(None)
             };
         }
         let key = variables

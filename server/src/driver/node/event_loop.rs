@@ -119,9 +119,10 @@ impl Node {
         self.wall_micros = clock::wall_micros();
         self.step(Input::Unwritten(self.listener.limits.unwritten()));
         // A report needs all shards here.
-        self.step(Input::Threads(match self.questions.postponed.is_empty() {
-            true => self.listener.threads.in_use(),
-            false => 1,
+        self.step(Input::Threads(if self.questions.postponed.is_empty() {
+            self.listener.threads.in_use()
+        } else {
+            1
         }));
         // Completions first: they release messages that peers and clients wait for.
         self.drain(|node| node.reads.next(&node.inbox.disk), Self::on_disk);

@@ -121,9 +121,10 @@ impl LocalCluster {
             ends.extend(end.iter().map(|end| format!("; node {}: {end}", node.id)));
             end.is_none()
         });
-        match self.running.len() == self.addresses.len() {
-            true => Ok(()),
-            false => Err(io::Error::other(format!("a node has halted{ends}"))),
+        if self.running.len() == self.addresses.len() {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("a node has halted{ends}")))
         }
     }
 

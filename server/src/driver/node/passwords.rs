@@ -124,9 +124,10 @@ impl Worker {
     }
 
     fn answer(&self, (token, job, is_wanted): Queued) {
-        let result = match is_wanted() {
-            true => run(job),
-            false => JobResult::Failed,
+        let result = if is_wanted() {
+            run(job)
+        } else {
+            JobResult::Failed
         };
         self.answers.post(Input::JobDone(token, result));
     }

@@ -64,9 +64,12 @@ impl Node {
             Err(_) if metadata.is_recovering() => Err(ErrorCode::TransientNotAccepted),
             allowed => allowed,
         };
-        let may_list = |account| match metadata.is_recovering() {
-            true => Err(ErrorCode::TransientNotAccepted),
-            false => may_read(account),
+        let may_list = |account| {
+            if metadata.is_recovering() {
+                Err(ErrorCode::TransientNotAccepted)
+            } else {
+                may_read(account)
+            }
         };
         let may_see = |account: crate::core::Account, query: &UsageQuery| match may_list(account) {
             Err(ErrorCode::Unauthorized) if query.is_readable_by(metadata, account.id) => Ok(()),

@@ -33,9 +33,10 @@ pub(crate) fn is_unprintable(letter: char) -> bool {
 pub(crate) fn printable(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
-        match is_unprintable(letter) {
-            true => shown.extend(letter.escape_default()),
-            false => shown.push(letter),
+        if is_unprintable(letter) {
+            shown.extend(letter.escape_default())
+        } else {
+            shown.push(letter)
         }
     }
     shown

@@ -102,9 +102,10 @@ impl<T> Post<T> {
 /// The next item. Most boxes are empty, which costs less to see than to be told.
 #[inline]
 pub(crate) fn take<T>(items: &Receiver<T>) -> Option<T> {
-    match items.is_empty() {
-        true => None,
-        false => items.try_recv().ok(),
+    if items.is_empty() {
+        None
+    } else {
+        items.try_recv().ok()
     }
 }
 

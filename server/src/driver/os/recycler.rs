@@ -102,10 +102,14 @@ impl FramePool {
         let mut freed = Vec::new();
         let mut kept = self.kept.lock();
         kept.periods += 1;
-        let mut unneeded = match std::mem::take(&mut kept.is_used) {
-            true if kept.periods < BUSY_PERIODS => return,
-            true => kept.bytes_min,
-            false => kept.bytes,
+        let mut unneeded = if std::mem::take(&mut kept.is_used) {
+            if kept.periods < BUSY_PERIODS {
+                return;
+            } else {
+                kept.bytes_min
+            }
+        } else {
+            kept.bytes
         };
         kept.periods = 0;
         while let Some(size) = kept.by_size.keys().next_back().copied() {

@@ -90,9 +90,10 @@ impl AvailableCpus {
                 cores,
                 no_ht,
             } => {
-                let nodes: BTreeSet<usize> = match nodes.is_empty() {
-                    true => self.read_list("node/online"),
-                    false => nodes.clone(),
+                let nodes: BTreeSet<usize> = if nodes.is_empty() {
+                    self.read_list("node/online")
+                } else {
+                    nodes.clone()
                 }
                 .into_iter()
                 .collect();

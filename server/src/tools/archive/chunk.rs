@@ -116,9 +116,10 @@ impl Chunk {
             }
             next = header.meta().next_offset();
         }
-        match next == self.end {
-            true => Ok(()),
-            false => Err(Flaw::Damaged(format!("it ends at offset {next}"))),
+        if next == self.end {
+            Ok(())
+        } else {
+            Err(Flaw::Damaged(format!("it ends at offset {next}")))
         }
     }
 }

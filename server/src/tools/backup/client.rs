@@ -222,9 +222,10 @@ impl Client {
             .lock()
             .extend(survey.restore.as_deref().map(String::from));
         self.first_roots.lock().extend(survey.first_root);
-        match survey.partitions.len() == count {
-            true => Ok(survey),
-            false => Err(Failure::Unexpected(name, "for other partitions".into())),
+        if survey.partitions.len() == count {
+            Ok(survey)
+        } else {
+            Err(Failure::Unexpected(name, "for other partitions".into()))
         }
     }
 

@@ -484,9 +484,10 @@ impl<'a> Job<'a> {
     }
 
     fn check_wanted(&self) -> Result<(), Interruption> {
-        match self.has_failed() {
-            true => Err(Interruption::Cluster("the run has failed".to_owned())),
-            false => Ok(()),
+        if self.has_failed() {
+            Err(Interruption::Cluster("the run has failed".to_owned()))
+        } else {
+            Ok(())
         }
     }
 
@@ -499,9 +500,12 @@ impl<'a> Job<'a> {
             bytes,
         };
         let page = self.copier.client.batches(self.primary.node, &query);
-        page.map_err(|failure| match self.primary.is_damaged_at(from) {
-            true => unreadable(from),
-            false => failed_at(from, &failure),
+        page.map_err(|failure| {
+            if self.primary.is_damaged_at(from) {
+                unreadable(from)
+            } else {
+                failed_at(from, &failure)
+            }
         })
     }
 

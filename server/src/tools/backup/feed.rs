@@ -125,9 +125,10 @@ impl Feed<'_> {
         let archive = Archive::over(self.location, &*self.store, Access::Write)?;
         let watch = FreezeWatch::new(client);
         let outcome = run::run(client, &archive, &self.plan(effort), &watch)?;
-        match self.last.is_none() || outcome.manifest.is_final() {
-            true => report::in_full(&outcome, self.location),
-            false => report::in_brief(&outcome),
+        if self.last.is_none() || outcome.manifest.is_final() {
+            report::in_full(&outcome, self.location)
+        } else {
+            report::in_brief(&outcome)
         }
         outcome.tidy(&archive, self.sweep_after(&outcome, effort), &watch);
         if effort == Effort::Thorough {
@@ -149,9 +150,10 @@ impl Feed<'_> {
                 _ => Checks::ByTime,
             },
             effort,
-            start_progress: match is_first {
-                true => Progress::start,
-                false => Progress::start_quietly,
+            start_progress: if is_first {
+                Progress::start
+            } else {
+                Progress::start_quietly
             },
             ..single
         }

@@ -86,9 +86,10 @@ impl Earlier {
         };
         let may_have_been_complete = archive.may_have_been_complete()?;
         let is_continued = replace
-            || match may_have_been_complete {
-                true => continues_remains(archive, unreadable, client, now)?,
-                false => continues_first_run(archive, client, now)?,
+            || if may_have_been_complete {
+                continues_remains(archive, unreadable, client, now)?
+            } else {
+                continues_first_run(archive, client, now)?
             };
         if !is_continued {
             return Err(BackupError::UnknownHistory(flaw));
@@ -110,9 +111,10 @@ fn check_origin(archive: &Archive, client: &Client, old: &Manifest) -> Result<()
         return Err(BackupError::OtherHistory(why));
     }
     let kinship = client.history().compare(History::with_id(old.history));
-    match old.cluster == client.cluster() && kinship != Kinship::Other {
-        true => Ok(()),
-        false => Err(other_cluster(archive, old)),
+    if old.cluster == client.cluster() && kinship != Kinship::Other {
+        Ok(())
+    } else {
+        Err(other_cluster(archive, old))
     }
 }
 

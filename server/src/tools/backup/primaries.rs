@@ -171,9 +171,10 @@ impl Client {
         let payload = self.metadata_of(primary.node);
         let payload = payload.map_err(|failure| failure.to_string())?;
         let snapshot = decode_snapshot(&payload).map_err(|error| error.to_string())?;
-        match snapshot.op.0 >= primary.lead.applied {
-            true => Ok((payload, snapshot)),
-            false => Err("the metadata primary has restarted".to_owned()),
+        if snapshot.op.0 >= primary.lead.applied {
+            Ok((payload, snapshot))
+        } else {
+            Err("the metadata primary has restarted".to_owned())
         }
     }
 

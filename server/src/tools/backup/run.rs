@@ -73,9 +73,10 @@ impl Outcome {
     /// Removes what is no longer kept. The backup is complete without that.
     pub(super) fn tidy(&self, archive: &Archive, sweep: Sweep, watch: &FreezeWatch<'_>) {
         // Applications wait for the end of a final run.
-        let sweep = match self.manifest.is_final() {
-            true => Sweep::Later,
-            false => sweep,
+        let sweep = if self.manifest.is_final() {
+            Sweep::Later
+        } else {
+            sweep
         };
         let must_end = || stop::check().is_err() || watch.has_seen_freeze();
         if let Err(error) = archive.remove_unused(&self.manifest, sweep, &must_end) {
@@ -166,9 +167,10 @@ fn attempt(
         history: client.history().id,
         // Otherwise the generations of nightly runs would be gone in minutes.
         is_interim: plan.is_feed && plan.keep.is_none() && freeze.is_none(),
-        superseded: match plan.replace || plan.effort == Effort::Frugal {
-            true => Superseded::new(),
-            false => archive.next_superseded(clock::wall_micros(), plan.is_feed),
+        superseded: if plan.replace || plan.effort == Effort::Frugal {
+            Superseded::new()
+        } else {
+            archive.next_superseded(clock::wall_micros(), plan.is_feed)
         },
         freeze,
         metadata: match same_snapshot {

@@ -23,9 +23,12 @@ pub(super) fn free(client: &Client, archive: &Archive, plan: &Plan) -> Result<()
         let group = GroupId(partition.group);
         let last = (earlier.parts.get(&group.0)).and_then(|part| part.chunks.last());
         // A damaged batch cannot be compared, and the backup may have its only good copy.
-        let is_on_primary = |chunk: &Chunk| match primary.is_damaged_at(chunk.last_batch.0) {
-            true => Ok(primary.may_have_end_of(chunk)),
-            false => client.has_end_of(chunk, partition, &primary),
+        let is_on_primary = |chunk: &Chunk| {
+            if primary.is_damaged_at(chunk.last_batch.0) {
+                Ok(primary.may_have_end_of(chunk))
+            } else {
+                client.has_end_of(chunk, partition, &primary)
+            }
         };
         let mut copied_end = 0;
         if let Some(last) = last.filter(|last| primary.lead.first < last.end) {

@@ -30,9 +30,10 @@ pub(super) fn listen() -> Result<(), BackupError> {
 
 /// Fails once a signal has come.
 pub(super) fn check() -> Result<(), BackupError> {
-    match INTERRUPTION.get().is_some_and(Interruption::has_come) {
-        true => Err(BackupError::Stopped),
-        false => Ok(()),
+    if INTERRUPTION.get().is_some_and(Interruption::has_come) {
+        Err(BackupError::Stopped)
+    } else {
+        Ok(())
     }
 }
 

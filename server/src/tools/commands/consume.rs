@@ -82,9 +82,10 @@ pub(super) fn run(args: &ConsumeArgs) -> Outcome<()> {
     let session = Session::new(&cluster, args.place.identifiers())?;
     let outcome = Reader::open(session, args).and_then(|reader| copy(reader, args));
     outcome.map_err(|error| args.place.explain(error, "read"))?;
-    match deadline::has_passed() {
-        true => Err("stopped reading".into()),
-        false => Ok(()),
+    if deadline::has_passed() {
+        Err("stopped reading".into())
+    } else {
+        Ok(())
     }
 }
 

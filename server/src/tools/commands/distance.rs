@@ -20,9 +20,10 @@ pub(super) fn travel(
         from = gap_around(from - 1, &mut first_from)?.map_or(from, |gap| gap.start);
     }
     loop {
-        let to = match distance > 0 {
-            true => from.saturating_add(left),
-            false => from.saturating_sub(left),
+        let to = if distance > 0 {
+            from.saturating_add(left)
+        } else {
+            from.saturating_sub(left)
         };
         if left == 0 || to == 0 || to >= end {
             return Ok(to.min(end));
@@ -47,9 +48,10 @@ fn gap_around(
     let mut low: u64 = 0;
     while low < gap.start {
         let middle = low.midpoint(gap.start);
-        match first_from(middle)? < gap.end {
-            true => low = middle + 1,
-            false => gap.start = middle,
+        if first_from(middle)? < gap.end {
+            low = middle + 1
+        } else {
+            gap.start = middle
         }
     }
     Ok(Some(gap))

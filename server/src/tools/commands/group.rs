@@ -153,10 +153,13 @@ impl GroupArgs {
     ) -> Outcome<()> {
         consent.require_for(cluster, &group.topic_path, &group.topic_record, deed)?;
         match cluster.read(&group.path()) {
-            Ok(now) if now["name"] == group.group => match now["members_count"] == 0 {
-                true => Ok(()),
-                false => Err(self.has_members()),
-            },
+            Ok(now) if now["name"] == group.group => {
+                if now["members_count"] == 0 {
+                    Ok(())
+                } else {
+                    Err(self.has_members())
+                }
+            }
             Err(error) if !error.has_status(404) => Err(error),
             _ => Err("nothing was changed: the group is gone".into()),
         }
@@ -323,10 +326,13 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
         return Err(args.of.has_members());
     }
     let change = table(&["partition", "from", "to", "end_offset"], &rows(&moves));
-    match common.json {
-        true if args.dry_run => {}
-        true => eprint!("{change}"),
-        false => print!("{change}"),
+    if common.json {
+        if args.dry_run {
+        } else {
+            eprint!("{change}")
+        }
+    } else {
+        print!("{change}")
     }
     let partitions = words::counted(moves.len() as u64, "partition");
     if !args.dry_run {
@@ -338,9 +344,12 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
         "stream": group.stream, "topic": group.topic, "group": group.group,
         "applied": !args.dry_run, "partitions": moves,
     });
-    common.show(&json, || match args.dry_run {
-        true => "Nothing was changed.".to_owned(),
-        false => format!("Moved group {name:?} in {partitions}."),
+    common.show(&json, || {
+        if args.dry_run {
+            "Nothing was changed.".to_owned()
+        } else {
+            format!("Moved group {name:?} in {partitions}.")
+        }
     });
     Ok(())
 }

@@ -31,12 +31,13 @@ pub(super) struct LogoutArgs {
 pub(super) fn log_in(args: &LoginArgs) -> Outcome<()> {
     let named = args.common.access.profile_name();
     // A login to another cluster must not replace the profile that happens to be in use.
-    let name = named
-        .clone()
-        .unwrap_or_else(|| match args.common.access.names_address() {
-            true => DEFAULT_PROFILE.to_owned(),
-            false => Profile::in_use(),
-        });
+    let name = named.clone().unwrap_or_else(|| {
+        if args.common.access.names_address() {
+            DEFAULT_PROFILE.to_owned()
+        } else {
+            Profile::in_use()
+        }
+    });
     Profile::path(&name)?;
     // A file that is no profile is replaced.
     let earlier = Profile::load(&name).ok().flatten();
@@ -116,12 +117,13 @@ pub(super) fn log_out(args: &LogoutArgs) -> Outcome<()> {
     let path = Profile::path(&name)?;
     std::fs::remove_file(&path).at(&path)?;
     revoke(&profile).map_err(|error| format!("the profile is deleted, but {error}"))?;
-    match args.json {
-        true => println!(
+    if args.json {
+        println!(
             "{}",
             terminal::json(&json!({ "profile": name, "deleted": true }))
-        ),
-        false => println!("Deleted profile {name:?}."),
+        )
+    } else {
+        println!("Deleted profile {name:?}.")
     }
     Ok(())
 }

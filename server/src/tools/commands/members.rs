@@ -32,9 +32,10 @@ pub(super) fn of_group(cluster: &Cluster, names: [&Value; 3]) -> Vec<Value> {
     let is_meant = |row: &&Value| [&row["stream"], &row["topic"], &row["consumer_group"]] == names;
     let mut members = Vec::from_iter(items(&current).filter(is_meant));
     members.sort_by_key(|row| number(&row["member"]));
-    let others = match members.iter().any(|row| row["address"].is_null()) {
-        true => cluster.get_from_all("/status/members"),
-        false => Vec::new(),
+    let others = if members.iter().any(|row| row["address"].is_null()) {
+        cluster.get_from_all("/status/members")
+    } else {
+        Vec::new()
     };
     let rows = others.iter().chain([&current]).flat_map(items);
     let addresses: BTreeMap<_, _> = rows

@@ -105,11 +105,10 @@ impl ProduceArgs {
             }
             block.push(TlvField::string(key), TlvField::string(value));
         }
-        match block.bytes().len() <= USER_HEADERS_SIZE_MAX {
-            true => Ok(block.into_bytes()),
-            false => {
-                Err(format!("--header: more than {USER_HEADERS_SIZE_MAX} bytes in all").into())
-            }
+        if block.bytes().len() <= USER_HEADERS_SIZE_MAX {
+            Ok(block.into_bytes())
+        } else {
+            Err(format!("--header: more than {USER_HEADERS_SIZE_MAX} bytes in all").into())
         }
     }
 
@@ -194,9 +193,10 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
         };
         if let Err(error) = sender.send(&mut chunk.batches) {
             let error = explain(error);
-            break Err(match sender.may_have_stored() {
-                true => format!("{error}. Lines up to {} may be stored", chunk.last_line).into(),
-                false => error,
+            break Err(if sender.may_have_stored() {
+                format!("{error}. Lines up to {} may be stored", chunk.last_line).into()
+            } else {
+                error
             });
         }
         progress.add(&chunk);

@@ -44,11 +44,10 @@ pub(super) fn run(command: ProfileCommand) -> Outcome<()> {
         ProfileCommand::Use { name, json } => {
             Profile::load(&name)?.ok_or_else(|| format!("there is no profile {name:?}"))?;
             Profile::choose(&name)?;
-            match json {
-                true => println!("{}", terminal::json(&json!({ "profile": name }))),
-                false => {
-                    println!("Using {name:?}. Variables and a running `biplane dev` go first.")
-                }
+            if json {
+                println!("{}", terminal::json(&json!({ "profile": name })))
+            } else {
+                println!("Using {name:?}. Variables and a running `biplane dev` go first.")
             }
         }
     }

@@ -348,11 +348,10 @@ fn change_once(
     match cluster.change(seen, method, &target, &body) {
         Err(error) if error.has_status(409) => {
             let now = cluster.read(&path_of(place, seen))?;
-            match now["created_at"] == seen["created_at"] && is_done(&now) {
-                true => Ok(()),
-                false => {
-                    Err("the topic was altered in the meantime; look before you repeat".into())
-                }
+            if now["created_at"] == seen["created_at"] && is_done(&now) {
+                Ok(())
+            } else {
+                Err("the topic was altered in the meantime; look before you repeat".into())
             }
         }
         changed => changed.map(drop),

@@ -127,9 +127,12 @@ pub(super) fn run(command: UserCommand) -> Outcome<()> {
         UserCommand::Password(args) => change_password(&args),
         UserCommand::Delete(args) => delete(&args),
     };
-    outcome.map_err(|error| match is_forbidden(&error) {
-        true => format!("{error}. Managing users takes the permission manage_users").into(),
-        false => error,
+    outcome.map_err(|error| {
+        if is_forbidden(&error) {
+            format!("{error}. Managing users takes the permission manage_users").into()
+        } else {
+            error
+        }
     })
 }
 
@@ -139,9 +142,10 @@ fn read_password(cluster: &Cluster, prompt: &str) -> Outcome<String> {
 
 fn create(args: &CreateArgs) -> Outcome<()> {
     let (cluster, name) = (args.common.connect()?, &args.name);
-    let password = match args.password_stdin {
-        true => read_password(&cluster, "Password of the new user")?,
-        false => random_text::<16>()?,
+    let password = if args.password_stdin {
+        read_password(&cluster, "Password of the new user")?
+    } else {
+        random_text::<16>()?
     };
     let mut permissions = Value::Null;
     args.rights.add_to(&mut permissions, &cluster)?;
@@ -207,12 +211,15 @@ fn list(common: &Common) -> Outcome<()> {
 impl UserArgs {
     fn read(&self, cluster: &Cluster) -> Outcome<Value> {
         let user = cluster.read(&format!("/users/{}", segment(&self.name)));
-        user.map_err(|error| match error.has_status(404) {
-            true => Error::from(format!(
-                "there is no user {:?}; see `biplane user list`",
-                self.name
-            )),
-            false => error,
+        user.map_err(|error| {
+            if error.has_status(404) {
+                Error::from(format!(
+                    "there is no user {:?}; see `biplane user list`",
+                    self.name
+                ))
+            } else {
+                error
+            }
         })
     }
 
@@ -275,12 +282,13 @@ fn store_rights(cluster: &Cluster, user: &Value, permissions: &Value) -> Outcome
 fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let name = &args.name;
-    let present = match reset {
-        true => None,
-        false => Some(read_password(
+    let present = if reset {
+        None
+    } else {
+        Some(read_password(
             &cluster,
             &format!("Present password of {name}"),
-        )?),
+        )?)
     };
     let new = read_password(&cluster, "New password")?;
     if io::stdin().is_terminal() && read_password(&cluster, "New password again")? != new {

@@ -137,9 +137,10 @@ impl FromStr for Position {
             return Err("only `group seek` takes a distance, in offsets such as +2".to_owned());
         }
         if let Ok(number) = text.parse::<u64>() {
-            return Ok(match TIMESTAMPS.contains(&number) {
-                true => Self::Time(number),
-                false => Self::Offset(number),
+            return Ok(if TIMESTAMPS.contains(&number) {
+                Self::Time(number)
+            } else {
+                Self::Offset(number)
             });
         }
         // The second form is the one that commands print.

@@ -90,9 +90,10 @@ impl fmt::Display for Address {
             Some(Scheme::Http) => "http://",
             Some(Scheme::Https) => "https://",
         };
-        match self.host.contains(':') {
-            true => write!(f, "{scheme}[{}]:{}", self.host, self.port),
-            false => write!(f, "{scheme}{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "{scheme}[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{scheme}{}:{}", self.host, self.port)
         }
     }
 }

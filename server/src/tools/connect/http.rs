@@ -295,9 +295,10 @@ impl Web {
 
     /// How often a token is tried before its refusal counts.
     pub(super) fn token_turns(&self, address: SocketAddr) -> usize {
-        match self.has_password() {
-            true => self.balancers.token_turns(address),
-            false => 1,
+        if self.has_password() {
+            self.balancers.token_turns(address)
+        } else {
+            1
         }
     }
 
@@ -321,9 +322,10 @@ impl Web {
         }
         let is_open =
             matches!(status, 502 | 504) || refusal.code() == Some(ErrorCode::TransientNotCommitted);
-        match is_open && !request.is_repeatable {
-            true => Err(Error::Uncertain(address)),
-            false => Err(refusal),
+        if is_open && !request.is_repeatable {
+            Err(Error::Uncertain(address))
+        } else {
+            Err(refusal)
         }
     }
 
@@ -393,9 +395,10 @@ impl Web {
     /// A ping comes first where a dead node would leave a change in doubt, or cost a long wait.
     fn opening(&self, address: SocketAddr, request: Request<'_>) -> Opening {
         let may_wait = request.limit > READ_LIMIT && self.balancers.verdict(address) != Some(false);
-        match self.balancers.may_have(address) && (may_wait || !request.is_repeatable) {
-            true => Opening::Ping(READ_LIMIT),
-            false => Opening::Request,
+        if self.balancers.may_have(address) && (may_wait || !request.is_repeatable) {
+            Opening::Ping(READ_LIMIT)
+        } else {
+            Opening::Request
         }
     }
 

@@ -156,9 +156,10 @@ impl Link {
             Context::default(),
             KEYWORD.as_bytes(),
         )?;
-        match cluster_identity::is_same(identity, &String::from_utf8_lossy(reply.body())) {
-            true => Ok(link.stream),
-            false => Err("the node's TCP address does not lead to this cluster from here".into()),
+        if cluster_identity::is_same(identity, &String::from_utf8_lossy(reply.body())) {
+            Ok(link.stream)
+        } else {
+            Err("the node's TCP address does not lead to this cluster from here".into())
         }
     }
 

@@ -199,12 +199,13 @@ impl Cluster {
     pub(in crate::tools) fn nodes_without(&self, has: fn(&NodeList) -> bool) -> Vec<String> {
         let list = self.list();
         let name_if_older = async |node: &Node| {
-            let is_older = match node.replica_id == list.node {
-                true => !has(&list),
-                false => match timeout(HEALTH_LIMIT, self.get(node, LIST)).await? {
+            let is_older = if node.replica_id == list.node {
+                !has(&list)
+            } else {
+                match timeout(HEALTH_LIMIT, self.get(node, LIST)).await? {
                     Ok(answer) => !has(&serde_json::from_value(answer).unwrap_or_default()),
                     Err(error) => error.has_status(404),
-                },
+                }
             };
             is_older.then(|| node.name.clone())
         };
@@ -253,11 +254,15 @@ impl Cluster {
     async fn relay(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
         let target = relayed(node, request.target);
         let out_of_reach = || Error::OutOfReach(node.name.clone());
-        let answer = match node.mark.is_empty() {
-            false => self.carry(node, request.to(&target)).await,
-            // Nodes without marks carry nothing.
-            true if self.seeds().len() < self.list().nodes.len() => Err(out_of_reach()),
-            true => Err(Error::NoAnswer(Vec::new())),
+        let answer = if node.mark.is_empty() {
+            if self.seeds().len() < self.list().nodes.len() {
+                // Nodes without marks carry nothing.
+                Err(out_of_reach())
+            } else {
+                Err(Error::NoAnswer(Vec::new()))
+            }
+        } else {
+            self.carry(node, request.to(&target)).await
         };
         match answer {
             // Nodes without a common key refuse each other's logins.

@@ -103,9 +103,10 @@ impl<'a> Session<'a> {
                 entry.insert((link, Instant::now()))
             }
         };
-        let alive = match used.elapsed() < IDLE_MAX {
-            true => Ok(()),
-            false => (link.read(ClientCode::Ping.as_u32(), Context::default(), &[])).map(drop),
+        let alive = if used.elapsed() < IDLE_MAX {
+            Ok(())
+        } else {
+            (link.read(ClientCode::Ping.as_u32(), Context::default(), &[])).map(drop)
         };
         let reply = alive.and_then(|()| request(link));
         *used = Instant::now();
@@ -205,9 +206,10 @@ impl<'a> Session<'a> {
             frozen::announce();
         }
         if attempts.began.elapsed() >= PATIENCE {
-            let cause = match is_frozen {
-                true => frozen::NOTICE.to_owned(),
-                false => format!("{error}; see `biplane status`"),
+            let cause = if is_frozen {
+                frozen::NOTICE.to_owned()
+            } else {
+                format!("{error}; see `biplane status`")
             };
             return Err(format!("no progress for {PATIENCE:?}: {cause}").into());
         }

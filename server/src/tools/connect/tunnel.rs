@@ -110,9 +110,10 @@ impl Cluster {
         // A node that is down is no fault of the proxy, and another node takes over.
         block_on(self.get(node, LIST))?;
         let error = dead_end(&format!("is out of reach{}", troubles.concat()));
-        Err(match self.has_passed_proxy.load(Relaxed) {
-            true => Error::Broken(io::Error::other(error.to_string())),
-            false => error,
+        Err(if self.has_passed_proxy.load(Relaxed) {
+            Error::Broken(io::Error::other(error.to_string()))
+        } else {
+            error
         })
     }
 
@@ -155,9 +156,10 @@ impl Cluster {
             .ok_or(Error::NoAnswer(vec![address]))?;
         let dial = |name| {
             let stream = link::dial(address, None, ANSWER_LIMIT).map_err(broken)?;
-            match self.list().tcp_tls {
-                true => link::secure(stream, self.web.trust(), name).map_err(broken),
-                false => Ok(stream),
+            if self.list().tcp_tls {
+                link::secure(stream, self.web.trust(), name).map_err(broken)
+            } else {
+                Ok(stream)
             }
         };
         // A certificate may name the host or only its IP address.

@@ -183,9 +183,10 @@ impl<W: Write> Walk<'_, W> {
         };
         let (Some((from, to)), Some(TransportSlice::Tcp(tcp))) = (addresses, sliced.transport)
         else {
-            match is_fragment {
-                true => self.unread.fragments += 1,
-                false => self.unread.other += 1,
+            if is_fragment {
+                self.unread.fragments += 1
+            } else {
+                self.unread.other += 1
             }
             return;
         };

@@ -118,9 +118,10 @@ fn from_folder(
 
 /// `None` unless the place is a backup that answers in time.
 fn ask(location: &Location, whole: &Whole) -> Option<Answer> {
-    let timeout = match whole.manifest.is_final() {
-        true => FINAL_ANSWER_TIMEOUT,
-        false => ANSWER_TIMEOUT,
+    let timeout = if whole.manifest.is_final() {
+        FINAL_ANSWER_TIMEOUT
+    } else {
+        ANSWER_TIMEOUT
     };
     let location = location.clone();
     let name = whole.manifest.generation();

@@ -77,9 +77,10 @@ impl Forecast {
             let mut young_from = entry.offset;
             folder.replay(piece, entry, &mut |header, _| {
                 young_from = header.base_offset;
-                match header.base_timestamp < cutoff {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
+                if header.base_timestamp < cutoff {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
                 }
             })?;
             counts.expired += young_from - piece.start;
@@ -100,12 +101,11 @@ impl Forecast {
                 words::messages(*all)
             ));
         }
-        let hold = match self.is_cleaner_enabled {
-            true => {
-                "To keep them, start every node with \
+        let hold = if self.is_cleaner_enabled {
+            "To keep them, start every node with \
                  IGGY_DATA_MAINTENANCE_MESSAGES_CLEANER_ENABLED=false"
-            }
-            false => "Retention is off here, so they stay if it is off on every node",
+        } else {
+            "Retention is off here, so they stay if it is off on every node"
         };
         words::say(format_args!(
             "{hold}. Run `biplane topic alter STREAM TOPIC --retention forever`, or name a longer \

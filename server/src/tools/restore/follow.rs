@@ -100,9 +100,10 @@ fn end_on_request(root: PathBuf, interruption: Interruption) {
         while !interruption.has_come() && !target::is_wanted(&root) {
             thread::sleep(HANDOVER_PERIOD);
         }
-        words::say(match interruption.has_come() {
-            true => "The standby stops, and keeps what it has copied.",
-            false => "The standby stops, because another `biplane restore` finishes it.",
+        words::say(if interruption.has_come() {
+            "The standby stops, and keeps what it has copied."
+        } else {
+            "The standby stops, because another `biplane restore` finishes it."
         });
         process::exit(0);
     });

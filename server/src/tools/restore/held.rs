@@ -87,9 +87,10 @@ impl Held {
         }
         let lock = target::join_readers(root)?;
         let record = target::read_record(root)?;
-        let is_source = match is_unfinished {
-            true => record.is_followed,
-            false => record.whole.is_some(),
+        let is_source = if is_unfinished {
+            record.is_followed
+        } else {
+            record.whole.is_some()
         };
         if !is_source {
             return Ok(None);
@@ -156,9 +157,10 @@ impl Held {
     }
 
     fn folder(&self, group: GroupId) -> Folder {
-        match self.aside.contains(&group.0) {
-            true => Folder::of(&self.root, group, &self.record.partitions[&group.0]),
-            false => Folder::home(&self.root, group),
+        if self.aside.contains(&group.0) {
+            Folder::of(&self.root, group, &self.record.partitions[&group.0])
+        } else {
+            Folder::home(&self.root, group)
         }
     }
 

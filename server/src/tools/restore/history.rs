@@ -83,9 +83,10 @@ pub(super) fn check(
         };
         let part = part(manifest, &spec);
         let folder = || Folder::of(target.root(), spec.group, holding);
-        let is_shared = match part.end < holding.end {
-            true => is_earlier && holds_end_of(part, holding, &folder())?,
-            false => has_end_of(holding, part, source, &spec)?,
+        let is_shared = if part.end < holding.end {
+            is_earlier && holds_end_of(part, holding, &folder())?
+        } else {
+            has_end_of(holding, part, source, &spec)?
         };
         if !is_shared {
             let name = words::partition(&source.metadata.state, spec.group);
@@ -152,9 +153,10 @@ fn holds_end_of(part: &Part, holding: &Holding, folder: &Folder) -> Result<bool,
     let entry = folder.last_entry(piece, |entry| entry.offset <= offset)?;
     let is_intact = folder.replay(piece, entry, &mut |header, _| {
         is_found = header.checksum == checksum;
-        match header.base_offset < offset {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
+        if header.base_offset < offset {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         }
     })?;
     Ok(is_found || !is_intact)

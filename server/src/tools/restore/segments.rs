@@ -54,9 +54,10 @@ impl Folder {
     /// Where the files of `holding` are now. The record does not say, so one rename moves them.
     pub(super) fn of(root: &Path, group: GroupId, holding: &Holding) -> Self {
         let aside = Self::aside(root, group, holding);
-        match aside.0.exists() {
-            true => aside,
-            false => Self::home(root, group),
+        if aside.0.exists() {
+            aside
+        } else {
+            Self::home(root, group)
         }
     }
 
@@ -83,13 +84,16 @@ impl Folder {
             );
             ControlFlow::Continue(())
         })?;
-        let (name, offsets) = match is_intact {
-            false => (log_name(piece.start), Some(found.next..piece.next)),
-            true if found.sum != piece.sum => {
+        let (name, offsets) = if is_intact {
+            if found.sum != piece.sum {
                 (log_name(piece.start), Some(piece.start..piece.next))
+            } else if self.index(piece)? != index {
+                (index_name(piece.start), None)
+            } else {
+                return Ok(None);
             }
-            true if self.index(piece)? != index => (index_name(piece.start), None),
-            true => return Ok(None),
+        } else {
+            (log_name(piece.start), Some(found.next..piece.next))
         };
         let file = self.0.join(name);
         Ok(Some(Damage { file, offsets }))

@@ -324,9 +324,12 @@ impl Partitions for Node<'_> {
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
     ) -> Result<Contents, Finding> {
-        let sink: &mut Sink<'_> = &mut |header, bytes| match offsets.contains(&header.base_offset) {
-            true => sink(header, bytes),
-            false => ControlFlow::Continue(()),
+        let sink: &mut Sink<'_> = &mut |header, bytes| {
+            if offsets.contains(&header.base_offset) {
+                sink(header, bytes)
+            } else {
+                ControlFlow::Continue(())
+            }
         };
         let mut findings = self.findings(spec, &mut |_| {}).into_iter();
         let is_fatal = |finding: &Finding| match finding.severity {

@@ -40,20 +40,22 @@ impl WithoutDerived<'_> {
 
 impl DiskView for WithoutDerived<'_> {
     fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
-        match self.is_derived(path.name()) {
-            true => Ok(None),
-            false => self.0.len(path),
+        if self.is_derived(path.name()) {
+            Ok(None)
+        } else {
+            self.0.len(path)
         }
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        match self.is_derived(path.name()) {
-            true => Err(DiskError {
+        if self.is_derived(path.name()) {
+            Err(DiskError {
                 verb: DiskVerb::Read,
                 path: path.clone(),
                 kind: DiskErrorKind::NotFound,
-            }),
-            false => self.0.read(path, offset, buf),
+            })
+        } else {
+            self.0.read(path, offset, buf)
         }
     }
 

@@ -28,9 +28,10 @@ pub(super) fn survey(cluster: &Cluster) -> Outcome<ClusterStatus> {
     };
     let began = Instant::now();
     let status = ask_all()?;
-    match status.is_healthy() && began.elapsed() > FRESH_FOR {
-        true => ask_all(),
-        false => Ok(status),
+    if status.is_healthy() && began.elapsed() > FRESH_FOR {
+        ask_all()
+    } else {
+        Ok(status)
     }
 }
 

@@ -79,9 +79,10 @@ pub(in crate::tools) fn word(value: &Value) -> String {
 }
 
 fn name(node: &NodeStatus) -> String {
-    match node.name.is_empty() {
-        true => "?".to_owned(),
-        false => printable(&node.name),
+    if node.name.is_empty() {
+        "?".to_owned()
+    } else {
+        printable(&node.name)
     }
 }
 
@@ -109,11 +110,16 @@ fn line(out: &mut String, node: &NodeStatus) {
         return;
     };
     let (metadata, groups) = (&report["metadata"], &report["partitions"]);
-    let state = match node.is_ready() {
-        true if is_frozen(&report["freeze"]) => "frozen",
-        true if report["drained"] == true => "drained",
-        true => "ready",
-        false => "not ready",
+    let state = if node.is_ready() {
+        if is_frozen(&report["freeze"]) {
+            "frozen"
+        } else if report["drained"] == true {
+            "drained"
+        } else {
+            "ready"
+        }
+    } else {
+        "not ready"
     };
     let status = metadata["status"].as_str().unwrap_or("?");
     let role = match (metadata["leads"] == Value::Bool(true), status) {
@@ -195,11 +201,14 @@ fn encryption_keys(out: &mut String, status: &ClusterStatus) {
     }
     for (fingerprint, reports) in keys {
         let any_says = |field: &str| reports.iter().any(|(_, key)| key[field] == true);
-        let need = match any_says("may_be_needed") {
-            true => "retained messages may need it",
-            false if reports.iter().all(|(_, key)| key["role"] == "retired") => continue,
-            false if any_says("was_used") => "no retained message needs it",
-            false => "it has not been used",
+        let need = if any_says("may_be_needed") {
+            "retained messages may need it"
+        } else if reports.iter().all(|(_, key)| key["role"] == "retired") {
+            continue;
+        } else if any_says("was_used") {
+            "no retained message needs it"
+        } else {
+            "it has not been used"
         };
         let roles = reports
             .iter()
@@ -215,9 +224,10 @@ fn reasons(out: &mut String, status: &ClusterStatus) {
         let _ = writeln!(out, "\nthe nodes are in different metadata views");
     }
     for node in status.nodes.iter().filter(|node| !node.reasons.is_empty()) {
-        let who = match node.name.is_empty() {
-            true => node.address.clone(),
-            false => name(node),
+        let who = if node.name.is_empty() {
+            node.address.clone()
+        } else {
+            name(node)
         };
         let _ = writeln!(out, "\n{who} is not ready");
         for reason in &node.reasons {
@@ -384,9 +394,10 @@ fn work(out: &mut String, status: &ClusterStatus) {
                 head = false;
             }
             let group_name = word(&group["name"]);
-            let said = match work.is_null() {
-                false => progress(work),
-                true => format!("waiting, {lag} operations behind"),
+            let said = if work.is_null() {
+                format!("waiting, {lag} operations behind")
+            } else {
+                progress(work)
             };
             let _ = write!(out, "  {:<14} {group_name:<18} {said}", name(node));
             if let Some(trouble) = group["trouble"].as_str() {

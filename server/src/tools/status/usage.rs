@@ -117,9 +117,10 @@ impl Figures {
 
     /// For a [`Cluster::at_current_node`] that takes nothing less.
     pub(in crate::tools) fn exact(self) -> Outcome<Self> {
-        match self.is_stale || self.unknown > 0 {
-            true => Err(Error::Stale(self.node)),
-            false => Ok(self),
+        if self.is_stale || self.unknown > 0 {
+            Err(Error::Stale(self.node))
+        } else {
+            Ok(self)
         }
     }
 }
@@ -271,12 +272,13 @@ fn topics(args: Listing) -> Outcome<()> {
     }
     let keys = "stream topic partitions messages bytes send_rate send_ms poll_rate poll_ms";
     let rows = &figures.rows;
-    match args.json {
-        true => println!(
+    if args.json {
+        println!(
             "{}",
             terminal::json(&json!({ "topics": rows, "missing_nodes": missing }))
-        ),
-        false => print!("{}", table(&Vec::from_iter(keys.split(' ')), rows)),
+        )
+    } else {
+        print!("{}", table(&Vec::from_iter(keys.split(' ')), rows))
     }
     if !missing.is_empty() {
         words::complain(format_args!(

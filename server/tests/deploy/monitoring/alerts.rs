@@ -25,9 +25,12 @@ const MINUTES: usize = 30;
 type Scrapes = Vec<String>;
 
 fn scrapes(cluster: &mut Deployment) -> Scrapes {
-    let page = |node| match cluster.running().contains(&node) {
-        true => linted(cluster.scrape(node).unwrap()) + "up 1\n",
-        false => "up 0\n".to_owned(),
+    let page = |node| {
+        if cluster.running().contains(&node) {
+            linted(cluster.scrape(node).unwrap()) + "up 1\n"
+        } else {
+            "up 0\n".to_owned()
+        }
     };
     cluster.all().map(page).collect()
 }
@@ -436,9 +439,12 @@ fn incident(fired: &mut Fired) {
     });
     let brief = scrapes(node);
     // Each second becomes a thousand.
-    let stretch = |line: &str| match line.starts_with("biplane_consumer_stalled") {
-        true => format!("{line}000\n"),
-        false => format!("{line}\n"),
+    let stretch = |line: &str| {
+        if line.starts_with("biplane_consumer_stalled") {
+            format!("{line}000\n")
+        } else {
+            format!("{line}\n")
+        }
     };
     let lines = brief[0].lines().map(stretch);
     let nameless: String = lines

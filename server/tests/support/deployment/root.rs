@@ -20,9 +20,10 @@ pub(crate) enum RootHash {
 impl Default for RootHash {
     /// Benchmarks, which are release builds, measure what users get.
     fn default() -> Self {
-        match cfg!(debug_assertions) {
-            true => Self::Cheap,
-            false => Self::Real,
+        if cfg!(debug_assertions) {
+            Self::Cheap
+        } else {
+            Self::Real
         }
     }
 }

@@ -132,9 +132,10 @@ impl Setup {
     pub(super) fn config(&self, own: &Ports, roster: &[(&Ports, u16)], more: &str) -> String {
         let mut text = format!("[tcp]\naddress = \"{}\"\n", own.tcp.address);
         for listener in Listener::ALL {
-            let line = match self.listeners.contains(listener) {
-                true => format!("address = \"{}\"", own.of(*listener).address),
-                false => "enabled = false".to_owned(),
+            let line = if self.listeners.contains(listener) {
+                format!("address = \"{}\"", own.of(*listener).address)
+            } else {
+                "enabled = false".to_owned()
             };
             let _ = writeln!(text, "[{}]\n{line}", listener.key());
         }

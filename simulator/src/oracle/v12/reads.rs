@@ -80,9 +80,10 @@ impl Waiting {
         self.late_ticks += u64::from(
             self.ticks * TICK > self.read.wait || ready.sum::<u64>() >= self.read.min_count.into(),
         );
-        match self.late_ticks > LATE_TICKS {
-            true => Err(self.violation(0, "is due and gets no reply")),
-            false => Ok(()),
+        if self.late_ticks > LATE_TICKS {
+            Err(self.violation(0, "is due and gets no reply"))
+        } else {
+            Ok(())
         }
     }
 

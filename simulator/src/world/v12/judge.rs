@@ -147,9 +147,10 @@ impl World {
                     body: request.frame.body().to_vec(),
                 };
                 let process = FIRST_PROCESS + judge.processes.len();
-                match *judge.processes.entry((client, number)).or_insert(process) == process {
-                    true => self.history.invoked(process, self.queue.now(), &call),
-                    false => self.counters.add("0.12: writes repeated", 1),
+                if *judge.processes.entry((client, number)).or_insert(process) == process {
+                    self.history.invoked(process, self.queue.now(), &call)
+                } else {
+                    self.counters.add("0.12: writes repeated", 1)
                 }
                 tokens.push(self.stand_in(node, &call));
             }

@@ -111,9 +111,10 @@ fn bad_value(answer: Answer, key: &str) -> Answer {
 fn keys_that(scope: OptionScope, is_wanted: impl Fn(&str) -> bool) -> String {
     let keys = catalog(scope, 0).into_iter().map(|option| option.key);
     let keys: Vec<_> = keys.filter(|key| is_wanted(key)).collect();
-    match keys.is_empty() {
-        true => "none".to_owned(),
-        false => keys.join(", "),
+    if keys.is_empty() {
+        "none".to_owned()
+    } else {
+        keys.join(", ")
     }
 }
 

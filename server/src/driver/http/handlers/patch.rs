@@ -38,9 +38,10 @@ impl Patch {
     }
 
     fn explain_malformed(&self, refusal: Answer) -> Answer {
-        match self.reset.is_empty() {
-            true => refusal.about("options", "must set or reset something; 0 keeps a value"),
-            false => refusal.about("reset", "must name each key once, and none that is set"),
+        if self.reset.is_empty() {
+            refusal.about("options", "must set or reset something; 0 keeps a value")
+        } else {
+            refusal.about("reset", "must name each key once, and none that is set")
         }
     }
 }

@@ -156,13 +156,14 @@ impl Web {
         };
         let request = ClientRequest::GetTopic(call.topic()?);
         let payload = self.read(call, caller, &request).await?;
-        match decode_present::<TopicDetails<'_>>(&payload)?
+        if decode_present::<TopicDetails<'_>>(&payload)?
             .topic
             .created_at
             == created_at
         {
-            true => Ok(()),
-            false => Err(Answer::error(ErrorCode::TopicIdNotFound)),
+            Ok(())
+        } else {
+            Err(Answer::error(ErrorCode::TopicIdNotFound))
         }
     }
 

@@ -65,9 +65,10 @@ impl Place {
     fn take() -> io::Result<Self> {
         let taken = QUERIES.fetch_add(1, Ordering::Relaxed);
         let place = Self;
-        match taken < QUERIES_MAX {
-            true => Ok(place),
-            false => Err(io::Error::other("too many lookups wait for an answer")),
+        if taken < QUERIES_MAX {
+            Ok(place)
+        } else {
+            Err(io::Error::other("too many lookups wait for an answer"))
         }
     }
 }
@@ -109,9 +110,10 @@ fn full_names(name: &str, settings: &str) -> Vec<String> {
     if domains.is_empty() || name.ends_with('.') {
         return Vec::new();
     }
-    match name.matches('.').count() >= ndots {
-        true => domains.insert(0, ""),
-        false => domains.push(""),
+    if name.matches('.').count() >= ndots {
+        domains.insert(0, "")
+    } else {
+        domains.push("")
     }
     let within = |domain: &str| match domain.trim_matches('.') {
         "" => format!("{name}."),

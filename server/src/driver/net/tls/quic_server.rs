@@ -19,9 +19,10 @@ pub(super) const KEYS: FileKeys = FileKeys {
 /// # Errors
 /// [`TlsError`] that names the key of the configuration.
 pub(crate) fn quic_server(section: &QuicCertificate) -> Result<QuicServerConfig, TlsError> {
-    let source = match section.self_signed {
-        true => Source::generated(KEYS, GENERATED_NAME),
-        false => Source::files(KEYS, &section.cert_file, &section.key_file),
+    let source = if section.self_signed {
+        Source::generated(KEYS, GENERATED_NAME)
+    } else {
+        Source::files(KEYS, &section.cert_file, &section.key_file)
     };
     let (config, _) = source.serve(&[&TLS13])?;
     Ok(QuicServerConfig::try_from(config).expect("the provider has the cipher that QUIC needs"))

@@ -133,9 +133,10 @@ impl ServerCertVerifier for Trust {
             by.verify(leaf, intermediates, now)?;
             let leaf = ParsedCertificate::try_from(leaf)?;
             let mut aliases = aliases.into_iter().flat_map(ServerName::try_from);
-            match aliases.any(|it| verify_server_name(&leaf, &it).is_ok()) {
-                true => Ok(()),
-                false => verify_server_name(&leaf, name),
+            if aliases.any(|it| verify_server_name(&leaf, &it).is_ok()) {
+                Ok(())
+            } else {
+                verify_server_name(&leaf, name)
             }
         };
         // These callers connect to an IP address, which they may have looked up by a name.

@@ -48,9 +48,10 @@ impl Slice {
         transfer: impl FnOnce() -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         let round = ROUND.get();
-        let used = match round != 0 && round == self.round.load(Relaxed) {
-            true => self.used.load(Relaxed),
-            false => 0,
+        let used = if round != 0 && round == self.round.load(Relaxed) {
+            self.used.load(Relaxed)
+        } else {
+            0
         };
         if used >= SLICE_BYTES {
             context.waker().wake_by_ref();

@@ -65,9 +65,10 @@ impl Spin {
 
     /// Records that the thread was without work for this long, spinning or asleep.
     pub(super) fn record_wait(&mut self, wait: Duration) {
-        self.credits = match wait <= SPIN_MAX {
-            true => CREDITS_MAX.min(self.credits + 1),
-            false => self.credits.saturating_sub(LONG_WAIT_COST),
+        self.credits = if wait <= SPIN_MAX {
+            CREDITS_MAX.min(self.credits + 1)
+        } else {
+            self.credits.saturating_sub(LONG_WAIT_COST)
         };
     }
 }

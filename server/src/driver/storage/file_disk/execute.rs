@@ -250,9 +250,10 @@ impl Worker {
         // The file's length bounds the buffer: a request beyond the end costs nothing.
         let left = file.metadata()?.len().saturating_sub(offset);
         let len = usize::try_from(left.min(len.into())).unwrap_or(0);
-        let portion = match self.files.restrains_reads.load(Ordering::Relaxed) {
-            true => Portion::Pieces,
-            false => Portion::Whole,
+        let portion = if self.files.restrains_reads.load(Ordering::Relaxed) {
+            Portion::Pieces
+        } else {
+            Portion::Whole
         };
         if self.direct.is_worth_reading(file, offset, len) {
             return (self.direct).read(file, offset, len, portion, &self.files.memory);

@@ -186,9 +186,10 @@ impl Pool {
             if has_slept && std::mem::take(&mut has_memory) {
                 worker.release_memory();
             }
-            match has_memory {
-                true => thread::park_timeout(IDLE_PERIOD),
-                false => thread::park(),
+            if has_memory {
+                thread::park_timeout(IDLE_PERIOD)
+            } else {
+                thread::park()
             }
         }
     }

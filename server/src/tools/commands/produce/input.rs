@@ -273,9 +273,10 @@ impl Batcher {
     }
 
     fn check_size(&self, size: usize, line: u64) -> Outcome<()> {
-        let (limit, setting) = match self.message_max <= self.room {
-            true => (self.message_max, "--max-size"),
-            false => (self.room, "the cluster's message_bus.max_message_size"),
+        let (limit, setting) = if self.message_max <= self.room {
+            (self.message_max, "--max-size")
+        } else {
+            (self.room, "the cluster's message_bus.max_message_size")
         };
         match self.framing {
             _ if size <= limit => Ok(()),
@@ -332,9 +333,10 @@ impl Batcher {
         open.chunk.messages += 1;
         open.chunk.payload_bytes += payload.len() as u64;
         open.chunk.last_line = line;
-        match open.chunk.messages < self.count_max {
-            true => Ok(()),
-            false => open.close(),
+        if open.chunk.messages < self.count_max {
+            Ok(())
+        } else {
+            open.close()
         }
     }
 

@@ -239,9 +239,10 @@ impl Objects {
             query.extend([("list-type", "2"), ("prefix", &prefix)]);
             let mut page = self.repeat(start, Patience::Full, || {
                 let page = self.page(&self.send(Request::List(&query))?)?;
-                match page.next.is_some() && page.next == token {
-                    true => Err(Trouble::Lasting("the listing does not advance".to_owned())),
-                    false => Ok(page),
+                if page.next.is_some() && page.next == token {
+                    Err(Trouble::Lasting("the listing does not advance".to_owned()))
+                } else {
+                    Ok(page)
                 }
             })?;
             objects.append(&mut page.objects);

@@ -124,11 +124,12 @@ fn amazon(service: &str, region: &str) -> String {
 /// The error leaves the value out, which may hold a password.
 fn checked_url(variable: &str, url: String) -> Result<String, StoreError> {
     let is_web = |uri: Uri| matches!(uri.scheme_str(), Some("http" | "https"));
-    match url.parse().is_ok_and(is_web) && !url.contains(['@', '?', '#']) {
-        true => Ok(url),
-        false => Err(wrong(format!(
+    if url.parse().is_ok_and(is_web) && !url.contains(['@', '?', '#']) {
+        Ok(url)
+    } else {
+        Err(wrong(format!(
             "{variable} must have the form https://HOST[:PORT] or http://HOST[:PORT]"
-        ))),
+        )))
     }
 }
 

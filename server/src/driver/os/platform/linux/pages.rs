@@ -28,9 +28,10 @@ pub(crate) fn forget_pages(file: &File) {
 
 /// Whether reads of `file` may fetch more than they ask for.
 pub(crate) fn set_read_ahead(file: &File, is_allowed: bool) {
-    let advice = match is_allowed {
-        true => Advice::Normal,
-        false => Advice::Random,
+    let advice = if is_allowed {
+        Advice::Normal
+    } else {
+        Advice::Random
     };
     let _ = fadvise(file, 0, None, advice);
 }
