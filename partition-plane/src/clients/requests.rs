@@ -47,7 +47,7 @@ pub(crate) enum Submitted {
     Answered,
     /// The replica prepared, queued or refused it, or its answer waits for a file to be written.
     Proposed,
-    /// The group has to read a stored batch for [`Clients::answer_rebuilt`].
+    /// The group has to read a stored batch for [`Clients::answer_possible_duplicate`].
     PossibleDuplicate(Box<PossibleDuplicate>),
 }
 

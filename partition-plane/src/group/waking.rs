@@ -119,7 +119,7 @@ impl Group {
             offers,
             older,
             repair,
-            // `healing_wake` covers these two.
+            // `segment_repair_wake` covers these two.
             segment_repair: _,
             pending_offer: _,
             // These have no timers. They act only on an input, or in the `settle` after it.

@@ -67,6 +67,7 @@ mod session_eviction;
 mod session_links;
 mod step;
 mod system;
+mod traffic;
 mod unlocated_members;
 mod v12_logins;
 mod v12_records;

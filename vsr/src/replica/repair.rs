@@ -131,8 +131,9 @@ impl Replica {
             .filter_map(|vote| {
                 let entry = vote.at(op).filter(|entry| entry.present);
                 let stored = entry.and_then(|entry| entry.header.as_ref());
-                let is_listed =
-                    matches!((stored, listed), (Some(stored), Some(listed)) if is_same(stored, listed));
+                let is_listed = stored
+                    .zip(listed)
+                    .is_some_and(|(stored, listed)| is_same(stored, listed));
                 let rank = match (is_listed, vote.commit >= op, stored.is_some()) {
                     (true, ..) => 0,
                     (false, true, _) => 1,

@@ -88,8 +88,8 @@ impl Rate {
     fn bytes_per_tick(&self, now: &Arrears) -> u64 {
         if self.bytes < MEASURED_BYTES_MIN {
             if self.open_ticks > 0 {
-                // There is no measurement yet, but a faster disk would already have finished the syncs
-                // in flight.
+                // There is no measurement yet, but a faster disk would already have finished the
+                // syncs in flight.
 
                 let most = (self.bytes + now.syncing_bytes) / (self.ticks + self.open_ticks);
                 most.min(ASSUMED_RATE)

@@ -20,13 +20,14 @@ use super::credentials::{self, user_of};
 use super::frozen::{Frozen, reads_partition};
 use super::groups::Groups;
 use super::login::{self, Logins, ReadIndexWait};
-use super::pending::{Forwarded, Pending, Wait};
+use super::pending::{Pending, Wait};
 use super::reply::{self, ReplyPosition};
 use super::route_views::RouteViews;
 use super::sends::Sends;
 use super::session::{Bound, Origin, Protocol, Request, Session, Sessions, Turn, transport_id};
 use super::session_eviction::SessionEviction;
 use super::step::{Refusal, Served, Step, has_metadata};
+use super::traffic::count_traffic;
 use super::waiting_reads::Reads;
 use super::{
     audit_events, members, metadata_reads, metadata_writes, offsets, polls, purges, resolve,
@@ -584,21 +585,5 @@ impl Clients {
         requests
             .or(self.frozen.leftover())
             .or(self.groups.leftover())
-    }
-}
-
-fn count_traffic(step: &mut Step<'_>, wait: &Wait, (group, since): Forwarded, reply: &Partition) {
-    let sent = match wait {
-        Wait::Partition(origin, _) => origin.messages,
-        _ => 0,
-    };
-    let streams = step.metadata.state().streams();
-    let micros = step.wall_micros.saturating_sub(since);
-    match (step.traffic.of_partition(streams, group), reply) {
-        (Some(it), Partition::Reply { status: 0, .. }) if sent > 0 => it.send.record(sent, micros),
-        (Some(it), Partition::PollReply { reply, .. }) if reply.status == 0 => {
-            it.poll.record(reply.count, micros);
-        }
-        _ => {}
     }
 }

@@ -1,0 +1,28 @@
+//! Counts the sends and polls that a partition has answered, for the metrics of its topic.
+
+use biplane_partition_plane::Output as Partition;
+
+use super::pending::{Forwarded, Wait};
+use super::step::Step;
+
+/// Records the number of messages and the latency of a successful send or poll.
+pub(super) fn count_traffic(
+    step: &mut Step<'_>,
+    wait: &Wait,
+    (group, since): Forwarded,
+    reply: &Partition,
+) {
+    let sent = match wait {
+        Wait::Partition(origin, _) => origin.messages,
+        _ => 0,
+    };
+    let streams = step.metadata.state().streams();
+    let micros = step.wall_micros.saturating_sub(since);
+    match (step.traffic.of_partition(streams, group), reply) {
+        (Some(it), Partition::Reply { status: 0, .. }) if sent > 0 => it.send.record(sent, micros),
+        (Some(it), Partition::PollReply { reply, .. }) if reply.status == 0 => {
+            it.poll.record(reply.count, micros);
+        }
+        _ => {}
+    }
+}
